@@ -108,7 +108,7 @@ impl Machine {
                 let all = KeyRange::From(Bytes::new());
                 index
                     .range(&all, at)
-                    .map(|(key, version)| (key.clone(), *version))
+                    .map(|(key, version)| (Bytes::copy_from_slice(key), *version))
                     .collect()
             };
             if let Some(hash) = sum_of(&view, &hits)?
@@ -139,14 +139,14 @@ fn sum_of(view: &View<'_>, hits: &[(Bytes, Version)]) -> Result<Option<u64>, Sto
 
 fn collect(space: &Space, floor: i64, revision: i64) -> Vec<(Bytes, Version)> {
     let index = space.index.read();
-    let published = |(key, versions): (&Bytes, &[Version])| {
+    let published = |(key, versions): (&[u8], &[Version])| {
         let seen = versions
             .iter()
             .position(|version| version.modified > revision)
             .unwrap_or(versions.len());
         kept(&versions[..seen], floor)
             .iter()
-            .map(|version| (key.clone(), *version))
+            .map(|version| (Bytes::copy_from_slice(key), *version))
             .collect::<Vec<_>>()
     };
     index.histories().flat_map(published).collect()

@@ -3,11 +3,10 @@
 //! The index may hold versions of revisions that are staged but not yet durable. Readers ask for the published revision
 //! and so never see them.
 
+use crate::machine::key_map::KeyMap;
 use crate::machine::limits::Live;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Bound;
 
 /// Everything about one version of a key but its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,26 +73,24 @@ impl KeyRange {
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        match self {
-            Self::One(one) => one == key,
-            Self::Between(start, end) => start.as_ref() <= key && key < end.as_ref(),
-            Self::From(start) => start.as_ref() <= key,
-        }
+        self.reaches(key) && self.start() <= key
     }
 
-    /// Bounds for an ordered map; none if no key can match.
-    fn bounds(&self) -> Option<Bounds<'_>> {
+    /// The least key that may be in it.
+    fn start(&self) -> &[u8] {
+        let (Self::One(start) | Self::Between(start, _) | Self::From(start)) = self;
+        start
+    }
+
+    /// Whether a key that is not below its start is in it.
+    fn reaches(&self, key: &[u8]) -> bool {
         match self {
-            Self::One(key) => Some((Bound::Included(key), Bound::Included(key))),
-            Self::Between(start, end) if start >= end => None,
-            Self::Between(start, end) => Some((Bound::Included(start), Bound::Excluded(end))),
-            Self::From(start) => Some((Bound::Included(start), Bound::Unbounded)),
+            Self::One(one) => one == key,
+            Self::Between(_, end) => key < end.as_ref(),
+            Self::From(_) => true,
         }
     }
 }
-
-/// Start and end of a range in an ordered map.
-type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 /// The versions of one key, oldest first. Most keys have one.
 #[derive(Clone, Debug)]
@@ -150,7 +147,7 @@ impl History {
 /// The index of one space.
 #[derive(Default)]
 pub(crate) struct Index {
-    keys: BTreeMap<Bytes, History>,
+    keys: KeyMap<History>,
     /// Sum of the versions' [`Version::stored_bytes`].
     bytes: u64,
     live: Live,
@@ -178,9 +175,10 @@ impl Index {
         &'a self,
         range: &'a KeyRange,
         revision: i64,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a Version)> + 'a {
-        let found = range.bounds().map(|bounds| self.keys.range::<[u8], _>(bounds));
-        found.into_iter().flatten().filter_map(move |(key, history)| {
+    ) -> impl Iterator<Item = (&'a [u8], &'a Version)> + 'a {
+        let found = self.keys.iter_from(range.start());
+        let found = found.take_while(|(key, _)| range.reaches(key));
+        found.filter_map(move |(key, history)| {
             let version = history.at(revision).filter(|version| !version.is_tombstone())?;
             Some((key, version))
         })
@@ -209,22 +207,25 @@ impl Index {
     /// Adds the newest version of a key.
     pub(crate) fn push(&mut self, key: &[u8], version: Version) {
         self.bytes += version.stored_bytes(key);
-        let before = self.latest(key).copied();
-        self.count(key, before, Some(version));
-        match self.keys.get_mut(key) {
-            Some(history) => history.push(version),
-            None => {
-                // A copy: the key of a request is part of the whole request, which must not stay in memory.
-                self.keys.insert(Bytes::copy_from_slice(key), History::One(version));
+        let before = match self.keys.get_mut(key) {
+            Some(history) => {
+                let before = history.all().last().copied();
+                history.push(version);
+                before
             }
-        }
+            None => {
+                self.keys.insert(key, History::One(version));
+                None
+            }
+        };
+        self.count(key, before, Some(version));
     }
 
     /// Adds all versions of a key, while the index is built anew: the latest, and the others newest first.
-    pub(crate) fn load(&mut self, key: Bytes, latest: Version, mut others: Vec<Version>) {
+    pub(crate) fn load(&mut self, key: &[u8], latest: Version, mut others: Vec<Version>) {
         let all = std::iter::once(&latest).chain(&others);
-        self.bytes += all.map(|version| version.stored_bytes(&key)).sum::<u64>();
-        self.count(&key, None, Some(latest));
+        self.bytes += all.map(|version| version.stored_bytes(key)).sum::<u64>();
+        self.count(key, None, Some(latest));
         let history = if others.is_empty() {
             History::One(latest)
         } else {
@@ -236,32 +237,21 @@ impl Index {
     }
 
     /// Every key with all its versions, oldest first.
-    pub(crate) fn histories(&self) -> impl Iterator<Item = (&Bytes, &[Version])> {
-        self.keys.iter().map(|(key, history)| (key, history.all()))
+    pub(crate) fn histories(&self) -> impl Iterator<Item = (&[u8], &[Version])> {
+        self.keys.iter_from(&[]).map(|(key, history)| (key, history.all()))
     }
 
     /// Prunes at most `budget` keys from `from` on. Answers what was removed and where to go on.
     pub(crate) fn prune(&mut self, from: &Bytes, floor: i64, budget: usize) -> (Vec<(Bytes, Version)>, Option<Bytes>) {
         let mut removed = Vec::new();
-        let mut empty = Vec::new();
-        let mut next = None;
-        let range = (Bound::Included(from.clone()), Bound::Unbounded);
-        for (seen, (key, history)) in self.keys.range_mut(range).enumerate() {
-            if seen == budget {
-                next = Some(key.clone());
-                break;
-            }
-            removed.extend(history.prune(floor).into_iter().map(|version| (key.clone(), version)));
-            if history.all().is_empty() {
-                empty.push(key.clone());
-            }
-        }
-        for key in empty {
-            self.keys.remove(&key);
-        }
+        let next = self.keys.retain_from(from, budget, |key, history| {
+            let gone = history.prune(floor).into_iter();
+            removed.extend(gone.map(|version| (Bytes::copy_from_slice(key), version)));
+            !history.all().is_empty()
+        });
         let freed: u64 = removed.iter().map(|(key, version)| version.stored_bytes(key)).sum();
         self.bytes = self.bytes.saturating_sub(freed);
-        (removed, next)
+        (removed, next.map(Bytes::from))
     }
 
     /// Number of keys, deleted ones included that are not pruned yet.
@@ -319,7 +309,7 @@ mod tests {
         ];
         for (key, end, want) in cases {
             let range = KeyRange::new(&b(key), &b(end));
-            let found: Vec<_> = index.range(&range, 2).map(|(key, _)| key.clone()).collect();
+            let found: Vec<_> = index.range(&range, 2).map(|(key, _)| key).collect();
             assert_eq!(found.concat(), want.as_bytes(), "{key:?} {end:?}");
             for key in ["a", "b", "c"] {
                 assert_eq!(range.contains(key.as_bytes()), want.contains(key));

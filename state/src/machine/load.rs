@@ -94,7 +94,7 @@ impl Batch {
         }
         space.change_index(|index| {
             for Gathered { key, latest, others } in keys {
-                index.load(key, latest, others);
+                index.load(&key, latest, others);
             }
         });
     }

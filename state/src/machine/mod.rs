@@ -16,6 +16,7 @@ pub mod export;
 pub(crate) mod hash;
 mod hub;
 pub(crate) mod index;
+mod key_map;
 pub mod level;
 pub mod limits;
 pub(crate) mod load;

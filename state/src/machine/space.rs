@@ -208,7 +208,7 @@ impl Space {
             lease.keys.remove(key);
         }
         if let Some(lease) = leases.get_mut(&now.lease) {
-            // A copy, for the same reason as in the index.
+            // A copy: the key of a request is part of the whole request, which must not stay in memory.
             lease.keys.insert(Bytes::copy_from_slice(key));
         }
     }

@@ -321,7 +321,10 @@ impl<'a> Changes<'a> {
         let range = KeyRange::new(&req.key, &req.range_end);
         let keys: Vec<Bytes> = {
             let index = self.space.index.read();
-            index.range(&range, i64::MAX).map(|(key, _)| key.clone()).collect()
+            index
+                .range(&range, i64::MAX)
+                .map(|(key, _)| Bytes::copy_from_slice(key))
+                .collect()
         };
         let deleted = i64::try_from(keys.len()).unwrap_or(i64::MAX);
         let mut prev_kvs = Vec::new();

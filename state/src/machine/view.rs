@@ -109,7 +109,7 @@ impl View<'_> {
         for (key, version) in index.range(&range, at) {
             total += 1;
             if passes(req, version) && (!cut_first || hits.len() <= limit) {
-                hits.push((key.clone(), *version));
+                hits.push((Bytes::copy_from_slice(key), *version));
             }
         }
         drop(index);
@@ -239,7 +239,7 @@ impl View<'_> {
             let index = self.space.index.read();
             index
                 .range(&range, self.at)
-                .map(|(key, version)| (key.clone(), *version))
+                .map(|(key, version)| (Bytes::copy_from_slice(key), *version))
                 .collect()
         };
         if hits.is_empty() {
@@ -273,7 +273,7 @@ fn find_in_order(index: &Index, range: &KeyRange, at: i64, limit: usize) -> Foun
     let mut total = 0;
     for (key, version) in index.range(range, at) {
         if total < limit {
-            hits.push((key.clone(), *version));
+            hits.push((Bytes::copy_from_slice(key), *version));
         }
         total += 1;
     }

@@ -1,0 +1,341 @@
+//! An ordered map for millions of short keys.
+//!
+//! A `BTreeMap` of byte strings spends an allocation on each key, leaves its nodes half empty when keys come in order, and follows a
+//! pointer for each comparison. Here neighbours share a leaf, whose keys lie end to end in one buffer, and only the leaves are in such a
+//! tree: a B+ tree (Comer, "The Ubiquitous B-Tree", 1979) whose upper levels are the standard library's.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+/// Most keys of a leaf. A new key moves half of them.
+const LEAF_KEYS: usize = 64;
+/// Most bytes of a leaf's keys, unless it has only one.
+const LEAF_BYTES: usize = 16 << 10;
+/// A leaf that has no room left grows by one part in so many: doubling would leave a quarter of all memory unused.
+const GROWTH: usize = 4;
+
+/// Values by keys, in the order of the keys' bytes.
+pub(crate) struct KeyMap<V> {
+    /// By a key that is above all of the leaf before, and above none of this one. No leaf is empty.
+    leaves: BTreeMap<Box<[u8]>, Leaf<V>>,
+    len: usize,
+}
+
+impl<V> Default for KeyMap<V> {
+    fn default() -> Self {
+        Self {
+            leaves: BTreeMap::new(),
+            len: 0,
+        }
+    }
+}
+
+impl<V> KeyMap<V> {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&V> {
+        let (_, leaf) = self.leaf(key)?;
+        leaf.values.get(leaf.find(key).ok()?)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
+        let leaf = self.leaf_mut(key)?;
+        let at = leaf.find(key).ok()?;
+        leaf.values.get_mut(at)
+    }
+
+    /// Sets the value of a key.
+    pub(crate) fn insert(&mut self, key: &[u8], value: V) {
+        let leaf = match self.leaf_mut(key) {
+            Some(leaf) => leaf,
+            None => self.leaves.entry(Box::default()).or_default(),
+        };
+        let at = match leaf.find(key) {
+            Ok(at) => return leaf.values[at] = value,
+            Err(at) => at,
+        };
+        leaf.insert(at, key, value);
+        let upper = leaf.split();
+        self.leaves
+            .extend(upper.into_iter().map(|leaf| (leaf.key(0).into(), leaf)));
+        self.len += 1;
+    }
+
+    /// All entries from `start` on, ascending.
+    pub(crate) fn iter_from<'a>(&'a self, start: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a V)> {
+        let first = self.leaf(start).map(|(_, leaf)| leaf.entries(leaf.place(start)));
+        // Most who ask want one key, and never come so far.
+        let later = std::iter::once_with(move || self.leaves.range::<[u8], _>((Excluded(start), Unbounded)));
+        let later = later.flatten().map(|(_, leaf)| leaf.entries(0));
+        first.into_iter().chain(later).flatten()
+    }
+
+    /// Shows `keep` at most `budget` entries from `start` on, and removes those that it does not want. Answers the next key, if
+    /// there is one.
+    pub(crate) fn retain_from(
+        &mut self,
+        start: &[u8],
+        budget: usize,
+        mut keep: impl FnMut(&[u8], &mut V) -> bool,
+    ) -> Option<Vec<u8>> {
+        let first = self.leaf(start).map_or(start, |(bound, _)| bound).to_vec();
+        let (mut left, mut next, mut thinned) = (budget, None, Vec::new());
+        for (bound, leaf) in self.leaves.range_mut::<[u8], _>((Included(&*first), Unbounded)) {
+            let (mut at, before) = (leaf.place(start), leaf.len());
+            while at < leaf.len() && left > 0 {
+                left -= 1;
+                if keep(&leaf.keys[leaf.span(at)], &mut leaf.values[at]) {
+                    at += 1;
+                } else {
+                    leaf.remove(at);
+                }
+            }
+            if leaf.len() < before {
+                self.len -= before - leaf.len();
+                thinned.push(bound.clone());
+            }
+            if at < leaf.len() {
+                next = Some(leaf.key(at).to_vec());
+                break;
+            }
+        }
+        thinned.into_iter().for_each(|bound| self.merge(bound));
+        next
+    }
+
+    /// Gives back the room of a leaf that has lost keys: what is left joins the leaf before, if it fits.
+    fn merge(&mut self, bound: Box<[u8]>) {
+        let Some(mut leaf) = self.leaves.remove(&bound).filter(|leaf| leaf.len() > 0) else {
+            return;
+        };
+        match self.leaf_mut(&bound) {
+            Some(before) if fits(before.len() + leaf.len(), before.keys.len() + leaf.keys.len()) => before.append(leaf),
+            _ => {
+                leaf.shrink();
+                self.leaves.insert(bound, leaf);
+            }
+        }
+    }
+
+    /// The leaf that a key belongs into, with its lower bound.
+    fn leaf(&self, key: &[u8]) -> Option<(&[u8], &Leaf<V>)> {
+        let mut below = self.leaves.range::<[u8], _>((Unbounded, Included(key)));
+        below.next_back().map(|(bound, leaf)| (&**bound, leaf))
+    }
+
+    fn leaf_mut(&mut self, key: &[u8]) -> Option<&mut Leaf<V>> {
+        let mut below = self.leaves.range_mut::<[u8], _>((Unbounded, Included(key)));
+        below.next_back().map(|(_, leaf)| leaf)
+    }
+}
+
+/// Whether one leaf may hold so many keys of so many bytes together.
+fn fits(keys: usize, bytes: usize) -> bool {
+    keys <= 1 || keys <= LEAF_KEYS && bytes <= LEAF_BYTES
+}
+
+fn make_room<T>(items: &mut Vec<T>, more: usize) {
+    if items.capacity() - items.len() < more {
+        items.reserve_exact(more.max(items.len() / GROWTH));
+    }
+}
+
+/// Neighbouring keys, ascending, and their values.
+struct Leaf<V> {
+    keys: Vec<u8>,
+    /// Where in `keys` each one ends.
+    ends: Vec<usize>,
+    values: Vec<V>,
+}
+
+impl<V> Default for Leaf<V> {
+    fn default() -> Self {
+        Self {
+            keys: Vec::new(),
+            ends: Vec::new(),
+            values: Vec::new(),
+        }
+    }
+}
+
+impl<V> Leaf<V> {
+    fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    fn start(&self, at: usize) -> usize {
+        at.checked_sub(1).map_or(0, |before| self.ends[before])
+    }
+
+    fn span(&self, at: usize) -> std::ops::Range<usize> {
+        self.start(at)..self.ends[at]
+    }
+
+    fn key(&self, at: usize) -> &[u8] {
+        &self.keys[self.span(at)]
+    }
+
+    /// Where a key is, or else where it would be.
+    fn find(&self, key: &[u8]) -> Result<usize, usize> {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.key(middle).cmp(key) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => high = middle,
+            }
+        }
+        Err(low)
+    }
+
+    fn place(&self, key: &[u8]) -> usize {
+        let (Ok(at) | Err(at)) = self.find(key);
+        at
+    }
+
+    fn entries(&self, from: usize) -> impl Iterator<Item = (&[u8], &V)> {
+        (from..self.len()).map(|at| (self.key(at), &self.values[at]))
+    }
+
+    fn insert(&mut self, at: usize, key: &[u8], value: V) {
+        make_room(&mut self.keys, key.len());
+        make_room(&mut self.ends, 1);
+        make_room(&mut self.values, 1);
+        let start = self.start(at);
+        self.keys.extend_from_slice(key);
+        self.keys[start..].rotate_right(key.len());
+        self.ends.insert(at, start);
+        self.ends[at..].iter_mut().for_each(|end| *end += key.len());
+        self.values.insert(at, value);
+    }
+
+    fn remove(&mut self, at: usize) {
+        let bytes = self.keys.drain(self.span(at)).len();
+        self.ends.remove(at);
+        self.ends[at..].iter_mut().for_each(|end| *end -= bytes);
+        self.values.remove(at);
+    }
+
+    /// Halves it until all parts are within their bounds, and answers those that were cut off.
+    fn split(&mut self) -> Vec<Self> {
+        let mut parts = Vec::new();
+        while !fits(self.len(), self.keys.len()) {
+            let at = self.len() / 2;
+            let start = self.start(at);
+            let mut upper = Self {
+                keys: self.keys.split_off(start),
+                ends: self.ends.drain(at..).map(|end| end - start).collect(),
+                values: self.values.split_off(at),
+            };
+            self.shrink();
+            parts.extend(upper.split());
+            parts.push(upper);
+        }
+        parts
+    }
+
+    fn append(&mut self, upper: Self) {
+        let start = self.keys.len();
+        self.keys.extend(upper.keys);
+        self.ends.extend(upper.ends.iter().map(|end| start + end));
+        self.values.extend(upper.values);
+        self.shrink();
+    }
+
+    fn shrink(&mut self) {
+        // Not `shrink_to_fit`: allocators leave a block where it is, and as large, unless less than half of it is still wanted.
+        fn moved<T>(items: &mut Vec<T>) {
+            let mut exact = Vec::with_capacity(items.len());
+            exact.append(items);
+            *items = exact;
+        }
+        moved(&mut self.keys);
+        moved(&mut self.ends);
+        moved(&mut self.values);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Insert(Vec<Vec<u8>>),
+        /// Of so many keys from one on, those stay whose value is a multiple of a number.
+        Retain(Vec<u8>, usize, u32),
+    }
+
+    /// Keys that are equal or begin alike, the empty one, and some that fill a leaf alone.
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        let padding = prop_oneof![200 => Just(0), 1 => 0..2 * LEAF_BYTES];
+        (vec(0..5_u8, 0..7), padding).prop_map(|(key, padding)| [key, vec![2; padding]].concat())
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        prop_oneof![
+            vec(key(), 1..300).prop_map(Step::Insert),
+            (key(), 0..400_usize, 1..80_u32).prop_map(|(start, budget, each)| Step::Retain(start, budget, each)),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn it_answers_as_the_standard_map_does(steps in vec((step(), key()), 1..12)) {
+            let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
+            let mut values = 1_u32..;
+            for (step, asked) in steps {
+                match step {
+                    Step::Insert(keys) => for (key, value) in keys.into_iter().zip(&mut values) {
+                        map.insert(&key, value);
+                        model.insert(key, value);
+                    },
+                    Step::Retain(start, budget, each) => {
+                        let mut shown = Vec::new();
+                        let next = map.retain_from(&start, budget, |key, value| {
+                            shown.push(key.to_vec());
+                            value.is_multiple_of(each)
+                        });
+                        let mut keys = model.range(start..).map(|(key, _)| key.clone());
+                        prop_assert_eq!(&shown, &Vec::from_iter(keys.by_ref().take(budget)));
+                        prop_assert_eq!(next, keys.next());
+                        model.retain(|key, value| value.is_multiple_of(each) || shown.binary_search(key).is_err());
+                    }
+                }
+                prop_assert_eq!(map.len(), model.len());
+                prop_assert_eq!(map.get_mut(&asked), model.get_mut(&asked));
+                prop_assert!(model.iter().all(|(key, value)| map.get(key) == Some(value)));
+                let wanted = model.range(asked.clone()..).map(|(key, value)| (key.as_slice(), value));
+                prop_assert!(map.iter_from(&asked).eq(wanted));
+                prop_assert!(map.leaves.values().all(|leaf| leaf.len() > 0 && fits(leaf.len(), leaf.keys.len())));
+            }
+        }
+    }
+
+    #[test]
+    fn little_room_is_unused_in_whatever_order_keys_come_and_go() {
+        const KEYS: u64 = 20_000;
+        let check = |map: &KeyMap<u64>, what: &str| {
+            let room: usize = map.leaves.values().map(|leaf| leaf.values.capacity()).sum();
+            let (keys, leaves) = (map.len(), map.leaves.len());
+            assert!(room <= keys + keys / GROWTH, "{what}: room for {room}, {keys} keys");
+            assert!(
+                leaves <= 2 * keys / LEAF_KEYS + 1,
+                "{what}: {leaves} leaves, {keys} keys"
+            );
+        };
+        for (order, stride) in [("ascending", 1), ("descending", KEYS - 1), ("scattered", 7919)] {
+            let mut map = KeyMap::default();
+            (0..KEYS).for_each(|n| map.insert(&(n * stride % KEYS).to_be_bytes(), n));
+            check(&map, order);
+            map.retain_from(&[], usize::MAX, |_, n| n.is_multiple_of(50));
+            check(&map, &format!("{order}, thinned"));
+        }
+    }
+}
