@@ -9,6 +9,7 @@ mod connections;
 mod deadline;
 mod door;
 mod election;
+mod executor;
 mod health;
 mod kv;
 mod lease;

@@ -3,6 +3,7 @@
 //! Not by tonic's own server: that writes each frame of each answer by itself, and what costs most of a small call is the system
 //! calls at both ends.
 
+use super::executor::{Intake, Running};
 use super::pages::{Pages, WithPages};
 use super::wire::{AnyWire, Client};
 use super::{Service, Services};
@@ -12,9 +13,11 @@ use hanse_runtime::cork::Cork;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -31,8 +34,8 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 /// For the answer.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn http() -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+fn http(intake: Intake) -> auto::Builder<Intake> {
+    let mut builder = auto::Builder::new(intake);
     builder.http1().timer(TokioTimer::new());
     builder
         .http2()
@@ -92,12 +95,15 @@ async fn connection(wire: AnyWire, calls: Result<WithPages, String>, closing: Ca
             }
         }
     });
-    let http = http();
+    let mut running = Running::default();
+    let http = http(running.intake());
     let served = http.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(served);
-    tokio::select! {
-        done = cork.drive(served.as_mut()) => return done,
-        () = closing.cancelled() => served.as_mut().graceful_shutdown(),
+    let mut both = poll_fn(|context| running.poll(served.as_mut(), context));
+    if let Some(done) = closing.run_until_cancelled(cork.drive(Pin::new(&mut both))).await {
+        return done;
     }
-    cork.drive(served).await
+    served.as_mut().graceful_shutdown();
+    let mut both = poll_fn(|context| running.poll(served.as_mut(), context));
+    cork.drive(Pin::new(&mut both)).await
 }
