@@ -420,6 +420,18 @@ async fn what_was_not_sent_may_be_repeated_and_what_was_lost_may_not() {
 }
 
 #[tokio::test]
+async fn bursts_of_requests_find_the_connections_of_those_before() {
+    const BURST: usize = 32;
+    let setup = setup().await;
+    let get = async |_| text(setup.proxy.request(setup.get("/a"), empty_body()).await).await;
+    for _ in 0..10 {
+        assert_eq!(futures::future::join_all((0..BURST).map(get)).await, ["hello"; BURST]);
+    }
+    // A connection may become free a moment after its answer was read.
+    assert!(setup.connections() <= 2 * BURST, "{} handshakes", setup.connections());
+}
+
+#[tokio::test]
 async fn nothing_gets_to_an_api_server_that_is_not_open_yet() {
     let setup = setup().await;
     let (_, pki) = tenant_keys(setup.now);

@@ -35,8 +35,8 @@ use tokio_util::sync::CancellationToken;
 const CONNECT: Duration = Duration::from_secs(5);
 /// Most connections to one API server: watches and calls together.
 const CONNECTIONS_MAX: usize = 2000;
-/// Idle connections that are kept.
-const IDLE_MAX: usize = 8;
+/// Idle connections that are kept. With fewer than a controller has requests at once, each of its bursts pays for handshakes.
+const IDLE_MAX: usize = 64;
 /// Most headers in an answer.
 const HEADERS_MAX: usize = 1000;
 
