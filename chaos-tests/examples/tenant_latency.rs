@@ -1,14 +1,19 @@
-//! What the way through the gateway costs: the same requests to one tenant's API server through a context that
-//! `hanse connect` made, straight to it with the keys that its agent keeps, and through an nginx that only ends TLS and
-//! begins it anew, in turns, in one run.
+//! What the way through the gateway costs: the same requests to one tenant's API server by several ways, in turns, in one run.
+//!
+//! - *direct*: straight to it with keys that its agent keeps, in the name of the caller. The API server has the same work as behind the
+//!   gateway: impersonation, the caller's roles, his turn in its queues. The other ways are told as what they take more than this one.
+//! - *gateway*: through a context that `hanse connect` made.
+//! - *nginx*: as *direct*, through an nginx that only ends TLS and begins it anew.
+//! - *master*: straight to it as one of `system:masters`, for whom the API server skips that work.
 //!
 //! ```text
+//! cargo xtask bench gateway
 //! cargo run --release -p hanse-chaos-tests --example tenant_latency -- HOME CONTEXT [REQUESTS [NGINX]]
 //! ```
 //!
-//! HOME is the installation's, NGINX the program; without it there are two ways. The kubeconfig is found as kubectl does. One client for
+//! HOME is the installation's, NGINX the program; without it that way is left out. The kubeconfig is found as kubectl does. One client for
 //! each way, with as many connections as there are requests at once. Processor time is that of nginx and of everything that Hanse
-//! runs for the installation, the store included, while only one way is used: a way costs what it takes more than the straight one.
+//! runs for the installation, the store included, while only one way is used.
 
 #![allow(missing_docs, reason = "a program")]
 
@@ -17,10 +22,15 @@ use futures::future::try_join_all;
 use hanse_chaos_tests::bench::pauses::Pauses;
 use hanse_chaos_tests::bench::usage::cpu;
 use hanse_chaos_tests::processes::holding;
+use http::{HeaderName, HeaderValue};
+use k8s_openapi::api::authentication::v1::{SelfSubjectReview, UserInfo};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom as _;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Child, Command};
@@ -110,13 +120,48 @@ fn config_map(name: &str) -> ConfigMap {
     map
 }
 
-async fn client(kubeconfig: Kubeconfig, context: Option<&str>) -> Result<Client> {
+type Headers = Vec<(HeaderName, HeaderValue)>;
+
+/// A client that sends `headers` with each request.
+async fn client(kubeconfig: Kubeconfig, context: Option<&str>, headers: Headers) -> Result<Client> {
     let options = KubeConfigOptions {
         context: context.map(str::to_owned),
         ..Default::default()
     };
     let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
-    Client::try_from(config.context("use the kubeconfig")?).context("make a client")
+    let mut config = config.context("use the kubeconfig")?;
+    config.headers = headers;
+    Client::try_from(config).context("make a client")
+}
+
+/// Who the API server takes the caller for.
+async fn who(client: &Client) -> Result<UserInfo> {
+    let reviews: Api<SelfSubjectReview> = Api::all(client.clone());
+    let review = reviews
+        .create(&PostParams::default(), &SelfSubjectReview::default())
+        .await;
+    let status = review.context("ask who the caller is")?.status;
+    status
+        .and_then(|status| status.user_info)
+        .context("the review names nobody")
+}
+
+/// Headers by which a request runs as `user`.
+fn impersonating(user: UserInfo) -> Result<Headers> {
+    let mut told = vec![
+        ("user".to_owned(), Vec::from_iter(user.username)),
+        ("uid".to_owned(), Vec::from_iter(user.uid)),
+        ("group".to_owned(), user.groups.unwrap_or_default()),
+    ];
+    let extra = user.extra.into_iter().flatten();
+    told.extend(extra.map(|(key, values)| (format!("extra-{}", key.replace('/', "%2f")), values)));
+    let mut headers = Headers::new();
+    for (name, values) in told {
+        for value in values {
+            headers.push((format!("impersonate-{name}").parse()?, value.parse()?));
+        }
+    }
+    Ok(headers)
 }
 
 async fn cluster_id(client: &Client) -> Result<String> {
@@ -147,7 +192,7 @@ async fn direct(home: &Path, wanted: &str) -> Result<Kubeconfig> {
             let Ok(kubeconfig) = Kubeconfig::read_from(&path) else {
                 continue;
             };
-            let client = client(kubeconfig.clone(), None).await?;
+            let client = client(kubeconfig.clone(), None, Headers::new()).await?;
             // One that does not run is not the one.
             if cluster_id(&client).await.is_ok_and(|id| id == wanted) {
                 return Ok(kubeconfig);
@@ -233,12 +278,15 @@ async fn in_turns(ways: &[Way], work: Work<'_>) -> Result<Vec<Vec<(Instant, Dura
         for (way, name) in ways.iter().zip(&names) {
             sides.push(Side::new(&way.client, work.namespace, name).await?);
         }
+        let mut order = Vec::from_iter(0..ways.len());
+        let mut rng = SmallRng::seed_from_u64(number as u64);
         for turn in 0..WARM_UP + each {
             if turn == WARM_UP {
                 sides.iter_mut().for_each(|side| side.times.clear());
             }
-            for which in 0..ways.len() {
-                let which = (which + turn) % ways.len();
+            // What one way leaves to be done must not always be in the time of the same other one.
+            order.shuffle(&mut rng);
+            for &which in &order {
                 sides[which].ask(work.kind, &names[which]).await?;
             }
         }
@@ -311,7 +359,10 @@ async fn main() -> Result<()> {
     let requests = args.next().map_or(Ok(REQUESTS), |text| text.parse()).context(usage)?;
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     ensure!(provider.install_default().is_ok(), "a TLS provider is set already");
-    let gateway = client(Kubeconfig::read().context("read the kubeconfig")?, Some(&context)).await?;
+    let kubeconfig = Kubeconfig::read().context("read the kubeconfig")?;
+    let gateway = client(kubeconfig, Some(&context), Headers::new()).await?;
+    let caller = who(&gateway).await?;
+    let as_caller = impersonating(caller.clone())?;
     let straight = direct(Path::new(&home), &cluster_id(&gateway).await?).await?;
     let way = |name, client| Way { name, client };
     let ours = holding(&home).into_iter().filter(|(_, line)| line.contains("hanse "));
@@ -319,17 +370,23 @@ async fn main() -> Result<()> {
         .filter_map(|(process, _)| u32::try_from(process.pid).ok())
         .collect();
     let mut ways = vec![
-        way("direct", client(straight.clone(), None).await?),
+        way("direct", client(straight.clone(), None, as_caller.clone()).await?),
         way("gateway", gateway),
     ];
+    let taken_for = who(&ways[0].client).await?;
+    ensure!(
+        taken_for == caller,
+        "straight, the caller is {taken_for:?}, not {caller:?}"
+    );
     // Runs until the end of all.
     let mut beside = None;
     if let Some(program) = args.next() {
         let (nginx, through) = Nginx::start(&program, &straight)?;
-        ways.push(way("nginx", client(through, None).await?));
+        ways.push(way("nginx", client(through, None, as_caller).await?));
         processes.push(nginx.child.id());
         beside = Some(nginx);
     }
+    ways.push(way("master", client(straight, None, Headers::new()).await?));
     let namespaces: Api<Namespace> = Api::all(ways[0].client.clone());
     let mut namespace = Namespace::default();
     let name = format!("tenant-latency-{}", std::process::id());

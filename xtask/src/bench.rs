@@ -2,13 +2,17 @@
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use crate::kube_tools::{Apart, Versions, folder, go_build};
 use crate::step::Step;
-use crate::{load, root};
+use crate::{kube_tools, load, packages, release, root};
+
+/// Leads to the gateway of the region that a new installation puts its first tenant cluster in, past the front door of this machine.
+const CONTEXT: &str = "hanse_demo_default_ap";
 
 /// Loads both stores in turns; `args` are the load's own.
 pub(crate) fn store(args: &[String]) -> Result<()> {
@@ -126,4 +130,39 @@ pub(crate) fn api_load(hanse: &Path, out: &Path, args: impl IntoIterator<Item = 
         command.arg("--out").arg(out).args(args);
         Ok(())
     })
+}
+
+/// Asks a tenant cluster straight, through the gateway and through nginx, in turns, and prints the table.
+pub(crate) fn gateway(requests: u64) -> Result<()> {
+    // Not installed unasked: Debian's package starts a web server on port 80.
+    let nginx = packages::on_path("nginx").map(|_| "nginx");
+    if nginx.is_none() {
+        eprintln!("there is no nginx on PATH, so that way is left out; on Debian: apt-get install nginx");
+    }
+    let program = load::program()?;
+    kube_tools::ensure()?;
+    let requests = requests.to_string();
+    let args = Vec::from_iter(std::iter::once(requests.as_str()).chain(nginx));
+    gateway_load(&program, &release::target_dir()?.join("bench-gateway"), &args)
+}
+
+/// The same with `hanse`, on a whole installation in `scratch` that is removed afterwards; `args` are the load's last ones.
+pub(crate) fn gateway_load(hanse: &Path, scratch: &Path, args: &[&str]) -> Result<()> {
+    let latency = load::build("tenant_latency")?;
+    let home = scratch.join("home");
+    let run = |program: &Path, args: &[&str]| -> Result<()> {
+        let mut command = Command::new(program);
+        command.args(args).env("HANSE_HOME", &home);
+        command.env("HANSE_CONFIG", scratch.join("config.toml"));
+        let status = command.env("KUBECONFIG", scratch.join("kubeconfig")).status();
+        let status = status.with_context(|| format!("start {}", program.display()))?;
+        ensure!(status.success(), "{} {args:?} failed: {status}", program.display());
+        Ok(())
+    };
+    let place = home.to_str().context("the target folder's name is not UTF-8")?;
+    let loaded = run(hanse, &["up", "--address-block", "99"])
+        .and_then(|()| run(hanse, &["connect", "demo"]))
+        .and_then(|()| run(&latency, &[&[place, CONTEXT], args].concat()));
+    // Whatever happened: nothing stays behind, and a program that counts what it does writes that down when it ends.
+    loaded.and(run(hanse, &["down", "--delete"]))
 }

@@ -90,6 +90,12 @@ enum Bench {
     },
     /// The management API beside kube-apiserver on etcd: the same load in turns
     Api(bench::ApiOptions),
+    /// What gateway and tunnel add to a request to a tenant cluster, beside nginx; prints a table
+    Gateway {
+        /// Requests of each kind by each way
+        #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(100..=100_000))]
+        requests: u64,
+    },
 }
 
 fn main() -> ExitCode {
@@ -114,6 +120,9 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Bench {
             what: Bench::Api(options),
         } => bench::api(&options)?,
+        Task::Bench {
+            what: Bench::Gateway { requests },
+        } => bench::gateway(requests)?,
         Task::EtcdSuite { pattern } => etcd_suite::run(pattern.as_deref())?,
         Task::ApiDocs => api_docs::write()?,
         Task::Soak(options) => soak::run(&options)?,
@@ -179,6 +188,7 @@ mod tests {
             &["bench", "api", "--watchers", "many"],
             &["bench", "api", "--rate", "0"],
             &["bench", "api", "--nodes", "2"],
+            &["bench", "gateway", "--requests", "0"],
         ] {
             let parsed = Cli::try_parse_from([&["xtask"], wrong].concat());
             assert!(parsed.is_err(), "{wrong:?} was taken");

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::step::Step;
-use crate::{bench, cargo, kube_tools, load, packages, release, rocksdb, root};
+use crate::{bench, cargo, kube_tools, packages, release, rocksdb, root};
 
 /// Requests of each kind to a tenant cluster.
 const REQUESTS: &str = "300";
@@ -28,7 +28,7 @@ pub(crate) fn record() -> Result<()> {
     let out = scratch.join("out");
     bench::store_load(&program, &out, ["--runs=1", "--seconds=1", "--kills=0", "--keys=0"])?;
     bench::api_load(&program, &out, ["--runs=1", "--seconds=1"])?;
-    gateway(&program, &scratch)?;
+    bench::gateway_load(&program, &scratch, &[REQUESTS])?;
     let step = Step::start("profile", "merging the counts");
     let merged = scratch.join("hanse.profdata");
     let mut merge = Command::new(merge);
@@ -49,27 +49,6 @@ fn counting(scratch: &Path, counts: &Path) -> Result<PathBuf> {
     step.run(build.arg("--target-dir").arg(scratch).current_dir(root()))?;
     step.finish("built");
     Ok(scratch.join("release/hanse"))
-}
-
-/// Requests to a tenant cluster of a whole installation, which is removed afterwards.
-fn gateway(program: &Path, scratch: &Path) -> Result<()> {
-    let latency = load::build("tenant_latency")?;
-    let home = scratch.join("home");
-    let run = |program: &Path, args: &[&str]| -> Result<()> {
-        let mut command = Command::new(program);
-        command.args(args).env("HANSE_HOME", &home);
-        command.env("HANSE_CONFIG", scratch.join("config.toml"));
-        let status = command.env("KUBECONFIG", scratch.join("kubeconfig")).status();
-        let status = status.with_context(|| format!("start {}", program.display()))?;
-        ensure!(status.success(), "{} {args:?} failed: {status}", program.display());
-        Ok(())
-    };
-    let place = home.to_str().context("the target folder's name is not UTF-8")?;
-    let loaded = run(program, &["up", "--address-block", "99"])
-        .and_then(|()| run(program, &["connect", "demo"]))
-        .and_then(|()| run(&latency, &[place, "hanse_demo_default", REQUESTS]));
-    // Whatever happened: nothing stays behind, and the counts are written when processes end.
-    loaded.and(run(program, &["down", "--delete"]))
 }
 
 /// The program that merges counts. It comes with the compiler, for whoever asks for it.

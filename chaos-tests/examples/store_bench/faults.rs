@@ -3,7 +3,7 @@
 use crate::works::{fill, put};
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::bench::Figures;
-use hanse_chaos_tests::bench::usage::{Used, memory_mib};
+use hanse_chaos_tests::bench::usage::{Used, during, memory_mib};
 use hanse_chaos_tests::store_cluster::{Cluster, Peer, Programs};
 use hanse_state::pb::kv_client::KvClient;
 use serde::{Deserialize, Serialize};
@@ -63,13 +63,16 @@ async fn resumes(cluster: &Cluster, member: usize) -> Result<()> {
 pub struct Bulk {
     pub keys: u64,
     pub memory_mib: u64,
+    /// The most while they were written: what is resident afterwards depends on when memory was last written out.
+    pub peak_mib: u64,
     pub restart_seconds: f64,
 }
 
 /// Fills one node, looks at its memory, kills it and starts it again.
 pub async fn bulk(peer: Peer, programs: &Programs, keys: u64) -> Result<Bulk> {
     let mut cluster = Cluster::start(peer, programs, 1).await?;
-    fill(&cluster, "/bulk/", keys).await?;
+    let (filled, used) = during(&cluster.processes(), fill(&cluster, "/bulk/", keys)).await;
+    filled?;
     let memory_mib = memory_mib(&cluster.processes());
     cluster.kill(0)?;
     let begun = Instant::now();
@@ -78,6 +81,7 @@ pub async fn bulk(peer: Peer, programs: &Programs, keys: u64) -> Result<Bulk> {
     Ok(Bulk {
         keys,
         memory_mib,
+        peak_mib: used.memory_mib,
         restart_seconds: begun.elapsed().as_secs_f64(),
     })
 }

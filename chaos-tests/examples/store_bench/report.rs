@@ -98,8 +98,8 @@ impl Report {
         }
         if let Some((etcd, ours)) = &self.bulk {
             text.push_str(&format!(
-                "\nOne node with {} keys: {} / {} MiB resident; {:.1} / {:.1} s from its start after `kill -9` to the first acknowledged write.\n",
-                ours.keys, ours.memory_mib, etcd.memory_mib, ours.restart_seconds, etcd.restart_seconds
+                "\nOne node with {} keys: {} / {} MiB resident, at most {} / {} while they were written; {:.1} / {:.1} s from its start after `kill -9` to the first acknowledged write.\n",
+                ours.keys, ours.memory_mib, etcd.memory_mib, ours.peak_mib, etcd.peak_mib, ours.restart_seconds, etcd.restart_seconds
             ));
         }
     }
