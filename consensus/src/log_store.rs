@@ -114,7 +114,7 @@ impl LogStore {
         } = self.inner.as_ref();
         let prefix = group.prefix();
         let mut cursor = engine
-            .cursor(Cf::Log, &prefix, &prefix_end(&prefix))
+            .sweep(Cf::Log, &prefix, &prefix_end(&prefix))
             .map_err(StoreError::from)?;
         while let Some((key, value)) = cursor.current() {
             if let Some((_, index)) = key.split_last_chunk() {

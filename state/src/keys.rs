@@ -174,6 +174,11 @@ pub(crate) fn split_version_key(rest: &[u8]) -> Option<(Bytes, i64)> {
     if tail[..2] != [0, 0] {
         return None;
     }
+    let revision = (!revision).cast_signed();
+    // So nearly all are, and a start reads every one.
+    if !escaped.contains(&0) {
+        return Some((Bytes::copy_from_slice(escaped), revision));
+    }
     let mut key = Vec::with_capacity(escaped.len());
     let mut bytes = escaped.iter();
     while let Some(&byte) = bytes.next() {
@@ -182,7 +187,7 @@ pub(crate) fn split_version_key(rest: &[u8]) -> Option<(Bytes, i64)> {
             return None;
         }
     }
-    Some((key.into(), (!revision).cast_signed()))
+    Some((key.into(), revision))
 }
 
 /// Key in family `rev` of one event.

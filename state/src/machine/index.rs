@@ -233,7 +233,7 @@ impl Index {
             others.push(latest);
             History::Many(others)
         };
-        self.keys.insert(key, history);
+        self.keys.push(key, history);
     }
 
     /// Every key with all its versions, oldest first.

@@ -64,6 +64,27 @@ impl<V> KeyMap<V> {
         self.len += 1;
     }
 
+    /// The same, without a search where the key is above all others: for keys that come in order.
+    pub(crate) fn push(&mut self, key: &[u8], value: V) {
+        let last = self.leaves.last_entry().map(|last| last.into_mut());
+        let Some(last) = last.filter(|last| last.key(last.len() - 1) < key) else {
+            return self.insert(key, value);
+        };
+        if fits(last.len() + 1, last.keys.len() + key.len()) {
+            last.insert(last.len(), key, value);
+        } else {
+            // It will hold about as much as its neighbour.
+            let mut next = Leaf {
+                keys: Vec::with_capacity(last.keys.len().min(LEAF_BYTES)),
+                ends: Vec::with_capacity(last.len()),
+                values: Vec::with_capacity(last.len()),
+            };
+            next.insert(0, key, value);
+            self.leaves.insert(key.into(), next);
+        }
+        self.len += 1;
+    }
+
     /// All entries from `start` on, ascending.
     pub(crate) fn iter_from<'a>(&'a self, start: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a V)> {
         let first = self.leaf(start).map(|(_, leaf)| leaf.entries(leaf.place(start)));
@@ -262,12 +283,15 @@ impl<V> Leaf<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::collection::vec;
+    use proptest::collection::{btree_set, vec};
     use proptest::prelude::*;
+    use std::collections::BTreeSet;
 
     #[derive(Clone, Debug)]
     enum Step {
         Insert(Vec<Vec<u8>>),
+        /// In order, whatever is there already.
+        Push(BTreeSet<Vec<u8>>),
         /// Of so many keys from one on, those stay whose value is a multiple of a number.
         Retain(Vec<u8>, usize, u32),
     }
@@ -281,6 +305,7 @@ mod tests {
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             vec(key(), 1..300).prop_map(Step::Insert),
+            btree_set(key(), 1..300).prop_map(Step::Push),
             (key(), 0..400_usize, 1..80_u32).prop_map(|(start, budget, each)| Step::Retain(start, budget, each)),
         ]
     }
@@ -294,6 +319,10 @@ mod tests {
                 match step {
                     Step::Insert(keys) => for (key, value) in keys.into_iter().zip(&mut values) {
                         map.insert(&key, value);
+                        model.insert(key, value);
+                    },
+                    Step::Push(keys) => for (key, value) in keys.into_iter().zip(&mut values) {
+                        map.push(&key, value);
                         model.insert(key, value);
                     },
                     Step::Retain(start, budget, each) => {

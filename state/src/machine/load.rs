@@ -153,7 +153,7 @@ impl Versions<'_> {
     }
 }
 
-/// Reads in this thread and, if it is more than a batch, fills memory in another: each takes about half of the time.
+/// Reads in this thread and, if it is more than a batch, fills memory in another.
 fn load_versions(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces, revision: i64) -> Result<(), StoreError> {
     let from = group.prefix();
     let mut versions = Versions {
