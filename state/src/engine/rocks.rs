@@ -5,6 +5,7 @@
 
 use super::{BatchOp, Cf, Cursor, Engine, EngineError, Reader, WriteBatch, manifest};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DB, DBCompressionType,
     DBRawIteratorWithThreadMode, DBRecoveryMode, ErrorKind, LogLevel, Options, ReadOptions, SnapshotWithThreadMode,
@@ -53,6 +54,8 @@ pub struct RocksEngine {
     db: DB,
     sync: WriteOptions,
     no_sync: WriteOptions,
+    /// Held while the mark is written: two writers would share its temporary file.
+    marking: Mutex<()>,
 }
 
 impl std::fmt::Debug for RocksEngine {
@@ -125,6 +128,7 @@ impl RocksEngine {
             db,
             sync,
             no_sync: WriteOptions::default(),
+            marking: Mutex::default(),
         };
         engine.settle()?;
         Ok(engine)
@@ -344,6 +348,7 @@ impl Engine for RocksEngine {
     }
 
     fn settle(&self) -> Result<(), EngineError> {
+        let _alone = self.marking.lock();
         let settled = manifest::settle(self.db.path());
         settled.map_err(|error| EngineError::Write(format!("the mark of the list of files: {error}")))
     }
@@ -371,6 +376,27 @@ impl Engine for RocksEngine {
 mod tests {
     use super::*;
     use std::fs;
+
+    /// Both Raft groups of a server do so. A mark that is not whole when the process is killed makes its store count as damaged.
+    #[test]
+    fn threads_that_settle_at_once_leave_a_whole_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
+        for _ in 0..20 {
+            let mut batch = WriteBatch::new();
+            batch.put(Cf::Rev, "a", "1");
+            engine.write(batch, false).unwrap();
+            engine.db.flush_cf(&engine.family(Cf::Rev).unwrap()).unwrap();
+            std::thread::scope(|threads| {
+                for _ in 0..4 {
+                    threads.spawn(|| {
+                        engine.settle().unwrap();
+                        assert_eq!(manifest::fault(dir.path()).unwrap(), None);
+                    });
+                }
+            });
+        }
+    }
 
     #[test]
     fn a_look_at_everything_does_not_have_it_written_anew() {

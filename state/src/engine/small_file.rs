@@ -24,7 +24,7 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Puts `text`, whole lines, in the place of what the file says, durably.
+/// Puts `text`, whole lines, in the place of what the file says, durably. For one caller at a time.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
     let fresh = path.with_extension("new");
     let mut file = File::create(&fresh)?;
