@@ -6,6 +6,7 @@
 use crate::codec::{self, pb};
 use crate::exchange::{Exchange, Unanswered};
 use crate::high_water::HighWater;
+use crate::log_ends::LogEnds;
 use crate::peers::{Lane, Peers, RECONNECT, RaftClient};
 use crate::snapshot::{Pace, SnapshotData, Transfer};
 use crate::snapshot_sender::{Sender, Snapshots, stands_still};
@@ -35,6 +36,7 @@ pub struct NetworkFactory {
     peers: Peers,
     group: GroupId,
     on_disk: Arc<HighWater>,
+    ends: Arc<LogEnds>,
     snapshots: Snapshots,
 }
 
@@ -45,6 +47,7 @@ impl NetworkFactory {
             peers,
             group,
             on_disk,
+            ends: Arc::default(),
             snapshots,
         }
     }
@@ -57,6 +60,7 @@ impl NetworkFactory {
             member: member.clone(),
             lane,
             on_disk: Arc::clone(&self.on_disk),
+            ends: Arc::clone(&self.ends),
             beats: Arc::default(),
             snapshots: self.snapshots.clone(),
         }
@@ -84,6 +88,7 @@ pub struct PeerNetwork {
     member: Member,
     lane: Lane,
     on_disk: Arc<HighWater>,
+    ends: Arc<LogEnds>,
     /// openraft makes a stream for every heartbeat; they all go over this one.
     beats: Arc<Exchange<pb::AppendRequest, tonic::Streaming<pb::AppendReply>>>,
     snapshots: Snapshots,
@@ -172,7 +177,9 @@ impl NetVote<TypeConfig> for PeerNetwork {
         let reply = self
             .call(RPCTypes::Vote, option.soft_ttl(), client.vote(request))
             .await?;
-        codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))
+        let reply = codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))?;
+        self.ends.note(self.target, &rpc, &reply);
+        Ok(reply)
     }
 
     async fn pre_vote(
@@ -277,6 +284,9 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 let reply = network.beat(first, limit).await?;
                 let answer: BoxStream<'s, _> = Box::pin(futures::stream::iter([append_result(reply)]));
                 return Ok(answer);
+            }
+            if let Some(matched) = network.ends.answer(network.target, &first) {
+                return Ok(futures::stream::iter([Ok(Ok(Some(matched)))]).boxed());
             }
             let input = futures::stream::iter([first]).chain(input);
             let mut client = network.client(network.lane)?;

@@ -1,7 +1,7 @@
 //! Connections to the other servers, shared by all groups.
 //!
 //! Two go to every server: one for what must never wait (heartbeats, votes, reads, forwarded writes), one for log replication and
-//! snapshots.
+//! snapshots. A third is made when a leader seems gone.
 
 use crate::codec::pb;
 use crate::config::{NodeConfig, Settings};
@@ -42,12 +42,16 @@ pub enum Lane {
     Control,
     /// Large, may be slow.
     Bulk,
+    /// To find out whether the server is there. Calls on a lost connection dial one after the other, a round trip each, so this
+    /// question must not queue behind the writes and reads that want a dead leader.
+    Probe,
 }
 
 struct Peer {
     member: Member,
     control: Channel,
     bulk: Channel,
+    probe: Channel,
 }
 
 /// Connections to the other servers. Cheap to clone.
@@ -220,12 +224,14 @@ impl Peers {
                     member: member.clone(),
                     control: connect()?,
                     bulk: connect()?,
+                    probe: connect()?,
                 },
             );
         }
         let channel = peers.get(&id).map(|peer| match lane {
             Lane::Control => peer.control.clone(),
             Lane::Bulk => peer.bulk.clone(),
+            Lane::Probe => peer.probe.clone(),
         });
         channel.ok_or_else(|| no_address(member, "was just added"))
     }

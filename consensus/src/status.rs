@@ -13,8 +13,8 @@ use hanse_api::resources::GroupProgress;
 use hanse_runtime::clock::timeout;
 use hanse_state::machine::level::LEVEL;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
 
 type Extra = Box<dyn Fn() -> Vec<u8> + Send + Sync>;
 
@@ -110,34 +110,38 @@ pub struct MemberStatus {
 pub(crate) enum Unasked {
     /// Its machine says that nobody listens at its address.
     Refused,
+    /// The connection ended or failed before an answer. So does a load balancer say that nobody is behind it.
+    Broken,
     /// No answer in time, or another server's.
     Silent,
 }
 
 /// Asks one server how it is.
-pub(crate) async fn ask(peers: &Peers, id: NodeId, member: &Member) -> Result<pb::StatusReply, Unasked> {
-    let mut client = peers.client(id, member, Lane::Control).map_err(|_| Unasked::Silent)?;
+pub(crate) async fn ask(peers: &Peers, id: NodeId, member: &Member, lane: Lane) -> Result<pb::StatusReply, Unasked> {
+    let mut client = peers.client(id, member, lane).map_err(|_| Unasked::Silent)?;
     let ask = client.status(pb::StatusRequest {});
     match timeout(peers.clock().as_ref(), peers.settings().status_timeout, ask).await {
         Ok(Ok(reply)) if reply.get_ref().id == id => Ok(reply.into_inner()),
         Ok(Err(status)) => {
             tracing::debug!(id, %status, "no status");
-            Err(if refused(&status) {
-                Unasked::Refused
-            } else {
-                Unasked::Silent
-            })
+            Err(why_not(&status))
         }
         Ok(Ok(_)) | Err(_) => Err(Unasked::Silent),
     }
 }
 
-fn refused(status: &tonic::Status) -> bool {
-    let first = std::error::Error::source(status);
-    std::iter::successors(first, |error| error.source()).any(|error| {
-        let io = error.downcast_ref::<std::io::Error>();
-        io.is_some_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
-    })
+fn why_not(status: &tonic::Status) -> Unasked {
+    // What the other server answered itself has no source.
+    let Some(first) = std::error::Error::source(status) else {
+        return Unasked::Silent;
+    };
+    let mut causes = std::iter::successors(Some(first), |error| error.source());
+    let told = causes.find_map(|error| match error.downcast_ref::<io::Error>()?.kind() {
+        io::ErrorKind::ConnectionRefused => Some(Unasked::Refused),
+        io::ErrorKind::TimedOut => Some(Unasked::Silent),
+        _ => None,
+    });
+    told.unwrap_or(Unasked::Broken)
 }
 
 /// Asks all `members` but this server how they are, at once.
@@ -148,7 +152,7 @@ pub(crate) async fn ask_all(
     let asks: FuturesUnordered<_> = members
         .iter()
         .filter(|(id, _)| **id != peers.me())
-        .map(|(id, member)| async move { (*id, ask(peers, *id, member).await.ok()) })
+        .map(|(id, member)| async move { (*id, ask(peers, *id, member, Lane::Control).await.ok()) })
         .collect();
     asks.collect().await
 }

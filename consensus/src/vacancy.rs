@@ -3,13 +3,15 @@
 //! Raft waits while its leader is silent, because silence proves nothing. A process that was killed is not silent, though: its
 //! system closes its connections and refuses new ones. When a connection from another server is gone, this server asks at the
 //! leader's address. If nobody listens there, or whoever answers does not lead, it takes back the promise not to vote for others
-//! (the leader lease; what a leader who hands over asks for, Raft dissertation 3.10) and stands for election after a short
-//! random wait.
+//! (the leader lease; what a leader who hands over asks for, Raft dissertation 3.10) and stands for election when it is
+//! its turn. Turns, not chance: all notice at about the same moment, and random waits would have to be many round trips long to
+//! keep their votes from being split (dissertation 9.2).
 //!
 //! Nothing of Raft's safety hangs on that: a new leader needs votes, and gets none from servers that still hear the old one
 //! (pre-vote, dissertation 9.6). A machine or a line that is silent is waited for as ever.
 
 use crate::group::{Group, Leadership, role_name};
+use crate::peers::Lane;
 use crate::status::{Unasked, ask};
 use crate::types::{Member, NodeId};
 use hanse_runtime::BoxError;
@@ -60,10 +62,13 @@ async fn succeed(group: &Group, rng: &SharedRng) -> Result<(), BoxError> {
     let (Some(leader), Some(member), false) = (known.leader, &known.member, known.here) else {
         return Ok(());
     };
-    let timing = group.settings();
-    // Both are some round trips long, by the rule for `election_min`.
-    let (spread, round) = (timing.election_min / 4, timing.election_min / 2);
+    // Seven round trips or more. In a third of it, the request for votes of the one before has arrived.
+    let unit = group.settings().election_min;
+    let (turn, round) = (unit / 3, unit / 2);
+    let members = Arc::clone(&group.raft.metrics().borrow_watched().membership_config);
+    let wait = turn * ahead(members.voter_ids(), leader, group.me);
     for _ in 0..TRIES {
+        let term = group.leadership.borrow().term;
         match knock(group, leader, member).await {
             Found::Nobody => {}
             Found::Leader => return Ok(()),
@@ -72,11 +77,16 @@ async fn succeed(group: &Group, rng: &SharedRng) -> Result<(), BoxError> {
             Found::Silence => continue,
         }
         forget(group, leader).await?;
-        if another_leads(group, &known, spread.mul_f64(rng.unit())).await {
+        // Even the first gives the others a moment to take their promise back.
+        let moment = (unit / 32).mul_f64(1.0 + rng.unit());
+        if another_leads(group, &known, wait + moment).await {
             return Ok(());
         }
-        tracing::info!(group = %group.id, leader, "the leader's process is gone; this server stands for election");
-        group.raft.trigger().elect(true).await?;
+        // In a newer term somebody stands already, and would be unseated before its first heartbeat.
+        if group.leadership.borrow().term == term {
+            tracing::info!(group = %group.id, leader, "the leader's process is gone; this server stands for election");
+            group.raft.trigger().elect(true).await?;
+        }
         if another_leads(group, &known, round).await {
             return Ok(());
         }
@@ -84,10 +94,24 @@ async fn succeed(group: &Group, rng: &SharedRng) -> Result<(), BoxError> {
     Ok(())
 }
 
+/// How many of `voters` stand for election before `me`: turns go by id, round from the leader's.
+fn ahead(voters: impl Iterator<Item = NodeId>, leader: NodeId, me: NodeId) -> u32 {
+    let between = 1..me.wrapping_sub(leader);
+    voters
+        .map(|id| u32::from(between.contains(&id.wrapping_sub(leader))))
+        .sum()
+}
+
 async fn knock(group: &Group, leader: NodeId, member: &Member) -> Found {
-    let reply = match ask(&group.peers, leader, member).await {
+    let ask = || ask(&group.peers, leader, member, Lane::Probe);
+    let asked = match ask().await {
+        // That may have been a connection from before; only a new one tells.
+        Err(Unasked::Broken) => ask().await,
+        asked => asked,
+    };
+    let reply = match asked {
         Ok(reply) => reply,
-        Err(Unasked::Refused) => return Found::Nobody,
+        Err(Unasked::Refused | Unasked::Broken) => return Found::Nobody,
         Err(Unasked::Silent) => return Found::Silence,
     };
     let here = reply.groups.iter().find(|status| status.group == group.id.0);
@@ -114,4 +138,18 @@ async fn another_leads(group: &Group, known: &Leadership, limit: Duration) -> bo
     let mut leadership = group.leadership.subscribe();
     let newer = leadership.wait_for(|now| now.leader.is_some() && now.term > known.term);
     matches!(timeout(group.clock().as_ref(), limit, newer).await, Ok(Ok(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_voter_has_a_turn_of_its_own() {
+        let voters = [0, 2, 7, 9, NodeId::MAX];
+        let turns = |leader, line: [NodeId; 4]| line.map(|me| ahead(voters.into_iter(), leader, me));
+        assert_eq!(turns(7, [9, NodeId::MAX, 0, 2]), [0, 1, 2, 3]);
+        assert_eq!(turns(NodeId::MAX, [0, 2, 7, 9]), [0, 1, 2, 3]);
+        assert_eq!(turns(1, [2, 7, 9, 0]), [0, 1, 2, 4], "a leader that was about to leave");
+    }
 }

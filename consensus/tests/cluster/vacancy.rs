@@ -15,24 +15,82 @@ fn others(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
     cluster.machines.keys().copied().filter(|id| *id != leader).collect()
 }
 
-#[tokio::test]
-async fn a_killed_leader_is_not_waited_for() {
-    // By time alone, nobody would stand for election before `election_max` and `election_min` have passed.
-    let settings = Settings {
+/// By time alone, nobody would stand for election before `election_max` and `election_min` have passed.
+fn no_election_by_time() -> Settings {
+    Settings {
         election_min: SOON / 4,
         election_max: SOON,
         ..Settings::default()
-    };
-    let mut cluster = Cluster::start(3, false, settings).await;
-    for group in GROUPS {
+    }
+}
+
+/// Where chance says who stands first, two that are far apart often stand at once, and neither wins.
+#[tokio::test]
+async fn a_killed_leader_is_followed_by_the_next_in_line_in_one_election() {
+    let mut cluster = Cluster::start(3, false, no_election_by_time()).await;
+    for group in GROUPS.into_iter().cycle().take(6) {
         let leader = cluster.leader(group).await;
+        let before = cluster.store(leader, group).status();
+        let has_all = |id: &NodeId| {
+            cluster.store(*id, group).status().last_index == cluster.store(leader, group).status().last_index
+        };
+        wait_for("equal logs", || {
+            others(&cluster, leader).iter().all(has_all).then_some(())
+        })
+        .await;
         cluster.kill(leader);
         let new = cluster.leader(group).await;
-        assert_ne!(new, leader);
+        let term = cluster.store(new, group).status().term;
+        assert_eq!((new, term), (leader % 3 + 1, before.term + 1));
         cluster.put(new, "after", "v").await.unwrap();
         cluster.boot(leader).await;
         cluster.ready().await;
     }
+    cluster.agree().await;
+}
+
+/// A link refuses nobody: it takes the connection and closes it, as a load balancer without a backend does.
+#[tokio::test]
+async fn a_killed_leader_behind_a_load_balancer_is_not_waited_for_nor_is_a_successor_that_lags() {
+    let mut cluster = Cluster::start_linked(3, no_election_by_time()).await;
+    let leader = cluster.leader(TENANTS).await;
+    let lags = leader % 3 + 1;
+    cluster.links[&(leader, lags)].cut(true);
+    cluster.put(leader, "k", "v").await.unwrap();
+    cluster.kill(leader);
+    cluster.links[&(leader, lags)].break_off();
+    assert_eq!(cluster.leader(TENANTS).await, lags % 3 + 1);
+    assert_eq!(cluster.get(lags, "k").await.unwrap().as_deref(), Some("v"));
+}
+
+/// Each append of a search would be a round trip in which nothing is committed.
+#[tokio::test]
+async fn a_new_leader_does_not_search_for_the_end_of_its_voters_log() {
+    const VALUE: u64 = 10_000;
+    let mut cluster = Cluster::start_linked(3, no_election_by_time()).await;
+    let leader = cluster.leader(TENANTS).await;
+    // A search through so many takes six probes of eight entries.
+    for _ in 0..700 {
+        cluster.put(leader, "k", &"v".repeat(VALUE as usize)).await.unwrap();
+    }
+    cluster.agree().await;
+    let between_the_others = |cluster: &Cluster| -> u64 {
+        let links = cluster
+            .links
+            .iter()
+            .filter(|((from, to), _)| *from != leader && *to != leader);
+        links
+            .map(|(_, link)| link.bytes.load(std::sync::atomic::Ordering::SeqCst))
+            .sum()
+    };
+    let before = between_the_others(&cluster);
+    cluster.kill(leader);
+    cluster.put(cluster.leader(TENANTS).await, "after", "v").await.unwrap();
+    let sent = between_the_others(&cluster) - before;
+    assert!(
+        sent < 20 * VALUE,
+        "{sent} bytes were sent to a follower that had everything"
+    );
     cluster.agree().await;
 }
 
@@ -71,6 +129,10 @@ async fn a_leader_whose_connections_break_stays() {
     let leader = cluster.leader(TENANTS).await;
     let before = term(&cluster, leader);
     for _ in 0..5 {
+        // Also those on which the followers have asked after it.
+        for other in others(&cluster, leader) {
+            cluster.links[&(other, leader)].break_off();
+        }
         let links = || {
             others(&cluster, leader)
                 .into_iter()
