@@ -1,4 +1,4 @@
-//! A relay before each member's peer address, which makes one link long. Members dial each other at advertised addresses,
+//! A relay before each member's peer address, which makes links long. Members dial each other at advertised addresses,
 //! so each link passes one; who dialled is found by the kernel's table of sockets.
 
 use anyhow::{Context as _, Result};
@@ -34,6 +34,8 @@ impl LongLink {
 /// What the relays of one cluster share.
 #[derive(Debug, Default)]
 pub struct Links {
+    /// One way of each link but the long one.
+    usual: Duration,
     long: Mutex<Option<LongLink>>,
     /// Process of each member.
     pids: Mutex<Vec<Option<u32>>>,
@@ -42,6 +44,14 @@ pub struct Links {
 }
 
 impl Links {
+    /// Links of which each takes `one_way`.
+    pub fn new(one_way: Duration) -> Self {
+        Self {
+            usual: one_way,
+            ..Self::default()
+        }
+    }
+
     /// Makes one link long, for connections that are there and for new ones; gives how many are there.
     pub fn lengthen(&self, link: LongLink) -> usize {
         *self.long.lock().unwrap_or_else(PoisonError::into_inner) = Some(link);
@@ -72,7 +82,7 @@ impl Links {
     fn delay(&self, from: Option<usize>, to: usize) -> Duration {
         let long = *self.long.lock().unwrap_or_else(PoisonError::into_inner);
         long.filter(|link| link.joins(from, to))
-            .map_or(Duration::ZERO, |link| link.one_way)
+            .map_or(self.usual, |link| link.one_way)
     }
 
     /// The member that holds the socket from `source` to `target`.
@@ -112,8 +122,11 @@ pub(crate) async fn relay(links: Arc<Links>, to: usize, at: SocketAddr, target: 
         while let Ok((incoming, source)) = listener.accept().await {
             let links = links.clone();
             tokio::spawn(async move {
+                let dialled = Instant::now();
                 let from = links.dialer(source, at);
-                // Whoever dialled sees the end of its connection when the member is away.
+                // TCP's handshake, which the kernel has answered at once.
+                tokio::time::sleep_until(dialled + links.delay(from, to) * 2).await;
+                // Whoever dialled sees the end of its connection when the member is away, as at a load balancer.
                 let Ok(outgoing) = TcpStream::connect(target).await else {
                     return;
                 };
@@ -149,6 +162,11 @@ async fn carry(links: &Links, (from, to): (Option<usize>, usize), mut read: Owne
                 break;
             }
         }
+        // The end of a connection travels no faster than its data.
+        sender
+            .send((Instant::now() + links.delay(from, to), Vec::new()))
+            .await
+            .ok();
     };
     let give = async move {
         while let Some((due, bytes)) = chunks.recv().await {
@@ -198,6 +216,14 @@ mod tests {
         assert_eq!(links.lengthen(LongLink { ends: [0, 1], one_way }), 1);
         let took = there_and_back(&[7; 300_000]).await;
         assert!(took >= one_way * 2, "{took:?}");
+        let begun = Instant::now();
+        let mut brief = TcpStream::connect(at).await.unwrap();
+        brief.shutdown().await.unwrap();
+        assert_eq!(brief.read(&mut [0]).await.unwrap(), 0);
+        assert!(
+            begun.elapsed() >= one_way * 4,
+            "handshake and end are a round trip each"
+        );
         assert_eq!(links.lengthen(LongLink { ends: [0, 2], one_way }), 0);
         assert_eq!(links.delay(Some(1), 0), Duration::ZERO);
         there_and_back(b"last").await;

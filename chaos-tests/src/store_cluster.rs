@@ -84,9 +84,9 @@ impl Cluster {
         Self::start_with(peer, programs, nodes, None).await
     }
 
-    /// As [`Cluster::start`], with a relay before each member's peer address, so that a link can be made long.
-    pub async fn start_with_links(peer: Peer, programs: &Programs, nodes: usize) -> Result<Self> {
-        Self::start_with(peer, programs, nodes, Some(Arc::default())).await
+    /// As [`Cluster::start`], with a relay before each member's peer address, so that each link takes `one_way` and one can be made longer.
+    pub async fn start_with_links(peer: Peer, programs: &Programs, nodes: usize, one_way: Duration) -> Result<Self> {
+        Self::start_with(peer, programs, nodes, Some(Arc::new(Links::new(one_way)))).await
     }
 
     async fn start_with(peer: Peer, programs: &Programs, nodes: usize, links: Option<Arc<Links>>) -> Result<Self> {

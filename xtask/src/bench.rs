@@ -16,7 +16,9 @@ const CONTEXT: &str = "hanse_demo_default_ap";
 
 /// Loads both stores in turns; `args` are the load's own.
 pub(crate) fn store(args: &[String]) -> Result<()> {
-    store_load(&load::program()?, &root().join("docs/bench"), args)
+    // It is no part of this repository; `args` may name another.
+    let found = packages::on_path("etcd-load").map(|program| format!("--etcd-load={}", program.display()));
+    store_load(&load::program()?, &root().join("docs/bench"), found.iter().chain(args))
 }
 
 /// The same with `hanse`; the table goes to `out`.

@@ -1,9 +1,10 @@
 //! `kill -9` of the leader of three, and a restart with many keys.
 
-use crate::works::{fill, put};
+use crate::load::closed_loop;
+use crate::works::{Puts, fill, put};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::Figures;
 use hanse_chaos_tests::bench::usage::{Used, during, memory_mib};
+use hanse_chaos_tests::bench::{Figures, Window};
 use hanse_chaos_tests::store_cluster::{Cluster, Peer, Programs};
 use hanse_state::pb::kv_client::KvClient;
 use serde::{Deserialize, Serialize};
@@ -16,9 +17,37 @@ const TRY: Duration = Duration::from_secs(1);
 /// For writes to resume.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// From the death of the leader until a surviving member acknowledges a write, `kills` times.
-pub async fn leader_kills(peer: Peer, programs: &Programs, kills: usize) -> Result<Figures> {
-    let mut cluster = Cluster::start(peer, programs, 3).await?;
+/// Between any two members: on one machine, and the most that the default timing is for.
+pub const ROUND_TRIPS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(50)];
+
+/// From the death of the leader until a surviving member acknowledges a write.
+#[derive(Debug, Serialize)]
+pub struct Kills {
+    pub times: usize,
+    pub round_trip: Duration,
+    pub etcd: Figures,
+    pub hanse: Figures,
+}
+
+impl Kills {
+    pub async fn of_both(programs: &Programs, times: usize, round_trip: Duration) -> Result<Self> {
+        Ok(Self {
+            times,
+            round_trip,
+            etcd: leader_kills(Peer::Etcd, programs, times, round_trip).await?,
+            hanse: leader_kills(Peer::Hanse, programs, times, round_trip).await?,
+        })
+    }
+}
+
+async fn leader_kills(peer: Peer, programs: &Programs, kills: usize, round_trip: Duration) -> Result<Figures> {
+    let mut cluster = if round_trip.is_zero() {
+        Cluster::start(peer, programs, 3).await?
+    } else {
+        Cluster::start_with_links(peer, programs, 3, round_trip / 2).await?
+    };
+    // Members that have served: what a new leader has to do may grow with the log.
+    closed_loop(&cluster, 512, Window::of_seconds(5.0), Puts).await?;
     let mut times = Vec::new();
     for _ in 0..kills {
         let leader = cluster.leader().await?;

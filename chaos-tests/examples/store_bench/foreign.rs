@@ -3,7 +3,7 @@
 use crate::works::VALUE;
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::bench::Figures;
-use hanse_chaos_tests::bench::usage::during;
+use hanse_chaos_tests::bench::usage::{Used, during};
 use hanse_chaos_tests::store_cluster::Cluster;
 use std::path::Path;
 use std::time::Duration;
@@ -49,22 +49,29 @@ impl Deed {
 pub async fn run(program: &Path, cluster: &Cluster, deed: Deed, clients: usize, counted: Duration) -> Result<Figures> {
     let total = (EXPECTED * counted.as_secs_f64()) as u64;
     let mut command = Command::new(program);
-    command.args(deed.words()).kill_on_drop(true);
+    command.args(deed.words());
     command.arg(format!("--endpoints={}", cluster.urls().join(",")));
     command.arg(format!("--clients={clients}"));
     command.arg(format!("--conns={}", clients.min(CONNECTIONS)));
     command.arg(format!("--total={total}"));
-    let (output, used) = during(&cluster.processes(), tokio::time::timeout(LIMIT, command.output())).await;
-    let output = output
-        .context("etcd's benchmark does not end")?
-        .with_context(|| format!("run {}", program.display()))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let fault = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "etcd's benchmark failed: {}", fault.trim());
+    let (text, used) = output(command, cluster).await?;
     let mut figures = read(&text).with_context(|| format!("etcd's benchmark said:\n{text}"))?;
     figures.server_micros = used.cpu.as_secs_f64() * 1e6 / total.max(1) as f64;
     figures.memory_mib = used.memory_mib;
     Ok(figures)
+}
+
+/// What a load prints, and what the members use while it runs.
+pub async fn output(mut command: Command, cluster: &Cluster) -> Result<(String, Used)> {
+    let name = command.as_std().get_program().display().to_string();
+    let run = tokio::time::timeout(LIMIT, command.kill_on_drop(true).output());
+    let (output, used) = during(&cluster.processes(), run).await;
+    let output = output
+        .with_context(|| format!("{name} does not end"))?
+        .with_context(|| format!("run {name}"))?;
+    let fault = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{name} failed: {}", fault.trim());
+    Ok((String::from_utf8_lossy(&output.stdout).into_owned(), used))
 }
 
 /// What is in its summary.

@@ -120,7 +120,7 @@ struct Case {
 
 async fn run(peer: Peer, programs: &Programs, case: &Case, window: Window) -> Result<Figures> {
     let mut cluster = match case.hindrance {
-        Hindrance::LongLink => Cluster::start_with_links(peer, programs, MEMBERS).await?,
+        Hindrance::LongLink => Cluster::start_with_links(peer, programs, MEMBERS, Duration::ZERO).await?,
         _ => Cluster::start(peer, programs, MEMBERS).await?,
     };
     let leader = cluster.leader().await?;

@@ -1,7 +1,7 @@
 //! `hanse store` and etcd side by side: the same load, flags, file system and machine, in turns, in one run.
 //!
 //! ```text
-//! cargo xtask bench store [--runs N] [--seconds S] [--kills N] [--keys N] [--hindered-only]
+//! cargo xtask bench store [--runs N] [--seconds S] [--kills N] [--keys N] [--hindered-only] [--etcd-load PROGRAM]
 //! ```
 //!
 //! builds both and runs this with their paths. Both answer a write when a majority has it on disk (fdatasync). Figures are of
@@ -9,6 +9,7 @@
 
 #![allow(missing_docs, unreachable_pub, clippy::print_stderr, reason = "a program")]
 
+mod etcd_load;
 mod faults;
 mod foreign;
 mod hindered;
@@ -23,7 +24,7 @@ use hanse_chaos_tests::bench::table::{machine, version};
 use hanse_chaos_tests::bench::{Figures, Line, Window};
 use hanse_chaos_tests::store_cluster::{Cluster, Peer, Programs};
 use report::Report;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use works::{WORKS, Work};
 
 #[derive(Parser)]
@@ -38,6 +39,9 @@ struct Options {
     /// etcd's own load, called benchmark
     #[arg(long)]
     benchmark: PathBuf,
+    /// The etcd-load program: the works that have an aim are run by it as well
+    #[arg(long, overrides_with = "etcd_load")]
+    etcd_load: Option<PathBuf>,
     /// Where the table and the plot go
     #[arg(long)]
     out: PathBuf,
@@ -78,6 +82,13 @@ async fn main() -> Result<()> {
         options.seconds.is_finite() && options.seconds >= 0.5,
         "--seconds must be at least 0.5"
     );
+    if let Some(program) = &options.etcd_load {
+        ensure!(
+            program.is_file(),
+            "--etcd-load: there is no program {}",
+            program.display()
+        );
+    }
     let programs = Programs {
         etcd: options.etcd.clone(),
         hanse: options.hanse.clone(),
@@ -95,27 +106,27 @@ async fn main() -> Result<()> {
     );
     let mut report = Report {
         preface: preface(&options, &programs)?,
-        lines: works.iter().map(line).collect(),
+        lines: in_turns(&works, None, &programs, &options).await?,
         ..Report::default()
     };
-    // Without works there is nothing to run in turns.
-    for run in (0..options.runs).take_while(|_| !works.is_empty()) {
-        for nodes in [1, 3] {
-            for peer in turn(run) {
-                println!("run {}, {nodes} members, {}", run + 1, peer.name());
-                all_works((&mut report, &works), peer, nodes, &programs, &options).await?;
-            }
-        }
+    if let Some(program) = &options.etcd_load {
+        let aimed: Vec<Work> = works.into_iter().filter(Work::has_aim).collect();
+        report.by_etcd_load = in_turns(&aimed, Some(program), &programs, &options).await?;
     }
     if !options.unhindered && options.members != Some(1) {
         let only = if options.hindered_only { &options.only } else { "" };
         report.hindered = hindered::all(&programs, Window::of_seconds(options.seconds), only).await?;
     }
     if options.kills > 0 && !options.hindered_only {
-        println!("kill -9 of the leader, {} times each", options.kills);
-        let etcd = faults::leader_kills(Peer::Etcd, &programs, options.kills).await?;
-        let ours = faults::leader_kills(Peer::Hanse, &programs, options.kills).await?;
-        report.kills = Some((options.kills, etcd, ours));
+        for round_trip in faults::ROUND_TRIPS {
+            println!(
+                "kill -9 of the leader, {} times each, members {round_trip:?} apart",
+                options.kills
+            );
+            report
+                .kills
+                .push(faults::Kills::of_both(&programs, options.kills, round_trip).await?);
+        }
     }
     if options.keys > 0 && !options.hindered_only {
         println!("{} keys on one member", options.keys);
@@ -125,6 +136,27 @@ async fn main() -> Result<()> {
     }
     print!("{}", report.markdown());
     report.write(&options.out)
+}
+
+/// All runs of `works`; by `etcd_load`, if that is given.
+async fn in_turns(
+    works: &[Work],
+    etcd_load: Option<&Path>,
+    programs: &Programs,
+    options: &Options,
+) -> Result<Vec<Line>> {
+    let mut lines: Vec<Line> = works.iter().map(line).collect();
+    let by = etcd_load.map_or("", |_| ", by etcd-load");
+    for run in 0..options.runs {
+        for nodes in [1, 3].into_iter().filter(|n| works.iter().any(|work| work.nodes == *n)) {
+            for peer in turn(run) {
+                println!("run {}, {nodes} members, {}{by}", run + 1, peer.name());
+                let cluster = Cluster::start(peer, programs, nodes).await?;
+                all_works(&mut lines, works, cluster, etcd_load, options).await?;
+            }
+        }
+    }
+    Ok(lines)
 }
 
 /// The machine warms up, caches fill: nobody always begins.
@@ -145,26 +177,21 @@ fn line(work: &Work) -> Line {
     }
 }
 
-/// All works of `nodes` members, on one fresh cluster.
+/// All works of as many members as the fresh `cluster` has.
 async fn all_works(
-    (report, works): (&mut Report, &[Work]),
-    peer: Peer,
-    nodes: usize,
-    programs: &Programs,
+    lines: &mut [Line],
+    works: &[Work],
+    cluster: Cluster,
+    etcd_load: Option<&Path>,
     options: &Options,
 ) -> Result<()> {
-    if works.iter().all(|work| work.nodes != nodes) {
-        return Ok(());
-    }
     let window = Window::of_seconds(options.seconds);
-    let cluster = Cluster::start(peer, programs, nodes).await?;
-    for (line, work) in report
-        .lines
-        .iter_mut()
-        .zip(works)
-        .filter(|(_, work)| work.nodes == nodes)
-    {
-        let run = work.run(&cluster, &options.benchmark, window).await;
+    let (peer, nodes) = (cluster.peer, cluster.nodes());
+    for (line, work) in lines.iter_mut().zip(works).filter(|(_, work)| work.nodes == nodes) {
+        let run = match etcd_load {
+            Some(program) => work.run_by(program, &cluster, window).await,
+            None => work.run(&cluster, &options.benchmark, window).await,
+        };
         let figures: Figures = run.with_context(|| format!("{}, {nodes} members, {}", work.title, peer.name()))?;
         println!(
             "  {:<26} {:>9.0}/s  p50 {:>7.2} ms  p99 {:>7.2} ms",

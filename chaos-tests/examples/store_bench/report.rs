@@ -1,9 +1,9 @@
 //! The table, the plot, and the figures as they were taken.
 
-use crate::faults::Bulk;
+use crate::faults::{Bulk, Kills};
 use crate::hindered::{Hindered, Table};
 use anyhow::{Context as _, Result};
-use hanse_chaos_tests::bench::{Figures, Line, table};
+use hanse_chaos_tests::bench::{Line, table};
 use serde::Serialize;
 use std::path::Path;
 
@@ -13,9 +13,10 @@ pub struct Report {
     /// What the machine is, and how the figures were taken.
     pub preface: Vec<String>,
     pub lines: Vec<Line>,
+    /// Those that have an aim, once more.
+    pub by_etcd_load: Vec<Line>,
     pub hindered: Table,
-    /// How often; etcd's and ours.
-    pub kills: Option<(usize, Figures, Figures)>,
+    pub kills: Vec<Kills>,
     /// etcd's and ours.
     pub bulk: Option<(Bulk, Bulk)>,
 }
@@ -61,6 +62,10 @@ impl Report {
             "\n![rates](store.svg)\n\nOurs / etcd's, medians of the runs; the ratio of the rates is what counts.\n\n",
         );
         text.push_str(&table::markdown(&self.lines));
+        if !self.by_etcd_load.is_empty() {
+            text.push_str("\nThe works that have an aim by another load, `etcd-load`, on fresh members. Pauses of the machine count here.\n\n");
+            text.push_str(&table::markdown(&self.by_etcd_load));
+        }
     }
 
     fn hindered(&self, text: &mut String) {
@@ -90,10 +95,20 @@ impl Report {
     }
 
     fn faults(&self, text: &mut String) {
-        if let Some((times, etcd, ours)) = &self.kills {
+        for Kills {
+            times,
+            round_trip,
+            etcd,
+            hanse,
+        } in &self.kills
+        {
+            let apart = match round_trip.as_millis() {
+                0 => "on one machine".to_owned(),
+                millis => format!("behind relays, a round trip of {millis} ms apart"),
+            };
             text.push_str(&format!(
-                "\n`kill -9` of the leader of three, until another member acknowledges a write, {times} times, ms: p50 {:.0} / {:.0}, longest {:.0} / {:.0}.\n",
-                ours.p50, etcd.p50, ours.max, etcd.max
+                "\n`kill -9` of the leader of three {apart}, until another member acknowledges a write, {times} times, ms: p50 {:.0} / {:.0}, longest {:.0} / {:.0}.\n",
+                hanse.p50, etcd.p50, hanse.max, etcd.max
             ));
         }
         if let Some((etcd, ours)) = &self.bulk {

@@ -2,8 +2,8 @@
 
 use crate::foreign::{self, Deed};
 use crate::load::{Client, closed_loop};
-use crate::watch;
-use anyhow::{Context as _, Result, ensure};
+use crate::{etcd_load, watch};
+use anyhow::{Context as _, Result, bail, ensure};
 use hanse_chaos_tests::bench::{Aim, Ask, Figures, Window};
 use hanse_chaos_tests::store_cluster::Cluster;
 use hanse_state::pb;
@@ -130,6 +130,29 @@ pub const WORKS: &[Work] = &[
 ];
 
 impl Work {
+    /// Whether Hanse is held to anything in it.
+    pub fn has_aim(&self) -> bool {
+        self.aim != NO_AIM
+    }
+
+    /// The same work by `program`, which is etcd-load.
+    pub async fn run_by(&self, program: &Path, cluster: &Cluster, window: Window) -> Result<Figures> {
+        let clients = self.clients;
+        let deed = match self.kind {
+            Kind::Put => "put".to_owned(),
+            Kind::Update => "update".to_owned(),
+            Kind::Range => "range".to_owned(),
+            Kind::List => {
+                fill(cluster, "/list/", LISTED).await?;
+                "list --prefix=/list/".to_owned()
+            }
+            Kind::Watch(rate) => format!("watch --prefix=/watch/ --watchers={clients} --rate={rate}"),
+            Kind::Foreign(_) => bail!("only etcd's benchmark does this"),
+        };
+        let words = format!("{deed} --clients={clients} --val={VALUE} --keyspace={KEYS}");
+        etcd_load::run(program, cluster, words.split(' '), window).await
+    }
+
     /// `benchmark` is the program of etcd's own load.
     pub async fn run(&self, cluster: &Cluster, benchmark: &Path, window: Window) -> Result<Figures> {
         match self.kind {
