@@ -5,6 +5,7 @@
 //! of the connected cluster.
 //! It dials nothing but the API servers in its own table, whatever a request says.
 
+mod coalesce;
 mod headers;
 mod policy;
 mod target;
@@ -87,7 +88,15 @@ impl ApiProxy {
         let bodiless = matches!(head.method, Method::GET | Method::HEAD) && !head.headers.contains_key(CONTENT_LENGTH);
         *request.body_mut() = if bodiless { empty_body() } else { body };
         match target.send(request).await {
-            Ok(response) => pass_back(response, &target),
+            Ok(response)
+                if response.headers().contains_key(CONTENT_LENGTH) || coalesce::is_live(&head.path_and_query) =>
+            {
+                pass_back(response, &target)
+            }
+            Ok(response) => {
+                let (parts, body) = pass_back(response, &target).into_parts();
+                Response::from_parts(parts, coalesce::coalesce(body, self.clock.clone()).await)
+            }
             Err(error) => failed(&head, &target, error),
         }
     }
