@@ -33,6 +33,7 @@ pub(super) struct Link {
     stay_away_millis: AtomicU32,
     // By the monotonic clock.
     avoid_until_millis: AtomicU64,
+    doubt_until_millis: AtomicU64,
     // The same: since when the server has known no leader; 0: it serves.
     leaderless_since_millis: AtomicU64,
     since: Timestamp,
@@ -78,17 +79,25 @@ impl Link {
 
     /// Prefers others until then.
     pub(super) fn avoid_until(&self, mono: Duration) {
-        let millis = u64::try_from(mono.as_millis()).unwrap_or(u64::MAX);
-        self.avoid_until_millis.store(millis, Ordering::Relaxed);
+        self.avoid_until_millis.store(millis(mono), Ordering::Relaxed);
     }
 
     pub(super) fn is_avoided(&self, mono: Duration) -> bool {
-        mono.as_millis() < u128::from(self.avoid_until_millis.load(Ordering::Relaxed))
+        millis(mono) < self.avoid_until_millis.load(Ordering::Relaxed)
+    }
+
+    /// Its server may have died a moment ago; by then its silence would tell.
+    pub(super) fn doubt_until(&self, mono: Duration) {
+        self.doubt_until_millis.store(millis(mono), Ordering::Relaxed);
+    }
+
+    pub(super) fn is_doubted(&self, mono: Duration) -> bool {
+        millis(mono) < self.doubt_until_millis.load(Ordering::Relaxed)
     }
 
     /// Notes that its server knows no leader of the store.
     pub(super) fn knows_no_leader(&self, mono: Duration) {
-        let now = u64::try_from(mono.as_millis()).unwrap_or(u64::MAX).max(1);
+        let now = millis(mono).max(1);
         // The first time counts.
         let _known = self
             .leaderless_since_millis
@@ -96,9 +105,11 @@ impl Link {
             .is_err();
     }
 
-    /// Notes that its server's store answers.
+    /// Notes that its server's store answers. If it was avoided for want of a leader, that is over.
     pub(super) fn serves(&self) {
-        self.leaderless_since_millis.store(0, Ordering::Relaxed);
+        if self.leaderless_since_millis.swap(0, Ordering::Relaxed) != 0 {
+            self.avoid_until(Duration::ZERO);
+        }
     }
 
     /// Since when its server has known no leader, while it is avoided.
@@ -106,6 +117,10 @@ impl Link {
         let since = self.leaderless_since_millis.load(Ordering::Relaxed);
         Duration::from_millis(if self.is_avoided(mono) { since } else { 0 })
     }
+}
+
+fn millis(mono: Duration) -> u64 {
+    u64::try_from(mono.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Connects and greets.
@@ -152,6 +167,7 @@ pub(super) async fn connect(
         draining: AtomicBool::new(false),
         stay_away_millis: AtomicU32::new(0),
         avoid_until_millis: AtomicU64::new(0),
+        doubt_until_millis: AtomicU64::new(0),
         leaderless_since_millis: AtomicU64::new(0),
         since: dialer.parts.clock.wall(),
         version: welcome.version,

@@ -6,6 +6,9 @@
 //!
 //! A server may be there and cut off from the others, so that it knows no leader. Each call is therefore first asked so that such a
 //! server turns it away at once, and comes after the others for a while. Only when nobody knows a leader is one asked to wait.
+//!
+//! More often it knows none because the leader has just died, and the connection to that one still looks sound. So once a server
+//! cannot serve, the others are in doubt: they get a harmless question first, and the call goes to one that has answered it.
 
 use super::Inner;
 use super::link::Link;
@@ -34,6 +37,12 @@ const STREAM_WAIT: Duration = Duration::from_secs(1);
 
 /// How long a server whose store could not serve comes after the others.
 const AVOID: Duration = Duration::from_secs(5);
+/// The harmless question, and its empty gRPC message.
+const QUESTION: (&str, &[u8]) = ("/etcdserverpb.Maintenance/Status", &[0; 5]);
+/// Pause before a server that cannot serve is asked it again; short beside an election between regions.
+const ASK_AGAIN: Duration = Duration::from_millis(40);
+
+type Outcome = Result<http::Response<Body>, TunnelError>;
 
 /// What may be done with a call whose connection fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +80,7 @@ pub fn classify_call(path: &str) -> CallClass {
 struct Candidate {
     preferred: bool,
     suspect: bool,
+    doubted: bool,
     avoided: bool,
     /// Since when its server has known no leader, if it is avoided for that.
     leaderless: Duration,
@@ -78,7 +88,7 @@ struct Candidate {
     rtt: Duration,
 }
 
-/// The best of `candidates`: alive before suspect, serving before not serving, preferred before others, near before far; never
+/// The best of `candidates`: alive before doubted and suspect, serving before not serving, preferred before others, near before far; never
 /// one that drains. Of those that know no leader, the one that had one last: the others may be cut off.
 fn choose(candidates: &[Candidate]) -> Option<usize> {
     let usable = candidates
@@ -86,7 +96,10 @@ fn choose(candidates: &[Candidate]) -> Option<usize> {
         .enumerate()
         .filter(|(_, candidate)| !candidate.draining);
     usable
-        .min_by_key(|(_, c)| (c.suspect, c.avoided, Reverse(c.leaderless), !c.preferred, c.rtt))
+        .min_by_key(|(_, c)| {
+            let health = (c.suspect, c.doubted, c.avoided, Reverse(c.leaderless));
+            (health, !c.preferred, c.rtt)
+        })
         .map(|(index, _)| index)
 }
 
@@ -96,6 +109,13 @@ fn says_unavailable<B>(response: &http::Response<B>) -> bool {
         .headers()
         .get("grpc-status")
         .is_some_and(|status| status == "14")
+}
+
+/// Whether the server is there and its store is not.
+fn cannot_serve(outcome: &Outcome) -> bool {
+    outcome
+        .as_ref()
+        .map_or_else(|error| matches!(error, TunnelError::NoLeader { .. }), says_unavailable)
 }
 
 /// Completes at the next change after which no connection that was asked shows signs of life.
@@ -111,6 +131,11 @@ async fn all_suspect(asked: &[Arc<Link>], changed: &mut watch::Receiver<u64>) {
     }
 }
 
+fn framed(head: &StoreHead) -> Result<BytesMut, TunnelError> {
+    let mut frame = BytesMut::new();
+    head.put(&mut frame).map(|()| frame)
+}
+
 impl Inner {
     /// The best store connection that is not among `tried`.
     fn pick(&self, tried: &BTreeSet<u64>) -> Option<Arc<Link>> {
@@ -122,6 +147,7 @@ impl Inner {
             .map(|link| Candidate {
                 preferred: self.prefers(link),
                 suspect: link.is_suspect(),
+                doubted: link.is_doubted(now),
                 avoided: link.is_avoided(now),
                 leaderless: link.leaderless(now),
                 draining: link.is_draining(),
@@ -150,17 +176,10 @@ impl Inner {
         })
     }
 
-    pub(super) async fn store_call(
-        &self,
-        mut head: StoreHead,
-        body: Body,
-    ) -> Result<http::Response<Body>, TunnelError> {
+    pub(super) async fn store_call(&self, mut head: StoreHead, body: Body) -> Outcome {
         let class = classify_call(&head.path);
-        let framed = |head: &StoreHead| {
-            let mut frame = BytesMut::new();
-            head.put(&mut frame).map(|()| frame)
-        };
         if class == CallClass::Stream {
+            self.find_leader(&head).await?;
             return self.stream(framed(&head)?, body).await;
         }
         let message =
@@ -175,30 +194,78 @@ impl Inner {
                     },
                 })?;
         let message = message.to_bytes();
-        head.needs_leader = true;
+        let mut refusals = 0;
         loop {
+            // In an election, or with no quorum anywhere, the store itself says how long a leader is waited for.
+            head.needs_leader = self.find_leader(&head).await? && refusals < ATTEMPTS_MAX;
             let frame = framed(&head)?;
             let outcome = match class {
                 CallClass::Read => self.read(frame, message.clone()).await,
                 CallClass::Write | CallClass::Stream => self.write(frame, message.clone()).await,
             };
             match outcome {
-                // An election, or no quorum anywhere: the store itself says how long that is waited for.
-                Err(TunnelError::NoLeader { .. }) if head.needs_leader => head.needs_leader = false,
+                Err(TunnelError::NoLeader { .. }) if head.needs_leader => refusals += 1,
                 outcome => return outcome,
             }
         }
     }
 
+    /// Whether the best server is thought to know a leader. Asks around first, in the name of `call`'s tenant, when none is known to serve.
+    async fn find_leader(&self, call: &StoreHead) -> Result<bool, TunnelError> {
+        let (clock, best) = (&*self.parts.clock, || self.pick(&BTreeSet::new()));
+        let now = clock.mono();
+        if best().is_none_or(|link| !link.is_avoided(now) && !link.is_doubted(now)) {
+            return Ok(true);
+        }
+        let question = framed(&StoreHead {
+            path: QUESTION.0.to_owned(),
+            needs_leader: true,
+            ..call.clone()
+        })?;
+        // Boxed: it is rare, and its state would be part of that of every call. Who has not answered in time stays in doubt.
+        timeout(clock, self.settings.hedge_after, Box::pin(self.ask_around(question)))
+            .await
+            .ok();
+        Ok(best().is_none_or(|link| link.leaderless(clock.mono()).is_zero()))
+    }
+
+    /// Asks all servers at once until one serves, or each has answered or is suspect.
+    async fn ask_around(&self, question: BytesMut) {
+        let mut silent = self.links_of(Protocol::Store);
+        silent.retain(|link| !link.is_draining() && !link.is_suspect());
+        let mut asked = FuturesUnordered::new();
+        for link in &silent {
+            asked.push(self.ask(Arc::clone(link), question.clone(), None));
+        }
+        while let Some((link, serves)) = asked.next().await {
+            silent.retain(|other| other.id != link.id && !other.is_suspect());
+            if serves || silent.is_empty() {
+                return;
+            }
+            asked.push(self.ask(link, question.clone(), Some(ASK_AGAIN)));
+        }
+    }
+
+    /// Whether the server of `link` serves, after `pause`.
+    async fn ask(&self, link: Arc<Link>, question: BytesMut, pause: Option<Duration>) -> (Arc<Link>, bool) {
+        if let Some(pause) = pause {
+            self.parts.clock.sleep(pause).await;
+        }
+        let outcome = self.exchange(&link, question, Bytes::from_static(QUESTION.1)).await;
+        self.note(&link, &outcome);
+        let serves = outcome.is_ok() && !link.is_avoided(self.parts.clock.mono());
+        (link, serves)
+    }
+
     /// Once, on the best connection that has a free stream.
-    async fn stream(&self, frame: BytesMut, body: Body) -> Result<http::Response<Body>, TunnelError> {
+    async fn stream(&self, frame: BytesMut, body: Body) -> Outcome {
         let mut tried = BTreeSet::new();
         loop {
             let link = self.pick_or_wait(&tried).await?;
             match self.open(&link).await {
                 Ok(streams) => {
                     let call = client::call(streams, link.conn.peer(), frame, body, &self.parts.supervisor);
-                    return call.await.inspect(|response| self.note(&link, response));
+                    return self.noted(&link, call.await);
                 }
                 Err(error) if tried.len() + 1 >= ATTEMPTS_MAX => return Err(error),
                 Err(_try_next) => tried.insert(link.id),
@@ -206,23 +273,14 @@ impl Inner {
         }
     }
 
-    /// One after the other, for as long as each certainly has not been delivered. That nobody knows a leader is told when all
-    /// were asked.
-    async fn write(&self, frame: BytesMut, message: Bytes) -> Result<http::Response<Body>, TunnelError> {
+    /// One after the other, for as long as each certainly has not been delivered. A server that knows no leader ends that.
+    async fn write(&self, frame: BytesMut, message: Bytes) -> Outcome {
         let mut tried = BTreeSet::new();
-        let mut leaderless = None;
         loop {
-            let link = match (self.pick(&tried), leaderless.take()) {
-                (Some(link), known) => {
-                    leaderless = known;
-                    link
-                }
-                (None, Some(error)) => return Err(error),
-                (None, None) => self.pick_or_wait(&tried).await?,
-            };
+            let link = self.pick_or_wait(&tried).await?;
             tried.insert(link.id);
             match self.attempt(&link, frame.clone(), message.clone()).await {
-                Err(error @ TunnelError::NoLeader { .. }) => leaderless = Some(error),
+                Err(error @ TunnelError::NoLeader { .. }) => return Err(error),
                 Err(error) if error.certainly_not_delivered() && error.retryable() && tried.len() < ATTEMPTS_MAX => {
                     tracing::debug!(server = link.server, %error, "a store call goes to the next server");
                 }
@@ -233,7 +291,7 @@ impl Inner {
 
     /// The first good answer of up to [`ATTEMPTS_MAX`] connections; a further one is asked when the asked ones fail, are suspect,
     /// let one wait, or say that their store cannot serve now.
-    async fn read(&self, frame: BytesMut, message: Bytes) -> Result<http::Response<Body>, TunnelError> {
+    async fn read(&self, frame: BytesMut, message: Bytes) -> Outcome {
         let mut changed = self.changed.subscribe();
         let mut tried = BTreeSet::new();
         let mut asked: Vec<Arc<Link>> = Vec::new();
@@ -242,7 +300,7 @@ impl Inner {
         loop {
             if asked.len() < ATTEMPTS_MAX {
                 let next = match (running.is_empty(), &worse) {
-                    (true, Some(Err(TunnelError::NoLeader { .. }))) => self.pick(&tried).map(Ok),
+                    (true, Some(Err(TunnelError::NoLeader { .. }))) => None,
                     (true, None | Some(Err(_))) => Some(self.pick_or_wait(&tried).await),
                     // There is an answer already, if a poor one: no waiting for a connection to come up.
                     (true, Some(Ok(_))) | (false, _) => self.pick(&tried).map(Ok),
@@ -267,6 +325,7 @@ impl Inner {
             tokio::select! {
                 biased;
                 Some(outcome) = running.next() => match outcome {
+                    Err(error @ TunnelError::NoLeader { .. }) if !matches!(worse, Some(Ok(_))) => worse = Some(Err(error)),
                     Err(error) if error.retryable() => worse = worse.or(Some(Err(error))),
                     Ok(response) if says_unavailable(&response) => worse = Some(Ok(response)),
                     answer => return answer,
@@ -277,41 +336,47 @@ impl Inner {
         }
     }
 
-    async fn attempt_owned(
-        &self,
-        link: Arc<Link>,
-        frame: BytesMut,
-        message: Bytes,
-    ) -> Result<http::Response<Body>, TunnelError> {
+    async fn attempt_owned(&self, link: Arc<Link>, frame: BytesMut, message: Bytes) -> Outcome {
         self.attempt(&link, frame, message).await
     }
 
-    async fn attempt(&self, link: &Link, frame: BytesMut, message: Bytes) -> Result<http::Response<Body>, TunnelError> {
-        let streams = self.open(link).await?;
-        client::call(
-            streams,
-            link.conn.peer(),
-            frame,
-            full_body(message),
-            &self.parts.supervisor,
-        )
-        .await
-        .inspect(|response| self.note(link, response))
-        .inspect_err(|error| {
-            if matches!(error, TunnelError::NoLeader { .. }) {
-                let now = self.parts.clock.mono();
-                link.knows_no_leader(now);
-                link.avoid_until(now + AVOID);
-            }
-        })
+    async fn attempt(&self, link: &Link, frame: BytesMut, message: Bytes) -> Outcome {
+        self.noted(link, self.exchange(link, frame, message).await)
     }
 
-    /// Remembers what an answer says of its server.
-    fn note(&self, link: &Link, response: &http::Response<Body>) {
-        if says_unavailable(response) {
-            link.avoid_until(self.parts.clock.mono() + AVOID);
-        } else {
-            link.serves();
+    async fn exchange(&self, link: &Link, frame: BytesMut, message: Bytes) -> Outcome {
+        let (streams, body) = (self.open(link).await?, full_body(message));
+        client::call(streams, link.conn.peer(), frame, body, &self.parts.supervisor).await
+    }
+
+    /// Remembers what the outcome of a call says of its server, and of the others.
+    fn noted(&self, link: &Link, outcome: Outcome) -> Outcome {
+        if cannot_serve(&outcome) {
+            let until = self.parts.clock.mono() + AVOID;
+            for other in self
+                .links_of(Protocol::Store)
+                .iter()
+                .filter(|other| other.id != link.id)
+            {
+                other.doubt_until(until);
+            }
+        }
+        self.note(link, &outcome);
+        outcome
+    }
+
+    /// Remembers what an outcome says of its own server.
+    fn note(&self, link: &Link, outcome: &Outcome) {
+        let now = self.parts.clock.mono();
+        match outcome {
+            Err(TunnelError::NoLeader { .. }) => link.knows_no_leader(now),
+            Err(_no_answer) => return,
+            Ok(response) if says_unavailable(response) => {}
+            Ok(_) => link.serves(),
+        }
+        link.doubt_until(Duration::ZERO);
+        if cannot_serve(outcome) {
+            link.avoid_until(now + AVOID);
         }
     }
 
@@ -345,12 +410,13 @@ mod tests {
         let c = |flags: &str, rtt| Candidate {
             preferred: flags.contains('p'),
             suspect: flags.contains('s'),
+            doubted: flags.contains('?'),
             avoided: flags.contains('a'),
             leaderless: if flags.contains('l') { ms(rtt) } else { Duration::ZERO },
             draining: flags.contains('d'),
             rtt: ms(rtt),
         };
-        let cases: [(&[Candidate], Option<usize>); 9] = [
+        let cases: [(&[Candidate], Option<usize>); 11] = [
             (&[], None),
             (&[c("", 80), c("", 20)], Some(1)),
             (&[c("p", 80), c("", 20)], Some(0)),
@@ -360,6 +426,8 @@ mod tests {
             (&[c("ps", 1), c("d", 20)], Some(0)),
             // The preferred one has known no leader for longer than the others, which are electing one.
             (&[c("pal", 1), c("al", 20), c("al", 19)], Some(1)),
+            (&[c("p?", 1), c("al", 20)], Some(1)),
+            (&[c("ps", 1), c("?", 20)], Some(1)),
             (&[c("pd", 1)], None),
         ];
         for (candidates, want) in cases {

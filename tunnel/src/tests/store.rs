@@ -285,3 +285,38 @@ async fn a_server_that_knows_no_leader_is_passed_over_and_one_is_waited_for_only
     }
     assert_eq!(patient.load(Ordering::SeqCst), 2);
 }
+
+/// Servers know of their leader's death long before an agent finds its silence suspect.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn during_an_election_no_call_goes_to_the_dead_leader() {
+    for elected in [true, false] {
+        let mut world = World::new();
+        if elected {
+            // The calls go on because there is a leader, not because the old one is given up.
+            world.settings.suspect_after = Duration::from_secs(600);
+            world.settings.hedge_after = Duration::from_secs(600);
+        }
+        let refusals = if elected { 8 } else { usize::MAX };
+        let electing = |name: &'static str| {
+            let (asked, answer) = (AtomicUsize::new(0), echo_store(name));
+            let handler: StoreHandler = Box::new(move |head, body| {
+                if head.needs_leader && asked.fetch_add(1, Ordering::SeqCst) < refusals {
+                    return Box::pin(async move { crate::api::refuse(TunnelError::NoLeader { peer: name.into() }) });
+                }
+                answer(head, body)
+            });
+            world.server_at(name, any_port(), handler)
+        };
+        let (one, two, leader) = (electing("s1"), electing("s2"), world.server("s3"));
+        let relay = Relay::to(leader.address).await;
+        let servers = [("s1", one.address), ("s2", two.address), ("s3", relay.address)];
+        let agent = world.agent("eu", &servers, echo());
+        agent.connected(6).await;
+        relay.cut();
+        for methods in [[WRITE, READ], [WRITE, WATCH]] {
+            let calls = futures::future::try_join_all(methods.map(|method| ask(&agent, method)));
+            let answers = soon("calls", calls).await;
+            assert!(answers.is_ok(), "elected: {elected}, {methods:?}: {answers:?}");
+        }
+    }
+}
