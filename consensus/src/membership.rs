@@ -146,6 +146,13 @@ impl Group {
         (Roster::of(stored.membership()), *stored.log_id())
     }
 
+    /// Whether the last step is not committed yet.
+    fn is_changing(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let seen = metrics.borrow_watched();
+        seen.membership_config.log_id() != seen.committed_membership_config.log_id()
+    }
+
     fn leads(&self) -> bool {
         self.leadership.borrow().here
     }
@@ -445,6 +452,11 @@ impl Changes {
     /// Takes a step, or waits a moment where it may be taken then.
     async fn take(&self, group: &Group, step: Step, at: Option<LogId>, deadline: Duration) -> Result<(), Fault> {
         let left = deadline.saturating_sub(group.clock().mono());
+        // openraft would refuse the step as well, but log an error each time; with far members that is the rule.
+        if group.leads() && group.is_changing() && !left.is_zero() {
+            group.clock().sleep(RETRY).await;
+            return Ok(());
+        }
         match timeout(group.clock().as_ref(), left, group.take(step, at)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(refusal)) if passing(&refusal) && !left.is_zero() => {
