@@ -78,6 +78,9 @@ struct Options {
 async fn main() -> Result<()> {
     let options = Options::parse();
     ensure!(options.runs > 0, "--runs must be at least 1");
+    // Now, not when the figures of half an hour are to be written.
+    std::fs::create_dir_all(&options.out)
+        .map_err(|error| anyhow::anyhow!("--out {}: {error}", options.out.display()))?;
     ensure!(
         options.seconds.is_finite() && options.seconds >= 0.5,
         "--seconds must be at least 0.5"
@@ -120,8 +123,9 @@ async fn main() -> Result<()> {
     if options.kills > 0 && !options.hindered_only {
         for round_trip in faults::ROUND_TRIPS {
             println!(
-                "kill -9 of the leader, {} times each, members {round_trip:?} apart",
-                options.kills
+                "kill -9 of the leader, {} times each, members {} ms apart",
+                options.kills,
+                round_trip.as_millis()
             );
             report
                 .kills
