@@ -50,7 +50,7 @@ pub(crate) async fn handle(inner: Arc<Inner>, request: Request<Body>, client: Ip
         Route::Login(place) => Some(place.clone()),
         _ => None,
     };
-    let work = admit(Arc::clone(&inner), request, route, Arc::clone(&facts));
+    let work = std::pin::pin!(admit(Arc::clone(&inner), request, route, Arc::clone(&facts)));
     let outcome = AssertUnwindSafe(work).catch_unwind().await;
     let response = match outcome {
         Ok(Ok(response)) => {
@@ -187,14 +187,23 @@ async fn admit(
     let principal = runs_as(&inner, &mut identity, request.headers(), &route).await;
     let principal = principal.inspect_err(|_| facts.known(&identity, &identity.principal))?;
     facts.known(&identity, &principal);
+    // The large ones are boxed: their state would be copied with that of every proxied request.
     let (upstream, rest) = match route {
         Route::Health(_) | Route::Version => return public(&inner, &request, &route),
         Route::Metrics => return metrics(&inner, request.method(), &principal).await,
-        Route::Backup => return backup::serve(inner, &request.into_parts().0, identity, principal, &facts).await,
+        Route::Backup => {
+            return backup::serve(inner, &request.into_parts().0, identity, principal, &facts)
+                .boxed()
+                .await;
+        }
         Route::Restore => return restore::serve(inner, request, identity, principal, facts).boxed().await,
         Route::Management { rest } => match apiserver::logs_of(request.method(), &rest) {
             Some((project, name)) => (Upstream::Logs { project, name }, rest),
-            None => return management(inner, request, &rest, identity, principal, (facts, permit)).await,
+            None => {
+                return management(inner, request, &rest, identity, principal, (facts, permit))
+                    .boxed()
+                    .await;
+            }
         },
         Route::Unknown | Route::Login(_) => return Err(apiserver::unknown()),
         Route::Tenant { project, name, rest } => (Upstream::Tenant { project, name }, rest),

@@ -19,6 +19,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Body of a request or response: data frames, then perhaps trailers.
 pub type Body = UnsyncBoxBody<Bytes, TunnelError>;
 
+/// `headers` without any value of the names that are not `kept`.
+pub fn retain_headers(mut headers: http::HeaderMap, kept: impl Fn(&http::HeaderName) -> bool) -> http::HeaderMap {
+    let dropped = Vec::from_iter(headers.keys().filter(|name| !kept(name)).cloned());
+    for name in dropped {
+        headers.remove(name);
+    }
+    headers
+}
+
 /// A body without bytes.
 pub fn empty_body() -> Body {
     http_body_util::Empty::new()

@@ -20,6 +20,7 @@ use prost::Message;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
 
@@ -251,7 +252,7 @@ pub struct Verifier {
     /// Servers by their certificates, and when these were checked: a server signs thousands of assertions with the same one.
     servers: Mutex<Recent<(Timestamp, String)>>,
     /// Assertions for many requests whose signatures are right.
-    statements: Mutex<Recent<Verified>>,
+    statements: Mutex<Recent<Arc<Verified>>>,
 }
 
 impl fmt::Debug for Verifier {
@@ -271,7 +272,12 @@ impl Verifier {
     }
 
     /// Checks `assertion` against what is known of the request, at time `now`.
-    pub fn verify(&self, assertion: &[u8], expected: Expected<'_>, now: Timestamp) -> Result<Verified, TunnelError> {
+    pub fn verify(
+        &self,
+        assertion: &[u8],
+        expected: Expected<'_>,
+        now: Timestamp,
+    ) -> Result<Arc<Verified>, TunnelError> {
         if assertion.is_empty() {
             return Err(fault("there is none"));
         }
@@ -291,7 +297,7 @@ impl Verifier {
     }
 
     /// What `assertion` says, after checking who signed it.
-    fn signed(&self, assertion: &[u8], now: Timestamp) -> Result<Verified, TunnelError> {
+    fn signed(&self, assertion: &[u8], now: Timestamp) -> Result<Arc<Verified>, TunnelError> {
         let wire = WireAssertion::decode(assertion).map_err(|error| fault(format!("it cannot be read: {error}")))?;
         if wire.chain.is_empty() || wire.chain.len() > CHAIN_MAX {
             return Err(fault("it carries no certificate, or too many"));
@@ -304,12 +310,12 @@ impl Verifier {
                 cert.verify_signature(webpki::aws_lc_rs::ECDSA_P256_SHA256, &message, &wire.signature)
             })
             .map_err(|error| fault(format!("its signature is wrong: {error}")))?;
-        let verified = Verified {
+        let verified = Arc::new(Verified {
             claims: decode(&wire.claims)?,
             server,
-        };
+        });
         if verified.claims.request_id.is_empty() {
-            self.statements.lock().put(assertion.to_vec(), verified.clone());
+            self.statements.lock().put(assertion.to_vec(), Arc::clone(&verified));
         }
         Ok(verified)
     }
@@ -413,7 +419,7 @@ mod tests {
             let now = NOW.plus(Duration::from_secs(seconds));
             let got = verifier.verify(&bytes, expected(&claims), now).unwrap();
             assert_eq!(
-                got,
+                *got,
                 Verified {
                     claims: claims.clone(),
                     server: "s1".into()

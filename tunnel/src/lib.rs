@@ -24,12 +24,13 @@ pub mod wire;
 
 pub use api::{
     Admitted, AgentEvents, AgentHub, Body, Enrolled, ServerEvents, SessionInfo, TunnelIo, Upgraded, Uplink, empty_body,
-    full_body, refuse, take_refusal,
+    full_body, refuse, retain_headers, take_refusal,
 };
 pub use dialer::{ConnectionInfo, Dialer, DialerConfig, ServerAddress, Servers};
 pub use enrol::{EnrolmentToken, Newcomer, enrol, join};
 pub use error::{Delivery, TunnelError};
 pub use exchange::splice::{LINGER, splice};
+pub use exchange::writer::frame_at_hand;
 pub use hub::{AgentKeys, Hub, HubConfig, Parts};
 pub use identity::{Credentials, Identity};
 pub use settings::{Congestion, Settings};

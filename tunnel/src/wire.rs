@@ -89,8 +89,8 @@ pub struct StoreHead {
 
 #[derive(Clone, PartialEq, Message)]
 struct WireHeader {
-    #[prost(string, tag = "1")]
-    name: String,
+    #[prost(bytes = "bytes", tag = "1")]
+    name: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     value: Bytes,
 }
@@ -227,12 +227,19 @@ pub(crate) fn read<M: Message + Default>(kind: Kind, bytes: Bytes) -> Result<M, 
     M::decode(bytes).map_err(|error| TunnelError::malformed(kind.name(), error))
 }
 
+/// All names and values share one buffer.
 fn wire_headers(headers: &HeaderMap) -> Vec<WireHeader> {
+    let len = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+    let mut texts = BytesMut::with_capacity(len.sum());
+    let mut keep = |text: &[u8]| {
+        texts.extend_from_slice(text);
+        texts.split().freeze()
+    };
     headers
         .iter()
         .map(|(name, value)| WireHeader {
-            name: name.as_str().to_owned(),
-            value: Bytes::copy_from_slice(value.as_bytes()),
+            name: keep(name.as_ref()),
+            value: keep(value.as_bytes()),
         })
         .collect()
 }
@@ -246,7 +253,7 @@ fn header_map(kind: Kind, headers: Vec<WireHeader>) -> Result<HeaderMap, TunnelE
     }
     let mut map = HeaderMap::with_capacity(headers.len());
     for header in headers {
-        let name = HeaderName::from_bytes(header.name.as_bytes())
+        let name = HeaderName::from_bytes(&header.name)
             .map_err(|_bad| TunnelError::malformed(kind.name(), "a header has a bad name"))?;
         let value = HeaderValue::from_maybe_shared(header.value)
             .map_err(|_bad| TunnelError::malformed(kind.name(), format!("the value of header {name} is bad")))?;

@@ -4,9 +4,8 @@
 //! caller, and take the processor from the API server that makes the next. Figures: `docs/bench/gateway.md`.
 
 use bytes::{Bytes, BytesMut};
-use futures::FutureExt as _;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_tunnel::{Body, TunnelError};
+use hanse_tunnel::{Body, TunnelError, frame_at_hand};
 use http::uri::PathAndQuery;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -74,7 +73,7 @@ impl Pieces {
         let clock = self.clock.clone();
         let more = async {
             while self.last.is_none() && self.held.len() < FULL {
-                let item = match self.at_hand().await {
+                let item = match frame_at_hand(&mut self.body).await {
                     Some(item) => item,
                     None if self.held.len() >= ENOUGH => break,
                     None => {
@@ -89,15 +88,6 @@ impl Pieces {
         };
         // When the time is over, what there is goes on.
         timeout(&*clock, HOLD, more).await.ok();
-    }
-
-    /// What has arrived already. The connection's task hands over one piece in each of its turns.
-    async fn at_hand(&mut self) -> Option<Item> {
-        if let Some(item) = self.body.frame().now_or_never() {
-            return Some(item);
-        }
-        tokio::task::yield_now().await;
-        self.body.frame().now_or_never()
     }
 }
 

@@ -1,9 +1,10 @@
-//! Header maps of proxied requests and answers, built anew.
+//! Header maps of proxied requests, built anew, and of their answers.
 //!
 //! The gateway passes on an allow-list; this end drops again what must never reach an API server from outside, and adds
 //! the caller's identity last, so that nothing in the request can take it away (Kubernetes user impersonation).
 
 use hanse_api::access::Principal;
+use hanse_tunnel::retain_headers;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, HOST, SEC_WEBSOCKET_PROTOCOL, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
@@ -70,7 +71,7 @@ pub fn request_headers(from: &HeaderMap, principal: &Principal) -> Result<Header
     let named = named_by_connection(from);
     let mut headers = HeaderMap::with_capacity(from.len() + principal.groups.len() + 4);
     for (name, value) in from {
-        if !is_dropped(name) && !named.contains(&name.as_str().to_owned()) && *name != SEC_WEBSOCKET_PROTOCOL {
+        if !is_dropped(name) && !named.iter().any(|n| n == name.as_str()) && *name != SEC_WEBSOCKET_PROTOCOL {
             headers.append(name.clone(), value.clone());
         }
     }
@@ -194,18 +195,14 @@ pub fn upgrade_protocol(headers: &HeaderMap) -> Result<&'static str, ForwardErro
 }
 
 /// The headers of an answer that are the caller's business.
-pub fn response_headers(from: &HeaderMap) -> HeaderMap {
-    let named = named_by_connection(from);
+pub fn response_headers(headers: HeaderMap) -> HeaderMap {
+    let named = named_by_connection(&headers);
     let hop = [CONNECTION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE, SET_COOKIE, HOST];
-    let mut headers = HeaderMap::with_capacity(from.len());
-    for (name, value) in from {
+    retain_headers(headers, |name| {
         let text = name.as_str();
         let hop = hop.contains(name) || text == "keep-alive" || text.starts_with("proxy-");
-        if !hop && !text.starts_with("access-control-") && !named.contains(&text.to_owned()) {
-            headers.append(name.clone(), value.clone());
-        }
-    }
-    headers
+        !hop && !text.starts_with("access-control-") && !named.iter().any(|n| n == text)
+    })
 }
 
 #[cfg(test)]
@@ -363,7 +360,9 @@ mod tests {
             ("warning", "299 - old"),
             ("audit-id", "r1"),
         ]);
-        let names: Vec<String> = response_headers(&from).keys().map(ToString::to_string).collect();
-        assert_eq!(names, ["content-type", "warning", "audit-id"]);
+        let mut names: Vec<String> = response_headers(from).keys().map(ToString::to_string).collect();
+        // The order of different names means nothing (RFC 9110, 5.3).
+        names.sort();
+        assert_eq!(names, ["audit-id", "content-type", "warning"]);
     }
 }

@@ -21,7 +21,7 @@ use hanse_api::access::Principal;
 use hanse_api::{Reason, Status};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::supervisor::chain;
-use hanse_tunnel::assertion::{Expected, Verifier};
+use hanse_tunnel::assertion::{Expected, Verified, Verifier};
 use hanse_tunnel::{Body, RequestHead, Target, TunnelError, TunnelIo, Upgraded, empty_body, full_body, refuse};
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -77,11 +77,11 @@ impl ApiProxy {
 
     /// Passes an ordinary request on.
     pub async fn request(&self, head: RequestHead, body: Body) -> Response<Body> {
-        let (principal, target) = match self.admit(&head) {
+        let (caller, target) = match self.admit(&head) {
             Ok(admitted) => admitted,
             Err(status) => return status_response(&status),
         };
-        let mut request = match build(&head, &principal, &target) {
+        let mut request = match build(&head, &caller.claims.principal, &target) {
             Ok(request) => request,
             Err(status) => return status_response(&status),
         };
@@ -103,9 +103,9 @@ impl ApiProxy {
 
     /// Asks the API server to switch protocols.
     pub async fn upgrade(&self, head: RequestHead) -> Upgraded {
-        let admitted = self.admit(&head).and_then(|(principal, target)| {
+        let admitted = self.admit(&head).and_then(|(caller, target)| {
             let protocol = upgrade_protocol(&head.headers).map_err(|error| bad_request(&error))?;
-            let mut request = build(&head, &principal, &target)?;
+            let mut request = build(&head, &caller.claims.principal, &target)?;
             request
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
@@ -128,7 +128,7 @@ impl ApiProxy {
     }
 
     /// Who asks, by the word of a server; or why the request goes no further.
-    pub(crate) fn identify(&self, head: &RequestHead) -> Result<Principal, Box<Status>> {
+    pub(crate) fn identify(&self, head: &RequestHead) -> Result<Arc<Verified>, Box<Status>> {
         let refused = |fault: String| {
             let text = format!("the agent of cluster {:?} refused the request: {fault}", self.cluster);
             Box::new(Status::new(Reason::Forbidden, text))
@@ -142,8 +142,7 @@ impl ApiProxy {
             tracing::warn!(request = head.request_id, error = %error, "a request without a good identity was refused");
             refused(error.to_string())
         })?;
-        let principal = verified.claims.principal;
-        check_policy(&principal).map_err(|fault| {
+        check_policy(&verified.claims.principal).map_err(|fault| {
             tracing::warn!(
                 request = head.request_id,
                 server = verified.server,
@@ -152,15 +151,15 @@ impl ApiProxy {
             );
             refused(fault)
         })?;
-        Ok(principal)
+        Ok(verified)
     }
 
     /// Who asks, and which API server is meant.
-    fn admit(&self, head: &RequestHead) -> Result<(Principal, Arc<ApiTarget>), Box<Status>> {
-        let principal = self.identify(head)?;
+    fn admit(&self, head: &RequestHead) -> Result<(Arc<Verified>, Arc<ApiTarget>), Box<Status>> {
+        let caller = self.identify(head)?;
         match &head.target {
             Target::Cluster => match &self.own {
-                Some(own) => Ok((principal, own.get()?)),
+                Some(own) => Ok((caller, own.get()?)),
                 None => Err(no_own_api(&self.cluster)),
             },
             Target::Logs { .. } => {
@@ -175,7 +174,7 @@ impl ApiProxy {
                 if !target.is_open() {
                     return Err(unavailable(target.whose(), "its API server is being started"));
                 }
-                Ok((principal, target))
+                Ok((caller, target))
             }
         }
     }
@@ -198,7 +197,7 @@ impl ApiProxy {
             Ok(io) => {
                 let mut head = Response::new(());
                 *head.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-                *head.headers_mut() = response_headers(response.headers());
+                *head.headers_mut() = response_headers(response.headers().clone());
                 head.headers_mut()
                     .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
                 if let Some(protocol) = response.headers().get(UPGRADE) {
@@ -290,12 +289,12 @@ fn failed(head: &RequestHead, target: &ApiTarget, error: TargetError) -> Respons
     })
 }
 
-fn pass_back(response: Response<Incoming>, target: &ApiTarget) -> Response<Body> {
+fn pass_back(response: Response<Incoming>, target: &Arc<ApiTarget>) -> Response<Body> {
     let (parts, body) = response.into_parts();
-    let peer = format!("API server of {}", target.whose());
+    let from = Arc::clone(target);
     let body = body
         .map_err(move |error| TunnelError::Lost {
-            peer: peer.clone(),
+            peer: format!("API server of {}", from.whose()),
             fault: error.to_string(),
         })
         .boxed_unsync();
@@ -313,7 +312,7 @@ fn checked(response: Response<Body>, target: &ApiTarget) -> Response<Body> {
     let (parts, body) = response.into_parts();
     let mut passed = Response::new(body);
     *passed.status_mut() = parts.status;
-    *passed.headers_mut() = response_headers(&parts.headers);
+    *passed.headers_mut() = response_headers(parts.headers);
     passed
 }
 

@@ -319,7 +319,8 @@ impl ApiTarget {
                 },
             }
         }
-        let mut connection = self.connect().await?;
+        // Boxed: it is rare, and the state of a handshake would be part of that of every request.
+        let mut connection = Box::pin(self.connect()).await?;
         match connection.try_send_request(request).await {
             Ok(response) => {
                 self.kept().push(connection);

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::clock::timeout;
 use hanse_tunnel::TunnelError;
-use http::header::LOCATION;
+use http::header::{CONTENT_LENGTH, LOCATION};
 use http::{HeaderMap, Method, StatusCode};
 use http_body_util::BodyExt;
 use std::sync::Arc;
@@ -28,8 +28,13 @@ pub(super) async fn serve(inner: Arc<Inner>, mut route: Route, body: Body) -> Re
     if long {
         route.permit = None;
     }
+    // The length that the body is held to here, never the caller's header. Many applications take no chunks.
+    let length = http_body::Body::size_hint(&body).exact();
+    if let Some(length) = length.filter(|_| !matches!(route.head.method, Method::GET | Method::HEAD)) {
+        route.head.headers.insert(CONTENT_LENGTH, length.into());
+    }
     let body = Repeatable::new(body);
-    let sent = send(&inner, &route, &body);
+    let sent = std::pin::pin!(send(&inner, &route, &body));
     let answer = if long {
         sent.await?
     } else {
@@ -42,7 +47,7 @@ pub(super) async fn serve(inner: Arc<Inner>, mut route: Route, body: Body) -> Re
     let (head, answer_body) = answer.into_parts();
     refuse_answer(&route, head.status, &head.headers)?;
     let end = long.then(|| stream_end(&inner, &route.right, &route.info));
-    Ok(answered(head.status, &head.headers, answer_body, end, place))
+    Ok(answered(head.status, head.headers, answer_body, end, place))
 }
 
 /// Sends the request until it was taken or must not be sent again.
@@ -159,7 +164,7 @@ pub(super) fn stream_end(inner: &Arc<Inner>, right: &Right, info: &RequestInfo) 
 
 fn answered(
     status: StatusCode,
-    headers: &HeaderMap,
+    headers: HeaderMap,
     body: hanse_tunnel::Body,
     end: Option<BoxFuture<'static, End>>,
     place: Option<Place>,

@@ -2,6 +2,7 @@
 //! one: no header that a caller sends can stand where the gateway's or the agent's own words belong.
 
 use super::upgrade::Protocol;
+use hanse_tunnel::retain_headers;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use std::net::IpAddr;
 
@@ -83,25 +84,17 @@ pub(crate) struct Facts<'a> {
 pub(crate) fn outgoing(incoming: &HeaderMap, facts: &Facts<'_>) -> HeaderMap {
     let named = of_the_connection(incoming);
     let passed = |name: &str| !named.iter().any(|n| n == name);
-    let mut out = HeaderMap::with_capacity(incoming.len());
-    let mut copy = |names: &[&'static str]| {
-        for name in names.iter().filter(|name| passed(name)) {
-            for value in incoming.get_all(*name) {
-                out.append(HeaderName::from_static(name), value.clone());
-            }
-        }
+    let of_upgrade: &[&str] = match facts.upgrade {
+        Some(Protocol::Websocket) => &WEBSOCKET,
+        Some(Protocol::Spdy) => &SPDY,
+        None => &[],
     };
-    copy(&ALLOWED);
-    match facts.upgrade {
-        Some(Protocol::Websocket) => copy(&WEBSOCKET),
-        Some(Protocol::Spdy) => copy(&SPDY),
-        None => {}
-    }
-    if facts.app_proxy {
-        for (name, value) in incoming
-            .iter()
-            .filter(|(name, _)| fit_for_apps(name) && passed(name.as_str()))
-        {
+    // With room for our own.
+    let mut out = HeaderMap::with_capacity(incoming.len() + 2);
+    for (name, value) in incoming {
+        let text = name.as_str();
+        let allowed = ALLOWED.contains(&text) || of_upgrade.contains(&text) || (facts.app_proxy && fit_for_apps(name));
+        if allowed && passed(text) {
             out.append(name.clone(), value.clone());
         }
     }
@@ -134,9 +127,7 @@ fn ours(facts: &Facts<'_>, out: &mut HeaderMap) {
 
 fn fit_for_apps(name: &HeaderName) -> bool {
     let name = name.as_str();
-    !ALLOWED.contains(&name)
-        && !WEBSOCKET.contains(&name)
-        && !REFUSED_FOR_APPS.contains(&name)
+    !REFUSED_FOR_APPS.contains(&name)
         && !REFUSED_PREFIXES.iter().any(|p| name.starts_with(p))
         // Some servers read `X_Auth` and `X-Auth` as one.
         && !name.contains('_')
@@ -189,20 +180,15 @@ fn of_the_connection(headers: &HeaderMap) -> Vec<String> {
 }
 
 /// Headers of an upstream answer that the caller may see. For an upgrade the gateway adds its own afterwards.
-pub(crate) fn returned(upstream: &HeaderMap) -> HeaderMap {
-    let named = of_the_connection(upstream);
-    let mut out = HeaderMap::with_capacity(upstream.len());
-    for (name, value) in upstream {
+pub(crate) fn returned(upstream: HeaderMap) -> HeaderMap {
+    let named = of_the_connection(&upstream);
+    retain_headers(upstream, |name| {
         let text = name.as_str();
-        let kept = !HOP_BY_HOP.contains(&text)
+        !HOP_BY_HOP.contains(&text)
             && !ORIGIN_BOUND.contains(&text)
             && !text.starts_with("access-control-")
-            && !named.iter().any(|n| n == text);
-        if kept {
-            out.append(name.clone(), value.clone());
-        }
-    }
-    out
+            && !named.iter().any(|n| n == text)
+    })
 }
 
 #[cfg(test)]
@@ -301,7 +287,7 @@ mod tests {
         incoming.append("connection", HeaderValue::from_bytes(b"range,\xff").unwrap());
         let out = outgoing(&incoming, &facts(None, true));
         assert!(out.contains_key("x-custom") && !out.contains_key("x-secret") && !out.contains_key("range"));
-        let out = returned(&incoming);
+        let out = returned(incoming);
         assert!(out.contains_key("x-custom") && !out.contains_key("x-secret") && !out.contains_key("range"));
     }
 
@@ -359,7 +345,7 @@ mod tests {
             ("connection", "close, x-secret"),
             ("x-secret", "1"),
         ]);
-        let out = returned(&upstream);
+        let out = returned(upstream);
         let mut names: Vec<&str> = out.keys().map(HeaderName::as_str).collect();
         names.sort_unstable();
         assert_eq!(

@@ -21,6 +21,7 @@ use crate::query::Query;
 use crate::rights::{OwnedTarget, Right};
 use crate::seats::Seat;
 use crate::{Inner, insider};
+use futures::FutureExt as _;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
@@ -102,7 +103,7 @@ pub(crate) async fn serve(call: Proxied<'_>, mut request: Request<Body>) -> Resu
     let verbs = verbs.into_iter().map(str::to_owned).collect();
     let (cluster, at) = locate(&call.inner.backend, &call.upstream).await?;
     if audit::is_sensitive(&info) {
-        call.inner.begin_audited(&call.facts).await?;
+        call.inner.begin_audited(&call.facts).boxed().await?;
     }
     let facts = headers::Facts {
         audit_id: &call.facts.id,
@@ -124,8 +125,8 @@ pub(crate) async fn serve(call: Proxied<'_>, mut request: Request<Body>) -> Resu
         upgrade: protocol.is_some(),
     };
     let right = Right {
-        identity: call.identity.clone(),
-        principal: call.principal.clone(),
+        identity: call.identity,
+        principal: call.principal,
         verbs,
         target,
         partial: false,
@@ -142,7 +143,7 @@ pub(crate) async fn serve(call: Proxied<'_>, mut request: Request<Body>) -> Resu
     match protocol {
         Some(protocol) if route.info.may_upgrade() => {
             let client = hyper::upgrade::on(&mut request);
-            switch::serve(call.inner, route, protocol, client).await
+            switch::serve(call.inner, route, protocol, client).boxed().await
         }
         Some(_) => Err(bad(format!("no protocol upgrade is possible at {:?}", route.info.path))),
         None => exchange::serve(call.inner, route, request.into_body()).await,
@@ -250,7 +251,7 @@ async fn hosted(backend: &Backend, project: &str, name: &str) -> Result<(String,
         hosts.put(about, state, host.clone());
         return Ok(host);
     }
-    unplaced(backend, &namespace, name).await
+    unplaced(backend, &namespace, name).boxed().await
 }
 
 fn host(stored: &Stored) -> Result<Option<(String, String)>, Box<Status>> {

@@ -115,7 +115,7 @@ async fn refused(
     };
     let mut response = Response::new(body::full(bytes));
     *response.status_mut() = head.status;
-    *response.headers_mut() = returned(&head.headers);
+    *response.headers_mut() = returned(head.headers);
     response.headers_mut().remove(header::CONTENT_LENGTH);
     response
         .headers_mut()

@@ -92,6 +92,14 @@ async fn a_length_beside_chunks_does_not_count() {
     }
 }
 
+#[tokio::test]
+async fn a_length_alone_is_told_to_the_api_server() {
+    let world = World::start().await;
+    let answer = raw(&world, post("Content-Length: 003", "abc").as_bytes(), 1).await;
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    assert_eq!(world.agent.last().head.headers["content-length"], "3");
+}
+
 /// Chunks that are none end the request as broken: it is never carried out with half a body, nor is what follows read anew.
 #[tokio::test]
 async fn broken_chunks_end_the_connection() {

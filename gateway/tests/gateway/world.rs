@@ -115,6 +115,7 @@ impl TestAgent {
         };
         self.verifier
             .verify(&head.assertion, expected, self.clock.wall())
+            .map(Arc::unwrap_or_clone)
             .expect("the assertion holds")
     }
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::ReadBuf;
 use tokio_util::sync::DropGuard;
 
-/// Least free space to read into.
+/// Space to read into at first.
 const READ_MIN: usize = 8 << 10;
 /// Space to read into while a body flows.
 const READ_BULK: usize = 64 << 10;
@@ -56,7 +56,11 @@ impl<R: RecvHalf> FrameReader<R> {
                 return Poll::Ready(Ok(None));
             };
             // A body that fills the buffer gets larger reads; an idle stream keeps little memory.
-            self.buffer.reserve(if self.bulk { READ_BULK } else { READ_MIN });
+            let wanted = if self.bulk { READ_BULK } else { READ_MIN };
+            // What was read before still holds the buffer, so more space is a new one: not for the mere end of a stream.
+            if self.buffer.capacity() - self.buffer.len() < wanted / 4 {
+                self.buffer.reserve(wanted);
+            }
             match ready!(tokio_util::io::poll_read_buf(Pin::new(recv), cx, &mut self.buffer)) {
                 Ok(0) => {
                     self.recv = None;

@@ -109,7 +109,7 @@ impl<S: SendHalf> FrameWriter<S> {
         // Without waiting for the other end's word where the whole body is at hand, as it is for most calls.
         let mut stopped = None;
         while !http_body::Body::is_end_stream(body) {
-            let frame = match soon(body).await {
+            let frame = match frame_at_hand(body).await {
                 Some(frame) => frame,
                 None => {
                     self.flush_io().await.map_err(Fault::Stream)?;
@@ -158,7 +158,7 @@ impl<S: SendHalf> FrameWriter<S> {
 
 /// The next frame, if it comes as soon as the other tasks had their turn: whoever makes a body mostly hands over one piece at a
 /// time, and each that went out alone would wake everybody up to the caller.
-async fn soon(body: &mut Body) -> Option<Option<Result<http_body::Frame<Bytes>, TunnelError>>> {
+pub async fn frame_at_hand(body: &mut Body) -> Option<Option<Result<http_body::Frame<Bytes>, TunnelError>>> {
     if let Some(frame) = body.frame().now_or_never() {
         return Some(frame);
     }

@@ -282,7 +282,7 @@ impl AgentHub for Hub {
         head.put(&mut frame)?;
         let streams = self.open(&session, 0).await?;
         let call = client::call(streams, session.conn.peer(), frame, body, &self.inner.parts.supervisor);
-        self.alive(&session, call).await
+        self.alive(&session, std::pin::pin!(call)).await
     }
 
     async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<Upgraded, TunnelError> {

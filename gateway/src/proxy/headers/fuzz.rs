@@ -171,7 +171,7 @@ proptest! {
 
     #[test]
     fn answers_keep_to_their_connection(upstream in any_headers()) {
-        let out = returned(&upstream);
+        let out = returned(upstream.clone());
         let named = named(&upstream);
         for (name, _) in &out {
             let text = name.as_str();
