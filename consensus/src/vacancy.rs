@@ -8,7 +8,8 @@
 //! keep their votes from being split (dissertation 9.2).
 //!
 //! Nothing of Raft's safety hangs on that: a new leader needs votes, and gets none from servers that still hear the old one
-//! (pre-vote, dissertation 9.6). A machine or a line that is silent is waited for as ever.
+//! (pre-vote, dissertation 9.6). A machine or a line that is silent is waited for as ever, and so is a leader that has not
+//! reached this server since it started.
 
 use crate::group::{Group, Leadership, role_name};
 use crate::peers::Lane;

@@ -1,8 +1,9 @@
 //! A leader whose process is gone, and leaders that only seem to be.
 
-use crate::harness::{Cluster, SOON, wait_for};
+use crate::harness::{Cluster, SOON, access, put, wait_for};
 use hanse_consensus::{GROUPS, GroupId, NodeId, Settings};
-use hanse_state::Store;
+use hanse_state::machine::level::LEVEL;
+use hanse_state::{Access, Store};
 use std::time::Duration;
 
 const TENANTS: GroupId = GroupId::TENANTS;
@@ -24,20 +25,37 @@ fn no_election_by_time() -> Settings {
     }
 }
 
+/// Returns when all logs are equal and stay so, and each leader is connected to everybody.
+///
+/// Equal logs alone show neither: a new leader is about to write entries of its own, and a restarted member knows its leader from its disk.
+async fn at_rest(cluster: &Cluster) {
+    for (group, access) in [(GroupId::COUNCIL, Access::registry()), (TENANTS, access())] {
+        let id = cluster.leader(group).await;
+        let leader = cluster.store(id, group);
+        wait_for("the level", || (leader.machine().level() == LEVEL).then_some(())).await;
+        let revision = leader
+            .txn(&access, put("k", "v"))
+            .await
+            .unwrap()
+            .header
+            .unwrap()
+            .revision;
+        let has_all = |id: &NodeId| {
+            let status = cluster.store(*id, group).status();
+            status.revision == revision && status.applied_index == leader.status().last_index
+        };
+        wait_for("equal logs", || others(cluster, id).iter().all(has_all).then_some(())).await;
+    }
+}
+
 /// Where chance says who stands first, two that are far apart often stand at once, and neither wins.
 #[tokio::test]
 async fn a_killed_leader_is_followed_by_the_next_in_line_in_one_election() {
     let mut cluster = Cluster::start(3, false, no_election_by_time()).await;
     for group in GROUPS.into_iter().cycle().take(6) {
+        at_rest(&cluster).await;
         let leader = cluster.leader(group).await;
         let before = cluster.store(leader, group).status();
-        let has_all = |id: &NodeId| {
-            cluster.store(*id, group).status().last_index == cluster.store(leader, group).status().last_index
-        };
-        wait_for("equal logs", || {
-            others(&cluster, leader).iter().all(has_all).then_some(())
-        })
-        .await;
         cluster.kill(leader);
         let new = cluster.leader(group).await;
         let term = cluster.store(new, group).status().term;
