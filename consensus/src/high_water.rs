@@ -6,14 +6,16 @@
 //!
 //! Two files say it. One is synced: soon after many entries have come since the last time, every few seconds while some have, and at the
 //! end of the server. Never by the log writer: a file that is made, synced and renamed takes longer than the log's own sync, and every write
-//! would wait. The other has the entries of each sync and each vote at once, and is not synced itself ([`crate::log_note`]). The higher one
+//! would wait. The other has the entries of each sync and each vote at once, and is synced a moment later ([`crate::log_note`]). The higher one
 //! counts.
 
 use crate::log_note::Note;
 use hanse_state::engine::small_file;
 use parking_lot::Mutex;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use hanse_state::engine::small_file::sync_dir;
@@ -90,6 +92,11 @@ impl HighWater {
         {
             tracing::warn!(%error, "how far the log is cannot be noted at once, only every few seconds");
         }
+    }
+
+    /// The note, if it changed since the last call. The caller syncs it, outside of the lock that the log writer takes.
+    pub(crate) fn take_unsynced_note(&self) -> Option<Arc<File>> {
+        self.note.lock().as_mut()?.take_unsynced()
     }
 
     /// Whether so many entries came since the last mark that there should be another.
@@ -227,6 +234,20 @@ mod tests {
         open().settle().unwrap();
         fs::remove_file(path.with_extension("note")).unwrap();
         assert_eq!(open().mark(), Mark { next: 11, term: 3 }, "by the synced one alone");
+    }
+
+    #[test]
+    fn the_note_is_synced_once_for_what_is_new_and_not_while_the_log_rests() {
+        let dir = tempfile::tempdir().unwrap();
+        let mark = HighWater::open(Some(dir.path().join("group-0.mark"))).unwrap();
+        let synced_after = |last| {
+            mark.advance(last);
+            mark.note();
+            mark.take_unsynced_note().is_some()
+        };
+        assert_eq!([1, 1, 2, 2].map(synced_after), [true, false, true, false]);
+        mark.voted(2);
+        assert!(synced_after(2));
     }
 
     #[test]

@@ -36,6 +36,7 @@ mod log_note;
 mod log_size;
 pub mod log_store;
 mod log_tail;
+mod mark_sync;
 pub mod membership;
 pub mod meters;
 pub mod network;

@@ -1,13 +1,14 @@
-//! How far a log is, to its last sync: a few bytes that are written over after each one, and not synced themselves.
+//! How far a log is, to its last sync: a few bytes that are written over after each one, and synced themselves a moment later.
 //!
 //! The system keeps them when the process ends, however it ends. After a loss of power they may be older than the log, never newer, as
-//! they are written after the log's sync. What must hold then too is in the mark beside them ([`crate::high_water`]).
+//! they are written after the log's sync. Where they are damaged, the mark beside them holds ([`crate::high_water`]).
 
 use crate::high_water::{Mark, sync_dir};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Index, term, and both again with every bit turned.
 const LEN: usize = 32;
@@ -15,8 +16,9 @@ const LEN: usize = 32;
 /// The open file.
 #[derive(Debug)]
 pub(crate) struct Note {
-    file: File,
+    file: Arc<File>,
     says: Mark,
+    unsynced: bool,
     /// It could not be written once, and that was told.
     pub(crate) failed: bool,
 }
@@ -54,8 +56,14 @@ impl Note {
         let mut found = Vec::new();
         (&mut file).take(LEN as u64 + 1).read_to_end(&mut found)?;
         let says = decode(&found).unwrap_or_default();
-        let failed = false;
-        Ok((Self { file, says, failed }, says))
+        let note = Self {
+            file: Arc::new(file),
+            says,
+            // A killed process may have left it so.
+            unsynced: true,
+            failed: false,
+        };
+        Ok((note, says))
     }
 
     /// Nothing is written where nothing is new: other groups' syncs lead here too.
@@ -63,8 +71,14 @@ impl Note {
         if mark != self.says {
             self.file.write_all_at(&encode(mark), 0)?;
             self.says = mark;
+            self.unsynced = true;
         }
         Ok(())
+    }
+
+    /// The file, if it was written since the last call.
+    pub(crate) fn take_unsynced(&mut self) -> Option<Arc<File>> {
+        std::mem::take(&mut self.unsynced).then(|| Arc::clone(&self.file))
     }
 
     /// Before less is true than was written.

@@ -136,11 +136,6 @@ impl LogStore {
         Arc::clone(&self.inner.mark)
     }
 
-    /// Whether [`LogStore::settle`] should be called soon.
-    pub(crate) fn mark_is_due(&self) -> bool {
-        self.inner.mark.is_due()
-    }
-
     fn resize(&self, change: impl FnOnce(&mut LogSize)) {
         let mut size = self.inner.size.lock();
         change(&mut size);

@@ -10,6 +10,7 @@ use crate::group::{Group, GroupRaft, Leadership};
 use crate::identity;
 use crate::level;
 use crate::log_store::LogStore;
+use crate::mark_sync;
 use crate::membership::Changes;
 use crate::meters::ReadCounts;
 use crate::network::NetworkFactory;
@@ -30,6 +31,7 @@ use crate::tls::Tls;
 use crate::types::{GROUPS, GroupId, Member, NodeId, Seat, group_name};
 use crate::vacancy;
 use crate::witness::Witness;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::meter::{self, Family};
 use hanse_runtime::rng::SharedRng;
@@ -46,6 +48,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 /// Between two looks at something that is awaited.
 const POLL: Duration = Duration::from_millis(20);
@@ -596,27 +599,25 @@ impl Starting<'_> {
         let follower = Arc::clone(&group);
         let task = async move { follower.follow_leadership().await };
         self.supervisor.spawn(TaskKind::Apply, format!("raft {name}"), task);
-        let task = Arc::clone(&group).run_reads(queue, stop.clone());
-        self.supervisor
-            .spawn(TaskKind::Consensus, format!("reads of {name}"), task);
-        let task = Arc::clone(&group).run_rounds(questions, stop.clone());
-        self.supervisor
-            .spawn(TaskKind::Consensus, format!("rounds of {name}"), task);
-        let task = vacancy::watch(Arc::clone(&group), Arc::clone(self.rng), stop.clone());
-        self.supervisor
-            .spawn(TaskKind::Consensus, format!("succession in {name}"), task);
-        let task = timers::expire_leases(Arc::clone(&group), stop.clone());
-        self.supervisor
-            .spawn(TaskKind::Consensus, format!("leases of {name}"), task);
-        let task = purge::keep_short(Arc::clone(&group), kept, stop.clone());
-        self.supervisor
-            .spawn(TaskKind::Consensus, format!("purge of {name}"), task);
-        let task = level::raise_for_ever(Arc::clone(&group), stop.clone());
-        self.supervisor
-            .spawn(TaskKind::Consensus, format!("feature level of {name}"), task);
-        let task = timers::keep_house(Arc::clone(&group), stop);
-        self.supervisor
-            .spawn(TaskKind::Consensus, format!("upkeep of {name}"), task);
+        self.start_task("reads", id, Arc::clone(&group).run_reads(queue, stop.clone()));
+        self.start_task("rounds", id, Arc::clone(&group).run_rounds(questions, stop.clone()));
+        self.look_after(&group, kept, &stop);
         Ok(group)
+    }
+
+    /// Starts what a group does without being asked.
+    fn look_after(&self, group: &Arc<Group>, log: LogStore, stop: &CancellationToken) {
+        let (id, group, stop) = (group.id, || Arc::clone(group), || stop.clone());
+        self.start_task("succession", id, vacancy::watch(group(), Arc::clone(self.rng), stop()));
+        self.start_task("leases", id, timers::expire_leases(group(), stop()));
+        self.start_task("marks", id, mark_sync::keep_synced(group(), log.clone(), stop()));
+        self.start_task("purge", id, purge::keep_short(group(), log, stop()));
+        self.start_task("feature level", id, level::raise_for_ever(group(), stop()));
+        self.start_task("upkeep", id, timers::keep_house(group(), stop()));
+    }
+
+    fn start_task(&self, what: &str, of: GroupId, task: impl Future<Output = Result<(), BoxError>> + Send + 'static) {
+        let name = format!("{what} of {}", group_name(of));
+        self.supervisor.spawn(TaskKind::Consensus, name, task);
     }
 }

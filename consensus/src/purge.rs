@@ -18,9 +18,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Between two looks.
 const TICK: Duration = Duration::from_secs(1);
-/// Looks between two synced marks of how far the log is on disk. What came since the last one could be lost unnoticed to damage after a
-/// loss of power.
-const SETTLED_EVERY: u64 = 5;
 /// So many times the usual entries stay for a member that is behind. What openraft purges by itself is beyond them.
 pub(crate) const HOLD: u64 = 4;
 
@@ -85,24 +82,9 @@ async fn look(group: &Group, log: &LogStore) -> Result<(), ConsensusError> {
     group.raft.trigger().purge_log(upto).await.map_err(fault)
 }
 
-/// Keeps the log short, until `stop`, and notes how far it is.
+/// Keeps the log short, until `stop`.
 pub(crate) async fn keep_short(group: Arc<Group>, log: LogStore, stop: CancellationToken) -> Result<(), BoxError> {
-    for round in 1_u64.. {
-        let stopped = tokio::select! {
-            biased;
-            () = stop.cancelled() => true,
-            () = group.clock().sleep(TICK) => false,
-        };
-        if stopped || round.is_multiple_of(SETTLED_EVERY) || log.mark_is_due() {
-            let log = log.clone();
-            if let Err(error) = tokio::task::spawn_blocking(move || log.settle()).await? {
-                // On a full disk, perhaps: then everything but this goes on.
-                tracing::warn!(group = %group.id, %error, "how far the log is could not be noted");
-            }
-        }
-        if stopped {
-            return Ok(());
-        }
+    while stop.run_until_cancelled(group.clock().sleep(TICK)).await.is_some() {
         if let Err(error) = look(&group, &log).await {
             // Raft has stopped; whoever waits for that says why.
             tracing::debug!(group = %group.id, %error, "the log is not looked at any more");
