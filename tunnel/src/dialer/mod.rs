@@ -128,6 +128,8 @@ struct Inner {
     revoked: watch::Sender<bool>,
     reports: watch::Sender<Option<Bytes>>,
     next_link: AtomicU64,
+    // When the servers were last asked who serves, on the clock's `mono`. Held while they are.
+    asked_around: futures::lock::Mutex<Duration>,
 }
 
 /// The agent's end of all tunnels. Cheap to clone.
@@ -167,6 +169,7 @@ impl Dialer {
             revoked: watch::Sender::new(false),
             reports: watch::Sender::new(None),
             next_link: AtomicU64::new(1),
+            asked_around: futures::lock::Mutex::default(),
         });
         inner.spawn_tasks();
         inner.follow(config.servers);

@@ -222,10 +222,16 @@ impl Inner {
             needs_leader: true,
             ..call.clone()
         })?;
+        // One call asks for all that wait: servers in an election have better to do than to answer each.
+        let round = async {
+            let mut ended = self.asked_around.lock().await;
+            if *ended <= now {
+                self.ask_around(question).await;
+                *ended = clock.mono();
+            }
+        };
         // Boxed: it is rare, and its state would be part of that of every call. Who has not answered in time stays in doubt.
-        timeout(clock, self.settings.hedge_after, Box::pin(self.ask_around(question)))
-            .await
-            .ok();
+        timeout(clock, self.settings.hedge_after, Box::pin(round)).await.ok();
         Ok(best().is_none_or(|link| link.leaderless(clock.mono()).is_zero()))
     }
 
@@ -252,7 +258,7 @@ impl Inner {
             self.parts.clock.sleep(pause).await;
         }
         let outcome = self.exchange(&link, question, Bytes::from_static(QUESTION.1)).await;
-        self.note(&link, &outcome);
+        self.judge_server(&link, &outcome);
         let serves = outcome.is_ok() && !link.is_avoided(self.parts.clock.mono());
         (link, serves)
     }
@@ -265,7 +271,7 @@ impl Inner {
             match self.open(&link).await {
                 Ok(streams) => {
                     let call = client::call(streams, link.conn.peer(), frame, body, &self.parts.supervisor);
-                    return self.noted(&link, call.await);
+                    return self.judge_all(&link, call.await);
                 }
                 Err(error) if tried.len() + 1 >= ATTEMPTS_MAX => return Err(error),
                 Err(_try_next) => tried.insert(link.id),
@@ -341,7 +347,7 @@ impl Inner {
     }
 
     async fn attempt(&self, link: &Link, frame: BytesMut, message: Bytes) -> Outcome {
-        self.noted(link, self.exchange(link, frame, message).await)
+        self.judge_all(link, self.exchange(link, frame, message).await)
     }
 
     async fn exchange(&self, link: &Link, frame: BytesMut, message: Bytes) -> Outcome {
@@ -350,7 +356,7 @@ impl Inner {
     }
 
     /// Remembers what the outcome of a call says of its server, and of the others.
-    fn noted(&self, link: &Link, outcome: Outcome) -> Outcome {
+    fn judge_all(&self, link: &Link, outcome: Outcome) -> Outcome {
         if cannot_serve(&outcome) {
             let until = self.parts.clock.mono() + AVOID;
             for other in self
@@ -361,12 +367,12 @@ impl Inner {
                 other.doubt_until(until);
             }
         }
-        self.note(link, &outcome);
+        self.judge_server(link, &outcome);
         outcome
     }
 
     /// Remembers what an outcome says of its own server.
-    fn note(&self, link: &Link, outcome: &Outcome) {
+    fn judge_server(&self, link: &Link, outcome: &Outcome) {
         let now = self.parts.clock.mono();
         match outcome {
             Err(TunnelError::NoLeader { .. }) => link.knows_no_leader(now),
