@@ -11,13 +11,16 @@ use crate::{bench, cargo, kube_tools, packages, release, rocksdb, root};
 
 /// Requests of each kind to a tenant cluster.
 const REQUESTS: &str = "300";
+/// Each counts as so many. The compiler takes the most frequent code for the important one, and a real API server answers thousands of
+/// requests in the time in which the store alone answers hundreds of thousands.
+const GATEWAY_WEIGHT: u32 = 10;
 
 /// Builds the program with counters, loads it, and writes the profile into the repository.
 pub(crate) fn record() -> Result<()> {
     packages::install()?;
     rocksdb::ensure()?;
     kube_tools::ensure()?;
-    let merge = llvm_profdata()?;
+    let tool = llvm_profdata()?;
     let scratch = release::target_dir()?.join("profile/record");
     let counts = scratch.join("counts");
     // Those of another program do not fit.
@@ -28,15 +31,30 @@ pub(crate) fn record() -> Result<()> {
     let out = scratch.join("out");
     bench::store_load(&program, &out, ["--runs=1", "--seconds=1", "--kills=0", "--keys=0"])?;
     bench::api_load(&program, &out, ["--runs=1", "--seconds=1"])?;
+    let others = scratch.join("store-and-api.profdata");
+    merge(&tool, &[(1, &counts)], &others)?;
+    fs::remove_dir_all(&counts).context("remove merged counts")?;
     bench::gateway_load(&program, &scratch, &[REQUESTS])?;
-    let step = Step::start("profile", "merging the counts");
     let merged = scratch.join("hanse.profdata");
-    let mut merge = Command::new(merge);
-    step.run(merge.args(["merge", "--sparse", "--output"]).arg(&merged).arg(&counts))?;
+    merge(&tool, &[(1, &others), (GATEWAY_WEIGHT, &counts)], &merged)?;
+    let step = Step::start("profile", "packing it");
     step.run(Command::new("xz").args(["-9", "--keep", "--force"]).arg(&merged))?;
     let written = release::profile();
     fs::copy(merged.with_extension("profdata.xz"), &written).context("write the profile")?;
     step.finish(&format!("written to {}", written.display()));
+    Ok(())
+}
+
+/// Adds up `inputs`, files or folders of counts, each as often as its weight says.
+fn merge(tool: &Path, inputs: &[(u32, &Path)], into: &Path) -> Result<()> {
+    let step = Step::start("counts", "merging them");
+    let mut command = Command::new(tool);
+    command.args(["merge", "--sparse", "--output"]).arg(into);
+    for (weight, path) in inputs {
+        command.arg(format!("--weighted-input={weight},{}", path.display()));
+    }
+    step.run(&mut command)?;
+    step.finish("merged");
     Ok(())
 }
 

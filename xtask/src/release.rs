@@ -27,14 +27,23 @@ pub(crate) fn build(step: &Step, what: &[&str]) -> Result<PathBuf> {
     command.args(["build", "--release"]).args(what).current_dir(root());
     match unpack(&profile(), &target.join("profile")) {
         Ok(profile) => {
-            // A function that has changed since is optimised as ever.
-            let mismatch = "-Cllvm-args=-no-pgo-warn-mismatch".to_owned();
-            command.args(rustflags(&[format!("-Cprofile-use={}", profile.display()), mismatch]));
+            command.args(rustflags(&led_by(&profile)));
         }
         Err(error) => eprintln!("built without the recorded profile, which makes a slower program: {error:#}"),
     }
     step.run(&mut command)?;
     Ok(target.join("release"))
+}
+
+/// The compiler's flags for an unpacked profile.
+fn led_by(profile: &Path) -> [String; 3] {
+    [
+        format!("-Cprofile-use={}", profile.display()),
+        // A function that has changed since is optimised as ever.
+        "-Cllvm-args=-no-pgo-warn-mismatch".to_owned(),
+        // In millionths of all counts; rarer code is made small instead of fast. At LLVM's 95 % that hits what runs once per request.
+        "-Cllvm-args=-pgso-cutoff-instr-prof=999000".to_owned(),
+    ]
 }
 
 /// Arguments that make cargo hand `flags` to the compiler. Flags from the environment take their place.
@@ -97,7 +106,7 @@ mod tests {
         let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
         let mut compiler = Command::new(rustc);
         compiler.args(["--crate-type=lib", "--emit=obj", "--out-dir"]).arg(&dir);
-        compiler.arg(format!("-Cprofile-use={}", unpacked.display()));
+        compiler.args(led_by(&unpacked));
         let said = compiler.arg(source).current_dir(root()).output()?;
         assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
         fs::remove_dir_all(dir)?;
