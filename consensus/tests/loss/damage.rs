@@ -38,14 +38,22 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// A server's life; what is given back still has its files open.
-async fn write(dir: &Path) -> Server {
+/// Puts one folder of a server into `to`, as it is now.
+fn copy(folder: &str, from: &Path, to: &Path) {
+    fs::create_dir(to.join(folder)).unwrap();
+    for file in files(from).iter().filter(|file| file.starts_with(from.join(folder))) {
+        fs::copy(file, to.join(file.strip_prefix(from).unwrap())).unwrap();
+    }
+}
+
+/// A server's life up to the entry `last`, a multiple of ten; what is given back still has its files open.
+async fn write(dir: &Path, last: u64) -> Server {
     for folder in ["store", "raft"] {
         fs::create_dir(dir.join(folder)).unwrap();
     }
     let mut server = open(dir).unwrap();
     server.log.save_vote(&Vote::new(TERM, 1)).await.unwrap();
-    for first in (1..=ENTRIES).step_by(10) {
+    for first in (1..=last).step_by(10) {
         server
             .log
             .blocking_append((first..first + 10).map(|index| entry(TERM, index)))
@@ -124,7 +132,7 @@ async fn damage(dir: &Path) -> (usize, usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_with_a_damaged_file_refuses_to_start_or_lacks_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    write(dir.path()).await.log.settle().unwrap();
+    write(dir.path(), ENTRIES).await.log.settle().unwrap();
     let (refused, by_the_mark) = damage(dir.path()).await;
     assert!(refused > 10 && by_the_mark > 0, "{refused}, {by_the_mark}");
 }
@@ -133,17 +141,41 @@ async fn a_server_with_a_damaged_file_refuses_to_start_or_lacks_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_is_found_also_where_a_server_was_killed() {
     let dir = tempfile::tempdir().unwrap();
-    let mut running = write(dir.path()).await;
+    let mut running = write(dir.path(), ENTRIES).await;
     // What the last sync covered is noted when it was acknowledged; one more write finds that done.
     running.log.save_vote(&Vote::new(TERM, 1)).await.unwrap();
     let killed = tempfile::tempdir().unwrap();
     for folder in ["store", "raft"] {
-        fs::create_dir(killed.path().join(folder)).unwrap();
-    }
-    for file in files(dir.path()) {
-        fs::copy(&file, killed.path().join(file.strip_prefix(dir.path()).unwrap())).unwrap();
+        copy(folder, dir.path(), killed.path());
     }
     drop(running);
     let (refused, by_the_mark) = damage(killed.path()).await;
     assert!(refused > 10 && by_the_mark > 0, "{refused}, {by_the_mark}");
+}
+
+/// The last write is synced and acknowledged, the note of it is not on the disk yet: only the log itself can tell of the damage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flipped_bit_in_the_last_write_before_a_loss_of_power_is_found() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    write(dir.path(), ENTRIES - 10).await.log.settle().unwrap();
+    copy("raft", dir.path(), disk.path());
+    let mut server = open(dir.path()).unwrap();
+    let last = (ENTRIES - 9..=ENTRIES).map(|index| entry(TERM, index));
+    server.log.blocking_append(last).await.unwrap();
+    drop(server);
+    copy("store", dir.path(), disk.path());
+    let is_log = |file: &PathBuf| file.extension().is_some_and(|ending| ending == "log");
+    let log = files(disk.path()).into_iter().rfind(is_log).unwrap();
+    let content = fs::read(&log).unwrap();
+    assert_eq!(missing(disk.path(), &log, Some(&content)).await, Ok(None));
+    // Nobody can tell this from a write that was never acknowledged. That the server starts shows that no mark helps below.
+    let cut = missing(disk.path(), &log, Some(&[])).await;
+    assert!(matches!(cut, Ok(Some(_))), "{cut:?}");
+    for place in (0..content.len()).step_by(content.len() / 20) {
+        let mut flipped = content.clone();
+        flipped[place] ^= 1 << (place % 8);
+        let start = missing(disk.path(), &log, Some(&flipped)).await;
+        let named = start.as_ref().is_err_and(|text| text.contains("a bit is flipped"));
+        assert!(named, "byte {place}: {start:?}");
+    }
 }

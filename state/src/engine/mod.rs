@@ -6,12 +6,14 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod crash;
+mod crc32c;
 mod manifest;
 pub mod memory;
 pub mod rocks;
 pub mod small_file;
 #[cfg(any(test, feature = "testing"))]
 pub mod suite;
+mod wal;
 pub mod writer;
 
 use bytes::Bytes;

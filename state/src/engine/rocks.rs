@@ -1,9 +1,9 @@
 //! RocksDB: the only file that names it.
 //!
 //! One database, one write-ahead log for all families, so that a crash leaves a prefix of what was written. A torn end
-//! of that log was never acknowledged and is dropped; damage in the middle of it stops the start.
+//! of that log was never acknowledged and is dropped; a flipped bit there stops the start (`wal.rs`).
 
-use super::{BatchOp, Cf, Cursor, Engine, EngineError, Reader, WriteBatch, manifest};
+use super::{BatchOp, Cf, Cursor, Engine, EngineError, Reader, WriteBatch, manifest, wal};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
@@ -114,6 +114,7 @@ impl RocksEngine {
     /// Opens the store in a directory, making it if it is missing.
     pub fn open(path: &Path, options: &RocksOptions) -> Result<Self, EngineError> {
         check_list(path)?;
+        check_log(path)?;
         let cache = Cache::new_lru_cache(options.block_cache);
         let family = |cf: Cf| {
             let options = family_options(cf, options, &cache)?;
@@ -183,6 +184,19 @@ fn check_list(path: &Path) -> Result<(), EngineError> {
     };
     let path = path.display().to_string();
     Err(EngineError::Damaged { path, detail })
+}
+
+/// Whether RocksDB would take damage for the end of the log. Afterwards nobody could tell: it removes the file.
+fn check_log(dir: &Path) -> Result<(), EngineError> {
+    let path = dir.display().to_string();
+    match wal::fault(dir) {
+        Ok(None) => Ok(()),
+        Ok(Some(detail)) => Err(EngineError::Damaged { path, detail }),
+        Err(error) => {
+            let detail = format!("its log cannot be read: {error}");
+            Err(EngineError::Open { path, detail })
+        }
+    }
 }
 
 fn open_error(path: &Path, error: &rocksdb::Error) -> EngineError {

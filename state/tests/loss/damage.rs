@@ -1,5 +1,5 @@
 //! Files of the engine in which a bit flipped, that lack their end, or that are gone: what can still be read is what was written, or an
-//! error says so. Of the write-ahead log a beginning may be left, which is told from a whole one elsewhere (`consensus/tests/loss`).
+//! error says so. Of a write-ahead log that is cut or gone a beginning may be left, which is told from a whole one elsewhere (`consensus/tests/loss`).
 
 use hanse_state::engine::{Cf, Engine, EngineError, Reader, RocksEngine, RocksOptions, WriteBatch};
 use std::fs;
@@ -118,7 +118,7 @@ fn damaged_files_are_never_taken_for_what_was_written() {
             }
             Ok(rows) if rows == whole => {}
             Ok(rows) => assert!(
-                is_log(&file) && is_beginning(&rows, &whole),
+                is_log(&file) && !what.ends_with("flipped") && is_beginning(&rows, &whole),
                 "{name}, {what}: something else is served"
             ),
         };
@@ -139,4 +139,28 @@ fn damaged_files_are_never_taken_for_what_was_written() {
         judge("gone", found(dir.path(), &file, None));
     }
     assert!(refused > 20, "{refused} damages were found");
+}
+
+/// After a loss of power nothing beside the log knows of its last write.
+#[test]
+fn a_flipped_bit_in_the_last_write_is_named_and_can_be_cut_off() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || RocksEngine::open(dir.path(), &options());
+    let engine = open().unwrap();
+    engine.write(batch(0), true).unwrap();
+    let log = files(dir.path()).into_iter().rfind(|file| is_log(file)).unwrap();
+    let (before, at) = (rows(&engine).unwrap(), fs::read(&log).unwrap().len());
+    engine.write(batch(1), true).unwrap();
+    drop(engine);
+    let mut content = fs::read(&log).unwrap();
+    *content.last_mut().unwrap() ^= 4;
+    fs::write(&log, &content).unwrap();
+    for _start in 0..2 {
+        let error = open().unwrap_err();
+        assert!(matches!(error, EngineError::Damaged { .. }), "{error}");
+        let place = format!("byte {at} of {}", log.display());
+        assert!(error.to_string().contains(&place), "{error}");
+    }
+    fs::write(&log, &content[..at]).unwrap();
+    assert_eq!(rows(&open().unwrap()).unwrap(), before);
 }
