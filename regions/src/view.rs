@@ -166,6 +166,10 @@ where
             Ok(mut object) => {
                 object.metadata.name.clone_from(&raw.address.name);
                 object.metadata.namespace = Some(raw.address.namespace.clone()).filter(|n| !n.is_empty());
+                if kind.plural == PROJECTS.plural {
+                    // Parsed, `managedFields` are several times as large as all the rest, and no controller writes a project back.
+                    object.metadata.other = BTreeMap::new();
+                }
                 self.unreadable.remove(&raw.address);
                 self.items.insert(
                     raw.address.clone(),
@@ -190,7 +194,7 @@ where
 /// What one server knows of the council.
 #[derive(Debug, Default)]
 pub struct View {
-    /// Projects.
+    /// Projects, without the metadata that has no field of its own: for reading only.
     pub projects: Table<Project>,
     /// Connected clusters.
     pub clusters: Table<Cluster>,
@@ -471,6 +475,22 @@ mod tests {
         assert_eq!(change, Some(Change::Store(at("a"), vec!["us".into()])));
         assert!(fixture.view.host_of("uid-a").is_none());
         assert_eq!(fixture.view.scope_of_tenant(&at("a")), Scope::Fleet);
+    }
+
+    #[test]
+    fn managed_fields_are_kept_of_tenants_which_are_written_back_and_not_of_projects() {
+        let mut view = View::new(START);
+        let raw = |address| Raw {
+            address,
+            value: r#"{"metadata":{"uid":"u","managedFields":[{"manager":"kubectl"}]},"spec":{}}"#.into(),
+            revision: 2,
+        };
+        view.put(PROJECTS, &raw(Address::global("a")));
+        view.put(VIRTUAL_CLUSTER_INSTANCES, &raw(at("a")));
+        let project = &view.projects.named("a").unwrap().object.metadata;
+        assert_eq!((project.uid.as_str(), project.other.len()), ("u", 0));
+        let tenant = &view.tenants.get(&at("a")).unwrap().object.metadata;
+        assert!(tenant.other.contains_key("managedFields"));
     }
 
     #[test]
