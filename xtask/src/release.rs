@@ -1,6 +1,7 @@
 //! Release builds. The compiler is led by a profile: what the program did under load, recorded by `cargo xtask profile`. What that
 //! gains: docs/design/0002-build-and-tools.md.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::hash::{DefaultHasher, Hasher};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,9 @@ use crate::{cargo, root};
 
 /// Words that choose the program that users run.
 pub(crate) const PROGRAM: [&str; 4] = ["--package", "hanse", "--bin", "hanse"];
+
+/// Most crates that a warning names.
+const NAMED: usize = 8;
 
 /// The recorded profile.
 pub(crate) fn profile() -> PathBuf {
@@ -33,6 +37,42 @@ pub(crate) fn build(step: &Step, what: &[&str]) -> Result<PathBuf> {
     }
     step.run(&mut command)?;
     Ok(target.join("release"))
+}
+
+/// Says so if the profile has not led the build of `program`, or of parts of it. The compiler says nothing: it knows a function by a name
+/// that has its crate's hash, and that changes with every dependency below the crate.
+pub(crate) fn check_fit(program: &Path) {
+    let compare = || -> Result<Vec<String>> {
+        let recorded = fs::read(unpack(&profile(), &target_dir()?.join("profile"))?).context("read the profile")?;
+        let symbols = Command::new("nm").arg("-a").arg(program).output().context("run nm")?;
+        ensure!(symbols.status.success(), "nm cannot read {}", program.display());
+        Ok(outdated(&recorded, &symbols.stdout))
+    };
+    match compare() {
+        Ok(crates) if crates.is_empty() => {}
+        Ok(crates) => eprintln!(
+            "warning: the recorded profile is of another build of {} crates ({}), which makes a slower program: dependencies, compiler \
+             or its flags have changed. `cargo xtask profile` records it anew",
+            crates.len(),
+            crates[..crates.len().min(NAMED)].join(", ")
+        ),
+        Err(error) => eprintln!("whether the recorded profile fits the program is not known: {error:#}"),
+    }
+}
+
+/// Crates that `profile` knows by another hash than a program's `symbols` do.
+fn outdated(profile: &[u8], symbols: &[u8]) -> Vec<String> {
+    let (recorded, built) = (units(profile), units(symbols));
+    let names = recorded.difference(&built).filter_map(|unit| unit.split_once('.'));
+    names.map(|(name, _hash)| name.to_owned()).collect()
+}
+
+/// Each `CRATE.HASH` that stands before `-cgu.`: so both name the files that the compiler made.
+fn units(bytes: &[u8]) -> BTreeSet<String> {
+    let text = String::from_utf8_lossy(bytes);
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"_.-".contains(c));
+    let units = words.filter_map(|word| word.split_once("-cgu."));
+    units.map(|(unit, _number)| unit.to_owned()).collect()
 }
 
 /// The compiler's flags for an unpacked profile.
@@ -101,6 +141,8 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("hanse-profile-{}", std::process::id()));
         let unpacked = unpack(&profile(), &dir)?;
         assert_eq!(unpack(&profile(), &dir)?, unpacked, "the second time it is there");
+        let known = units(&fs::read(&unpacked)?);
+        assert!(known.iter().any(|unit| unit.starts_with("hanse_state.")), "{known:?}");
         let source = dir.join("empty.rs");
         fs::write(&source, "")?;
         let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
@@ -111,6 +153,14 @@ mod tests {
         assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
         fs::remove_dir_all(dir)?;
         Ok(())
+    }
+
+    #[test]
+    fn a_crate_with_another_hash_than_in_the_profile_is_named() {
+        let profile = b"\xff\0tokio.1a-cgu.0;_ZN1aE\0\0hanse_state.2b-cgu.0;_ZN1bE\0hanse_state.2b-cgu.0;_ZN1cE";
+        let symbols = |hash| format!("00 a rarely.9-cgu.0\n00 a tokio.1a-cgu.0\n00 a hanse_state.{hash}-cgu.0\n");
+        assert_eq!(outdated(profile, symbols("2b").as_bytes()), [""; 0]);
+        assert_eq!(outdated(profile, symbols("3c").as_bytes()), ["hanse_state"]);
     }
 
     #[test]

@@ -79,6 +79,7 @@ pub(crate) fn build() -> Result<PathBuf> {
         bail!("cargo built no {}", binary.display());
     }
     step.finish("built");
+    release::check_fit(&binary);
     Ok(binary)
 }
 
