@@ -14,11 +14,15 @@
 //! HOME is the installation's, NGINX the program; without it that way is left out. The kubeconfig is found as kubectl does. One client for
 //! each way, with as many connections as there are requests at once. Processor time is that of nginx and of everything that Hanse
 //! runs for the installation, the store included, while only one way is used.
+//!
+//! A second table is taken while Hanse and nginx have a processor to themselves. In the first they also wait for whatever API server and
+//! controllers have left to do, which a gateway on a machine of its own does not.
 
 #![allow(missing_docs, reason = "a program")]
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
+use hanse_chaos_tests::bench::apart::Apart;
 use hanse_chaos_tests::bench::pauses::Pauses;
 use hanse_chaos_tests::bench::usage::cpu;
 use hanse_chaos_tests::processes::holding;
@@ -307,45 +311,79 @@ async fn cost(way: &Way, processes: &[u32], work: Work<'_>) -> Result<Duration> 
     Ok((cpu(processes) - before) / u32::try_from(asked)?)
 }
 
-async fn table(ways: &[Way], processes: &[u32], namespace: &str, requests: usize) -> Result<()> {
+/// Those of the installation, and nginx.
+#[derive(Default)]
+struct Processes {
+    /// Hanse and nginx.
+    proxies: Vec<u32>,
+    /// Control planes.
+    tenants: Vec<u32>,
+}
+
+impl Processes {
+    fn of(home: &str) -> Result<Self> {
+        let mut found = Self::default();
+        for (process, line) in holding(home) {
+            match u32::try_from(process.pid)? {
+                own if own == std::process::id() => {}
+                pid if line.contains("hanse ") => found.proxies.push(pid),
+                pid => found.tenants.push(pid),
+            }
+        }
+        Ok(found)
+    }
+}
+
+async fn tables(ways: &[Way], processes: &Processes, namespace: &str, requests: usize) -> Result<()> {
     let straight = ways.first().context("no way")?;
     let maps: Api<ConfigMap> = Api::namespaced(straight.client.clone(), namespace);
     for number in 0..LISTED {
         maps.create(&PostParams::default(), &config_map(&format!("listed-{number}")))
             .await?;
     }
-    println!("milliseconds, {requests} requests each\n");
+    let works = |workers| {
+        Kind::ALL.map(|kind| Work {
+            namespace,
+            kind,
+            workers,
+            requests,
+        })
+    };
+    let pauses = Pauses::watch();
+    println!("milliseconds, {requests} requests each; all share the processors\n");
+    table(ways, &processes.proxies, &pauses, &CONCURRENCY.map(works).concat()).await?;
+    if std::thread::available_parallelism()?.get() > 1 {
+        let _apart = Apart::keep(&processes.proxies, &processes.tenants)?;
+        println!("\nthe same, Hanse and nginx on a processor of their own\n");
+        table(ways, &processes.proxies, &pauses, &works(1)).await?;
+    }
+    Ok(())
+}
+
+async fn table(ways: &[Way], processes: &[u32], pauses: &Pauses, works: &[Work<'_>]) -> Result<()> {
     println!("| request | at once | way | p50 | p99 | p50: more | p99: more | µs of CPU: more |");
     println!("|---|---|---|---|---|---|---|---|");
-    let pauses = Pauses::watch();
-    for workers in CONCURRENCY {
-        for kind in Kind::ALL {
-            let work = Work {
-                namespace,
-                kind,
-                workers,
-                requests,
-            };
-            let found = in_turns(ways, work).await?;
-            let quantiles = found.into_iter().map(|times| {
-                let without = times.into_iter().map(|(begun, took)| pauses.without(begun, took));
-                let mut times: Vec<Duration> = without.collect();
-                times.sort_unstable();
-                [50, 99].map(|q| quantile(&times, q))
-            });
-            let mut least = None;
-            for (way, [p50, p99]) in ways.iter().zip(quantiles) {
-                let cost = cost(way, processes, work).await?.as_secs_f64() * 1e6;
-                let [least50, least99, cheapest] = *least.get_or_insert([p50, p99, cost]);
-                println!(
-                    "| {} | {workers} | {} | {p50:.2} | {p99:.2} | {:.2} | {:.2} | {:.0} |",
-                    kind.title(),
-                    way.name,
-                    p50 - least50,
-                    p99 - least99,
-                    cost - cheapest
-                );
-            }
+    for &work in works {
+        let found = in_turns(ways, work).await?;
+        let quantiles = found.into_iter().map(|times| {
+            let without = times.into_iter().map(|(begun, took)| pauses.without(begun, took));
+            let mut times: Vec<Duration> = without.collect();
+            times.sort_unstable();
+            [50, 99].map(|q| quantile(&times, q))
+        });
+        let mut least = None;
+        for (way, [p50, p99]) in ways.iter().zip(quantiles) {
+            let cost = cost(way, processes, work).await?.as_secs_f64() * 1e6;
+            let [least50, least99, cheapest] = *least.get_or_insert([p50, p99, cost]);
+            println!(
+                "| {} | {} | {} | {p50:.2} | {p99:.2} | {:.2} | {:.2} | {:.0} |",
+                work.kind.title(),
+                work.workers,
+                way.name,
+                p50 - least50,
+                p99 - least99,
+                cost - cheapest
+            );
         }
     }
     Ok(())
@@ -365,10 +403,7 @@ async fn main() -> Result<()> {
     let as_caller = impersonating(caller.clone())?;
     let straight = direct(Path::new(&home), &cluster_id(&gateway).await?).await?;
     let way = |name, client| Way { name, client };
-    let ours = holding(&home).into_iter().filter(|(_, line)| line.contains("hanse "));
-    let mut processes: Vec<u32> = ours
-        .filter_map(|(process, _)| u32::try_from(process.pid).ok())
-        .collect();
+    let mut processes = Processes::of(&home)?;
     let mut ways = vec![
         way("direct", client(straight.clone(), None, as_caller.clone()).await?),
         way("gateway", gateway),
@@ -383,7 +418,7 @@ async fn main() -> Result<()> {
     if let Some(program) = args.next() {
         let (nginx, through) = Nginx::start(&program, &straight)?;
         ways.push(way("nginx", client(through, None, as_caller).await?));
-        processes.push(nginx.child.id());
+        processes.proxies.push(nginx.child.id());
         beside = Some(nginx);
     }
     ways.push(way("master", client(straight, None, Headers::new()).await?));
@@ -395,7 +430,7 @@ async fn main() -> Result<()> {
         .create(&PostParams::default(), &namespace)
         .await
         .context("create a namespace")?;
-    let outcome = table(&ways, &processes, &name, requests).await;
+    let outcome = tables(&ways, &processes, &name, requests).await;
     drop(beside);
     let removed = namespaces.delete(&name, &DeleteParams::background()).await;
     outcome.and(removed.map(|_| ()).context("remove the namespace"))

@@ -5,9 +5,10 @@
 //! - [`fan_out`]: many watchers of what is written at a steady rate.
 //! - [`usage`]: processor time and memory of the servers meanwhile.
 //! - [`pauses`]: moments in which the machine stood still, which are in no figure.
-//! - [`turn`]: who goes first where loads and servers share processors.
+//! - [`turn`]: who goes first where loads and servers share processors; [`apart`]: or they do not share them.
 //! - [`table`]: the table, the plot, and what the machine is.
 
+pub mod apart;
 pub mod closed_loop;
 pub mod fan_out;
 pub mod figures;
