@@ -1,6 +1,7 @@
 //! One Raft group on this server: what its parts share, who leads it, and how far it is.
 
 use crate::arrival::Arrivals;
+use crate::backing::Backing;
 use crate::codec::{self, pb};
 use crate::config::Settings;
 use crate::forward::Forwarder;
@@ -72,6 +73,8 @@ pub struct Group {
     pub(crate) witness: Witness,
     /// When the leader was last heard of, on the clock's `mono`, in milliseconds.
     pub(crate) contact: AtomicU64,
+    /// When another server was last granted a pre-vote.
+    pub(crate) backing: Backing,
 }
 
 impl fmt::Debug for Group {

@@ -13,13 +13,14 @@
 //!   on content from a backup.
 //! - `purge`: how much of the logs stays; [`disk`]: what is refused when a disk fills up.
 //! - [`peers`], [`network`], [`snapshot_sender`], [`service`], [`peer_stream`], [`tls`]: the two sides of the Raft port.
-//! - `vacancy`: how a leader whose process is gone is followed by another at once; `log_ends`: why that one need not search long.
+//! - `vacancy`: how a leader whose process is gone is followed by another at once; `backing`: without a duel; `log_ends`: why that one need not search long.
 //! - [`fair`]: whose writes go into the log next, when there are many, and `share`: how many of one space; [`level`]: which formats the members may use.
 //! - [`meters`]: what is counted.
 //! - [`codec`]: our own versioned records; openraft's serde forms are never stored or sent.
 
 pub mod admission;
 pub mod arrival;
+mod backing;
 pub mod codec;
 pub mod config;
 pub mod disk;

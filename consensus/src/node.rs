@@ -2,6 +2,7 @@
 
 use crate::admission::{Admission, Entrance, Gate, check_with_others, is_out, replies, turn_away, watch_removal};
 use crate::arrival::Arrivals;
+use crate::backing::Backing;
 use crate::config::NodeConfig;
 use crate::disk::Disk;
 use crate::error::ConsensusError;
@@ -595,6 +596,7 @@ impl Starting<'_> {
             on_disk,
             witness: Witness::default(),
             contact: AtomicU64::new(0),
+            backing: Backing::default(),
         });
         let follower = Arc::clone(&group);
         let task = async move { follower.follow_leadership().await };

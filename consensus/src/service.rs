@@ -231,6 +231,9 @@ impl Consensus for Service {
             .pre_vote(codec::vote_request_from_pb(request)?)
             .await
             .map_err(stopped)?;
+        if reply.vote_granted {
+            group.backing.grant(group.clock().mono());
+        }
         Ok(Response::new(codec::vote_reply_to_pb(&reply)))
     }
 

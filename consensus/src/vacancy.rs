@@ -5,7 +5,7 @@
 //! leader's address. If nobody listens there, or whoever answers does not lead, it takes back the promise not to vote for others
 //! (the leader lease; what a leader who hands over asks for, Raft dissertation 3.10) and stands for election when it is
 //! its turn. Turns, not chance: all notice at about the same moment, and random waits would have to be many round trips long to
-//! keep their votes from being split (dissertation 9.2).
+//! keep their votes from being split (dissertation 9.2). Whoever has granted a pre-vote lets that election end first.
 //!
 //! Nothing of Raft's safety hangs on that: a new leader needs votes, and gets none from servers that still hear the old one
 //! (pre-vote, dissertation 9.6). A machine or a line that is silent is waited for as ever, and so is a leader that has not
@@ -81,6 +81,11 @@ async fn succeed(group: &Group, rng: &SharedRng) -> Result<(), BoxError> {
         // Even the first gives the others a moment to take their promise back.
         let moment = (unit / 32).mul_f64(1.0 + rng.unit());
         if another_leads(group, &known, wait + moment).await {
+            return Ok(());
+        }
+        // Its request for the vote is a round trip behind. A pre-vote of ours that crossed it would unseat the winner.
+        let backed = group.backing.left(group.clock().mono(), round);
+        if !backed.is_zero() && another_leads(group, &known, backed).await {
             return Ok(());
         }
         // In a newer term somebody stands already, and would be unseated before its first heartbeat.
