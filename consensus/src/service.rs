@@ -226,13 +226,11 @@ impl Consensus for Service {
         self.addressed(&request)?;
         let request = request.into_inner();
         let group = self.admitted(request.group).await?;
-        let reply = group
-            .raft
-            .pre_vote(codec::vote_request_from_pb(request)?)
-            .await
-            .map_err(stopped)?;
+        let request = codec::vote_request_from_pb(request)?;
+        let term = request.vote.leader_id.term;
+        let reply = group.raft.pre_vote(request).await.map_err(stopped)?;
         if reply.vote_granted {
-            group.backing.grant(group.clock().mono());
+            group.backing.grant(term, group.clock().mono());
         }
         Ok(Response::new(codec::vote_reply_to_pb(&reply)))
     }

@@ -84,7 +84,7 @@ async fn succeed(group: &Group, rng: &SharedRng) -> Result<(), BoxError> {
             return Ok(());
         }
         // Its request for the vote is a round trip behind. A pre-vote of ours that crossed it would unseat the winner.
-        let backed = group.backing.left(group.clock().mono(), round);
+        let backed = group.backing.left(known.term, group.clock().mono(), round);
         if !backed.is_zero() && another_leads(group, &known, backed).await {
             return Ok(());
         }

@@ -137,8 +137,7 @@ impl Cluster {
 
     pub async fn start(servers: u64, rocks: bool, settings: Settings) -> Self {
         let mut cluster = Self::prepare(servers, rocks, settings);
-        cluster.boot_all().await;
-        cluster.ready().await;
+        cluster.form().await;
         cluster
     }
 
@@ -151,9 +150,18 @@ impl Cluster {
                 cluster.links.insert((from, to), link);
             }
         }
-        cluster.boot_all().await;
-        cluster.ready().await;
+        cluster.form().await;
         cluster
+    }
+
+    async fn form(&mut self) {
+        self.boot_all().await;
+        // Founders that stand all at once may split their votes, and time decides. Where that takes minutes, one goes first.
+        if self.settings.election_max >= SOON {
+            let formed = self.processes[&1].run(|node| async move { node.initialize(SOON).await });
+            formed.await.unwrap().unwrap();
+        }
+        self.ready().await;
     }
 
     /// Nothing goes through between `id` and the others any more, in both directions, or everything does again.

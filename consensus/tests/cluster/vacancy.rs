@@ -4,7 +4,7 @@ use crate::harness::{Cluster, SOON, access, put, wait_for};
 use hanse_consensus::{GROUPS, GroupId, NodeId, Settings};
 use hanse_state::machine::level::LEVEL;
 use hanse_state::{Access, Store};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const TENANTS: GroupId = GroupId::TENANTS;
 
@@ -49,10 +49,12 @@ async fn at_rest(cluster: &Cluster) {
 }
 
 /// Where chance says who stands first, two that are far apart often stand at once, and neither wins.
+///
+/// From the second kill in a group on, the next in line has just backed the election of the one who is killed.
 #[tokio::test]
 async fn a_killed_leader_is_followed_by_the_next_in_line_in_one_election() {
     let mut cluster = Cluster::start(3, false, no_election_by_time()).await;
-    for group in GROUPS.into_iter().cycle().take(6) {
+    for group in GROUPS.into_iter().flat_map(|group| [group; 3]) {
         at_rest(&cluster).await;
         let leader = cluster.leader(group).await;
         let before = cluster.store(leader, group).status();
@@ -65,6 +67,28 @@ async fn a_killed_leader_is_followed_by_the_next_in_line_in_one_election() {
         cluster.ready().await;
     }
     cluster.agree().await;
+}
+
+/// The first in line gets its pre-vote but never hears so, which to the second looks like an election across a long line.
+#[tokio::test]
+async fn the_second_in_line_lets_an_election_that_it_backed_take_its_time() {
+    let mut cluster = Cluster::start_linked(3, no_election_by_time()).await;
+    at_rest(&cluster).await;
+    let leader = cluster.leader(TENANTS).await;
+    let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    // No connection can be made without answers, so it must be there.
+    let asked = cluster.processes[&first].run(|node| async move { node.cluster_status().await });
+    assert!(asked.await.unwrap().iter().all(|member| member.online));
+    cluster.links[&(first, second)].mute(true);
+    let killed = Instant::now();
+    cluster.kill(leader);
+    assert_eq!(cluster.leader(TENANTS).await, second);
+    // Its turn is after a third. A slow machine only makes this longer.
+    let (waited, round) = (killed.elapsed(), cluster.settings.election_min / 2);
+    assert!(
+        waited >= round,
+        "it stood after {waited:?}, within the {round:?} of the first"
+    );
 }
 
 /// A link refuses nobody: it takes the connection and closes it, as a load balancer without a backend does.
