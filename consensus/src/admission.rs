@@ -12,6 +12,7 @@ use crate::codec::{Applied, pb};
 use crate::config::NodeConfig;
 use crate::error::ConsensusError;
 use crate::group::{Group, role_name};
+use crate::identity::has_data;
 use crate::log_store::LogStore;
 use crate::peers::Peers;
 use crate::spool::Spool;
@@ -143,11 +144,15 @@ pub(crate) async fn check_with_others(
         )?)
     };
     let seats = applied(GroupId::COUNCIL)?.membership;
-    if seats.nodes().next().is_none() {
+    let members = if seats.nodes().next().is_some() {
+        peers.learn(seats.nodes());
+        seats.nodes().map(|(id, seat)| (*id, seat.member.clone())).collect()
+    } else if has_data(engine)? {
+        // A log of which nothing is applied yet: it may vote all the same.
+        config.members.clone()
+    } else {
         return Ok(());
-    }
-    peers.learn(seats.nodes());
-    let members = seats.nodes().map(|(id, seat)| (*id, seat.member.clone())).collect();
+    };
     let replies = replies(peers, &members).await;
     for (id, log) in logs {
         if Spool::new(&config.data_dir, *id).unfinished()?.is_some() {

@@ -1,12 +1,14 @@
 //! A member that lost log entries comes back as a new one.
 
 use crate::TENANTS;
-use crate::harness::{Cluster, SOON, leaf, patient, wait_for, wait_until};
+use crate::harness::{Cluster, SOON, leaf, open_rocks, patient, wait_for, wait_until};
 use crate::membership::{Strict, has_all, held, voters};
 use hanse_consensus::codec::pb;
 use hanse_consensus::tls::Tls;
 use hanse_consensus::{ConsensusError, GroupId, Joined, NodeId, Rejoin, Settings};
 use hanse_runtime::clock::SystemClock;
+use hanse_state::engine::{Cf, WriteBatch};
+use hanse_state::keys::{META_MARKER, meta_key};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -133,6 +135,31 @@ async fn a_disk_that_is_whole_but_old_is_known_to_the_others() {
         let error = cluster.try_boot(id).await.expect_err(known);
         assert!(error.is_loss(), "{known}: {error}");
     }
+}
+
+/// Who the members are, a server knows from what it applied. In its first moments it has a log and has applied nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_disk_from_before_anything_was_applied_is_known_to_the_others() {
+    let mut cluster = Cluster::start(3, true, patient(Settings::default())).await;
+    let old = follower(&cluster).await;
+    cluster.kill(old);
+    let image = cluster.image(old).await;
+    let mut nothing_applied = WriteBatch::new();
+    nothing_applied.delete(Cf::Meta, meta_key(GroupId::COUNCIL, META_MARKER));
+    let engine = open_rocks(image.path().join("db")).await;
+    engine.write(nothing_applied, true).unwrap();
+    drop(engine);
+    cluster.boot(old).await;
+    // It has acknowledged the first by the time it has applied the last.
+    for n in 0..10 {
+        cluster.put(old, &format!("k{n}"), "v").await.unwrap();
+        cluster.agree().await;
+    }
+    cluster.kill(old);
+    drop(cluster.image(old).await);
+    cluster.insert_disk(old, image);
+    let error = cluster.try_boot(old).await.expect_err("what it acknowledged");
+    assert!(error.is_loss(), "{error}");
 }
 
 /// A vote that is asked of the old member, at the address of the new one.
