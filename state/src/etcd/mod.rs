@@ -90,8 +90,7 @@ impl Service {
     fn access<T>(&self, request: &Request<T>) -> Result<Access, Status> {
         let access = request.extensions().get::<Access>().cloned();
         let access = access.ok_or_else(|| Status::permission_denied("hanse: no key space is open to this caller"))?;
-        let wants_leader = request.metadata().get("hasleader").is_some_and(|value| value == "true");
-        if wants_leader && !self.store.has_leader() {
+        if wants_leader(request) && !self.store.has_leader() {
             return Err(crate::StoreError::NoLeader.status());
         }
         Ok(access)
@@ -118,6 +117,11 @@ impl Service {
             ..self.store.header()
         })
     }
+}
+
+/// Whether the caller would rather be refused than served by a member without a leader.
+fn wants_leader<T>(request: &Request<T>) -> bool {
+    request.metadata().get("hasleader").is_some_and(|value| value == "true")
 }
 
 /// A read that finds next to nothing.

@@ -5,7 +5,7 @@
 
 use super::watches::{Tagged, Watches};
 use super::wording::as_etcd_says;
-use super::{Service, refused};
+use super::{Service, refused, wants_leader};
 use crate::StoreError;
 use crate::pb::{self, watch_request::RequestUnion, watch_server::Watch as WatchApi};
 use crate::store::{Access, WatchItem, WatchRequest};
@@ -27,6 +27,9 @@ const FRAGMENT_BYTES: usize = crate::machine::MAX_REQUEST_BYTES;
 const LEADER_ROUND: Duration = Duration::from_secs(1);
 /// Rounds without a leader after which such a stream ends.
 const LEADERLESS_ROUNDS: u32 = 3;
+/// How often a new stream that depends on a leader looks for one before it is refused, and the time between: 1.5 s, the longest
+/// that an election should take.
+const ELECTION_LOOKS: (u32, Duration) = (60, Duration::from_millis(25));
 /// Id in answers that belong to no watch.
 const NO_WATCH: i64 = -1;
 
@@ -38,8 +41,11 @@ impl WatchApi for Service {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
+        let needs_leader = wants_leader(&request);
+        if needs_leader {
+            self.let_election_end().await;
+        }
         let access = self.access(&request)?;
-        let needs_leader = request.metadata().get("hasleader").is_some_and(|value| value == "true");
         let session = Session {
             service: self.clone(),
             access,
@@ -56,6 +62,20 @@ impl WatchApi for Service {
             Some((answer, session))
         });
         Ok(Response::new(answers.boxed()))
+    }
+}
+
+impl Service {
+    /// The watches of a killed leader come to the others at once. etcd's members go on believing in that leader for a second; ours
+    /// are in the election just then. A refusal would make kube-apiserver list everything anew.
+    async fn let_election_end(&self) {
+        let (looks, pause) = ELECTION_LOOKS;
+        for _ in 0..looks {
+            if self.store.has_leader() {
+                return;
+            }
+            self.clock.sleep(pause).await;
+        }
     }
 }
 
