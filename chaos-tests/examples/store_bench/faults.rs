@@ -17,8 +17,10 @@ const TRY: Duration = Duration::from_secs(1);
 /// For writes to resume.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Between any two members: on one machine, and the most that the default timing is for.
-pub const ROUND_TRIPS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(50)];
+/// The longest round trip that the default timing is for.
+pub const APART: Duration = Duration::from_millis(50);
+/// Between any two members: on one machine, and far apart.
+pub const ROUND_TRIPS: [Duration; 2] = [Duration::ZERO, APART];
 
 /// From the death of the leader until a surviving member acknowledges a write.
 #[derive(Debug, Serialize)]

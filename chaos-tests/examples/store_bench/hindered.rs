@@ -1,5 +1,6 @@
 //! Puts while something is in their way: leadership that moves, a follower that stands still or is far, a slow disk.
 
+use crate::faults::APART;
 use crate::load::{Client, closed_loop};
 use crate::works::Puts;
 use anyhow::{Context as _, Result, ensure};
@@ -30,6 +31,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 enum Hindrance {
     /// The leader hands over to another member, again and again.
     HandOvers,
+    /// The same among members that are far apart.
+    FarHandOvers,
     /// A follower is stopped; its clients have gone to the others.
     PausedFollower,
     /// The link between the leader and one follower is long; clients have gone to the other two.
@@ -38,10 +41,21 @@ enum Hindrance {
     SlowDisk,
 }
 
+impl Hindrance {
+    fn moves_leader(self) -> bool {
+        matches!(self, Self::HandOvers | Self::FarHandOvers)
+    }
+}
+
 /// Of them all: its words, its clients, what is in the way.
-const CASES: [(&str, usize, Hindrance); 5] = [
+const CASES: [(&str, usize, Hindrance); 6] = [
     ("leader hands over every 500 ms, 1 client", 1, Hindrance::HandOvers),
     ("leader hands over every 500 ms, 64 clients", 64, Hindrance::HandOvers),
+    (
+        "leader hands over every 500 ms, members 50 ms apart, 64 clients",
+        64,
+        Hindrance::FarHandOvers,
+    ),
     ("one follower stopped, 64 clients", 64, Hindrance::PausedFollower),
     ("one link at 80 ms, 64 clients", 64, Hindrance::LongLink),
     ("leader's disk 10x slower, 64 clients", 64, Hindrance::SlowDisk),
@@ -121,12 +135,13 @@ struct Case {
 async fn run(peer: Peer, programs: &Programs, case: &Case, window: Window) -> Result<Figures> {
     let mut cluster = match case.hindrance {
         Hindrance::LongLink => Cluster::start_with_links(peer, programs, MEMBERS, Duration::ZERO).await?,
+        Hindrance::FarHandOvers => Cluster::start_with_links(peer, programs, MEMBERS, APART / 2).await?,
         _ => Cluster::start(peer, programs, MEMBERS).await?,
     };
     let leader = cluster.leader().await?;
     let follower = (leader + 1) % MEMBERS;
     match case.hindrance {
-        Hindrance::HandOvers => {}
+        Hindrance::HandOvers | Hindrance::FarHandOvers => {}
         Hindrance::PausedFollower => cluster.pause(follower)?,
         Hindrance::LongLink => {
             let (ends, one_way) = ([leader, follower], ONE_WAY);
@@ -143,7 +158,7 @@ async fn run(peer: Peer, programs: &Programs, case: &Case, window: Window) -> Re
         }
     }
     let puts = closed_loop(&cluster, case.clients, window, Impatient);
-    let figures = if case.hindrance == Hindrance::HandOvers {
+    let figures = if case.hindrance.moves_leader() {
         tokio::select! {
             figures = puts => figures?,
             never = hand_over_for_ever(&cluster) => match never? {},
@@ -159,7 +174,7 @@ async fn run(peer: Peer, programs: &Programs, case: &Case, window: Window) -> Re
         figures.max,
         figures.errors
     );
-    if case.hindrance != Hindrance::HandOvers && cluster.leader().await? != leader {
+    if !case.hindrance.moves_leader() && cluster.leader().await? != leader {
         println!("    another member leads now");
     }
     Ok(figures)

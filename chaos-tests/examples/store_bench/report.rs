@@ -73,7 +73,7 @@ impl Report {
         if lines.is_empty() && notes.is_empty() {
             return;
         }
-        text.push_str("\nPuts over three members while something is in their way, one run; aims for a planned hand-over: no write fails, none takes over 50 ms. A put without an answer after a second has failed. One link at 80 ms: the round trip between the leader and one follower, clients at the other two. A slow disk: for the leader alone, clients at all.\n\n");
+        text.push_str("\nPuts over three members while something is in their way, one run; aims for a planned hand-over: no write fails, none takes over 50 ms (where members are 50 ms apart, every put takes that long). A put without an answer after a second has failed. One link at 80 ms: the round trip between the leader and one follower, clients at the other two. A slow disk: for the leader alone, clients at all.\n\n");
         text.push_str("| what | per second | ratio | p99 ms | longest ms | errors |\n|---|---|---|---|---|---|\n");
         for Hindered { title, etcd, hanse } in lines {
             text.push_str(&format!(
