@@ -174,7 +174,8 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
     pub(crate) fn end(&mut self, now: Duration, key: &K, went: Went) -> Vec<(K, T)> {
         if self.limits.adapts {
             let (time, company) = (now.saturating_sub(went.at), went.company);
-            self.share.rests(time, company);
+            // The first writes of a burst begin alone, and take as long as the rest of it.
+            self.share.rests(time, company.max(self.under_way));
             if self.shared(now, key) {
                 let own = self.flows.get(key).map_or(1, |flow| flow.under_way);
                 self.share.took(time, company, own);
@@ -473,6 +474,27 @@ mod tests {
         for went in loud {
             lines.end(now + millis(10), &'b', went);
         }
+        assert!(lines.share.limit() < 32, "{}", lines.share.limit());
+    }
+
+    #[test]
+    fn the_first_writes_of_a_burst_are_not_the_measure() {
+        let (mut lines, mut now) = (Lines::new(Limits::default()), NOW);
+        let mut at_once = |key: char, writes: usize, millis: u64| {
+            let enter = |n| {
+                lines.enter(now, &key, 10, n).unwrap();
+                lines.went(now)
+            };
+            let all: Vec<Went> = (0..writes).map(enter).collect();
+            now += Duration::from_millis(millis);
+            for went in all {
+                lines.end(now, &key, went);
+            }
+        };
+        (0..100).for_each(|_| at_once('a', 1, 1));
+        (0..100).for_each(|_| at_once('a', 64, 10));
+        // Another comes, and writes take five times what they take at rest.
+        at_once('b', 32, 5);
         assert!(lines.share.limit() < 32, "{}", lines.share.limit());
     }
 
