@@ -20,6 +20,7 @@ use crate::verbs::status::is_revoked;
 use crate::verbs::tenant;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
+use hanse_api::resources::Seat;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -173,6 +174,17 @@ fn farewell(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
     line("hanse down", "stop all; up goes on, --delete removes");
     text.truncate(text.trim_end().len());
     text
+}
+
+/// Whether none of these servers is of `region`; nothing where they do not tell yet. The entry of a server that removed itself stays
+/// without a seat until the council's leader takes it out, and so does that of one that is about to come.
+fn has_left(servers: &[Value], region: &str) -> Option<bool> {
+    let own = || servers.iter().filter(|one| tenant::text(one, "/spec/region") == region);
+    let seated = |server: &Value| tenant::text(server, "/status/seat") != Seat::None.as_str();
+    if region.is_empty() || own().any(seated) {
+        return Some(false);
+    }
+    (!servers.is_empty() && own().next().is_none()).then_some(true)
 }
 
 /// An installation being brought up.
@@ -356,8 +368,7 @@ impl<'a> Up<'a> {
     /// server stops by itself.
     async fn has_left(&self, region: &str) -> Option<bool> {
         let servers: Vec<Value> = self.management.list(&SERVERS, None).await.ok()?;
-        let mut regions = servers.iter().map(|server| tenant::text(server, "/spec/region"));
-        (!servers.is_empty()).then(|| !region.is_empty() && !regions.any(|one| one == region))
+        has_left(&servers, region)
     }
 
     /// Waits until the administrator's key is known: it is entered after the first election.
@@ -567,6 +578,22 @@ fn find_token(answer: &Value) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_entry_without_a_seat_does_not_say_that_its_server_is_still_there() {
+        let server = |region, seat| json!({ "spec": { "region": region }, "status": { "seat": seat } });
+        let servers = [server("eu", "None"), server("us", "Voter"), server("ap", "Learner")];
+        for (region, left) in [
+            ("eu", None),
+            ("us", Some(false)),
+            ("ap", Some(false)),
+            ("sa", Some(true)),
+            ("", Some(false)),
+        ] {
+            assert_eq!(has_left(&servers, region), left, "{region}");
+        }
+        assert_eq!(has_left(&[], "eu"), None);
+    }
 
     #[test]
     fn an_installation_keeps_its_plan() {
