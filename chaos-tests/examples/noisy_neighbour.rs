@@ -1,9 +1,9 @@
 //! What one tenant's writes cost another: three servers in one process, real Raft over TLS on loopback, RocksDB on disk. A quiet
-//! tenant writes now and then, first alone, then beside one that writes as fast as it is let. Before that the servers write for a while, so that
+//! tenant writes now and then, alone and beside one that writes as fast as it is let, in turns, since the machine's speed drifts. Before that the servers write for a while, so that
 //! their logs are in files that were written before, as on any day but the first.
 //!
 //! ```text
-//! cargo run --release -p hanse-chaos-tests --example noisy_neighbour -- [--seconds 15] [--writers 256] [--servers 3]
+//! cargo run --release -p hanse-chaos-tests --example noisy_neighbour -- [--rounds 6] [--seconds 15] [--writers 256] [--servers 3] [--apart 50]
 //! ```
 //!
 //! `--share N` gives the loud one so many writes at a time, whatever it does to others; with `--window N` as large as that, there are no turns.
@@ -19,6 +19,7 @@
 use clap::Parser;
 use hanse_api::Timestamp;
 use hanse_chaos_tests::bench::pauses::Pauses;
+use hanse_chaos_tests::relay::{Links, relay};
 use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeId, NodeParts, ReplicatedStore, Settings, TlsPem, fair};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::lanes::{EVENT_INTERVAL, Lanes};
@@ -29,7 +30,7 @@ use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, WriterOptions};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, Store};
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,14 +40,17 @@ use tokio::net::TcpListener;
 /// Between two writes of the quiet tenant.
 const PAUSE: Duration = Duration::from_millis(10);
 const LIMIT: Duration = Duration::from_secs(30);
-/// Before the quiet tenant's writes count.
+/// After the loud tenant's writes, before the quiet one counts as alone. When they begin, it counts at once.
 const WARM_UP: Duration = Duration::from_secs(2);
 /// For the log writer of each server to have filled its first files.
 const FIRST_FILES: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Parser)]
 struct Options {
-    /// Seconds that count, alone and beside
+    /// Times that the quiet tenant writes alone, and then beside the loud one
+    #[arg(long, default_value_t = 6)]
+    rounds: usize,
+    /// Seconds of each
     #[arg(long, default_value_t = 15)]
     seconds: u64,
     /// Writers of the loud tenant
@@ -55,6 +59,9 @@ struct Options {
     /// Servers, all of them in this process
     #[arg(long, default_value_t = 3)]
     servers: u64,
+    /// Milliseconds of a round trip between two servers
+    #[arg(long, default_value_t = 0)]
+    apart: u64,
     /// Writes of all tenants under way
     #[arg(long)]
     window: Option<usize>,
@@ -81,15 +88,28 @@ fn certificate(ca: &Ca, name: &str, now: Timestamp) -> TlsPem {
     }
 }
 
-/// So many servers.
-async fn servers(count: u64, dir: &Path, settings: Settings, supervisor: &Supervisor) -> Vec<Node> {
+/// Where the others reach who listens here, `apart` milliseconds away and back.
+async fn reached_at(listener: &TcpListener, apart: u64) -> SocketAddr {
+    let own = listener.local_addr().unwrap();
+    if apart == 0 {
+        return own;
+    }
+    let free = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let at = free.local_addr().unwrap();
+    drop(free);
+    let links = Links::new(Duration::from_millis(apart) / 2);
+    relay(Arc::new(links), 0, at, own).await.unwrap();
+    at
+}
+
+async fn servers(options: Options, dir: &Path, settings: Settings, supervisor: &Supervisor) -> Vec<Node> {
     let now = SystemClock::new().wall();
     let ca = Ca::generate("noisy-neighbour", 1, now).unwrap();
     let mut listeners = Vec::new();
     let mut members: BTreeMap<NodeId, Member> = BTreeMap::new();
-    for id in 1..=count {
+    for id in 1..=options.servers {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let address = reached_at(&listener, options.apart).await.to_string();
         let name = format!("s{id}");
         members.insert(id, Member { name, address });
         listeners.push(listener);
@@ -200,10 +220,37 @@ fn at(times: &[Duration], percent: usize) -> f64 {
     times.get(index).map_or(f64::NAN, |time| time.as_secs_f64() * 1000.0)
 }
 
-fn show(name: &str, times: &[Duration]) {
-    let (p50, p90, p99) = (at(times, 50), at(times, 90), at(times, 99));
-    let count = times.len();
-    println!("quiet tenant {name:7} {count:6} writes  p50 {p50:7.2} ms  p90 {p90:7.2} ms  p99 {p99:7.2} ms");
+/// Of one round or more.
+#[derive(Default)]
+struct Measured {
+    /// The quiet tenant's times, sorted.
+    alone: Vec<Duration>,
+    beside: Vec<Duration>,
+    /// The loud one's writes per second, by round.
+    rates: Vec<f64>,
+    /// For how long the machine stood still beside the loud one.
+    still: Duration,
+}
+
+impl Measured {
+    fn add(&mut self, more: Self) {
+        for (times, more) in [(&mut self.alone, more.alone), (&mut self.beside, more.beside)] {
+            times.extend(more);
+            times.sort();
+        }
+        self.rates.extend(more.rates);
+        self.still += more.still;
+    }
+
+    fn show(&self, name: &str) {
+        let [p50, p99] = [50, 99].map(|percent| {
+            let (alone, beside) = (at(&self.alone, percent), at(&self.beside, percent));
+            format!("p{percent} {beside:.2} ms, {:.2} times {alone:.2}", beside / alone)
+        });
+        let rate = self.rates.iter().sum::<f64>() / self.rates.len() as f64;
+        let (count, still) = (self.beside.len(), self.still);
+        println!("{name:8} {count:5} writes beside {rate:.0} loud ones/s: {p50}; {p99}; without {still:.1?} of pauses");
+    }
 }
 
 struct Noise {
@@ -260,7 +307,7 @@ async fn measure(options: Options) {
     let dir = tempfile::tempdir().unwrap();
     let (supervisor, clock, pauses) = (Supervisor::default(), SystemClock::shared(), Pauses::watch());
     let lanes = Lanes::start(clock.clone()).unwrap();
-    let nodes = servers(options.servers, dir.path(), settings, &supervisor).await;
+    let nodes = servers(options, dir.path(), settings, &supervisor).await;
     // Both talk to the leader, where they meet.
     let leads = |node: &&Node| node.leadership(GroupId::TENANTS).is_some_and(|seen| seen.borrow().here);
     let tenant = |name| Tenant {
@@ -272,19 +319,21 @@ async fn measure(options: Options) {
     beside(&loud, options.writers, clock.sleep(FIRST_FILES)).await;
     let length = Duration::from_secs(options.seconds);
     let quiet = async |length| quiet(&other, clock.as_ref(), &pauses, length).await;
-    quiet(WARM_UP).await;
-    let alone = quiet(length).await;
-    let measured = async {
+    let mut all = Measured::default();
+    for round in 1..=options.rounds {
         quiet(WARM_UP).await;
+        let alone = quiet(length).await;
         let begun = Instant::now();
-        let times = quiet(length).await;
-        (times, pauses.lost(begun, Instant::now()))
-    };
-    let ((beside, still), rate) = beside(&loud, options.writers, measured).await;
-    show("alone", &alone);
-    show("beside", &beside);
-    let (half, most) = (at(&beside, 50) / at(&alone, 50), at(&beside, 99) / at(&alone, 99));
-    println!("noisy tenant {rate:.0} writes/s; the quiet one's p50 {half:.1} and p99 {most:.1} times its quiet value");
-    println!("meanwhile the machine stood still for {still:.1?}, which is in none of these times");
+        let (beside, rate) = beside(&loud, options.writers, quiet(length)).await;
+        let this = Measured {
+            alone,
+            beside,
+            rates: vec![rate],
+            still: pauses.lost(begun, Instant::now()),
+        };
+        this.show(&format!("round {round}"));
+        all.add(this);
+    }
+    all.show("all");
     supervisor.shut_down(Duration::from_secs(5)).await;
 }

@@ -116,7 +116,7 @@ fn inode(table: &str, own: u16, other: u16) -> Option<u64> {
 }
 
 /// Takes connections for member `to` at `at`, and hands them on to `target`, for as long as the runtime lives.
-pub(crate) async fn relay(links: Arc<Links>, to: usize, at: SocketAddr, target: SocketAddr) -> Result<()> {
+pub async fn relay(links: Arc<Links>, to: usize, at: SocketAddr, target: SocketAddr) -> Result<()> {
     let listener = TcpListener::bind(at).await.with_context(|| format!("listen on {at}"))?;
     tokio::spawn(async move {
         while let Ok((incoming, source)) = listener.accept().await {
