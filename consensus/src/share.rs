@@ -15,8 +15,10 @@
 
 use std::time::Duration;
 
-/// A space may always have so many, however slow it is. With no more under way, a write shows what one takes at rest.
-const LEAST: usize = 4;
+/// A space may always have so many, however slow it is.
+const LEAST: usize = 2;
+/// A write under way with no more than so many, itself included, shows what one takes at rest. A round has at least as many.
+const COMPANY: usize = 4;
 /// How many times its time at rest the writes of a round may take: less than twice, because the slowest ones spread wider.
 const STRETCH: f64 = 1.5;
 /// What is left of the number after a round that was just late; half of it after one that was far too late.
@@ -69,7 +71,7 @@ struct Rest {
 
 impl Rest {
     fn took(&mut self, seconds: f64, company: usize) {
-        if company <= LEAST {
+        if company <= COMPANY {
             self.shown(seconds, company);
         } else {
             self.bounded(seconds);
@@ -159,7 +161,7 @@ impl Share {
             (self.worked, self.dip) = (0.0, company + 2 * BATCH);
         }
         self.used = self.used.max(own);
-        if let Some(mean) = self.round.add(seconds, company.max(LEAST)) {
+        if let Some(mean) = self.round.add(seconds, company.max(COMPANY)) {
             let used = std::mem::take(&mut self.used);
             self.move_by(mean, used);
         }
@@ -242,7 +244,7 @@ mod tests {
 
     #[test]
     fn a_far_log_takes_many_and_a_busy_one_few() {
-        for (log, wanted) in [(FAR, 640..=810), (NEAR, 4..=6)] {
+        for (log, wanted) in [(FAR, 640..=810), (NEAR, 3..=6)] {
             let mut share = log.known(64);
             log.goes_on(&mut share, 1, 500);
             assert!(wanted.contains(&(share.limit as usize)), "{log:?}: {}", share.limit);
@@ -257,8 +259,8 @@ mod tests {
             SLOW.goes_on(&mut share, loud, 10);
             assert_eq!(share.limit(), LEAST);
             // Some ten seconds.
-            SLOW.goes_on(&mut share, loud, 300);
-            assert!(share.limit() * loud > 30, "{loud} loud ones: {}", share.limit());
+            SLOW.goes_on(&mut share, loud, 400);
+            assert!(share.limit as usize * loud > 25, "{loud} loud ones: {}", share.limit);
         }
     }
 
@@ -266,7 +268,7 @@ mod tests {
     fn a_bad_moment_of_the_disk_is_not_the_measure() {
         let mut share = NEAR.known(LEAST);
         // A second, of a quiet space and a loud one.
-        (0..130).for_each(|_| share.took(SLOW.time(LEAST), LEAST, LEAST - 1));
+        (0..100).for_each(|_| share.took(SLOW.time(LEAST + 1), LEAST + 1, LEAST));
         let stretches = NEAR.goes_on(&mut share, 1, 500);
         assert!(stretches.iter().all(|stretch| *stretch < 1.7), "{stretches:?}");
     }
@@ -278,7 +280,7 @@ mod tests {
         // Less than a minute.
         NEAR.goes_on(&mut share, 1, 10_000);
         let stretches = NEAR.goes_on(&mut share, 1, 500);
-        // Nobody is ever alone here, so what five take together passes for rest.
+        // Nobody is ever alone here, so what a few take together passes for rest.
         assert!(stretches.iter().all(|stretch| *stretch < 2.2), "{stretches:?}");
     }
 
@@ -325,10 +327,8 @@ mod tests {
             let mut stretches = log.goes_on(&mut share, 1, 200);
             stretches.sort_by(f64::total_cmp);
             let (middle, high) = (stretches[100], stretches[199]);
-            let at_least = log.time(LEAST + 1);
-            let stretch = at_least.div_duration_f64(log.time(1));
-            // A space does not stay at its least for the sake of others where it would starve.
-            let allowed = if at_least.as_secs_f64() >= LONG { STRETCH * stretch } else { STRETCH.max(stretch) };
+            // What a few take together may pass for rest.
+            let allowed = STRETCH * log.time(COMPANY).div_duration_f64(log.time(1));
             let late = stretches.iter().filter(|stretch| **stretch > allowed).count();
             // The number is a whole one.
             let steps = 2.0 * each / (alone + each);
