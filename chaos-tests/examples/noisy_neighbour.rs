@@ -3,7 +3,7 @@
 //! their logs are in files that were written before, as on any day but the first.
 //!
 //! ```text
-//! cargo run --release -p hanse-chaos-tests --example noisy_neighbour -- [--rounds 6] [--seconds 15] [--writers 256] [--servers 3] [--apart 50]
+//! cargo run --release -p hanse-chaos-tests --example noisy_neighbour -- [--rounds 6] [--seconds 15] [--writers 256] [--loud 1] [--bytes 0] [--servers 3] [--apart 50]
 //! ```
 //!
 //! `--share N` gives the loud one so many writes at a time, whatever it does to others; with `--window N` as large as that, there are no turns.
@@ -16,6 +16,7 @@
     reason = "a program that measures"
 )]
 
+use bytes::Bytes;
 use clap::Parser;
 use hanse_api::Timestamp;
 use hanse_chaos_tests::bench::pauses::Pauses;
@@ -53,9 +54,15 @@ struct Options {
     /// Seconds of each
     #[arg(long, default_value_t = 15)]
     seconds: u64,
-    /// Writers of the loud tenant
+    /// Writers of each loud tenant
     #[arg(long, default_value_t = 256)]
     writers: usize,
+    /// Loud tenants
+    #[arg(long, default_value_t = 1)]
+    loud: usize,
+    /// Size of their values, which cannot be compressed; 0: like the quiet one's
+    #[arg(long, default_value_t = 0)]
+    bytes: usize,
     /// Servers, all of them in this process
     #[arg(long, default_value_t = 3)]
     servers: u64,
@@ -165,7 +172,9 @@ fn lease(name: &str, n: u64) -> String {
 /// A tenant, whose writes come as through a tunnel: each is a task that counts as its own.
 #[derive(Clone)]
 struct Tenant {
-    name: &'static str,
+    name: String,
+    /// What it writes instead of leases.
+    value: Option<Bytes>,
     store: Arc<ReplicatedStore>,
     lanes: Lanes,
 }
@@ -173,7 +182,7 @@ struct Tenant {
 impl Tenant {
     async fn put(&self, key: String, n: u64) {
         let put = pb::PutRequest {
-            value: lease(&key, n).into(),
+            value: self.value.clone().unwrap_or_else(|| lease(&key, n).into()),
             key: key.into(),
             ..Default::default()
         };
@@ -187,9 +196,9 @@ impl Tenant {
         let (call, store, access) = (
             self.lanes.connection(),
             Arc::clone(&self.store),
-            Access::tenant(self.name),
+            Access::tenant(&self.name),
         );
-        call.is(self.name);
+        call.is(&self.name);
         let work = call.keep(async move { store.txn(&access, txn).await });
         tokio::spawn(work).await.unwrap().unwrap();
     }
@@ -258,8 +267,11 @@ struct Noise {
     count: AtomicU64,
 }
 
-async fn noise(tenant: &Tenant, noise: &Noise, writers: usize) {
-    let writers = (0..writers).map(|writer| async move {
+async fn noise(tenants: &[Tenant], noise: &Noise, writers: usize) {
+    let writers = tenants
+        .iter()
+        .flat_map(|tenant| (0..writers).map(move |writer| (tenant, writer)));
+    let writers = writers.map(|(tenant, writer)| async move {
         while !noise.stop.load(Ordering::Relaxed) {
             let n = noise.count.fetch_add(1, Ordering::Relaxed);
             tenant.put(format!("k{writer}-{}", n % 1000), n).await;
@@ -274,8 +286,8 @@ fn main() {
     runtime.unwrap().block_on(measure(Options::parse()));
 }
 
-/// Runs `meanwhile` beside the loud tenant's writes, and gives these per second.
-async fn beside<T>(tenant: &Tenant, writers: usize, meanwhile: impl Future<Output = T>) -> (T, f64) {
+/// Runs `meanwhile` beside the loud tenants' writes, and gives these per second.
+async fn beside<T>(tenants: &[Tenant], writers: usize, meanwhile: impl Future<Output = T>) -> (T, f64) {
     let loud = Noise {
         stop: AtomicBool::new(false),
         count: AtomicU64::new(0),
@@ -289,7 +301,7 @@ async fn beside<T>(tenant: &Tenant, writers: usize, meanwhile: impl Future<Outpu
             loud.count.load(Ordering::Relaxed) as f64 / begun.elapsed().as_secs_f64(),
         )
     };
-    tokio::join!(noise(tenant, &loud, writers), measured).1
+    tokio::join!(noise(tenants, &loud, writers), measured).1
 }
 
 async fn measure(options: Options) {
@@ -310,12 +322,19 @@ async fn measure(options: Options) {
     let nodes = servers(options, dir.path(), settings, &supervisor).await;
     // Both talk to the leader, where they meet.
     let leads = |node: &&Node| node.leadership(GroupId::TENANTS).is_some_and(|seen| seen.borrow().here);
-    let tenant = |name| Tenant {
+    let tenant = |name, value| Tenant {
         name,
+        value,
         store: nodes.iter().find(leads).unwrap().tenants(),
         lanes: lanes.clone(),
     };
-    let (loud, other) = (tenant("noisy"), tenant("quiet"));
+    let mut large = vec![0; options.bytes];
+    SystemRng::shared().fill(&mut large);
+    let large = Some(Bytes::from(large)).filter(|large| !large.is_empty());
+    let loud: Vec<Tenant> = (0..options.loud)
+        .map(|n| tenant(format!("noisy-{n}"), large.clone()))
+        .collect();
+    let other = tenant("quiet".to_owned(), None);
     beside(&loud, options.writers, clock.sleep(FIRST_FILES)).await;
     let length = Duration::from_secs(options.seconds);
     let quiet = async |length| quiet(&other, clock.as_ref(), &pauses, length).await;

@@ -12,6 +12,7 @@ use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use parking_lot::Mutex;
 use pb::verdict::Verdict as Word;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -37,6 +38,8 @@ pub(crate) enum NotSent {
 pub(crate) enum Verdict {
     /// Not proposed, and never will be.
     Refused(String),
+    /// The same, and so will all be in this term.
+    Resigned,
     /// Perhaps proposed.
     Lost(String),
 }
@@ -62,6 +65,8 @@ struct Link {
 struct Waiting(Mutex<Option<HashMap<u64, Open>>>);
 
 struct Open {
+    /// For which it was sent.
+    term: u64,
     /// It may have left this server.
     sent: bool,
     verdict: oneshot::Sender<Verdict>,
@@ -80,9 +85,10 @@ impl Waiting {
     }
 
     /// Waits for a verdict; not when the link has ended.
-    fn open(self: &Arc<Self>, sequence: u64) -> Option<Ticket> {
+    fn open(self: &Arc<Self>, term: u64, sequence: u64) -> Option<Ticket> {
         let (sender, verdict) = oneshot::channel();
         let open = Open {
+            term,
             sent: false,
             verdict: sender,
         };
@@ -94,8 +100,10 @@ impl Waiting {
         })
     }
 
-    fn close(&self, sequence: u64) -> Option<Open> {
-        self.0.lock().as_mut()?.remove(&sequence)
+    fn close(&self, sequence: u64) {
+        if let Some(open) = self.0.lock().as_mut() {
+            open.remove(&sequence);
+        }
     }
 
     fn sent(&self, writes: &[pb::Forwarded]) {
@@ -109,15 +117,25 @@ impl Waiting {
     }
 
     fn judge(&self, verdicts: Vec<pb::Verdict>) {
-        for pb::Verdict { sequence, verdict } in verdicts {
+        for pb::Verdict {
+            sequence,
+            verdict,
+            term,
+        } in verdicts
+        {
             let verdict = match verdict {
+                Some(Word::Refused(refused)) if refused.resigned => Verdict::Resigned,
                 Some(Word::Refused(refused)) => Verdict::Refused(refused.reason),
                 Some(Word::Unknown(unknown)) => Verdict::Lost(unknown.reason),
                 None => Verdict::Lost("an empty verdict".to_owned()),
             };
-            if let Some(open) = self.close(sequence) {
+            // The refusal of an earlier try, taken for that of this one, would have the write made twice.
+            if let Some(open) = self.0.lock().as_mut()
+                && let Entry::Occupied(found) = open.entry(sequence)
+                && (term == 0 || term == found.get().term)
+            {
                 // Whoever gave up since needs no verdict.
-                open.verdict.send(verdict).ok();
+                found.remove().verdict.send(verdict).ok();
             }
         }
     }
@@ -152,7 +170,7 @@ impl Drop for Ticket {
 impl Link {
     fn send(&self, term: u64, proposal: &Proposal) -> Result<Ticket, NotSent> {
         let gone = || NotSent::Refused("the way to the leader has just ended".to_owned());
-        let ticket = self.waiting.open(proposal.id.sequence).ok_or_else(gone)?;
+        let ticket = self.waiting.open(term, proposal.id.sequence).ok_or_else(gone)?;
         let write = pb::Forwarded {
             term,
             proposal: Some(codec::proposal_to_pb(proposal)),
@@ -338,12 +356,31 @@ mod tests {
         drop(link.send(3, &proposal(2, 1)).unwrap());
         assert!(matches!(link.send(3, &proposal(3, 1)), Err(NotSent::Full)));
         assert_eq!(link.waiting.0.lock().as_ref().unwrap().len(), 1);
-        let reason = || "not the leader".to_owned();
-        let verdict = |sequence| pb::Verdict {
-            sequence,
-            verdict: Some(Word::Refused(Refused { reason: reason() })),
+        link.waiting.judge(vec![refusal(3, 1), refusal(3, 2)]);
+        assert_eq!(refused.verdict().await, Verdict::Refused("no".into()));
+    }
+
+    fn refusal(term: u64, sequence: u64) -> pb::Verdict {
+        let refused = Refused {
+            reason: "no".into(),
+            resigned: false,
         };
-        link.waiting.judge(vec![verdict(1), verdict(2)]);
-        assert_eq!(refused.verdict().await, Verdict::Refused(reason()));
+        pb::Verdict {
+            sequence,
+            term,
+            verdict: Some(Word::Refused(refused)),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_late_refusal_is_not_that_of_the_next_try() {
+        let (link, _requests) = link(2);
+        drop(link.send(3, &proposal(1, 1)).unwrap());
+        let mut again = link.send(5, &proposal(1, 1)).unwrap();
+        link.waiting.judge(vec![refusal(3, 1)]);
+        assert_eq!(again.verdict().now_or_never(), None);
+        // As an older server says it.
+        link.waiting.judge(vec![refusal(0, 1)]);
+        assert_eq!(again.verdict().await, Verdict::Refused("no".into()));
     }
 }

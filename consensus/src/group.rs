@@ -6,6 +6,7 @@ use crate::codec::{self, pb};
 use crate::config::Settings;
 use crate::forward::Forwarder;
 use crate::high_water::HighWater;
+use crate::log_ends::LogEnds;
 use crate::meters::ReadCounts;
 use crate::peers::Peers;
 use crate::pending::Pending;
@@ -37,6 +38,8 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
     /// How to reach it.
     pub member: Option<Arc<Member>>,
+    /// Another server that has this one's vote, and is not known to have won yet.
+    pub candidate: Option<(NodeId, Arc<Member>)>,
     /// The term it leads, or the newest term seen.
     pub term: u64,
     /// Whether it is this server.
@@ -69,6 +72,8 @@ pub struct Group {
     pub(crate) read_counts: ReadCounts,
     /// How far this server's log is on disk.
     pub(crate) on_disk: Arc<HighWater>,
+    /// Where the logs of those ended who elected this server.
+    pub(crate) log_ends: Arc<LogEnds>,
     /// How far others' logs are on disk.
     pub(crate) witness: Witness,
     /// When the leader was last heard of, on the clock's `mono`, in milliseconds.
@@ -165,9 +170,12 @@ impl Group {
         let here = leader == Some(self.me) && role == ServerState::Leader;
         // A vote that names this server is not yet leadership here.
         let leader = leader.filter(|id| *id != self.me || here);
+        let member = |id| Some(Arc::new(members.get_node(&id)?.member.clone()));
+        let candidate = Some(vote.leader_id.voted_for).filter(|id| !vote.committed && *id != self.me);
         let now = Leadership {
             leader,
-            member: leader.and_then(|id| Some(Arc::new(members.get_node(&id)?.member.clone()))),
+            member: leader.and_then(member),
+            candidate: candidate.and_then(|id| Some((id, member(id)?))),
             term: vote.leader_id.term,
             here,
         };

@@ -61,6 +61,7 @@ pub mod snapshot;
 mod snapshot_form;
 pub mod snapshot_sender;
 pub mod spool;
+mod standby;
 pub mod state_machine;
 pub mod status;
 pub mod timers;

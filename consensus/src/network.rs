@@ -52,6 +52,11 @@ impl NetworkFactory {
         }
     }
 
+    /// What its clients know from votes.
+    pub(crate) fn ends(&self) -> Arc<LogEnds> {
+        Arc::clone(&self.ends)
+    }
+
     fn network(&self, target: NodeId, member: &Member, lane: Lane) -> PeerNetwork {
         PeerNetwork {
             peers: self.peers.clone(),

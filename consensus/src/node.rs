@@ -25,6 +25,7 @@ use crate::rounds::MAX_QUESTIONS;
 use crate::service::{Server, Service};
 use crate::snapshot_sender::Snapshots;
 use crate::spool::Spool;
+use crate::standby;
 use crate::state_machine::StateMachine;
 use crate::status::{About, MemberStatus, ask_all, member_statuses};
 use crate::timers;
@@ -572,7 +573,7 @@ impl Starting<'_> {
         let (kept, on_disk) = (log.clone(), log.mark());
         let network = NetworkFactory::new(self.peers.clone(), id, log.mark(), snapshots);
         spool.meters().log_bytes.get_or_init(|| log.bytes());
-        let roll = state_machine.roll();
+        let (roll, log_ends) = (state_machine.roll(), network.ends());
         let raft = GroupRaft::new(self.config.id, config, network, log, state_machine).await;
         let raft = raft.map_err(raft_fault(id, "start"))?;
         let (reads, queue) = mpsc::channel(MAX_WAITING_READS);
@@ -594,6 +595,7 @@ impl Starting<'_> {
             rounds,
             read_counts: ReadCounts::default(),
             on_disk,
+            log_ends,
             witness: Witness::default(),
             contact: AtomicU64::new(0),
             backing: Backing::default(),
@@ -616,6 +618,9 @@ impl Starting<'_> {
         self.start_task("purge", id, purge::keep_short(group(), log, stop()));
         self.start_task("feature level", id, level::raise_for_ever(group(), stop()));
         self.start_task("upkeep", id, timers::keep_house(group(), stop()));
+        if id == GroupId::COUNCIL {
+            self.start_task("connections", id, standby::keep_connected(group(), stop()));
+        }
     }
 
     fn start_task(&self, what: &str, of: GroupId, task: impl Future<Output = Result<(), BoxError>> + Send + 'static) {

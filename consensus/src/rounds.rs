@@ -58,7 +58,8 @@ impl Group {
     }
 
     async fn confirm(&self) -> Option<u64> {
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        let ask = || self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        match self.log_ends.unaided(ask).await {
             Ok(linearizer) => Some(linearizer.read_log_id().index()),
             Err(error) => {
                 tracing::debug!(group = %self.id, %error, "no read index");

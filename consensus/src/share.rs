@@ -3,7 +3,7 @@
 //! What is in the log cannot be overtaken: a quiet space's write waits for whatever a loud one has put there before it. How much of that
 //! is too much depends on disks, processors and distances, so it is not a number but a time. As many writes as were under way together are a
 //! round, and a round is late if they took one and a half times what a write takes at rest. A late round cuts the number by much, any other adds
-//! a little, so the two steps decide how many rounds are late in the long run: about one in twenty. That bounds the slow writes, which is what
+//! a little, so the two steps decide how many rounds are late in the long run: about one in twenty, more at a small number. That bounds the slow writes, which is what
 //! a tenant feels; a number that holds the mean at that time lets half of them be later.
 //!
 //! The time at rest is the lowest mean that writes had lately, as BBR finds a path's round trip (Cardwell and others, 2016). Any writes

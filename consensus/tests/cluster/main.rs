@@ -5,6 +5,7 @@ mod conformance;
 mod disks;
 mod fairness;
 mod forwarding;
+mod hand_over;
 mod harness;
 mod levels;
 mod membership;

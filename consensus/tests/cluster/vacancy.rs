@@ -12,12 +12,12 @@ fn term(cluster: &Cluster, id: NodeId) -> u64 {
     cluster.store(id, TENANTS).status().term
 }
 
-fn others(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
+pub fn others(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
     cluster.machines.keys().copied().filter(|id| *id != leader).collect()
 }
 
 /// By time alone, nobody would stand for election before `election_max` and `election_min` have passed.
-fn no_election_by_time() -> Settings {
+pub fn no_election_by_time() -> Settings {
     Settings {
         election_min: SOON / 4,
         election_max: SOON,
@@ -28,7 +28,7 @@ fn no_election_by_time() -> Settings {
 /// Returns when all logs are equal and stay so, and each leader is connected to everybody.
 ///
 /// Equal logs alone show neither: a new leader is about to write entries of its own, and a restarted member knows its leader from its disk.
-async fn at_rest(cluster: &Cluster) {
+pub async fn at_rest(cluster: &Cluster) {
     for (group, access) in [(GroupId::COUNCIL, Access::registry()), (TENANTS, access())] {
         let id = cluster.leader(group).await;
         let leader = cluster.store(id, group);
@@ -130,39 +130,10 @@ async fn a_new_leader_does_not_search_for_the_end_of_its_voters_log() {
     cluster.put(cluster.leader(TENANTS).await, "after", "v").await.unwrap();
     let sent = between_the_others(&cluster) - before;
     assert!(
-        sent < 20 * VALUE,
+        sent < 4 * VALUE,
         "{sent} bytes were sent to a follower that had everything"
     );
     cluster.agree().await;
-}
-
-/// A write that has to pause on its way would fail here: it waits for the new leader, and for nothing else.
-#[tokio::test]
-async fn a_planned_hand_over_holds_writes_up_for_the_election_only() {
-    let settings = Settings {
-        retry_pause: SOON,
-        request_timeout: Duration::from_secs(20),
-        ..Settings::default()
-    };
-    let cluster = Cluster::start(3, false, settings).await;
-    for round in 0..6 {
-        let leader = cluster.leader(TENANTS).await;
-        let next = others(&cluster, leader)[round % 2];
-        let handed =
-            cluster.processes[&leader].run(move |node| async move { node.transfer_leadership(TENANTS, next).await });
-        let writes = (0..8).flat_map(|_| [1, 2, 3]).map(|id| cluster.put(id, "k", "v"));
-        let (handed, written) = tokio::join!(handed, futures::future::join_all(writes));
-        handed.unwrap().unwrap();
-        for outcome in written {
-            outcome.unwrap();
-        }
-        wait_for("the next leader", || {
-            let view = cluster.processes[&next].node.leadership(TENANTS).unwrap();
-            let here = view.borrow().here;
-            here.then_some(())
-        })
-        .await;
-    }
 }
 
 #[tokio::test]
