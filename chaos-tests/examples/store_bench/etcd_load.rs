@@ -66,6 +66,7 @@ fn read(text: &str) -> Result<Figures> {
         p50: said.lat.p50_ms,
         p99: said.lat.p99_ms,
         max: said.lat.max_ms,
+        silence: 0.0,
         errors: said.errors,
         server_micros: said.cpu.server_us_per_op,
         memory_mib: 0,

@@ -167,11 +167,12 @@ async fn run(peer: Peer, programs: &Programs, case: &Case, window: Window) -> Re
         puts.await?
     };
     println!(
-        "  {:<12} {:>9.0}/s  p99 {:>7.2} ms  longest {:>7.2} ms  {} failed",
+        "  {:<12} {:>9.0}/s  p99 {:>7.2} ms  longest {:>7.2} ms  pause {:>7.2} ms  {} failed",
         peer.name(),
         figures.per_second,
         figures.p99,
         figures.max,
+        figures.silence,
         figures.errors
     );
     if !case.hindrance.moves_leader() && cluster.leader().await? != leader {

@@ -73,11 +73,11 @@ impl Report {
         if lines.is_empty() && notes.is_empty() {
             return;
         }
-        text.push_str("\nPuts over three members while something is in their way, one run; aims for a planned hand-over: no write fails, none takes over 50 ms (where members are 50 ms apart, every put takes that long). A put without an answer after a second has failed. One link at 80 ms: the round trip between the leader and one follower, clients at the other two. A slow disk: for the leader alone, clients at all.\n\n");
-        text.push_str("| what | per second | ratio | p99 ms | longest ms | errors |\n|---|---|---|---|---|---|\n");
+        text.push_str("\nPuts over three members while something is in their way, one run; aims for a planned hand-over: no write fails, no pause over 50 ms. A pause is a time in which no client has an answer; where members are 50 ms apart, a put takes 50 to 100 ms anyway. A put without an answer after a second has failed. One link at 80 ms: the round trip between the leader and one follower, clients at the other two. A slow disk: for the leader alone, clients at all.\n\n");
+        text.push_str("| what | per second | ratio | p99 ms | longest put ms | longest pause ms | errors |\n|---|---|---|---|---|---|---|\n");
         for Hindered { title, etcd, hanse } in lines {
             text.push_str(&format!(
-                "| {title} | {:.0} / {:.0} | {:.2} | {:.1} / {:.1} | {:.0} / {:.0} | {} / {} |\n",
+                "| {title} | {:.0} / {:.0} | {:.2} | {:.1} / {:.1} | {:.0} / {:.0} | {:.0} / {:.0} | {} / {} |\n",
                 hanse.per_second,
                 etcd.per_second,
                 hanse.per_second / etcd.per_second,
@@ -85,6 +85,8 @@ impl Report {
                 etcd.p99,
                 hanse.max,
                 etcd.max,
+                hanse.silence,
+                etcd.silence,
                 hanse.errors,
                 etcd.errors
             ));

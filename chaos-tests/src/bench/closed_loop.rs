@@ -57,9 +57,10 @@ where
     loads.phase.store(OVER, Ordering::Relaxed);
     let over = Instant::now();
     let took = over - begun - pauses.lost(begun, over);
-    let (mut times, mut errors, mut why) = (Vec::new(), 0, None);
+    let (mut times, mut answers, mut errors, mut why) = (Vec::new(), Vec::new(), 0, None);
     for worker in workers {
         let (mine, failed, last) = worker.await.context("a client of the load failed")?;
+        answers.extend(mine.iter().map(|(begun, took)| *begun + *took));
         times.extend(mine.into_iter().map(|(begun, took)| pauses.without(begun, took)));
         errors += failed;
         why = why.or(last);
@@ -68,7 +69,17 @@ where
     if let Some(why) = why {
         eprintln!("    {errors} requests failed, one with: {why}");
     }
-    Ok(Figures::of(times, took, errors, used))
+    let silence = gaps(answers).map(|(from, gap)| pauses.without(from, gap)).max();
+    Ok(Figures {
+        silence: silence.unwrap_or_default().as_secs_f64() * 1000.0,
+        ..Figures::of(times, took, errors, used)
+    })
+}
+
+/// From each of `moments` to the next.
+fn gaps(mut moments: Vec<Instant>) -> impl Iterator<Item = (Instant, Duration)> {
+    moments.sort_unstable();
+    (1..moments.len()).map(move |next| (moments[next - 1], moments[next] - moments[next - 1]))
 }
 
 /// What the clients of a load have in common.
@@ -135,6 +146,14 @@ mod tests {
         let slow = Slow(Ok(Duration::from_millis(400)));
         let figures = closed_loop(&[], vec![0, 0], window(), slow).await.unwrap();
         assert!(figures.per_second > 0.0 && figures.errors == 0, "{figures:?}");
+    }
+
+    #[test]
+    fn gaps_are_between_the_answers_of_all_clients() {
+        let begun = Instant::now();
+        let answers = [0, 30, 90, 10, 80].map(|millis| begun + Duration::from_millis(millis));
+        let gaps: Vec<u128> = gaps(answers.to_vec()).map(|(_, gap)| gap.as_millis()).collect();
+        assert_eq!(gaps, [10, 20, 50, 10]);
     }
 
     #[tokio::test]

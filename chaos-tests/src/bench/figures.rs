@@ -34,6 +34,9 @@ pub struct Figures {
     pub p99: f64,
     /// The same.
     pub max: f64,
+    /// The longest time in which no client had an answer, milliseconds; 0 where the load does not tell.
+    #[serde(default)]
+    pub silence: f64,
     /// Requests that failed.
     pub errors: u64,
     /// Processor time of the servers per answer, microseconds.
@@ -57,6 +60,7 @@ impl Figures {
             p50: millis(0.5),
             p99: millis(0.99),
             max: millis(1.0),
+            silence: 0.0,
             errors,
             server_micros: used.cpu.as_secs_f64() * 1e6 / count.max(1.0),
             memory_mib: used.memory_mib,
