@@ -1,8 +1,7 @@
 //! Writes while leadership is handed over.
 
 use crate::TENANTS;
-use crate::harness::{Cluster, SOON, patient, wait_for};
-use crate::vacancy::{at_rest, no_election_by_time, others};
+use crate::harness::{Cluster, SOON, at_rest, no_election_by_time, others, patient, wait_for};
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::Store as _;
 use std::sync::atomic::Ordering;

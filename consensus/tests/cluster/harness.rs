@@ -10,6 +10,7 @@ use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
+use hanse_state::machine::level::LEVEL;
 use hanse_state::pb::{self, compare, request_op::Request};
 use hanse_state::{Access, Store, StoreError};
 use std::collections::BTreeMap;
@@ -648,5 +649,41 @@ pub fn eager_snapshots() -> Settings {
         keep_entries: 10,
         purge_stride: 10,
         ..Settings::default()
+    }
+}
+
+pub fn others(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
+    cluster.machines.keys().copied().filter(|id| *id != leader).collect()
+}
+
+/// By time alone, nobody would stand for election before `election_max` and `election_min` have passed.
+pub fn no_election_by_time() -> Settings {
+    Settings {
+        election_min: SOON / 4,
+        election_max: SOON,
+        ..Settings::default()
+    }
+}
+
+/// Returns when all logs are equal and stay so, and each leader is connected to everybody.
+///
+/// Equal logs alone show neither: a new leader is about to write entries of its own, and a restarted member knows its leader from its disk.
+pub async fn at_rest(cluster: &Cluster) {
+    for (group, access) in [(GroupId::COUNCIL, Access::registry()), (GroupId::TENANTS, access())] {
+        let id = cluster.leader(group).await;
+        let leader = cluster.store(id, group);
+        wait_for("the level", || (leader.machine().level() == LEVEL).then_some(())).await;
+        let revision = leader
+            .txn(&access, put("k", "v"))
+            .await
+            .unwrap()
+            .header
+            .unwrap()
+            .revision;
+        let has_all = |id: &NodeId| {
+            let status = cluster.store(*id, group).status();
+            status.revision == revision && status.applied_index == leader.status().last_index
+        };
+        wait_for("equal logs", || others(cluster, id).iter().all(has_all).then_some(())).await;
     }
 }

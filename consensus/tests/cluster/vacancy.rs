@@ -1,51 +1,14 @@
 //! A leader whose process is gone, and leaders that only seem to be.
 
-use crate::harness::{Cluster, SOON, access, put, wait_for};
+use crate::harness::{Cluster, at_rest, no_election_by_time, others, wait_for};
 use hanse_consensus::{GROUPS, GroupId, NodeId, Settings};
-use hanse_state::machine::level::LEVEL;
-use hanse_state::{Access, Store};
+use hanse_state::Store;
 use std::time::{Duration, Instant};
 
 const TENANTS: GroupId = GroupId::TENANTS;
 
 fn term(cluster: &Cluster, id: NodeId) -> u64 {
     cluster.store(id, TENANTS).status().term
-}
-
-pub fn others(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
-    cluster.machines.keys().copied().filter(|id| *id != leader).collect()
-}
-
-/// By time alone, nobody would stand for election before `election_max` and `election_min` have passed.
-pub fn no_election_by_time() -> Settings {
-    Settings {
-        election_min: SOON / 4,
-        election_max: SOON,
-        ..Settings::default()
-    }
-}
-
-/// Returns when all logs are equal and stay so, and each leader is connected to everybody.
-///
-/// Equal logs alone show neither: a new leader is about to write entries of its own, and a restarted member knows its leader from its disk.
-pub async fn at_rest(cluster: &Cluster) {
-    for (group, access) in [(GroupId::COUNCIL, Access::registry()), (TENANTS, access())] {
-        let id = cluster.leader(group).await;
-        let leader = cluster.store(id, group);
-        wait_for("the level", || (leader.machine().level() == LEVEL).then_some(())).await;
-        let revision = leader
-            .txn(&access, put("k", "v"))
-            .await
-            .unwrap()
-            .header
-            .unwrap()
-            .revision;
-        let has_all = |id: &NodeId| {
-            let status = cluster.store(*id, group).status();
-            status.revision == revision && status.applied_index == leader.status().last_index
-        };
-        wait_for("equal logs", || others(cluster, id).iter().all(has_all).then_some(())).await;
-    }
 }
 
 /// Where chance says who stands first, two that are far apart often stand at once, and neither wins.
