@@ -4,6 +4,7 @@ use crate::arrival::Arrivals;
 use crate::backing::Backing;
 use crate::codec::{self, pb};
 use crate::config::Settings;
+use crate::fair::Turns;
 use crate::forward::Forwarder;
 use crate::high_water::HighWater;
 use crate::log_ends::LogEnds;
@@ -17,7 +18,7 @@ use crate::types::{GroupId, Member, NodeId, StoredMembership, TypeConfig, Vote};
 use crate::witness::Witness;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::machine::Machine;
-use hanse_state::{Role, StoreStatus};
+use hanse_state::{KeySpace, Role, StoreStatus};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::{Instant as _, Raft, RaftState, ServerState};
@@ -58,6 +59,8 @@ pub struct Group {
     pub machine: Arc<Machine>,
     /// Writes of this server that wait.
     pub pending: Arc<Pending>,
+    /// Whose write is next.
+    pub turns: Turns<KeySpace>,
     /// Where snapshots arrive.
     pub arrivals: Arrivals,
     /// Ways to the others.

@@ -15,7 +15,7 @@
 //! - [`peers`], [`network`], [`snapshot_sender`], [`service`], [`peer_stream`], [`tls`]: the two sides of the Raft port.
 //! - `vacancy`: how a leader whose process is gone is followed by another at once; `backing`: without a duel; `log_ends`: why that one need not search long;
 //!   `standby`: nor dial.
-//! - [`fair`]: whose writes go into the log next, when there are many, and `share`: how many of one space; [`level`]: which formats the members may use.
+//! - [`fair`]: whose writes go into the log next, when there are many; [`level`]: which formats the members may use.
 //! - [`meters`]: what is counted.
 //! - [`codec`]: our own versioned records; openraft's serde forms are never stored or sent.
 
@@ -57,7 +57,6 @@ pub mod revoked;
 pub mod roster;
 mod rounds;
 pub mod service;
-mod share;
 pub mod snapshot;
 mod snapshot_form;
 pub mod snapshot_sender;

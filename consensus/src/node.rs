@@ -6,6 +6,7 @@ use crate::backing::Backing;
 use crate::config::NodeConfig;
 use crate::disk::Disk;
 use crate::error::ConsensusError;
+use crate::fair::Turns;
 use crate::forward::Forwarder;
 use crate::group::{Group, GroupRaft, Leadership};
 use crate::identity;
@@ -566,7 +567,10 @@ impl Starting<'_> {
         let spool = Spool::new(&self.config.data_dir, id);
         let machine = Arc::new(Machine::open(id, Arc::clone(&engine))?);
         let state_machine = StateMachine::open(id, Arc::clone(&machine), engine, Arc::clone(&pending), spool.clone())?;
-        let config = Arc::new(self.config.settings.raft(format!("hanse-{}", group_name(id)))?);
+        let settings = &self.config.settings;
+        let turns = Turns::new(settings.turns, settings.request_timeout, Arc::clone(self.peers.clock()));
+        let state_machine = state_machine.telling(turns.clone());
+        let config = Arc::new(settings.raft(format!("hanse-{}", group_name(id)))?);
         let mut first = [0; 8];
         self.rng.fill(&mut first);
         let snapshots = Snapshots::new(u64::from_le_bytes(first), Arc::clone(spool.meters()));
@@ -586,6 +590,7 @@ impl Starting<'_> {
             raft,
             machine,
             pending,
+            turns,
             arrivals: Arrivals::new(spool, self.supervisor.clone()),
             peers: self.peers.clone(),
             forwarder,

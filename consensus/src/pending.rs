@@ -80,9 +80,14 @@ impl Pending {
         self.len() == 0
     }
 
+    /// Whether this process proposed it.
+    pub(crate) const fn is_own(&self, id: ProposalId) -> bool {
+        id.origin == self.origin
+    }
+
     /// Hands the outcome of an applied entry to its waiter; gives it back when nobody here waits for it.
     pub fn resolve(&self, id: ProposalId, outcome: Outcome) -> Option<Outcome> {
-        if id.origin != self.origin {
+        if !self.is_own(id) {
             return Some(outcome);
         }
         match self.waiting.lock().remove(&id.sequence) {

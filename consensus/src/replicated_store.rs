@@ -4,7 +4,7 @@
 //! that must be; serializable reads and watches do not ask.
 
 use crate::disk::Disks;
-use crate::fair::{Turn, Turns};
+use crate::fair::{Turn, Whose};
 use crate::group::Group;
 use crate::meters::{self, GroupMeters};
 use async_trait::async_trait;
@@ -38,7 +38,6 @@ pub struct ReplicatedStore {
     writer: LogWriter,
     rng: SharedRng,
     meters: Arc<GroupMeters>,
-    turns: Turns<KeySpace>,
     disks: Arc<Disks>,
     supervisor: Supervisor,
 }
@@ -133,14 +132,11 @@ impl ReplicatedStore {
         supervisor: Supervisor,
     ) -> Arc<Self> {
         let meters = Arc::default();
-        let settings = group.settings();
-        let turns = Turns::new(settings.turns, settings.request_timeout, Arc::clone(group.clock()));
         Arc::new(Self {
             group,
             writer,
             rng,
             meters,
-            turns,
             disks,
             supervisor,
         })
@@ -153,7 +149,7 @@ impl ReplicatedStore {
     /// What is counted of the group here, without what its members on this server share.
     pub(crate) fn own_families(&self) -> Vec<Family> {
         let mut families = meters::families(&self.group, &self.meters);
-        families.extend(self.turns.families());
+        families.extend(self.group.turns.families());
         families
     }
 
@@ -178,14 +174,15 @@ impl ReplicatedStore {
         }
         // The leader stamps the time.
         let in_turn = takes_turn(&op);
-        // The tenant's own limit is not for what is done to its space.
-        let rate = match op {
-            Op::RestoreSpace(_) => 0,
-            _ => self.rate(space),
+        let whose = match op {
+            Op::RestoreSpace(_) => Whose::Operators,
+            _ => Whose::Tenants {
+                per_second: self.rate(space),
+            },
         };
         let command = Machine::command(0, space, epoch, op).encode_to_vec();
         let turn = if in_turn {
-            Some(self.turns.take(space, command.len(), rate).await?)
+            Some(self.group.turns.take(space, command.len(), whose).await?)
         } else {
             None
         };

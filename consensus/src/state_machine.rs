@@ -5,6 +5,7 @@
 
 use crate::codec::{Applied, decode};
 use crate::error::ConsensusError;
+use crate::fair::Turns;
 use crate::meters::SnapshotMeters;
 use crate::pending::Pending;
 use crate::snapshot::{Live, SnapshotData};
@@ -12,11 +13,11 @@ use crate::spool::{Spool, Spooled};
 use crate::types::{Answer, Entry, GroupId, LogId, NodeId, ProposalId, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use hanse_state::StoreError;
 use hanse_state::engine::{Cf, SharedEngine, WriteBatch};
 use hanse_state::keys::meta_key;
 use hanse_state::machine::Machine;
 use hanse_state::pb::Command;
+use hanse_state::{KeySpace, StoreError};
 use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use std::collections::BTreeSet;
@@ -44,6 +45,7 @@ pub struct StateMachine {
     spool: Spool,
     applied: Applied,
     roll: watch::Sender<Arc<Roll>>,
+    turns: Option<Turns<KeySpace>>,
 }
 
 /// Who the members are and who was one, by what is applied here.
@@ -72,6 +74,7 @@ impl StateMachine {
             spool,
             applied: Applied::default(),
             roll: watch::Sender::default(),
+            turns: None,
         };
         if let Some(spooled) = this.spool.unfinished()? {
             tracing::warn!(%group, "installing a snapshot again, because the last try was cut short");
@@ -79,6 +82,12 @@ impl StateMachine {
         }
         this.reload()?;
         Ok(this)
+    }
+
+    /// Tells `turns` what other members propose: tenants of different regions meet nowhere but in the log.
+    pub(crate) fn telling(self, turns: Turns<KeySpace>) -> Self {
+        let turns = Some(turns);
+        Self { turns, ..self }
     }
 
     fn reload(&mut self) -> Result<(), ConsensusError> {
@@ -108,12 +117,18 @@ impl StateMachine {
         let mut answers: Vec<(Option<ProposalId>, Option<ApplyResponder<TypeConfig>>)> =
             Vec::with_capacity(batch.len());
         let (mut applied, mut changed) = (self.applied.clone(), false);
+        let mut elsewhere = Vec::new();
         for (entry, responder) in batch {
             applied.last = Some(entry.log_id);
             let id = match entry.payload {
                 EntryPayload::Blank => None,
                 EntryPayload::Normal(proposal) => {
-                    commands.push(decode::<Command>("command", proposal.command)?);
+                    let bytes = proposal.command.len();
+                    let command = decode::<Command>("command", proposal.command)?;
+                    if !command.tenant.is_empty() && !self.pending.is_own(proposal.id) {
+                        elsewhere.push((KeySpace::Tenant(command.tenant.clone()), bytes));
+                    }
+                    commands.push(command);
                     Some(proposal.id)
                 }
                 EntryPayload::Membership(membership) => {
@@ -128,6 +143,9 @@ impl StateMachine {
         self.applied = applied;
         if changed {
             self.call_roll();
+        }
+        if let Some(turns) = &self.turns {
+            turns.saw(&elsewhere);
         }
         for (id, responder) in answers {
             // Whoever waits on this member gets the outcome itself; a forwarded write's goes out through Raft.

@@ -121,6 +121,10 @@ pub struct RaftSection {
     /// as go through.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub snapshot_mib_per_second: u32,
+    /// KiB per second that loud tenants may write together while others write, however the disks stall; they get more while these do
+    /// not. 0: the default, which keeps others' slow writes within twice their time on a slow disk.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub loud_kib_per_second: u32,
     /// Whether this server came to a system that was there (`hanse server join`): it then never forms one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joins: bool,

@@ -171,6 +171,7 @@ pub fn config(joined: &Joined, tls: TlsConfig, data_dir: &Path, listen: IpAddr) 
             joins: true,
             rejoin: crate::config::default_rejoin(),
             snapshot_mib_per_second: 0,
+            loud_kib_per_second: 0,
         },
         tunnel: TunnelSection {
             listen: bind(&own.tunnel)?,

@@ -17,7 +17,7 @@ use crate::rejoin;
 use crate::signals;
 use crate::status::{self, LiveStatus};
 use hanse_api::resources::ServerSpec;
-use hanse_consensus::{Member, Node, NodeConfig, NodeParts, Rejoin, Settings, TlsPem};
+use hanse_consensus::{Member, Node, NodeConfig, NodeParts, Rejoin, Settings, TlsPem, fair};
 use hanse_gateway::{AuditSinkFiles, AuditSinks, Gateway, GatewayParts, Limits, LoginLimits, Oidc, OidcFiles, Rate};
 use hanse_regions::author::author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
@@ -209,7 +209,12 @@ fn tls_pem(secrets: &Secrets) -> TlsPem {
 }
 
 fn settings(config: &ServerConfig) -> Settings {
+    let mut turns = fair::Limits::default();
+    if config.raft.loud_kib_per_second > 0 {
+        turns.budget = u64::from(config.raft.loud_kib_per_second) << 10;
+    }
     Settings {
+        turns,
         heartbeat: Duration::from_millis(config.raft.heartbeat_ms),
         election_min: Duration::from_millis(config.raft.election_ms),
         election_max: Duration::from_millis(config.raft.election_ms.saturating_mul(2)),

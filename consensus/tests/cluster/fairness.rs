@@ -24,7 +24,16 @@ fn figure(store: &ReplicatedStore, name: &str) -> f64 {
 /// One that comes last has to wait for what is in the log's hands already, not for the whole line of another.
 #[tokio::test]
 async fn a_single_write_overtakes_the_line_of_another_space() {
-    let cluster = Cluster::start(1, false, Settings::default()).await;
+    // At the least share, a slow machine would not be through with the line in time.
+    let turns = fair::Limits {
+        adapts: false,
+        ..fair::Limits::default()
+    };
+    let settings = Settings {
+        turns,
+        ..Settings::default()
+    };
+    let cluster = Cluster::start(1, false, settings).await;
     let store = cluster.store(1, TENANTS);
     let (noisy, quiet) = (Access::tenant("noisy"), Access::tenant("quiet"));
     let mut noise = FuturesUnordered::new();
@@ -89,6 +98,30 @@ async fn a_space_with_too_many_writes_is_told_so_and_no_other() {
     for error in refused {
         assert_eq!(error.status().message(), "etcdserver: too many requests");
     }
+}
+
+/// Tenants of different regions write through different members, none of which has a call of both.
+#[tokio::test]
+async fn a_space_is_held_back_for_one_that_writes_through_another_member() {
+    let settings = Settings {
+        // A debt lasts for many seconds.
+        turns: fair::Limits {
+            budget: 0,
+            ..fair::Limits::default()
+        },
+        ..patient(Settings::default())
+    };
+    let cluster = Cluster::start(3, false, settings).await;
+    let (tenant, value) = (Access::tenant("loud"), "v".repeat(1 << 20));
+    let loud_after_a_write = async || {
+        cluster.store(2, TENANTS).txn(&tenant, put("k", &value)).await.unwrap();
+        cluster.get(3, "k").await.unwrap();
+        [2, 3].map(|id| figure(&cluster.store(id, TENANTS), "hanse_store_loud_spaces") > 0.0)
+    };
+    assert_eq!(loud_after_a_write().await, [false; 2], "it is alone");
+    cluster.put(1, "k", "v").await.unwrap();
+    cluster.get(2, "k").await.unwrap();
+    assert_eq!(loud_after_a_write().await, [true; 2]);
 }
 
 /// Who gives up at once has no more writes under way than who waits: the log has them all the same.

@@ -1,4 +1,4 @@
-//! How many writes of one space may be under way while other spaces write as well.
+//! How many writes of one space, or of all loud ones together, may be under way while other spaces write as well.
 //!
 //! What is in the log cannot be overtaken: a quiet space's write waits for whatever a loud one has put there before it. How much of that
 //! is too much depends on disks, processors and distances, so it is not a number but a time. As many writes as were under way together are a
@@ -136,11 +136,16 @@ impl Share {
     /// How many now.
     pub(crate) fn limit(&self) -> usize {
         let limit = self.limit as usize;
-        if self.dip > 0 {
-            (limit / DIP).max(limit.min(LEAST))
-        } else {
-            limit
+        match (self.dip, self.rest.seconds) {
+            (0, _) => limit,
+            (_, None) => limit.min(LEAST),
+            (_, Some(_)) => (limit / DIP).max(limit.min(LEAST)),
         }
+    }
+
+    /// What a write takes when nothing is in its way, once that is known.
+    pub(crate) fn rest(&self) -> Option<Duration> {
+        self.rest.seconds.map(Duration::from_secs_f64)
     }
 
     /// A write took so long while several spaces wrote. `company`: how many were under way with it, itself included; `own`: how many of
@@ -156,7 +161,8 @@ impl Share {
         }
         self.dip = self.dip.saturating_sub(1);
         self.worked += seconds / company.max(1) as f64;
-        if self.worked >= DIP_EVERY {
+        // A member that has had nothing but loud writes since its start has never seen one at rest.
+        if self.worked >= DIP_EVERY || (self.rest.seconds.is_none() && company > COMPANY) {
             // Those under way end first; then one whole batch at least is of the dip.
             (self.worked, self.dip) = (0.0, company + 2 * BATCH);
         }
@@ -234,10 +240,17 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_what_it_was_until_rest_is_known() {
-        let mut share = Share::new(64, 1024);
-        SLOW.goes_on(&mut share, 1, 100);
-        assert_eq!(share.limit(), 64);
+    fn rest_is_learned_under_a_load_that_was_there_from_the_start() {
+        for (log, wanted) in [(FAR, 640..=830), (NEAR, 3..=8)] {
+            let mut share = Share::new(64, 1024);
+            log.goes_on(&mut share, 1, 500);
+            assert!(wanted.contains(&(share.limit as usize)), "{log:?}: {}", share.limit);
+        }
+    }
+
+    #[test]
+    fn it_begins_within_its_bounds() {
+        assert_eq!(Share::new(64, 1024).limit(), 64);
         assert_eq!(Share::new(64, 10).limit(), 10);
         assert_eq!(Share::new(0, 0).limit(), 1);
     }

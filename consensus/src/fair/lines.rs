@@ -1,25 +1,16 @@
-//! Whose writes go into the log next.
+//! Who waits, and who is next.
 //!
-//! Every write of a group that this member proposes takes a turn first. A thousand are under way at a time; the others wait here,
-//! each key space in a line of its own, and the lines are served by deficit round robin: each in its turn by so many bytes, so
-//! that a space with a thousand writers gets no more of a busy log than one with a single writer. While several spaces write, none
-//! may have more than a share of the turns (`share.rs`): what is already in the log cannot be overtaken, so whoever writes
-//! little would wait behind whoever writes much. A line that is full refuses, which its own space hears and no other. A write whose caller has gone
-//! away keeps its turn until its fate is known: it is in the log's hands all the same.
+//! A thousand writes are under way at a time; the others wait here, each key space in a line of its own, and the lines are served by deficit round
+//! robin: each in its turn by so many bytes, so that a space with a thousand writers gets no more of a busy log than one with a single writer.
+//! While several spaces write, none may have more than a share of the turns, and the loud ones have one share together.
 //!
 //! A rate that a space is limited to is kept here as well: a bucket of one second, and who comes later than that is refused.
 
-use crate::share::Share;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::meter::{Family, Histogram, Stopwatch};
-use hanse_state::StoreError;
-use hanse_state::meters::Count;
-use parking_lot::Mutex;
+use super::budget::{Budget, TooFast};
+use super::share::Share;
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Bytes that a line is served by in its turn.
 const QUANTUM: usize = 1024;
@@ -47,6 +38,8 @@ pub struct Limits {
     pub line_bytes: usize,
     /// Bytes of all that wait: beyond them a space has one write in its line.
     pub bytes: usize,
+    /// Bytes per second that loud spaces may write together while others write, however the log stalls.
+    pub budget: u64,
 }
 
 impl Default for Limits {
@@ -58,6 +51,7 @@ impl Default for Limits {
             line: 8192,
             line_bytes: 16 << 20,
             bytes: 256 << 20,
+            budget: 1 << 20,
         }
     }
 }
@@ -72,8 +66,17 @@ struct Flow<T> {
     /// Whether what it was given in this turn is not used up yet.
     in_turn: bool,
     under_way: usize,
+    /// Whether it counts among the loud ones.
+    loud: bool,
     /// When its next write fits its rate.
     next: Duration,
+}
+
+impl<T> Flow<T> {
+    /// Writes under way that count against its share, if the loud ones have so many.
+    const fn held(&self, loud_under_way: usize) -> usize {
+        if self.loud { loud_under_way } else { self.under_way }
+    }
 }
 
 /// The lines and who is next. Pure: time is an argument, and a ticket is whatever the caller hands out.
@@ -84,11 +87,14 @@ pub(crate) struct Lines<K, T> {
     /// Spaces with a line, in the order in which they are served.
     round: VecDeque<K>,
     under_way: usize,
+    /// Those of loud spaces among them.
+    loud_under_way: usize,
     /// What all lines cost.
     bytes: usize,
     /// Spaces that last wanted something, newest first and different.
     recent: [Option<(K, Duration)>; 2],
     share: Share,
+    budget: Budget<K>,
 }
 
 /// When a write went on, and how many were under way then, itself included.
@@ -98,28 +104,41 @@ pub(crate) struct Went {
     company: usize,
 }
 
-/// The rate was used up for longer than a write waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TooFast;
+/// How it stands.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Figures {
+    pub(crate) under_way: usize,
+    pub(crate) waiting: usize,
+    pub(crate) share: usize,
+    pub(crate) loud: usize,
+    /// Bytes per second of the loud ones together.
+    pub(crate) budget: u64,
+}
 
 impl<K: Clone + Eq + Hash, T> Lines<K, T> {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             share: Share::new(limits.share, limits.window),
+            budget: Budget::new(limits.budget),
             limits,
             flows: HashMap::new(),
             round: VecDeque::new(),
             under_way: 0,
+            loud_under_way: 0,
             bytes: 0,
             recent: [None, None],
         }
     }
 
-    fn note(&mut self, now: Duration, key: &K) -> &mut Flow<T> {
+    fn remember(&mut self, now: Duration, key: &K) {
         if self.recent[0].as_ref().is_none_or(|(newest, _)| newest != key) {
             self.recent.swap(0, 1);
         }
         self.recent[0] = Some((key.clone(), now));
+    }
+
+    fn note(&mut self, now: Duration, key: &K) -> &mut Flow<T> {
+        self.remember(now, key);
         if self.flows.len() >= REMEMBERED && !self.flows.contains_key(key) {
             let used = |flow: &Flow<T>| flow.under_way > 0 || !flow.line.is_empty() || flow.next > now;
             self.flows.retain(|_, flow| used(flow));
@@ -130,6 +149,7 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
             deficit: 0,
             in_turn: false,
             under_way: 0,
+            loud: false,
             next: Duration::ZERO,
         })
     }
@@ -150,10 +170,35 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
         Ok(wait)
     }
 
+    /// Charges a write to its space's budget, and says how long it must wait for that; `None`: the space is alone, and has none.
+    pub(crate) fn charge(
+        &mut self,
+        now: Duration,
+        key: &K,
+        bytes: usize,
+        patience: Duration,
+    ) -> Option<Result<Duration, TooFast>> {
+        let (cost, most) = (bytes.saturating_add(ENTRY), (patience, self.limits.line_bytes));
+        self.shared(now, key).then(|| self.budget.charge(now, key, cost, most))
+    }
+
+    /// A write that was charged is not made.
+    pub(crate) fn refund(&mut self, key: &K, bytes: usize) {
+        self.budget.refund(key, bytes.saturating_add(ENTRY));
+    }
+
+    /// A write that another member proposed is in the log.
+    pub(crate) fn saw(&mut self, now: Duration, key: &K, bytes: usize) {
+        self.remember(now, key);
+        if self.shared(now, key) {
+            self.budget.saw(now, key, bytes.saturating_add(ENTRY));
+        }
+    }
+
     /// Takes a write in. What comes back may go on; a write that cannot even wait comes back as an error.
     pub(crate) fn enter(&mut self, now: Duration, key: &K, bytes: usize, ticket: T) -> Result<Vec<(K, T)>, T> {
         let (limits, all) = (self.limits, self.bytes);
-        let cost = bytes.saturating_add(ENTRY);
+        let (cost, owes_much) = (bytes.saturating_add(ENTRY), self.budget.is_loud(key));
         let flow = self.note(now, key);
         let full = flow.line.len() >= limits.line
             || flow.bytes.saturating_add(cost) > limits.line_bytes
@@ -161,9 +206,14 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
         if full && !flow.line.is_empty() {
             return Err(ticket);
         }
+        // One that owes little only because its line moves slowly is as loud as before.
+        let (first, own) = (flow.line.is_empty(), flow.under_way);
+        let loud = owes_much || (flow.loud && !first);
+        let was_loud = std::mem::replace(&mut flow.loud, loud);
         flow.line.push_back((cost, ticket));
         flow.bytes += cost;
-        if flow.line.len() == 1 {
+        self.loud_under_way = self.loud_under_way + usize::from(loud) * own - usize::from(was_loud) * own;
+        if first {
             self.round.push_back(key.clone());
         }
         self.bytes += cost;
@@ -176,8 +226,11 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
             // The first writes of a burst begin alone, and take as long as the rest of it.
             let (time, company) = (now.saturating_sub(went.at), went.company.max(self.under_way));
             if self.shared(now, key) {
-                let own = self.flows.get(key).map_or(1, |flow| flow.under_way);
+                let own = self.flows.get(key).map_or(1, |flow| flow.held(self.loud_under_way));
                 self.share.took(time, company, own);
+                if let Some(rest) = self.share.rest() {
+                    self.budget.took(now, time, rest);
+                }
             } else {
                 self.share.took_alone(time, company);
             }
@@ -187,9 +240,10 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
 
     /// A write of `key` that went on does nothing, or nothing more. What comes back may go on.
     pub(crate) fn leave(&mut self, now: Duration, key: &K) -> Vec<(K, T)> {
-        if let Some(flow) = self.flows.get_mut(key) {
-            flow.under_way = flow.under_way.saturating_sub(1);
-            self.under_way = self.under_way.saturating_sub(1);
+        if let Some(flow) = self.flows.get_mut(key).filter(|flow| flow.under_way > 0) {
+            flow.under_way -= 1;
+            self.under_way -= 1;
+            self.loud_under_way -= usize::from(flow.loud);
         }
         self.serve(now)
     }
@@ -204,25 +258,27 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
 
     fn serve(&mut self, now: Duration) -> Vec<(K, T)> {
         let mut served = Vec::new();
+        // Those without room keep their places in front: else it is always the same one who gets what the loud ones share.
         let mut passed_over = 0;
-        while self.under_way < self.limits.window && passed_over < self.round.len() {
-            let Some(key) = self.round.pop_front() else { break };
+        while self.under_way < self.limits.window {
+            let Some(key) = self.round.remove(passed_over) else {
+                break;
+            };
             let most = if self.shared(now, &key) {
                 self.share.limit()
             } else {
                 self.limits.window
             };
             let Some(flow) = self.flows.get_mut(&key) else { continue };
-            if flow.under_way >= most {
+            if flow.held(self.loud_under_way) >= most {
+                self.round.insert(passed_over, key);
                 passed_over += 1;
-                self.round.push_back(key);
                 continue;
             }
-            passed_over = 0;
             if !std::mem::replace(&mut flow.in_turn, true) {
                 flow.deficit += QUANTUM;
             }
-            while self.under_way < self.limits.window && flow.under_way < most {
+            while self.under_way < self.limits.window && flow.held(self.loud_under_way) < most {
                 let Some((cost, ticket)) = flow.line.pop_front_if(|(cost, _)| *cost <= flow.deficit) else {
                     break;
                 };
@@ -231,6 +287,7 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
                 flow.under_way += 1;
                 self.bytes -= cost;
                 self.under_way += 1;
+                self.loud_under_way += usize::from(flow.loud);
                 served.push((key.clone(), ticket));
             }
             match flow.line.front() {
@@ -244,8 +301,7 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
                     self.round.push_back(key);
                 }
                 // Its turn goes on when there is room.
-                Some(_) if self.under_way >= self.limits.window => self.round.push_front(key),
-                Some(_) => self.round.push_back(key),
+                Some(_) => self.round.insert(passed_over, key),
             }
         }
         served
@@ -257,181 +313,30 @@ impl<K: Clone + Eq + Hash, T> Lines<K, T> {
         Went { at: now, company }
     }
 
+    pub(crate) fn figures(&mut self, now: Duration) -> Figures {
+        let (loud, budget) = self.budget.figures(now);
+        Figures {
+            under_way: self.under_way,
+            waiting: self.waiting(),
+            share: self.share.limit(),
+            loud,
+            budget,
+        }
+    }
+
     fn waiting(&self) -> usize {
         self.flows.values().map(|flow| flow.line.len()).sum()
     }
 }
 
-struct Inner<K: Clone + Eq + Hash> {
-    lines: Mutex<Lines<K, oneshot::Sender<Turn<K>>>>,
-    /// How long a write waits in its line at most.
-    patience: Duration,
-    clock: SharedClock,
-    stopwatch: Stopwatch,
-    waited: Histogram,
-    refused: Count,
-}
-
-/// Turns of one group on this member.
-pub struct Turns<K: Clone + Eq + Hash> {
-    inner: Arc<Inner<K>>,
-}
-
-impl<K: Clone + Eq + Hash> std::fmt::Debug for Turns<K> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Turns(..)")
-    }
-}
-
-/// A write that may go on; the next one may when this is dropped.
-pub struct Turn<K: Clone + Eq + Hash> {
-    key: Option<K>,
-    went: Went,
-    inner: Arc<Inner<K>>,
-}
-
-impl<K: Clone + Eq + Hash> std::fmt::Debug for Turn<K> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Turn(..)")
-    }
-}
-
-impl<K: Clone + Eq + Hash> Inner<K> {
-    /// Hands turns to who waits for them. One who is gone gives his back at once.
-    fn hand_out(self: &Arc<Self>, served: Vec<(K, oneshot::Sender<Turn<K>>)>, went: Went) {
-        let mut served = VecDeque::from(served);
-        while let Some((key, ticket)) = served.pop_front() {
-            let turn = Turn {
-                key: Some(key),
-                went,
-                inner: Arc::clone(self),
-            };
-            if let Err(mut unwanted) = ticket.send(turn)
-                && let Some(key) = unwanted.key.take()
-            {
-                let now = self.clock.mono();
-                served.extend(self.lines.lock().leave(now, &key));
-            }
-        }
-    }
-}
-
-impl<K: Clone + Eq + Hash> Drop for Turn<K> {
-    fn drop(&mut self) {
-        if let Some(key) = self.key.take() {
-            let now = self.inner.clock.mono();
-            let (served, went) = {
-                let mut lines = self.inner.lines.lock();
-                (lines.end(now, &key, self.went), lines.went(now))
-            };
-            self.inner.hand_out(served, went);
-        }
-    }
-}
-
-impl<K: Clone + Eq + Hash> Turns<K> {
-    /// Nobody waits yet. Nobody will wait in a line for longer than `patience`.
-    pub fn new(limits: Limits, patience: Duration, clock: SharedClock) -> Self {
-        Self {
-            inner: Arc::new(Inner {
-                lines: Mutex::new(Lines::new(limits)),
-                patience,
-                clock,
-                stopwatch: Stopwatch::default(),
-                waited: Histogram::of_requests(),
-                refused: Count::default(),
-            }),
-        }
-    }
-
-    /// Waits for a turn for a write of so many bytes, and for its space's rate; 0: no rate.
-    pub async fn take(&self, key: &K, bytes: usize, per_second: u32) -> Result<Turn<K>, StoreError> {
-        let Inner {
-            stopwatch,
-            waited,
-            refused,
-            ..
-        } = self.inner.as_ref();
-        let taken = stopwatch.time_async(waited, self.wait(key, bytes, per_second)).await;
-        taken.inspect_err(|_| refused.add(1))
-    }
-
-    async fn wait(&self, key: &K, bytes: usize, per_second: u32) -> Result<Turn<K>, StoreError> {
-        let Inner {
-            lines, clock, patience, ..
-        } = self.inner.as_ref();
-        if per_second > 0 {
-            let pace = lines.lock().pace(clock.mono(), key, per_second);
-            match pace {
-                Ok(Duration::ZERO) => {}
-                Ok(pause) => clock.sleep(pause).await,
-                Err(TooFast) => return Err(StoreError::Overloaded),
-            }
-        }
-        let (ticket, turn) = oneshot::channel();
-        let (served, went) = {
-            let (mut lines, now) = (lines.lock(), clock.mono());
-            (lines.enter(now, key, bytes, ticket), lines.went(now))
-        };
-        self.inner.hand_out(served.map_err(|_| StoreError::Overloaded)?, went);
-        // Nothing was proposed yet, so this is a refusal and not a write of unknown fate.
-        let turn = timeout(clock.as_ref(), *patience, turn).await;
-        turn.map_err(|_| StoreError::Overloaded)?
-            .map_err(|_| StoreError::Stopped)
-    }
-
-    /// As they are shown.
-    pub(crate) fn families(&self) -> [Family; 5] {
-        let (under_way, waiting, share) = {
-            let lines = self.inner.lines.lock();
-            (
-                lines.under_way as u64,
-                lines.waiting() as u64,
-                lines.share.limit() as u64,
-            )
-        };
-        [
-            Family::gauge(
-                "hanse_store_writes_under_way",
-                "Writes of this member in the log's hands.",
-                under_way,
-            ),
-            Family::gauge(
-                "hanse_store_writes_waiting",
-                "Writes of this member that wait for their turn.",
-                waiting,
-            ),
-            Family::gauge(
-                "hanse_store_writes_share",
-                "Writes of one space that may be under way while others write.",
-                share,
-            ),
-            Family::counter(
-                "hanse_store_writes_refused_total",
-                "Writes that were refused because their space has too many.",
-                self.inner.refused.get(),
-            ),
-            Family::histogram(
-                "hanse_store_turn_duration_seconds",
-                "Time that a write waited for its turn.",
-                Vec::new(),
-                &self.inner.waited,
-            ),
-        ]
-    }
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::clock::testing::ManualClock;
     use proptest::prelude::*;
 
     const NOW: Duration = Duration::from_secs(100);
-    const PATIENCE: Duration = Duration::from_secs(60);
 
-    fn limits(window: usize, share: usize, line: usize) -> Limits {
+    pub(in crate::fair) fn limits(window: usize, share: usize, line: usize) -> Limits {
         Limits {
             window,
             share,
@@ -497,6 +402,42 @@ mod tests {
         // Another comes, and writes take five times what they take at rest.
         at_once('b', 32, 5);
         assert!(lines.share.limit() <= 32, "{}", lines.share.limit());
+    }
+
+    #[test]
+    fn a_space_that_writes_through_another_member_is_company() {
+        let mut lines = Lines::new(limits(10, 3, 100));
+        lines.saw(NOW, &'a', 10);
+        assert_eq!(lines.charge(NOW, &'a', 10, RECENT), None, "it is the same one");
+        lines.saw(NOW, &'b', 10);
+        let went: usize = (0..20).map(|n| lines.enter(NOW, &'a', 10, n).unwrap().len()).sum();
+        assert_eq!(went, 3);
+    }
+
+    /// `q` has a line as well, which must not decide whose turn it is among the others.
+    #[test]
+    fn loud_spaces_have_one_share_together_and_take_turns() {
+        let mut lines = Lines::new(limits(100, 2, 1000));
+        let mut under_way = VecDeque::new();
+        lines.saw(NOW, &'q', 10);
+        for key in ['a', 'b', 'c'] {
+            lines.saw(NOW, &key, 1 << 20);
+        }
+        for key in ['a', 'b', 'q', 'c'].into_iter().flat_map(|key| [key; 500]) {
+            under_way.extend(lines.enter(NOW, &key, 256, ()).unwrap());
+        }
+        assert_eq!(String::from_iter(under_way.iter().map(|(key, ())| key)), "aaqq");
+        let mut turns = HashMap::<char, usize>::new();
+        for _ in 0..600 {
+            let (key, ()) = under_way.pop_front().unwrap();
+            *turns.entry(key).or_default() += 1;
+            under_way.extend(lines.leave(NOW, &key));
+            assert_eq!((lines.under_way, lines.loud_under_way), (4, 2));
+        }
+        assert!(
+            ['a', 'b', 'c'].iter().all(|key| turns[key].abs_diff(100) <= 4),
+            "{turns:?}"
+        );
     }
 
     #[test]
@@ -578,6 +519,8 @@ mod tests {
         /// The one that went on so many ago ends.
         Leave(usize),
         Later(u64),
+        /// It has written much through another member.
+        Loud(u8),
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -585,6 +528,7 @@ mod tests {
             4 => (0..4_u8, 0..20_000_usize).prop_map(|(key, bytes)| Step::Enter(key, bytes)),
             3 => (0..20_usize).prop_map(Step::Leave),
             1 => (0..2_000_u64).prop_map(Step::Later),
+            1 => (0..2_u8).prop_map(Step::Loud),
         ]
     }
 
@@ -622,6 +566,10 @@ mod tests {
                         now += Duration::from_millis(millis);
                         Vec::new()
                     }
+                    Step::Loud(key) => {
+                        lines.saw(now, &key, 100_000);
+                        Vec::new()
+                    }
                 };
                 for (key, ticket) in served {
                     prop_assert_eq!(waiting[usize::from(key)].pop_front(), Some(ticket));
@@ -632,7 +580,10 @@ mod tests {
                 prop_assert_eq!(lines.waiting(), waiting.iter().map(VecDeque::len).sum::<usize>());
                 prop_assert_eq!(lines.bytes, lines.flows.values().map(|flow| flow.bytes).sum::<usize>());
                 prop_assert_eq!(lines.bytes == 0, lines.waiting() == 0);
-                let idle = |key: &u8| under_way.iter().filter(|one| *one == key).count() < bounds.share;
+                let loud = |key: &u8| lines.flows[key].loud;
+                prop_assert_eq!(lines.loud_under_way, under_way.iter().filter(|key| loud(key)).count());
+                let together = |one: &u8, other: &u8| one == other || (loud(one) && loud(other));
+                let idle = |key: &u8| under_way.iter().filter(|one| together(one, key)).count() < bounds.share;
                 let blocked = (0..4_u8).any(|key| !waiting[usize::from(key)].is_empty() && idle(&key));
                 prop_assert!(!blocked || under_way.len() == bounds.window, "one waits although there is room");
             }
@@ -663,49 +614,5 @@ mod tests {
             let slack = 2 * (large + ENTRY).max(QUANTUM) + QUANTUM;
             prop_assert!(s.abs_diff(l) <= slack, "{} and {} bytes, {} apart at most", s, l, slack);
         }
-    }
-
-    #[tokio::test]
-    async fn who_gives_up_waiting_holds_nobody_up() {
-        let turns = Turns::new(limits(1, 1, 10), PATIENCE, SystemClock::shared());
-        let first = turns.take(&'a', 1, 0).await.unwrap();
-        for _ in 0..5 {
-            let waits = turns.take(&'a', 1, 0);
-            assert!(futures::FutureExt::now_or_never(waits).is_none());
-        }
-        let last = turns.take(&'b', 1, 0);
-        let (turn, ()) = tokio::join!(last, async { drop(first) });
-        drop(turn.unwrap());
-        assert_eq!(turns.inner.lines.lock().under_way, 0);
-        drop(turns.take(&'a', 1, 0).await.unwrap());
-    }
-
-    #[tokio::test]
-    async fn nobody_waits_for_ever() {
-        let clock = ManualClock::default();
-        let turns = Turns::new(limits(1, 1, 10), PATIENCE, Arc::new(clock.clone()));
-        let first = turns.take(&'a', 1, 0).await.unwrap();
-        let mut second = std::pin::pin!(turns.take(&'b', 1, 0));
-        assert!(futures::poll!(second.as_mut()).is_pending());
-        clock.advance(PATIENCE);
-        assert_eq!(second.await.unwrap_err(), StoreError::Overloaded);
-        drop(first);
-        drop(turns.take(&'c', 1, 0).await.unwrap());
-        assert_eq!(turns.inner.lines.lock().under_way, 0);
-    }
-
-    #[tokio::test]
-    async fn a_full_line_is_too_many_requests() {
-        let turns = Turns::new(limits(1, 1, 1), PATIENCE, SystemClock::shared());
-        let _first = turns.take(&'a', 1, 0).await.unwrap();
-        let mut second = std::pin::pin!(turns.take(&'a', 1, 0));
-        assert!(futures::poll!(second.as_mut()).is_pending());
-        let third = turns.take(&'a', 1, 0).await.unwrap_err();
-        assert_eq!(third, StoreError::Overloaded);
-        assert_eq!(third.status().message(), "etcdserver: too many requests");
-        assert!(
-            futures::poll!(std::pin::pin!(turns.take(&'b', 1, 0))).is_pending(),
-            "another space may wait"
-        );
     }
 }
