@@ -41,6 +41,11 @@ impl World {
 
     /// The place for one, with nothing in it yet.
     pub fn new(block: u8) -> Result<Self> {
+        Self::of(binary()?, block)
+    }
+
+    /// The same for another program than that of this build.
+    pub fn of(binary: PathBuf, block: u8) -> Result<Self> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         // Another test of this process may have done it.
         let _first = provider.install_default().is_ok();
@@ -50,7 +55,7 @@ impl World {
             .context("make a folder")?;
         Ok(Self {
             dir: Some(dir),
-            binary: binary()?,
+            binary,
             kubectl: tool("kubectl")?,
             block,
             regions: Vec::new(),

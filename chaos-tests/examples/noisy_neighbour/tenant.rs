@@ -1,0 +1,73 @@
+//! What a tenant writes, and by which way.
+
+use bytes::Bytes;
+use hanse_consensus::ReplicatedStore;
+use hanse_runtime::lanes::Lanes;
+use hanse_state::pb::kv_client::KvClient;
+use hanse_state::pb::{self, request_op::Request};
+use hanse_state::{Access, Store, StoreError};
+use std::sync::Arc;
+use tonic::transport::Channel;
+
+/// What is written: as large as a Lease of Kubernetes, and as much like the next one, since files are compressed.
+fn lease(name: &str, n: u64) -> String {
+    // Uids look random: SplitMix64.
+    let mixed = |salt: u64| {
+        let z = (n + salt).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb)
+    };
+    let uid = format!("{:016x}{:016x}", mixed(1), mixed(2));
+    format!(
+        r#"{{"apiVersion":"coordination.k8s.io/v1","kind":"Lease","metadata":{{"name":"{name}","namespace":"kube-node-lease","uid":"{uid}"}},"spec":{{"holderIdentity":"{name}","leaseDurationSeconds":40,"renewTime":"2026-01-02T03:04:05.{n:06}Z"}}}}"#
+    )
+}
+
+#[derive(Clone)]
+pub(crate) enum Way {
+    /// As out of a tunnel: each call is a task that counts as the tenant's.
+    Call(Arc<ReplicatedStore>, Lanes),
+    /// By gRPC.
+    Door(KvClient<Channel>),
+}
+
+#[derive(Clone)]
+pub(crate) struct Tenant {
+    pub(crate) name: String,
+    pub(crate) way: Way,
+}
+
+impl Tenant {
+    /// Writes `value`, or else the `n`th lease. False: the tenant was told that it has too many requests.
+    pub(crate) async fn put(&self, key: String, n: u64, value: Option<Bytes>) -> bool {
+        let put = pb::PutRequest {
+            value: value.unwrap_or_else(|| lease(&key, n).into()),
+            key: key.into(),
+            ..Default::default()
+        };
+        let op = pb::RequestOp {
+            request: Some(Request::RequestPut(put)),
+        };
+        let txn = pb::TxnRequest {
+            success: vec![op],
+            ..Default::default()
+        };
+        let refusal = match self.way.clone() {
+            Way::Call(store, lanes) => {
+                let (call, access) = (lanes.connection(), Access::tenant(&self.name));
+                call.is(&self.name);
+                let work = call.keep(async move { store.txn(&access, txn).await });
+                tokio::spawn(work).await.unwrap().err().map(|error| error.status())
+            }
+            Way::Door(mut client) => client.txn(txn).await.err(),
+        };
+        let Some(refusal) = refusal else { return true };
+        assert_eq!(
+            refusal.message(),
+            StoreError::Overloaded.status().message(),
+            "{}",
+            self.name
+        );
+        false
+    }
+}
