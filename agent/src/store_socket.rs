@@ -9,7 +9,7 @@ use crate::files;
 use crate::paths::SOCKET_PATH_MAX;
 use bytes::Bytes;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, empty_body, take_refusal};
+use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, take_refusal};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::{Frame, SizeHint};
@@ -298,13 +298,12 @@ fn answer(shared: &Arc<Shared>, response: Response<Body>) -> Response<GrpcBody> 
     }
     parts.version = http::Version::HTTP_2;
     shared.note_fence(&parts.headers);
-    // With the status in the head the body is empty, and nothing is owed at its end.
+    // A status in the head counts only if the head ends the stream (gRPC's "Trailers-Only"), and the tunnel tells of the end later.
     let ended = parts.headers.contains_key(GRPC_STATUS);
     Response::from_parts(
         parts,
         GrpcBody {
-            inner: Some(body),
-            ended,
+            inner: (!ended).then_some(body),
             shared: Some(shared.clone()),
         },
     )
@@ -350,8 +349,7 @@ fn status_headers(code: u32, message: &'static str) -> HeaderMap {
 /// An answer that is a status and nothing else.
 fn status_only(code: u32, message: &'static str) -> Response<GrpcBody> {
     let mut response = Response::new(GrpcBody {
-        inner: Some(empty_body()),
-        ended: true,
+        inner: None,
         shared: None,
     });
     response
@@ -363,8 +361,8 @@ fn status_only(code: u32, message: &'static str) -> Response<GrpcBody> {
 
 /// A body that always ends with a gRPC status, also when the uplink breaks off.
 struct GrpcBody {
+    /// None: the status is given.
     inner: Option<Body>,
-    ended: bool,
     shared: Option<Arc<Shared>>,
 }
 
@@ -383,30 +381,22 @@ impl http_body::Body for GrpcBody {
                     if let Some(shared) = &self.shared {
                         shared.note_fence(trailers);
                     }
-                    self.ended = true;
                     self.inner = None;
                 }
                 return Poll::Ready(Some(Ok(frame)));
             }
             Some(Err(error)) => error.grpc(),
-            None if self.ended => (0, ""),
             None => (
                 UNAVAILABLE,
                 "etcdserver: request timed out, possibly due to connection lost",
             ),
         };
         self.inner = None;
-        if self.ended {
-            return Poll::Ready(None);
-        }
-        self.ended = true;
         Poll::Ready(Some(Ok(Frame::trailers(status_headers(code, message)))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.inner
-            .as_ref()
-            .is_none_or(|inner| self.ended && inner.is_end_stream())
+        self.inner.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -211,6 +211,14 @@ impl World {
         processes::of_tenants(&self.region(region).join("agent"))
     }
 
+    /// Where the API servers that run find their stores: `unix://PATH`.
+    pub fn store_sockets(&self) -> Vec<String> {
+        let processes = self.all_processes();
+        let words = processes.iter().flat_map(|(_, line)| line.split_whitespace());
+        let sockets = words.filter_map(|word| word.strip_prefix("--etcd-servers="));
+        sockets.map(str::to_owned).collect()
+    }
+
     /// Every process of this installation, with its command line.
     pub fn all_processes(&self) -> Vec<(Process, String)> {
         processes::holding(&self.home().display().to_string())

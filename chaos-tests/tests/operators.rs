@@ -54,9 +54,40 @@ impl Operator {
 fn operators_see_to_stores_and_choose_who_leads() -> Result<()> {
     let world = World::up(BLOCK)?;
     etcdctl_sees_to_the_store_of_one_tenant_cluster(&world)?;
+    refusals_of_the_store_come_through_agent_and_tunnel(&world)?;
     leaders_go_where_they_are_wanted(&world)?;
     a_store_is_read_without_a_quorum(&world)?;
     world.finish()
+}
+
+/// Go's gRPC is stricter than Rust's about how a call ends, and API servers tell errors apart by their words.
+fn refusals_of_the_store_come_through_agent_and_tunnel(world: &World) -> Result<()> {
+    let socket = world.store_sockets().pop().context("no API server runs")?;
+    let inside = Operator(vec![("ETCDCTL_ENDPOINTS".to_owned(), socket)]);
+    let says = |outcome: Result<String>, words: &str| {
+        let told = outcome.err().map(|error| format!("{error:#}")).unwrap_or_default();
+        ensure!(told.contains(words), "not `{words}`, but: {told}");
+        Ok(())
+    };
+    says(inside.etcdctl(&["get", "k", "--rev=99999999"]), "is a future revision")?;
+    says(
+        inside.etcdctl(&["put", "k", "v", "--lease=1"]),
+        "requested lease not found",
+    )?;
+    inside.etcdctl(&["compaction", "20"])?;
+    says(inside.etcdctl(&["get", "k", "--rev=10"]), "has been compacted")?;
+    // What an operator's limit looks like from inside.
+    world.hanse(&["connect", "--management"])?;
+    let limit = "hanse.dev/store-keys=1";
+    let annotate = ["-n", "p-default", "annotate", "virtualclusterinstance", "one", limit];
+    world.kubectl("hanse_management", &annotate)?;
+    let mut made = 0;
+    world.until("a full store", LIMIT, || {
+        made += 1;
+        let created = world.kubectl("hanse_one_default", &["create", "configmap", &format!("more-{made}")]);
+        says(created, "database space exceeded")
+    })?;
+    Ok(())
 }
 
 /// In an emergency: two of three servers are gone.

@@ -5,33 +5,19 @@ use crate::tenant::{Tenant, Way};
 use anyhow::{Context as _, Result};
 use hanse_chaos_tests::World;
 use hanse_state::pb::kv_client::KvClient;
-use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Of loopback addresses; no test has it.
 const BLOCK: u8 = 131;
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
-/// Where the API servers that run find their stores.
-fn sockets(world: &World) -> BTreeSet<String> {
-    let socket = |line: &str| {
-        Some(
-            line.split_whitespace()
-                .find_map(|word| word.strip_prefix("--etcd-servers="))?
-                .to_owned(),
-        )
-    };
-    world
-        .all_processes()
-        .iter()
-        .filter_map(|(_, line)| socket(line))
-        .collect()
-}
-
 async fn tenant(world: &World, name: String, region: &str) -> Result<Tenant> {
-    let before = sockets(world);
+    let before = world.store_sockets();
     world.tenant(&name, region)?;
-    let socket = sockets(world).into_iter().find(|socket| !before.contains(socket));
+    let socket = world
+        .store_sockets()
+        .into_iter()
+        .find(|socket| !before.contains(socket));
     let socket = socket.with_context(|| format!("{name} has no API server"))?;
     let way = Way::Door(KvClient::connect(socket).await?);
     Ok(Tenant { name, way })
