@@ -122,7 +122,7 @@ pub struct RaftSection {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub snapshot_mib_per_second: u32,
     /// KiB per second that loud tenants may write together while others write, however the disks stall; they get more while these do
-    /// not. 0: the default, which keeps others' slow writes within twice their time on a slow disk.
+    /// not. 0: the default of 512. More costs the others: docs/bench/noisy-neighbour.md.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub loud_kib_per_second: u32,
     /// Whether this server came to a system that was there (`hanse server join`): it then never forms one.

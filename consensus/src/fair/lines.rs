@@ -51,7 +51,7 @@ impl Default for Limits {
             line: 8192,
             line_bytes: 16 << 20,
             bytes: 256 << 20,
-            budget: 1 << 20,
+            budget: 512 << 10,
         }
     }
 }
