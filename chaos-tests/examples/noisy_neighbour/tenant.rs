@@ -7,6 +7,7 @@ use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, Store, StoreError};
 use std::sync::Arc;
+use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
 /// What is written: as large as a Lease of Kubernetes, and as much like the next one, since files are compressed.
@@ -27,8 +28,8 @@ fn lease(name: &str, n: u64) -> String {
 pub(crate) enum Way {
     /// As out of a tunnel: each call is a task that counts as the tenant's.
     Call(Arc<ReplicatedStore>, Lanes),
-    /// By gRPC.
-    Door(KvClient<Channel>),
+    /// By gRPC, from these threads.
+    Door(KvClient<Channel>, Handle),
 }
 
 #[derive(Clone)]
@@ -59,7 +60,7 @@ impl Tenant {
                 let work = call.keep(async move { store.txn(&access, txn).await });
                 tokio::spawn(work).await.unwrap().err().map(|error| error.status())
             }
-            Way::Door(mut client) => client.txn(txn).await.err(),
+            Way::Door(mut client, threads) => threads.spawn(async move { client.txn(txn).await }).await.unwrap().err(),
         };
         let Some(refusal) = refusal else { return true };
         assert_eq!(
