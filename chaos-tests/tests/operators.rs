@@ -78,13 +78,16 @@ fn refusals_of_the_store_come_through_agent_and_tunnel(world: &World) -> Result<
     says(inside.etcdctl(&["get", "k", "--rev=10"]), "has been compacted")?;
     // What an operator's limit looks like from inside.
     world.hanse(&["connect", "--management"])?;
-    let limit = "hanse.dev/store-keys=1";
+    let limit = "hanse.dev/store-bytes=16777216";
     let annotate = ["-n", "p-default", "annotate", "virtualclusterinstance", "one", limit];
     world.kubectl("hanse_management", &annotate)?;
-    let mut made = 0;
+    let file = world.folder("large");
+    std::fs::write(&file, "v".repeat(1_000_000))?;
+    let (from, mut made) = (format!("--from-file={}", file.display()), 0);
     world.until("a full store", LIMIT, || {
         made += 1;
-        let created = world.kubectl("hanse_one_default", &["create", "configmap", &format!("more-{made}")]);
+        let name = format!("more-{made}");
+        let created = world.kubectl("hanse_one_default", &["create", "configmap", &name, &from]);
         says(created, "database space exceeded")
     })?;
     Ok(())
