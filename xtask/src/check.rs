@@ -1,43 +1,28 @@
-//! `check`: what has to hold before any test runs. Fast things first.
+//! `cargo xtask check`: static checks, fastest first.
 
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
 use crate::step::Step;
-use crate::tidy::Finding;
-use crate::{cargo, deny, layers, packages, rocksdb, root, tidy};
+use crate::{cargo, tidy, tools};
 
-/// Everything that runs no product code.
-pub(crate) fn check() -> Result<()> {
-    packages::install()?;
-    // Seconds, and most mistakes: before anything long starts.
+/// Runs rustfmt, the project rules, clippy and cargo-deny.
+pub(crate) fn run() -> Result<()> {
     let step = Step::start("format", "");
-    step.run(
-        Command::new(cargo())
-            .args(["fmt", "--all", "--check"])
-            .current_dir(root()),
-    )
-    .context("run `cargo fmt --all`")?;
+    step.run(cargo::command().args(["fmt", "--all", "--check"]))
+        .context("the code is not formatted; run `cargo fmt --all`")?;
     step.finish("ok");
     tidy()?;
-    // From here on cargo builds the store's crate, which wants its library.
-    rocksdb::ensure()?;
-    let step = Step::start("clippy", "");
-    step.run(&mut clippy())?;
-    step.finish("ok");
-    deny::check()
+    tools::ensure_build_dependencies()?;
+    clippy()?;
+    deny()
 }
 
-/// The house rules alone.
+/// Checks the project rules and prints every violation.
 pub(crate) fn tidy() -> Result<()> {
-    report("layers", layers::check)?;
-    report("tidy", tidy::check)
-}
-
-fn report(name: &'static str, rules: fn(&std::path::Path) -> Result<Vec<Finding>>) -> Result<()> {
-    let step = Step::start(name, "");
-    let findings = rules(&root())?;
+    let step = Step::start("tidy", "");
+    let findings = tidy::check(&cargo::root())?;
     if findings.is_empty() {
         step.finish("ok");
         return Ok(());
@@ -46,20 +31,27 @@ fn report(name: &'static str, rules: fn(&std::path::Path) -> Result<Vec<Finding>
     for finding in &findings {
         eprintln!("{finding}");
     }
-    bail!("{name}: {} to mend, listed above", findings.len())
+    bail!("tidy found {} problems, listed above", findings.len())
 }
 
-fn clippy() -> Command {
-    let mut command = Command::new(cargo());
-    command.args(["clippy", "--workspace", "--all-targets"]);
-    command
-        .args(locked())
-        .args(["--", "-D", "warnings"])
-        .current_dir(root());
-    command
+fn clippy() -> Result<()> {
+    let step = Step::start("clippy", "");
+    let mut clippy = cargo::command();
+    clippy.args(["clippy", "--workspace", "--all-targets"]);
+    step.run(clippy.args(cargo::locked()).args(["--", "-D", "warnings"]))?;
+    step.finish("ok");
+    Ok(())
 }
 
-/// CI must not invent versions; at a desk an edit of a manifest may update the lock file.
-pub(crate) fn locked() -> Option<&'static str> {
-    std::env::var_os("CI").map(|_| "--locked")
+/// Checks bans, licences and sources against `deny.toml`.
+///
+/// Advisories are not checked: they need the network, and a new one would fail a change that did not cause it.
+fn deny() -> Result<()> {
+    let mut deny = Command::new(tools::programs::cargo_deny()?);
+    let step = Step::start("dependencies", "");
+    deny.current_dir(cargo::root());
+    deny.args(["--offline", "--all-features", "check", "--hide-inclusion-graph"]);
+    step.run(deny.args(["bans", "licenses", "sources"]))?;
+    step.finish("ok");
+    Ok(())
 }

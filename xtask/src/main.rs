@@ -1,6 +1,5 @@
-//! Builds, checks and starts Hanse from a checkout: `cargo xtask --help`.
+//! Builds, checks, tests and starts Hanse from a checkout. Run `cargo xtask --help` for the commands.
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -8,24 +7,14 @@ use clap::{Parser, Subcommand};
 
 mod api_docs;
 mod bench;
-mod cache;
+mod cargo;
 mod check;
-mod deny;
-mod etcd_suite;
-mod kube_clients;
-mod kube_tools;
-mod layers;
-mod load;
-mod oidc_provider;
-mod packages;
-mod profile;
-mod release;
-mod rocksdb;
-mod soak;
-mod source;
+mod dist;
+mod e2e;
 mod step;
-mod test_run;
+mod test;
 mod tidy;
+mod tools;
 mod up;
 
 #[derive(Parser)]
@@ -42,65 +31,37 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Install what is missing, build, and start Hanse on this machine
-    #[command(override_usage = "cargo xtask up [--regions eu,us] [--address-block B] [--no-tenant]")]
+    /// Install missing dependencies, build Hanse, and start it on this machine
     Up(up::Options),
-    /// Run `check`, then all tests
-    Test(test_run::Choice),
-    /// Check format, crate layers, house rules, lints and dependencies
+    /// Run all checks and tests, or only the selected tests
+    Test(test::Options),
+    /// Run the slow suites that use third-party programs
+    E2e(e2e::Options),
+    /// Check formatting, project rules, lints and dependency licences
     Check,
-    /// Check file and function lengths, banned names and crate layers only (seconds)
+    /// Check only the project rules: layers, import cycles, size limits and vocabulary (takes seconds)
     Tidy,
-    /// Measure Hanse beside its peers; writes tables and plots into docs/bench
-    Bench {
-        #[command(subcommand)]
-        what: Bench,
-    },
-    /// Run etcd's own end-to-end tests against `hanse store`: minutes
-    EtcdSuite {
-        /// A pattern of Go's test names [default: those that must pass]
-        pattern: Option<String>,
-    },
-    /// Write the reference of the management API into docs/api
+    /// Run a benchmark against a peer system, with an optimized build
+    Bench(bench::Options),
+    /// Build the optimized binary into target/dist
+    Dist(dist::Options),
+    /// Generate the reference of the management API in docs/api
     ApiDocs,
-    /// Run kube-apiserver on `hanse store` under load while members are killed: minutes
-    Soak(soak::Options),
-    /// Record what the program does under load, for the compiler to optimise: half an hour
-    Profile,
-    /// Build the store library into the cache and lead cargo to it
+    /// Build the RocksDB library into the cache and configure Cargo to use it
     Rocksdb,
-    /// Build kube-apiserver, kubectl, kwok, etcd and the like into the cache; print the folder
+    /// Install Kubernetes and kwok into the cache and print the directory
     KubeTools {
-        /// Print the folder only: no progress unless something has to be built
-        #[arg(long)]
-        dir: bool,
-        /// Build the clients that only tests run instead
-        #[arg(long, conflicts_with = "dir")]
-        clients: bool,
+        /// Kubernetes version, such as 1.33 [default: the newest that is available prebuilt]
+        #[arg(long, value_name = "VERSION")]
+        kubernetes: Option<String>,
     },
-}
-
-#[derive(Subcommand)]
-enum Bench {
-    /// `hanse store` beside etcd: the same load in turns
-    Store {
-        /// Passed on to the load; `--help` shows what it takes
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        args: Vec<String>,
-    },
-    /// The management API beside kube-apiserver on etcd: the same load in turns
-    Api(bench::ApiOptions),
-    /// What gateway and tunnel add to a request to a tenant cluster, beside nginx; prints a table
-    Gateway {
-        /// Requests of each kind by each way
-        #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(100..=100_000))]
-        requests: u64,
-    },
+    /// Install the programs that tests run (etcd, helm and others) into the cache
+    TestTools,
 }
 
 fn main() -> ExitCode {
     match run(Cli::parse().task) {
-        Ok(code) => code,
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
@@ -108,115 +69,72 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(task: Task) -> Result<ExitCode> {
+fn run(task: Task) -> Result<()> {
     match task {
-        Task::Up(options) => up::up(&options)?,
-        Task::Test(choice) => return test_run::test(&choice),
-        Task::Check => check::check()?,
-        Task::Tidy => check::tidy()?,
-        Task::Bench {
-            what: Bench::Store { args },
-        } => bench::store(&args)?,
-        Task::Bench {
-            what: Bench::Api(options),
-        } => bench::api(&options)?,
-        Task::Bench {
-            what: Bench::Gateway { requests },
-        } => bench::gateway(requests)?,
-        Task::EtcdSuite { pattern } => etcd_suite::run(pattern.as_deref())?,
-        Task::ApiDocs => api_docs::write()?,
-        Task::Soak(options) => soak::run(&options)?,
-        Task::Profile => profile::record()?,
-        Task::Rocksdb => {
-            packages::install()?;
-            rocksdb::ensure()?;
+        Task::Up(options) => up::run(&options),
+        Task::Test(options) => test::run(&options),
+        Task::E2e(options) => e2e::run(&options),
+        Task::Check => check::run(),
+        Task::Tidy => check::tidy(),
+        Task::Bench(options) => bench::run(&options),
+        Task::Dist(options) => dist::run(&options),
+        Task::ApiDocs => api_docs::write(),
+        Task::Rocksdb => tools::ensure_build_dependencies(),
+        Task::KubeTools { kubernetes } => {
+            let dir = match kubernetes {
+                Some(version) => Some(tools::kubernetes::ensure_version(&version)?),
+                None => tools::kubernetes::ensure_default()?,
+            };
+            // Progress goes to standard error, so scripts can capture the directory.
+            if let Some(dir) = dir {
+                println!("{}", dir.display());
+            }
+            Ok(())
         }
-        Task::KubeTools { clients: true, .. } => {
-            packages::install()?;
-            println!("{}", kube_clients::ensure()?.display());
-        }
-        Task::KubeTools { dir, .. } => return tools(dir),
+        Task::TestTools => tools::ensure_test_tools(),
     }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The folder goes to standard output, alone; progress goes to standard error.
-fn tools(quiet: bool) -> Result<ExitCode> {
-    if let Some(dir) = quiet.then(kube_tools::find).transpose()?.flatten() {
-        println!("{}", dir.display());
-        return Ok(ExitCode::SUCCESS);
-    }
-    packages::install()?;
-    if let Some(dir) = kube_tools::ensure()? {
-        println!("{}", dir.display());
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The checkout. Cargo says at run time where it is: the folder may have moved
-/// since this program was built.
-fn root() -> PathBuf {
-    let built_in = env!("CARGO_MANIFEST_DIR");
-    let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| built_in.into());
-    Path::new(&manifest).parent().unwrap_or(Path::new(".")).to_owned()
-}
-
-/// The cargo that runs us, so that a chosen toolchain stays chosen.
-fn cargo() -> std::ffi::OsString {
-    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What is typed wrong is refused before the first build, which takes minutes.
+    fn parse(args: &[&str]) -> Result<Task, clap::Error> {
+        Cli::try_parse_from([&["xtask"], args].concat()).map(|cli| cli.task)
+    }
+
+    /// A typing mistake must fail at once, not after a build of several minutes.
     #[test]
-    fn options_are_read_before_anything_is_built() {
-        for wrong in [
+    fn invalid_arguments_are_rejected_before_any_build() {
+        for args in [
             &["up", "--tenant"][..],
             &["up", "eu"],
             &["test", "--fast"],
             &["tset"],
-            &["soak", "--minutes", "0"],
-            &["soak", "--minutes", "ten"],
-            &["soak", "--between", "1"],
-            &["bench", "api", "--runs", "0"],
-            &["bench", "api", "--seconds", "0.1"],
-            &["bench", "api", "--clients", "1001"],
-            &["bench", "api", "--objects", "50000"],
-            &["bench", "api", "--watchers", "many"],
-            &["bench", "api", "--rate", "0"],
-            &["bench", "api", "--nodes", "2"],
-            &["bench", "gateway", "--requests", "0"],
+            &["e2e", "vclutser"],
+            &["bench"],
+            &["bench", "stor"],
         ] {
-            let parsed = Cli::try_parse_from([&["xtask"], wrong].concat());
-            assert!(parsed.is_err(), "{wrong:?} was taken");
+            assert!(parse(args).is_err(), "{args:?} was accepted");
         }
     }
 
     #[test]
-    fn what_is_right_is_passed_on() {
-        let parse = |line: &[&str]| Cli::try_parse_from([&["xtask"], line].concat()).map(|cli| cli.task);
+    fn arguments_are_forwarded() {
         let up = parse(&["up", "--regions", "a,b", "--address-block", "9", "--no-tenant"]);
-        assert!(
-            matches!(&up, Ok(Task::Up(options)) if options.args() == ["--regions=a,b", "--address-block=9", "--no-tenant"])
-        );
-        let test = parse(&[
-            "test",
-            "-p",
-            "hanse-state",
-            "--test",
-            "store",
+        let expected = ["--regions=a,b", "--address-block=9", "--no-tenant"];
+        assert!(matches!(&up, Ok(Task::Up(options)) if options.hanse_args() == expected));
+
+        let test = parse(&["test", "-p", "hanse-state", "--lib", "mvcc", "--", "--nocapture"]);
+        let expected = [
+            "--package=hanse-state",
+            "--package=hanse-features",
+            "--lib",
             "mvcc",
             "--",
             "--nocapture",
-        ]);
-        let expected = ["--package=hanse-state", "--test=store", "mvcc", "--", "--nocapture"];
-        assert!(matches!(&test, Ok(Task::Test(choice)) if choice.args() == expected));
-        let bench = parse(&["bench", "api", "--nodes", "3", "--seconds", "0.5", "--only", "list of"]);
-        let expected = ["--seconds=0.5", "--nodes=3", "--only=list of"];
-        assert!(matches!(&bench, Ok(Task::Bench { what: Bench::Api(options) }) if options.args() == expected));
-        assert!(matches!(parse(&["test"]), Ok(Task::Test(all)) if all.args() == ["--workspace"]));
+        ];
+        assert!(matches!(&test, Ok(Task::Test(options)) if options.nextest_args() == expected));
+        assert!(matches!(parse(&["test"]), Ok(Task::Test(options)) if options.nextest_args() == ["--workspace"]));
     }
 }

@@ -1,8 +1,8 @@
-//! Steps with elapsed time: a spinner on a terminal, plain lines elsewhere.
+//! Progress reporting: a spinner with the elapsed time on a terminal, and plain lines elsewhere.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,30 +13,28 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// How many of a failed command's last lines are shown.
-const TAIL: usize = 200;
-/// How lines begin that only tell what cargo does: of no use after a failure.
-const CHATTER: &[&str] = &["Compiling ", "Checking ", "Downloading ", "Downloaded "];
-/// In warnings about functions that a recorded profile fits only in part: it is the compiler's matter, and goes to the log alone.
-const NOISE: &str = ": Profile in ";
-/// How often a running step says so where there is no terminal.
-const PLAIN_EVERY: Duration = Duration::from_secs(30);
+/// Number of output lines shown when a command fails.
+const TAIL_LINES: usize = 200;
+/// Prefixes of Cargo's progress lines, which are left out of a failure's output.
+const PROGRESS_PREFIXES: &[&str] = &["Compiling ", "Checking ", "Downloading ", "Downloaded "];
+/// Interval between progress lines when there is no terminal.
+const PLAIN_INTERVAL: Duration = Duration::from_secs(30);
 
 static PLAIN: AtomicBool = AtomicBool::new(false);
 
-/// Two steps that run at once would overwrite each other's spinner.
-pub(crate) fn force_plain() {
+/// Switches to plain lines. Steps that run in parallel would overwrite each other's spinner.
+pub(crate) fn disable_spinner() {
     PLAIN.store(true, Ordering::Relaxed);
 }
 
-fn spinner_wanted() -> bool {
+fn use_spinner() -> bool {
     !PLAIN.load(Ordering::Relaxed) && std::io::stderr().is_terminal() && std::env::var_os("CI").is_none()
 }
 
-/// One line of `up`, from its start to its result.
+/// One step of a task. Dropping it without calling [`Step::finish`] reports it as failed.
 pub(crate) struct Step {
     name: &'static str,
-    began: Instant,
+    started: Instant,
     log: RefCell<Option<PathBuf>>,
     status: Arc<Mutex<String>>,
     done: Arc<AtomicBool>,
@@ -44,21 +42,21 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    /// Starts the step. `what` says what is about to happen and how long it may take.
-    pub(crate) fn start(name: &'static str, what: &str) -> Self {
-        let status = Arc::new(Mutex::new(what.to_owned()));
+    /// Starts a step. `description` tells the user what happens and how long it may take, and may be empty.
+    pub(crate) fn start(name: &'static str, description: &str) -> Self {
+        let status = Arc::new(Mutex::new(description.to_owned()));
         let done = Arc::new(AtomicBool::new(false));
-        if !spinner_wanted() && !what.is_empty() {
-            eprintln!("{name}: {what}");
+        if !use_spinner() && !description.is_empty() {
+            eprintln!("{name}: {description}");
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let painter = {
             let (status, done) = (Arc::clone(&status), Arc::clone(&done));
-            thread::spawn(move || paint(name, began, &status, &done))
+            thread::spawn(move || paint(name, started, &status, &done))
         };
         Self {
             name,
-            began,
+            started,
             log: RefCell::new(None),
             status,
             done,
@@ -66,34 +64,35 @@ impl Step {
         }
     }
 
-    /// Where the output of the step's commands is kept.
-    pub(crate) fn log_to(&self, path: &Path) {
-        let _first_run_has_none = fs::remove_file(path).is_ok();
+    /// Writes the output of the step's commands to a new file at `path`.
+    pub(crate) fn log_to(&self, path: &Path) -> Result<()> {
+        File::create(path).with_context(|| format!("create {}", path.display()))?;
         self.log.replace(Some(path.to_owned()));
+        Ok(())
     }
 
-    /// Changes what the running step shows.
-    pub(crate) fn say(&self, text: &str) {
+    /// Shows `text` as the step's status.
+    pub(crate) fn report(&self, text: &str) {
         text.clone_into(&mut lock(&self.status));
-        if !spinner_wanted() {
+        if !use_spinner() {
             eprintln!("{}: {text}", self.name);
         }
     }
 
-    /// Runs a command to its end, its output in the step's log, its last line on show.
+    /// Runs a command and shows its latest line as the status. If it fails, the error contains its last lines.
     pub(crate) fn run(&self, command: &mut Command) -> Result<()> {
-        let shown = format!("{command:?}").replace('"', "");
+        let command_line = format!("{command:?}").replace('"', "");
         let (reader, writer) = std::io::pipe().context("create a pipe")?;
         let mut child = command
             .stdin(Stdio::null())
             .stdout(writer.try_clone().context("create a pipe")?)
             .stderr(writer)
             .spawn()
-            .with_context(|| format!("start `{shown}`"))?;
-        // The command object keeps our write ends open: let them go, or the read never ends.
+            .with_context(|| format!("start `{command_line}`"))?;
+        // `command` still owns the write ends of the pipe. Close them, or the read below never ends.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let tail = self.follow(reader)?;
-        let status = child.wait().with_context(|| format!("wait for `{shown}`"))?;
+        let status = child.wait().with_context(|| format!("wait for `{command_line}`"))?;
         if status.success() {
             return Ok(());
         }
@@ -101,9 +100,9 @@ impl Step {
             .log
             .borrow()
             .as_ref()
-            .map(|p| format!("\nall of it: {}", p.display()));
+            .map(|p| format!("\nfull output: {}", p.display()));
         bail!(
-            "`{shown}` failed ({status}); its last lines:\n{}{}",
+            "`{command_line}` failed ({status}); its last lines:\n{}{}",
             tail.into_iter()
                 .map(|l| format!("    {l}"))
                 .collect::<Vec<_>>()
@@ -112,13 +111,13 @@ impl Step {
         )
     }
 
-    /// Copies the output to the log; ninja and cargo end lines by `\r` at times.
+    /// Copies `output` to the log until it ends, and returns its last lines.
     fn follow(&self, output: impl Read) -> Result<VecDeque<String>> {
         let mut log = match self.log.borrow().as_deref() {
             Some(path) => Some(open_log(path)?),
             None => None,
         };
-        let mut tail = VecDeque::with_capacity(TAIL);
+        let mut tail = VecDeque::with_capacity(TAIL_LINES);
         for line in BufReader::new(output).split(b'\n') {
             let line = line.context("read a command's output")?;
             let line = String::from_utf8_lossy(&line).trim_end().to_owned();
@@ -126,12 +125,12 @@ impl Step {
                 writeln!(log, "{line}").context("write the log")?;
             }
             let text = line.trim();
-            if text.is_empty() || text.contains(NOISE) {
+            if text.is_empty() {
                 continue;
             }
             text.clone_into(&mut lock(&self.status));
-            if !CHATTER.iter().any(|start| text.starts_with(start)) {
-                if tail.len() == TAIL {
+            if !PROGRESS_PREFIXES.iter().any(|start| text.starts_with(start)) {
+                if tail.len() == TAIL_LINES {
                     tail.pop_front();
                 }
                 tail.push_back(line);
@@ -140,10 +139,10 @@ impl Step {
         Ok(tail)
     }
 
-    /// Ends the step well and shows how long it took.
+    /// Reports the step as successful, with its duration.
     pub(crate) fn finish(mut self, result: &str) {
         self.stop();
-        eprintln!("{}: {result} ({})", self.name, elapsed(self.began.elapsed()));
+        eprintln!("{}: {result} ({})", self.name, elapsed(self.started.elapsed()));
     }
 
     fn stop(&mut self) {
@@ -161,15 +160,12 @@ impl Drop for Step {
     fn drop(&mut self) {
         if self.painter.is_some() {
             self.stop();
-            eprintln!("{}: FAILED after {}", self.name, elapsed(self.began.elapsed()));
+            eprintln!("{}: FAILED after {}", self.name, elapsed(self.started.elapsed()));
         }
     }
 }
 
 fn open_log(path: &Path) -> Result<File> {
-    if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
-    }
     File::options()
         .create(true)
         .append(true)
@@ -177,13 +173,13 @@ fn open_log(path: &Path) -> Result<File> {
         .with_context(|| format!("open {}", path.display()))
 }
 
-fn paint(name: &str, began: Instant, status: &Mutex<String>, done: &AtomicBool) {
+fn paint(name: &str, started: Instant, status: &Mutex<String>, done: &AtomicBool) {
     const FRAMES: [char; 4] = ['|', '/', '-', '\\'];
-    let spinner = spinner_wanted();
+    let spinner = use_spinner();
     let pause = if spinner {
         Duration::from_millis(200)
     } else {
-        PLAIN_EVERY
+        PLAIN_INTERVAL
     };
     let mut frame = 0;
     loop {
@@ -191,13 +187,13 @@ fn paint(name: &str, began: Instant, status: &Mutex<String>, done: &AtomicBool) 
             let line = format!(
                 "{} {name} {}  {}",
                 FRAMES[frame % FRAMES.len()],
-                elapsed(began.elapsed()),
+                elapsed(started.elapsed()),
                 lock(status)
             );
             let line: String = line.chars().take(terminal_width() - 1).collect();
             eprint!("\r\x1b[2K{line}");
         } else if frame > 0 {
-            eprintln!("{name}: {}: {}", elapsed(began.elapsed()), lock(status));
+            eprintln!("{name}: {}: {}", elapsed(started.elapsed()), lock(status));
         }
         frame += 1;
         let until = Instant::now() + pause;
@@ -213,7 +209,7 @@ fn paint(name: &str, began: Instant, status: &Mutex<String>, done: &AtomicBool) 
     }
 }
 
-/// A line that wraps cannot be erased by `\r`.
+/// Returns the terminal width in columns. The spinner stays within it, because `\r` cannot erase a wrapped line.
 fn terminal_width() -> usize {
     let columns = std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
     columns.filter(|c| *c > 20).unwrap_or(80)
@@ -223,8 +219,8 @@ fn lock(text: &Mutex<String>) -> std::sync::MutexGuard<'_, String> {
     text.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// `0.4 s`, `12 s`, `5 min 41 s`.
-pub(crate) fn elapsed(time: Duration) -> String {
+/// Formats a duration, such as `0.4 s`, `12 s`, `5 min 41 s`.
+fn elapsed(time: Duration) -> String {
     match time.as_secs() {
         0..10 => format!("{:.1} s", time.as_secs_f64()),
         s @ 10..60 => format!("{s} s"),
@@ -237,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elapsed_reads_well() {
+    fn durations_are_formatted_by_magnitude() {
         assert_eq!(elapsed(Duration::from_millis(420)), "0.4 s");
         assert_eq!(elapsed(Duration::from_secs(12)), "12 s");
         assert_eq!(elapsed(Duration::from_secs(341)), "5 min 41 s");

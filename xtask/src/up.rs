@@ -1,4 +1,4 @@
-//! `up`: from a fresh machine to a running Hanse.
+//! `cargo xtask up`: goes from a fresh machine to a running installation.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -7,99 +7,96 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow, bail};
 
-use crate::packages::on_path;
-use crate::step::{self, Step};
-use crate::{cache, kube_tools, packages, release, rocksdb};
+use crate::cargo::{self, Profile};
+use crate::step;
+use crate::tools::packages::{self, on_path};
+use crate::tools::{cache, kubernetes, rocksdb};
 
-/// From here on the builds gain from running at once; each alone fills two cores.
-const CORES_FOR_PARALLEL: usize = 4;
+/// Number of cores from which the builds run in parallel. Each build alone keeps two cores busy.
+const MIN_CORES_FOR_PARALLEL: usize = 4;
 
-/// The options of `hanse up`, once more: the program that could read them is yet to be built.
+/// Options of `cargo xtask up`. Those of `hanse up` are repeated here so that mistakes are reported before the build.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Names of the regions of a new installation, separated by commas [default: eu,us,ap]
+    /// Comma-separated region names for a new installation [default: eu,us,ap]
     #[arg(long, value_name = "NAMES")]
     regions: Option<String>,
-    /// Addresses of a new installation: 127.<B>.0.1 and up [default: 0]
+    /// Use the addresses from 127.<B>.0.1 upwards for a new installation [default: 0]
     #[arg(long, value_name = "B")]
     address_block: Option<u8>,
-    /// Make no first tenant cluster
+    /// Do not create the first tenant cluster
     #[arg(long)]
     no_tenant: bool,
+    /// Run an optimized binary. It is several times faster, but takes about 20 minutes to build
+    #[arg(long)]
+    release: bool,
 }
 
 impl Options {
-    /// As `hanse up` takes them.
-    pub(crate) fn args(&self) -> Vec<String> {
-        let regions = self.regions.iter().map(|names| format!("--regions={names}"));
-        let block = self
-            .address_block
-            .iter()
-            .map(|block| format!("--address-block={block}"));
+    /// Returns the arguments for `hanse up`.
+    pub(crate) fn hanse_args(&self) -> Vec<String> {
+        let regions = self.regions.as_ref().map(|names| format!("--regions={names}"));
+        let block = self.address_block.map(|block| format!("--address-block={block}"));
         let no_tenant = self.no_tenant.then(|| "--no-tenant".to_owned());
-        regions.chain(block).chain(no_tenant).collect()
+        [regions, block, no_tenant].into_iter().flatten().collect()
     }
 }
 
-/// Installs, builds, then becomes `hanse up`. Returns only on failure.
-pub(crate) fn up(options: &Options) -> Result<()> {
-    packages::install()?;
+/// Installs dependencies, builds Hanse, and replaces this process with `hanse up`. Returns only on failure.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    packages::install_build_packages()?;
+    let profile = if options.release {
+        Profile::Release
+    } else {
+        Profile::Dev
+    };
+    let build = || rocksdb::ensure().and_then(|()| cargo::build_binary("hanse", profile));
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let (tools, binary) = if cores >= CORES_FOR_PARALLEL {
-        step::force_plain();
+    let (tools, binary) = if cores >= MIN_CORES_FOR_PARALLEL {
+        step::disable_spinner();
         thread::scope(|scope| {
-            let tools = scope.spawn(kube_tools::ensure);
-            let binary = rocksdb::ensure().and_then(|()| build());
-            let tools = tools.join().map_err(|_| anyhow!("the build of the tools panicked"))?;
-            Ok::<_, anyhow::Error>((tools?, binary?))
+            let tools = scope.spawn(kubernetes::ensure_default);
+            let binary = build();
+            let tools = tools
+                .join()
+                .map_err(|_| anyhow!("the installation of Kubernetes panicked"))?;
+            anyhow::Ok((tools?, binary?))
         })?
     } else {
-        rocksdb::ensure()?;
-        (kube_tools::ensure()?, build()?)
+        (kubernetes::ensure_default()?, build()?)
     };
-    match link("hanse", &binary) {
-        Ok(link) => eprintln!("program: {} (also as {})", binary.display(), link.display()),
-        Err(why) => eprintln!("program: {} ({why:#})", binary.display()),
+    match link_into_path("hanse", &binary) {
+        Ok(link) => eprintln!("hanse: {} (linked as {})", binary.display(), link.display()),
+        Err(error) => eprintln!("hanse: {} (not linked into PATH: {error:#})", binary.display()),
     }
-    // A kubectl of the user's own stays the one that is found.
-    if let Some(dir) = tools.filter(|_| on_path("kubectl").is_none())
-        && let Ok(link) = link("kubectl", &dir.join("bin/kubectl"))
-    {
-        eprintln!("kubectl: there was none on PATH, now {}", link.display());
+    // A kubectl that the user installed takes precedence.
+    if let Some(dir) = tools.filter(|_| on_path("kubectl").is_none()) {
+        let kubectl = dir.join("bin/kubectl");
+        match link_into_path("kubectl", &kubectl) {
+            Ok(link) => eprintln!("kubectl: linked as {}", link.display()),
+            Err(error) => eprintln!("kubectl: {} (not linked into PATH: {error:#})", kubectl.display()),
+        }
     }
-    let error = Command::new(&binary).arg("up").args(options.args()).exec();
+    let error = Command::new(&binary).arg("up").args(options.hanse_args()).exec();
     Err(error).with_context(|| format!("start {}", binary.display()))
 }
 
-/// Builds the program as users run it.
-pub(crate) fn build() -> Result<PathBuf> {
-    let step = Step::start("program", "building target release");
-    let binary = release::build(&step, &release::PROGRAM)?.join("hanse");
-    if !binary.is_file() {
-        bail!("cargo built no {}", binary.display());
-    }
-    step.finish("built");
-    release::check_fit(&binary);
-    Ok(binary)
-}
-
-/// Makes a program a command: a link in a folder of the user's that is on PATH.
-fn link(name: &str, program: &Path) -> Result<PathBuf> {
-    let home = PathBuf::from(std::env::var_os("HOME").ok_or_else(|| anyhow!("HOME is not set"))?);
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let searched = std::env::split_paths(&path).collect::<Vec<_>>();
+/// Creates a symbolic link to `program` in one of the user's directories on `PATH`, and returns the link.
+fn link_into_path(name: &str, program: &Path) -> Result<PathBuf> {
+    let home = PathBuf::from(std::env::var_os("HOME").context("HOME is not set")?);
+    let path = Vec::from_iter(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
     let dir = [home.join(".cargo/bin"), home.join(".local/bin")]
         .into_iter()
-        .find(|dir| searched.contains(dir) && dir.is_dir())
-        .ok_or_else(|| anyhow!("no link made: neither ~/.cargo/bin nor ~/.local/bin is on PATH"))?;
+        .find(|dir| path.contains(dir) && dir.is_dir())
+        .context("neither ~/.cargo/bin nor ~/.local/bin is on PATH")?;
     let link = dir.join(name);
-    // A link is ours or another checkout's; a file somebody installed is not.
-    if link.symlink_metadata().is_ok_and(|m| !m.is_symlink()) {
-        bail!("no link made: {} is a file of its own", link.display());
+    // An existing link comes from this or another checkout and may be replaced. An installed file may not.
+    if link.symlink_metadata().is_ok_and(|metadata| !metadata.is_symlink()) {
+        bail!("{} already exists", link.display());
     }
     cache::relink(&link, program)?;
     match on_path(name) {
-        Some(first) if first != link => bail!("PATH finds {} first", first.display()),
+        Some(first) if first != link => bail!("{} comes first on PATH", first.display()),
         _ => Ok(link),
     }
 }

@@ -1,6 +1,8 @@
-//! A scanner that knows just enough Rust to count functions and see names in code.
+//! A minimal Rust scanner: separates code from comments and literals, and locates functions and test code.
 
-/// A function: its name and the lines from `fn` to its closing brace (from 1).
+use std::path::Path;
+
+/// Name and extent of a function, from `fn` to its closing brace. Lines are numbered from 1.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Function {
     pub(crate) name: String,
@@ -8,7 +10,7 @@ pub(crate) struct Function {
     pub(crate) last: usize,
 }
 
-/// The source with comments, strings and character literals turned to blanks.
+/// Returns the source with comments, strings and character literals replaced by spaces.
 /// Every remaining byte keeps its line and column.
 pub(crate) fn code_only(source: &str) -> String {
     let bytes = source.as_bytes();
@@ -28,7 +30,7 @@ pub(crate) fn code_only(source: &str) -> String {
     String::from_utf8(out).unwrap_or_default()
 }
 
-/// Where the comment or literal that starts at `at` ends; `at` if none starts there.
+/// Returns the end of the comment or literal that starts at `at`, or `at` if none starts there.
 fn literal_end(bytes: &[u8], at: usize) -> usize {
     let rest = &bytes[at..];
     if rest.starts_with(b"//") {
@@ -43,7 +45,7 @@ fn literal_end(bytes: &[u8], at: usize) -> usize {
     if rest[0] == b'\'' {
         return char_end(bytes, at);
     }
-    // r"..", r#".."#, br".." and the like; not the end of a name such as `for"`.
+    // Raw strings such as r"..", r#".."# and br"..". The prefix must not be the end of a longer name.
     if !(at > 0 && is_word(bytes[at - 1])) {
         let prefix = rest.iter().take_while(|b| matches!(b, b'b' | b'c' | b'r')).count();
         let hashes = rest[prefix..].iter().take_while(|b| **b == b'#').count();
@@ -89,7 +91,7 @@ fn raw_string_end(bytes: &[u8], start: usize, hashes: usize) -> usize {
         .map_or(bytes.len(), |at| at + 1 + hashes)
 }
 
-/// `'a'` and `'\n'` are literals, `'a` is a lifetime.
+/// Returns the end of the character literal at `at`, or `at` if the quote starts a lifetime.
 fn char_end(bytes: &[u8], at: usize) -> usize {
     if bytes.get(at + 1) == Some(&b'\\') {
         let close = bytes[at + 3..].iter().position(|b| *b == b'\'');
@@ -108,11 +110,11 @@ pub(crate) fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-/// All functions with a body, from the output of [`code_only`].
+/// Returns all functions that have a body. `code` is the output of [`code_only`].
 pub(crate) fn functions(code: &str) -> Vec<Function> {
     let mut found = Vec::new();
     let mut open: Vec<Option<(String, usize)>> = Vec::new();
-    let mut announced: Option<(String, usize)> = None;
+    let mut signature: Option<(String, usize)> = None;
     let (mut parens, mut line) = (0_i32, 1);
     let bytes = code.as_bytes();
     for (at, byte) in bytes.iter().enumerate() {
@@ -120,9 +122,9 @@ pub(crate) fn functions(code: &str) -> Vec<Function> {
             b'\n' => line += 1,
             b'(' | b'[' => parens += 1,
             b')' | b']' => parens -= 1,
-            // A trait's function without body.
-            b';' if parens == 0 => announced = None,
-            b'{' => open.push(announced.take()),
+            // A trait method without a body.
+            b';' if parens == 0 => signature = None,
+            b'{' => open.push(signature.take()),
             b'}' => {
                 if let Some(Some((name, first))) = open.pop() {
                     found.push(Function {
@@ -134,7 +136,7 @@ pub(crate) fn functions(code: &str) -> Vec<Function> {
             }
             b'f' => {
                 if let Some(name) = function_name(bytes, at) {
-                    announced = Some((name, line));
+                    signature = Some((name, line));
                     parens = 0;
                 }
             }
@@ -145,7 +147,7 @@ pub(crate) fn functions(code: &str) -> Vec<Function> {
     found
 }
 
-/// The name after `fn `; a function pointer type has none.
+/// Returns the name after `fn` at `at`. A function pointer type has none.
 fn function_name(bytes: &[u8], at: usize) -> Option<String> {
     if at > 0 && is_word(bytes[at - 1]) {
         return None;
@@ -157,7 +159,16 @@ fn function_name(bytes: &[u8], at: usize) -> Option<String> {
     separate.then(|| String::from_utf8_lossy(&name[..length]).into_owned())
 }
 
-/// The lines (from 1) that `#[cfg(test)]` takes out of the product.
+/// Returns true if all of `file` is test or benchmark code.
+pub(crate) fn is_test_file(file: &Path) -> bool {
+    let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
+    let test_dirs = ["tests", "testing", "examples", "chaos-tests", "bench"];
+    matches!(stem, "tests" | "testing")
+        || stem.ends_with("_tests")
+        || file.iter().any(|part| test_dirs.iter().any(|dir| part == *dir))
+}
+
+/// Returns the line ranges of `#[cfg(test)]` items. Lines are numbered from 1.
 pub(crate) fn test_lines(code: &str) -> Vec<std::ops::RangeInclusive<usize>> {
     let mut ranges = Vec::new();
     for marker in ["#[cfg(test)]", "#[cfg(all(test", "#[cfg(any(test"] {
@@ -171,7 +182,7 @@ pub(crate) fn test_lines(code: &str) -> Vec<std::ops::RangeInclusive<usize>> {
     ranges
 }
 
-/// Where an item ends: at its closing brace, or at a semicolon before any brace.
+/// Returns the end of the first item: its closing brace, or a semicolon before any brace.
 fn item_end(code: &str) -> Option<usize> {
     let mut depth = 0;
     for (at, byte) in code.bytes().enumerate() {
@@ -199,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comments_and_literals_turn_blank() {
+    fn comments_and_literals_are_blanked() {
         let source = "a /* x /* y */ z */ b // c\n\"s \\\" t\" r#\"u \" v\"# 'q' '\\'' 'life f";
         let code = code_only(source);
         assert_eq!(code.len(), source.len());
@@ -220,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_functions_and_bodiless_ones() {
+    fn nested_functions_are_listed_and_declarations_are_not() {
         let code = "trait T {\n fn a(x: fn(u8) -> [u8; 2]);\n fn b() {\n  fn c() {\n  }\n }\n}\n";
         let found = functions(code);
         let lines = found
@@ -231,14 +242,14 @@ mod tests {
     }
 
     #[test]
-    fn test_module_is_known() {
+    fn test_module_is_located() {
         let code = "fn a() {}\n#[cfg(test)]\nmod tests {\n  fn b() {}\n}\nfn c() {}\n";
         assert_eq!(test_lines(code), [2..=5]);
         assert_eq!(test_lines("#[cfg(test)]\nmod tests;\nfn a() {}\n"), [1..=2]);
     }
 
     #[test]
-    fn characters_of_several_bytes_keep_the_line() {
+    fn multibyte_characters_keep_positions() {
         let source = "let a = 'é'; // ü\nfn b() {}";
         let code = code_only(source);
         assert_eq!(code.len(), source.len());

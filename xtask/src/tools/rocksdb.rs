@@ -1,9 +1,8 @@
-//! The static store library, built once per machine.
+//! Builds the static RocksDB library once per machine.
 //!
-//! The crate compiles 343 C++ files one by one in each profile of each target
-//! folder. The same sources as a unity build take a third of the time, and one
-//! archive serves every profile and checkout. `.cargo/local.toml` leads cargo
-//! to it; whenever it is absent, or this build fails, the crate builds its own.
+//! The `librocksdb-sys` crate compiles 343 C++ files one by one, for each profile of each target directory. A unity
+//! build of the same sources takes a third of the time, and one archive serves every profile and checkout.
+//! `.cargo/local.toml` points Cargo at the archive. Without that file, the crate builds its own.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,15 +11,16 @@ use std::process::Command;
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::Value;
 
+use super::cache;
+use crate::cargo::{self, root};
 use crate::step::Step;
-use crate::{cache, root};
 
-/// Part of the key: raise it when the flags below change.
+/// Version of the build flags, which is part of the cache key. Increase it when they change.
 const RECIPE: u32 = 1;
-/// Files per unity unit; 16 took a third longer than 48.
+/// Source files per unity translation unit. A build with 16 takes a third longer.
 const UNITY_BATCH: u32 = 48;
-/// Features of the sys crate that need nothing from the C++ build.
-const NEUTRAL_FEATURES: &[&str] = &[
+/// Features of `librocksdb-sys` that this build supports.
+const SUPPORTED_FEATURES: &[&str] = &[
     "default",
     "static",
     "bindgen-runtime",
@@ -30,73 +30,57 @@ const NEUTRAL_FEATURES: &[&str] = &[
     "mt_static",
 ];
 
+const REQUIRED_FILES: [&str; 2] = ["lib/librocksdb.a", "include/rocksdb/c.h"];
 const CARGO_CONFIG: &str = ".cargo/local.toml";
 
 struct Sources {
     version: String,
     dir: PathBuf,
-    /// Where lz4.h lies, if the crate is used with LZ4.
+    /// Directory of `lz4.h`, if LZ4 is enabled.
     lz4: Option<PathBuf>,
 }
 
-/// Makes the library ready for every cargo call in this checkout.
-/// Never fails for want of it: then cargo builds it from source.
+/// Makes the library available to every Cargo command in this checkout.
+///
+/// If the unity build fails, this prints a warning and leaves the build to the crate.
 pub(crate) fn ensure() -> Result<()> {
-    let step = Step::start("store library", "");
-    match locate_or_build(&step) {
-        Ok((dir, how)) => {
-            write_cargo_config(Some(&dir))?;
-            step.finish(&format!("{how} {}", dir.display()));
-        }
-        Err(error) if configured_library().is_some_and(|dir| complete(&dir)) => {
-            // Such as a manifest in the middle of an edit: what worked before still does.
-            step.finish("kept as it was");
-            eprintln!("    because: {error:#}");
+    match locate_or_build() {
+        Ok(dir) => write_cargo_config(Some(&dir)),
+        // For example, a manifest is being edited. The library that worked before still works.
+        Err(error) if configured_library().is_some_and(|dir| is_complete(&dir)) => {
+            eprintln!("RocksDB: keeping the configured library: {error:#}");
+            Ok(())
         }
         Err(error) => {
-            write_cargo_config(None)?;
-            step.finish("not prebuilt, cargo will build it (10 to 20 minutes)");
-            eprintln!("    because: {error:#}");
+            eprintln!("RocksDB: the unity build failed, so Cargo will build it (10 to 20 minutes): {error:#}");
+            write_cargo_config(None)
         }
     }
-    Ok(())
 }
 
-fn locate_or_build(step: &Step) -> Result<(PathBuf, &'static str)> {
+fn locate_or_build() -> Result<PathBuf> {
     if cfg!(not(target_os = "linux")) {
-        bail!("only Linux has a recipe for the quick build");
+        bail!("it is supported only on Linux");
     }
     let sources = sources()?;
     let cpu = cpu_baseline(std::env::consts::ARCH, &cpu_flags());
     let compression = if sources.lz4.is_some() { "lz4" } else { "plain" };
-    let key = cache::file_name(&format!(
-        "{}-{}-{cpu}-{compression}-r{RECIPE}",
-        sources.version,
-        compiler()?
-    ));
+    let key = format!("{}-{}-{cpu}-{compression}-r{RECIPE}", sources.version, compiler()?);
     let parent = cache::root()?.join("rocksdb");
-    if complete(&parent.join(&key)) {
-        return Ok((parent.join(&key), "found"));
-    }
-    let entry = cache::Entry::lock(&parent, &key, || step.say("another build runs, waiting"))?;
-    if complete(entry.dir()) {
-        return Ok((entry.dir().to_owned(), "found"));
-    }
-    let log = parent.join(format!("{key}.log"));
-    step.say(&format!("building, 6 minutes on two cores; log: {}", log.display()));
-    let built = build(step, &sources, cpu, entry.scratch()?, &log)?;
-    Ok((entry.publish(&built)?, "built"))
+    cache::ensure("RocksDB", &parent, &key, &REQUIRED_FILES, |step, out| {
+        step.report("building (about 8 minutes on two cores)");
+        build(step, &sources, cpu, out)
+    })
 }
 
-fn complete(dir: &Path) -> bool {
-    dir.join("lib/librocksdb.a").is_file() && dir.join("include/rocksdb/c.h").is_file()
+fn is_complete(dir: &Path) -> bool {
+    REQUIRED_FILES.iter().all(|file| dir.join(file).is_file())
 }
 
-/// Asks cargo, which also fetches the sources if need be.
+/// Locates the sources through Cargo, which downloads them if necessary.
 fn sources() -> Result<Sources> {
-    let output = Command::new(crate::cargo())
+    let output = cargo::command()
         .args(["metadata", "--format-version", "1"])
-        .current_dir(root())
         .stderr(std::process::Stdio::inherit())
         .output()
         .context("run cargo metadata")?;
@@ -107,8 +91,8 @@ fn sources() -> Result<Sources> {
     let (version, dir) =
         package(&graph, "librocksdb-sys").ok_or_else(|| anyhow!("no crate of the workspace uses librocksdb-sys"))?;
     for feature in features(&graph, "librocksdb-sys") {
-        if !NEUTRAL_FEATURES.contains(&feature.as_str()) {
-            bail!("the quick build knows no feature `{feature}` of librocksdb-sys");
+        if !SUPPORTED_FEATURES.contains(&feature.as_str()) {
+            bail!("it does not support the feature `{feature}` of librocksdb-sys");
         }
     }
     let lz4 = package(&graph, "lz4-sys").map(|(_, dir)| dir.join("liblz4/lib"));
@@ -132,27 +116,30 @@ fn features(graph: &Value, name: &str) -> Vec<String> {
         .flatten()
         .find(|p| p["name"] == name);
     let nodes = graph["resolve"]["nodes"].as_array().into_iter().flatten();
-    let of = |node: &&Value| package.is_some_and(|p| p["id"] == node["id"]);
-    let features = nodes.filter(of).flat_map(|n| n["features"].as_array()).flatten();
+    let is_package = |node: &&Value| package.is_some_and(|p| p["id"] == node["id"]);
+    let features = nodes
+        .filter(is_package)
+        .flat_map(|n| n["features"].as_array())
+        .flatten();
     features.filter_map(|f| f.as_str().map(str::to_owned)).collect()
 }
 
-/// `gcc-12.2.0`: objects of another compiler must not be mixed up with these.
+/// Returns the C++ compiler's family and version, such as `gcc-12.2.0`.
 fn compiler() -> Result<String> {
     let program = cxx();
-    let ask = |arg: &[&str]| -> Result<String> {
+    let query = |arg: &[&str]| -> Result<String> {
         let output = Command::new(&program)
             .args(arg)
             .output()
             .with_context(|| format!("run the C++ compiler `{program}`"))?;
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    let family = if ask(&["--version"])?.contains("clang") {
+    let family = if query(&["--version"])?.contains("clang") {
         "clang"
     } else {
         "gcc"
     };
-    Ok(format!("{family}-{}", ask(&["-dumpfullversion", "-dumpversion"])?))
+    Ok(format!("{family}-{}", query(&["-dumpfullversion", "-dumpversion"])?))
 }
 
 fn cxx() -> String {
@@ -166,8 +153,8 @@ fn cpu_flags() -> String {
     fs::read_to_string("/proc/cpuinfo").unwrap_or_default()
 }
 
-/// The oldest processor the library has to run on: new enough for CRC32C in
-/// hardware, old enough that the archive is worth sharing between machines.
+/// Returns the value of RocksDB's `PORTABLE` option: a CPU generation that is new enough for hardware CRC-32C and old
+/// enough that machines can share the archive.
 fn cpu_baseline(arch: &str, cpuinfo: &str) -> &'static str {
     let has = |flag: &str| cpuinfo.split_whitespace().any(|word| word == flag);
     match arch {
@@ -178,17 +165,18 @@ fn cpu_baseline(arch: &str, cpuinfo: &str) -> &'static str {
     }
 }
 
-fn build(step: &Step, sources: &Sources, cpu: &str, scratch: &Path, log: &Path) -> Result<PathBuf> {
-    step.log_to(log);
-    // A copy: the build writes files beside its sources, and the registry's are not ours.
+fn build(step: &Step, sources: &Sources, cpu: &str, out: &Path) -> Result<()> {
+    let scratch = out.join("scratch");
+    fs::create_dir(&scratch).context("create the build directory")?;
+    // The build writes next to its sources, so it works on a copy and leaves Cargo's registry untouched.
     let source = scratch.join("src");
     let copy = |from: &Path, to: &Path| step.run(Command::new("cp").arg("-r").arg(from).arg(to));
     copy(&sources.dir, &source)?;
     let mut flags = "-O2 -DNDEBUG -ffunction-sections -fdata-sections".to_owned();
     if let Some(headers) = &sources.lz4 {
-        // Only the headers: the archive of the crate lz4-sys is linked.
+        // Only the headers are needed. The library itself comes from the `lz4-sys` crate.
         let lz4 = scratch.join("lz4");
-        fs::create_dir(&lz4).context("create a folder for lz4.h")?;
+        fs::create_dir(&lz4).context("create a directory for lz4.h")?;
         for name in ["lz4.h", "lz4hc.h"] {
             copy(&headers.join(name), &lz4)?;
         }
@@ -220,14 +208,13 @@ fn build(step: &Step, sources: &Sources, cpu: &str, scratch: &Path, log: &Path) 
     }
     step.run(&mut cmake)?;
     step.run(Command::new("ninja").arg("-C").arg(&build).arg("rocksdb"))?;
-    let out = scratch.join("out");
-    fs::create_dir_all(out.join("lib")).context("create the folder of the library")?;
+    fs::create_dir_all(out.join("lib")).context("create the library directory")?;
     fs::rename(build.join("librocksdb.a"), out.join("lib/librocksdb.a")).context("the build left no librocksdb.a")?;
     fs::rename(source.join("include"), out.join("include")).context("keep the headers")?;
-    Ok(out)
+    cache::remove_dir(&scratch)
 }
 
-/// The folder that `.cargo/local.toml` names now.
+/// Returns the library directory that `.cargo/local.toml` names.
 fn configured_library() -> Option<PathBuf> {
     let text = fs::read_to_string(root().join(CARGO_CONFIG)).ok()?;
     let config: toml::Table = text.parse().ok()?;
@@ -238,8 +225,7 @@ fn configured_library() -> Option<PathBuf> {
     )
 }
 
-/// Every cargo call in the checkout reads this file, a developer's own as well.
-/// It is written only when it changes, since a change makes cargo look again.
+/// Points `.cargo/local.toml` at `dir`, or removes the file. An unchanged file is not rewritten.
 fn write_cargo_config(dir: Option<&Path>) -> Result<()> {
     let path = root().join(CARGO_CONFIG);
     let Some(dir) = dir else {

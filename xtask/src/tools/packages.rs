@@ -1,4 +1,4 @@
-//! Programs and libraries of the system that the builds need.
+//! Installs missing system packages with apt-get.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,88 +7,87 @@ use anyhow::{Context, Result, bail};
 
 use crate::step::Step;
 
-/// What must be there, how to see it, and the Debian package that brings it.
-struct Need {
-    what: &'static str,
+/// Required program or library, with the Debian package that provides it and a check for its presence.
+struct Requirement {
+    name: &'static str,
     package: &'static str,
     present: fn() -> bool,
 }
 
-const NEEDS: &[Need] = &[
-    Need {
-        what: "C++ compiler",
+const BUILD_PACKAGES: &[Requirement] = &[
+    Requirement {
+        name: "C++ compiler",
         package: "g++",
         present: || on_path("c++").is_some(),
     },
-    Need {
-        what: "C compiler",
+    Requirement {
+        name: "C compiler",
         package: "gcc",
         present: || on_path("cc").is_some(),
     },
-    Need {
-        what: "cmake",
+    Requirement {
+        name: "cmake",
         package: "cmake",
         present: || on_path("cmake").is_some(),
     },
-    Need {
-        what: "ninja",
+    Requirement {
+        name: "ninja",
         package: "ninja-build",
         present: || on_path("ninja").is_some(),
     },
-    Need {
-        what: "libclang",
+    Requirement {
+        name: "libclang",
         package: "libclang-dev",
         present: has_libclang,
     },
-    Need {
-        what: "git",
+    Requirement {
+        name: "git",
         package: "git",
         present: || on_path("git").is_some(),
     },
-    Need {
-        what: "xz",
-        package: "xz-utils",
-        present: || on_path("xz").is_some(),
-    },
-    Need {
-        what: "go",
+    Requirement {
+        name: "go",
         package: "golang-go",
         present: has_go,
     },
 ];
 
-/// What only the test of the login pages needs.
-const BROWSER: &[Need] = &[Need {
-    what: "browser",
-    package: "chromium",
-    present: || on_path("chromium").is_some(),
-}];
+/// Packages that only the tests need.
+const TEST_PACKAGES: &[Requirement] = &[
+    Requirement {
+        name: "Chromium",
+        package: "chromium",
+        present: || on_path("chromium").is_some(),
+    },
+    Requirement {
+        name: "npm",
+        package: "npm",
+        present: || on_path("npm").is_some(),
+    },
+];
 
-/// Installs what is missing, and nothing if nothing is.
-pub(crate) fn install() -> Result<()> {
-    install_all("system packages", NEEDS)
+/// Installs the missing packages that a build needs.
+pub(crate) fn install_build_packages() -> Result<()> {
+    install_all("system packages", BUILD_PACKAGES)
 }
 
-/// Installs a browser. Where that cannot be, the test that needs it is left out.
-pub(crate) fn install_browser() {
-    if let Err(error) = install_all("browser", BROWSER) {
-        eprintln!("browser: SKIPPED, so the test of the login pages is left out: {error:#}");
-    }
+/// Installs the missing packages that the tests need.
+pub(super) fn install_test_packages() -> Result<()> {
+    install_all("test packages", TEST_PACKAGES)
 }
 
-fn install_all(title: &'static str, needs: &[Need]) -> Result<()> {
-    let missing = needs.iter().filter(|n| !(n.present)()).collect::<Vec<_>>();
+fn install_all(title: &'static str, requirements: &[Requirement]) -> Result<()> {
+    let missing = requirements.iter().filter(|n| !(n.present)()).collect::<Vec<_>>();
     if missing.is_empty() {
-        Step::start(title, "").finish("all there");
         return Ok(());
     }
     let packages = missing.iter().map(|n| n.package).collect::<Vec<_>>().join(" ");
     let step = Step::start(title, &format!("installing {packages}"));
-    let prefix = match installer() {
+    let prefix = match root_prefix() {
         Ok(prefix) => prefix,
-        Err(why) => {
-            let what = missing.iter().map(|n| n.what).collect::<Vec<_>>().join(", ");
-            bail!("missing: {what}\n{why}; install them, on Debian: apt-get install {packages}")
+        Err(error) => {
+            let what = missing.iter().map(|n| n.name).collect::<Vec<_>>().join(", ");
+            bail!("missing: {what}\n{error}; install them yourself, on Debian with: apt-get install {packages}")
         }
     };
     step.run(&mut apt(&prefix, &["update"]))
@@ -99,9 +98,9 @@ fn install_all(title: &'static str, needs: &[Need]) -> Result<()> {
     if let Some(need) = missing.iter().find(|n| !(n.present)()) {
         bail!(
             "{} is still missing after the package {} was installed{}",
-            need.what,
+            need.name,
             need.package,
-            if need.what == "go" {
+            if need.name == "go" {
                 ": install Go 1.26 or newer from https://go.dev/dl"
             } else {
                 ""
@@ -112,8 +111,8 @@ fn install_all(title: &'static str, needs: &[Need]) -> Result<()> {
     Ok(())
 }
 
-/// The words before `apt-get`, or why it cannot be called.
-fn installer() -> Result<Vec<&'static str>> {
+/// Returns the command prefix that runs `apt-get` as root. Fails if that is not possible without a password.
+fn root_prefix() -> Result<Vec<&'static str>> {
     if on_path("apt-get").is_none() {
         bail!("this system has no apt-get");
     }
@@ -136,7 +135,7 @@ fn apt(prefix: &[&str], args: &[&str]) -> Command {
     command
 }
 
-/// The first file of that name on PATH.
+/// Returns the first file called `name` on `PATH`.
 pub(crate) fn on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path)
@@ -144,7 +143,7 @@ pub(crate) fn on_path(name: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// bindgen loads libclang at build time, from one of these places.
+/// Returns true if libclang, which bindgen loads at build time, is in one of the usual directories.
 fn has_libclang() -> bool {
     if std::env::var_os("LIBCLANG_PATH").is_some() {
         return true;
@@ -154,21 +153,21 @@ fn has_libclang() -> bool {
         dirs.push(entry.path());
         dirs.push(entry.path().join("lib"));
     }
-    dirs.iter().any(|dir| holds_libclang(dir))
+    dirs.iter().any(|dir| contains_libclang(dir))
 }
 
-fn holds_libclang(dir: &Path) -> bool {
+fn contains_libclang(dir: &Path) -> bool {
     let names = std::fs::read_dir(dir).into_iter().flatten().flatten();
     names.map(|e| e.file_name()).any(|n| is_libclang(&n.to_string_lossy()))
 }
 
-/// `libclang.so.1`, `libclang-14.so.1`; but libclang-cpp, which comes with many packages, is another library.
+/// Returns true for names like `libclang.so.1` and `libclang-14.so.1`. `libclang-cpp` is a different library.
 fn is_libclang(file: &str) -> bool {
     let numbered = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit()) && rest.contains(".so");
     file.starts_with("libclang.so") || file.strip_prefix("libclang-").is_some_and(numbered)
 }
 
-/// From Go 1.21 on, an older Go fetches the toolchain that a module asks for.
+/// Returns true if Go 1.21 or newer is installed. Those versions download the toolchain that a module requires.
 fn has_go() -> bool {
     let Ok(output) = Command::new("go").arg("version").output() else {
         return false;
@@ -187,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_library_of_clang_is_not_libclang() {
+    fn other_clang_libraries_are_not_libclang() {
         for (name, is) in [
             ("libclang-cpp.so.14", false),
             ("libclang-cpp.so", false),
@@ -203,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn old_go_is_not_enough() {
+    fn go_before_1_21_is_too_old() {
         assert!(go_is_new_enough("go version go1.26.8 linux/amd64"));
         assert!(!go_is_new_enough("go version go1.19.8 linux/amd64"));
         assert!(!go_is_new_enough(""));

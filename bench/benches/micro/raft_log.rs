@@ -1,6 +1,8 @@
-//! What it takes to append to Raft's log: until the entries are on the disk, with the real engine.
+//! Benchmarks durable appends to the Raft log on RocksDB.
 //!
-//!     cargo bench -p hanse-consensus --bench log
+//! ```text
+//! cargo bench -p hanse-consensus --bench log
+//! ```
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a benchmark")]
 
@@ -15,15 +17,15 @@ use openraft::type_config::alias::CommittedLeaderIdOf;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
-/// Bytes of a command: a put of 256 bytes and what is around it.
-const COMMAND: usize = 330;
+/// Size of a command in bytes: a put of a 256-byte value plus its envelope.
+const COMMAND_BYTES: usize = 330;
 
 fn entry(index: u64) -> Entry {
     let id = ProposalId {
         origin: 1,
         sequence: index,
     };
-    let command = vec![b'x'; COMMAND].into();
+    let command = vec![b'x'; COMMAND_BYTES].into();
     Entry {
         log_id: LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(1), index),
         payload: EntryPayload::Normal(Proposal { id, command }),
@@ -47,7 +49,7 @@ fn append(criterion: &mut Criterion) {
                     (next - entries..next).map(entry).collect::<Vec<_>>()
                 },
                 |batch| runtime.block_on(log.blocking_append(batch)).unwrap(),
-                // They are appended in the order in which they were made.
+                // Batches must be appended in the order in which they were created.
                 BatchSize::PerIteration,
             );
         });

@@ -1,7 +1,9 @@
-//! What the store's machine takes: to apply commands, to read keys, to tell watches. On the real engine, without a log and without a
-//! network.
+//! Benchmarks of the MVCC state machine: applying commands, reading ranges and notifying watchers. They use RocksDB,
+//! but no Raft log and no network.
 //!
-//!     cargo bench -p hanse-state --bench machine
+//! ```text
+//! cargo bench -p hanse-state --bench machine
+//! ```
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a benchmark")]
 
@@ -16,14 +18,14 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// Keys that there are.
-const KEYS: usize = 100_000;
-/// Bytes of a value.
-const VALUE: usize = 256;
+/// Number of keys in the store.
+const KEY_COUNT: usize = 100_000;
+/// Size of each value in bytes.
+const VALUE_SIZE: usize = 256;
 
 struct Store {
     machine: Machine,
-    /// Counts writes, which spread over the keys.
+    /// Number of writes so far. Used to spread writes over the keys.
     written: usize,
     _dir: TempDir,
 }
@@ -43,7 +45,7 @@ fn op(request: Request) -> pb::RequestOp {
 fn put(number: usize) -> pb::RequestOp {
     op(Request::RequestPut(pb::PutRequest {
         key: key(number),
-        value: vec![b'x'; VALUE].into(),
+        value: vec![b'x'; VALUE_SIZE].into(),
         ..Default::default()
     }))
 }
@@ -53,13 +55,13 @@ fn command(txn: pb::TxnRequest) -> Command {
 }
 
 impl Store {
-    /// With every key written so many times.
+    /// Creates a store in which every key has been written `times` times.
     fn new(times: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
         let machine = Machine::open(GroupId::TENANTS, Arc::new(engine)).unwrap();
         for _ in 0..times {
-            for first in (0..KEYS).step_by(100) {
+            for first in (0..KEY_COUNT).step_by(100) {
                 let success = (first..first + 100).map(put).collect();
                 let all = pb::TxnRequest {
                     success,
@@ -75,10 +77,10 @@ impl Store {
         }
     }
 
-    /// The next key to write, never two neighbours after each other.
+    /// Returns the next key to write. Consecutive writes never go to adjacent keys.
     fn next(&mut self) -> usize {
         self.written += 1;
-        self.written * 7919 % KEYS
+        self.written * 7919 % KEY_COUNT
     }
 
     fn puts(&mut self, count: usize) -> Vec<Command> {
@@ -89,7 +91,7 @@ impl Store {
         (0..count).map(|_| command(one(self.next()))).collect()
     }
 
-    /// Updates as kube-apiserver sends them, half of which fail and read.
+    /// Builds conditional updates like those of kube-apiserver. Half of them fail the compare and read the key instead.
     fn updates(&mut self, count: usize) -> Vec<Command> {
         let one = |number: usize| {
             let unchanged = pb::Compare {
@@ -120,8 +122,8 @@ impl Store {
 
 fn apply(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
-    type Make = fn(&mut Store, usize) -> Vec<Command>;
-    for (name, make) in [("puts", Store::puts as Make), ("updates", Store::updates as Make)] {
+    type CommandFactory = fn(&mut Store, usize) -> Vec<Command>;
+    for (name, make) in [("puts", Store::puts as CommandFactory), ("updates", Store::updates as CommandFactory)] {
         for batch in [1, 64, 512] {
             let mut store = Store::new(1);
             group.throughput(Throughput::Elements(batch as u64));
@@ -147,17 +149,17 @@ fn range(criterion: &mut Criterion) {
             group.throughput(Throughput::Elements(keys as u64));
             group.bench_function(BenchmarkId::new(format!("keys {age}"), keys), |bencher| {
                 let request = pb::RangeRequest {
-                    key: key(KEYS / 2),
-                    range_end: key(KEYS / 2 + keys),
+                    key: key(KEY_COUNT / 2),
+                    range_end: key(KEY_COUNT / 2 + keys),
                     revision,
                     ..Default::default()
                 };
                 bencher.iter(|| {
-                    let answer = runtime
+                    let response = runtime
                         .block_on(store.machine.range(&access(), request.clone()))
                         .unwrap();
-                    assert_eq!(answer.kvs.len(), keys);
-                    black_box(answer)
+                    assert_eq!(response.kvs.len(), keys);
+                    black_box(response)
                 });
             });
         }
@@ -178,13 +180,13 @@ fn watch(criterion: &mut Criterion) {
         let watch = |_| store.machine.watch(&access(), request.clone()).unwrap();
         let mut watches: Vec<_> = (0..watchers).map(watch).collect();
         group.throughput(Throughput::Elements(watchers as u64));
-        group.bench_function(BenchmarkId::new("a put told to watches", watchers), |bencher| {
+        group.bench_function(BenchmarkId::new("put delivered to watchers", watchers), |bencher| {
             bencher.iter(|| {
                 let commands = store.puts(1);
                 store.machine.apply(commands, None).unwrap();
                 for watch in &mut watches {
-                    let told = watch.next().now_or_never().flatten();
-                    assert!(matches!(told, Some(WatchItem::Events { .. })));
+                    let item = watch.next().now_or_never().flatten();
+                    assert!(matches!(item, Some(WatchItem::Events { .. })));
                 }
             });
         });

@@ -1,0 +1,77 @@
+//! Locates the programs that tests and benchmarks run.
+//!
+//! The functions panic if a program is missing, so a test can never pass without the peer that it is meant to check.
+//! `cargo xtask test` and `cargo xtask e2e` install the programs first.
+
+use std::path::{Path, PathBuf};
+
+/// Returns the path of a third-party program, such as `kubectl` or `etcd`.
+///
+/// The search order is `$HANSE_KUBE_TOOLS/bin` (or the default Kubernetes version in the cache), the other programs in
+/// the cache, and `PATH`.
+///
+/// # Panics
+///
+/// Panics if the program is in none of these directories.
+#[track_caller]
+pub fn tool(name: &str) -> PathBuf {
+    let kubernetes = variable("HANSE_KUBE_TOOLS").unwrap_or_else(|| cache_dir().join("kube-tools/current"));
+    let path = variable("PATH").unwrap_or_default();
+    let dirs = [kubernetes.join("bin"), cache_dir().join("tools/bin")];
+    let mut candidates = dirs
+        .into_iter()
+        .chain(std::env::split_paths(&path))
+        .map(|dir| dir.join(name));
+    match candidates.find(|file| file.is_file()) {
+        Some(program) => program,
+        None => panic!("{name} is not installed; run this through `cargo xtask test`, `e2e` or `bench`"),
+    }
+}
+
+/// Returns the directory that contains the `node_modules` of the OpenID provider for login tests.
+///
+/// # Panics
+///
+/// Panics if the provider is not installed.
+#[track_caller]
+pub fn oidc_provider_dir() -> PathBuf {
+    let dir = cache_dir().join("oidc-provider/current");
+    assert!(
+        dir.join("node_modules").is_dir(),
+        "the OpenID provider is not installed; run `cargo xtask test-tools`"
+    );
+    dir
+}
+
+/// Returns the `hanse` binary under test: `$HANSE_BIN`, or the one that Cargo built together with this program.
+///
+/// # Panics
+///
+/// Panics if the binary does not exist.
+#[track_caller]
+pub fn hanse_binary() -> PathBuf {
+    let binary = variable("HANSE_BIN").unwrap_or_else(|| {
+        // A test runs from target/<profile>/deps, and a benchmark from target/<profile>.
+        let this_program = std::env::current_exe().unwrap_or_default();
+        let profile_dir = this_program.ancestors().skip(1).find(|dir| !dir.ends_with("deps"));
+        profile_dir.unwrap_or(Path::new("")).join("hanse")
+    });
+    assert!(
+        binary.is_file(),
+        "{} does not exist; run this through `cargo xtask test`",
+        binary.display()
+    );
+    binary
+}
+
+fn cache_dir() -> PathBuf {
+    let xdg = variable("XDG_CACHE_HOME").filter(|dir| dir.is_absolute());
+    xdg.unwrap_or_else(|| variable("HOME").unwrap_or_default().join(".cache"))
+        .join("hanse")
+}
+
+fn variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name)
+        .filter(|value| !value.is_empty())
+        .map(PathBuf::from)
+}

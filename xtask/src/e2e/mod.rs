@@ -1,0 +1,63 @@
+//! `cargo xtask e2e`: slow suites that run third-party programs against Hanse.
+//!
+//! A Rust test belongs to a suite if it is in a module named `e2e_<suite>`. `cargo xtask test` compiles such tests but
+//! does not run them.
+
+use anyhow::Result;
+use clap::ValueEnum;
+
+use crate::{test, tools};
+
+mod etcd;
+
+/// Selection of end-to-end tests.
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Suite to run [default: all]
+    suite: Option<Suite>,
+    /// Run only tests whose names contain this text. For the etcd suite, this is a `go test -run` pattern
+    name: Option<String>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Suite {
+    /// The unmodified vcluster CLI against an installation
+    Vcluster,
+    /// etcd's own end-to-end tests against `hanse store`
+    Etcd,
+    /// kube-apiserver and a client-go informer on `hanse store`, while members are killed
+    Soak,
+}
+
+/// Runs the selected suites in order, and stops at the first that fails.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    tools::ensure_build_dependencies()?;
+    tools::ensure_test_tools()?;
+    let name = options.name.as_deref();
+    for suite in options
+        .suite
+        .as_ref()
+        .map_or(Suite::value_variants(), std::slice::from_ref)
+    {
+        match suite {
+            Suite::Vcluster => {
+                tools::programs::vcluster()?;
+                run_module("e2e_vcluster", name)?;
+            }
+            Suite::Etcd => etcd::run(name)?,
+            Suite::Soak => {
+                tools::programs::informer()?;
+                run_module("e2e_soak", name)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn run_module(module: &str, name: Option<&str>) -> Result<()> {
+    let filter = format!("--filterset=test(/(^|::){module}::/)");
+    let args = ["--workspace", "--ignore-default-filter", &filter]
+        .into_iter()
+        .chain(name);
+    test::nextest(&Vec::from_iter(args.map(str::to_owned)))
+}

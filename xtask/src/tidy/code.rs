@@ -1,0 +1,181 @@
+//! Rules for Rust code: size limits, and names that are banned everywhere or outside one place.
+
+use std::path::Path;
+
+use super::finding::Finding;
+use super::source;
+
+const MAX_FILE_LINES: usize = 800;
+const MAX_FUNCTION_LINES: usize = 70;
+/// Tests may be longer because they contain tables of cases.
+const MAX_TEST_FUNCTION_LINES: usize = 140;
+
+const USE_CLOCK: &str = "use a Clock from hanse-runtime";
+const USE_SUPERVISOR: &str = "spawn through hanse-runtime, which cancels and joins tasks";
+const USE_RNG: &str = "use an Rng from hanse-runtime";
+
+/// Sources of time, tasks and randomness. Product code gets these from `hanse-runtime`, so tests can control them.
+const RUNTIME_ONLY: &[(&str, &str)] = &[
+    ("Instant::now", USE_CLOCK),
+    ("SystemTime::now", USE_CLOCK),
+    ("Utc::now", USE_CLOCK),
+    ("Timestamp::now", USE_CLOCK),
+    ("Zoned::now", USE_CLOCK),
+    ("tokio::spawn", USE_SUPERVISOR),
+    ("task::spawn", USE_SUPERVISOR),
+    ("thread_rng", USE_RNG),
+    ("rand::rng", USE_RNG),
+    ("rand::random", USE_RNG),
+];
+
+/// Names that must not appear in any code.
+const BANNED: &[(&str, &str)] = &[
+    ("todo!", "implement it, or return an error that says what is missing"),
+    (
+        "unimplemented!",
+        "implement it, or return an error that says what is missing",
+    ),
+    ("#[ignore", "make the test run, move it to an e2e suite, or delete it"),
+];
+
+/// Libraries that only one file may use, so that they can be replaced there.
+const SINGLE_USE: &[(&str, &str)] = &[
+    ("rocksdb", "state/src/engine/rocks.rs"),
+    ("quinn", "tunnel/src/quic.rs"),
+];
+
+/// Checks one file. `code` is its content after [`source::code_only`].
+pub(super) fn check(file: &Path, code: &str) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut add = |line, rule, message: String| findings.push(Finding::new(file, line, rule, message));
+    let length = code.lines().count();
+    if length > MAX_FILE_LINES {
+        add(
+            MAX_FILE_LINES,
+            "file-length",
+            format!("{length} lines, the limit is {MAX_FILE_LINES}: split the file"),
+        );
+    }
+    let test_lines = source::test_lines(code);
+    let is_test = |line: usize| source::is_test_file(file) || test_lines.iter().any(|range| range.contains(&line));
+    for source::Function { name, first, last } in source::functions(code) {
+        let length = last - first + 1;
+        let limit = if is_test(first) {
+            MAX_TEST_FUNCTION_LINES
+        } else {
+            MAX_FUNCTION_LINES
+        };
+        if length > limit {
+            add(
+                first,
+                "function-length",
+                format!("`{name}` has {length} lines, the limit is {limit}: split it"),
+            );
+        }
+    }
+    for (line, text) in (1..).zip(code.lines()) {
+        for (name, remedy) in BANNED.iter().filter(|(name, _)| contains_name(text, name)) {
+            add(line, "banned", format!("`{name}`: {remedy}"));
+        }
+        if is_test(line) || file.starts_with("runtime") || file.starts_with("xtask") {
+            continue;
+        }
+        for (name, remedy) in RUNTIME_ONLY.iter().filter(|(name, _)| contains_name(text, name)) {
+            add(line, "runtime-only", format!("`{name}`: {remedy}"));
+        }
+        for (library, owner) in SINGLE_USE {
+            if file != Path::new(owner) && uses_library(text, library) {
+                add(
+                    line,
+                    "single-use",
+                    format!("only {owner} may use {library}: call that module instead"),
+                );
+            }
+        }
+    }
+    findings
+}
+
+/// Returns true if `name` occurs in `line` and is not part of a longer identifier.
+fn contains_name(line: &str, name: &str) -> bool {
+    let bytes = line.as_bytes();
+    line.match_indices(name).any(|(at, _)| {
+        let starts = at == 0 || !source::is_word(bytes[at - 1]);
+        starts && bytes.get(at + name.len()).is_none_or(|byte| !source::is_word(*byte))
+    })
+}
+
+/// Returns true if `line` contains a path that starts with `library`.
+fn uses_library(line: &str, library: &str) -> bool {
+    line.match_indices(&format!("{library}::")).any(|(at, _)| {
+        !line[..at]
+            .bytes()
+            .last()
+            .is_some_and(|byte| source::is_word(byte) || byte == b':')
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rules(file: &str, text: &str) -> Vec<(usize, &'static str)> {
+        let findings = check(Path::new(file), &source::code_only(text));
+        findings.iter().map(|finding| (finding.line, finding.rule)).collect()
+    }
+
+    #[test]
+    fn finding_shows_location_rule_and_remedy() {
+        let findings = check(
+            Path::new("gateway/src/a.rs"),
+            "fn a() {\n    let t = Instant::now();\n}\n",
+        );
+        let expected = "gateway/src/a.rs:2: runtime-only: `Instant::now`: use a Clock from hanse-runtime";
+        assert_eq!(findings[0].to_string(), expected);
+    }
+
+    #[test]
+    fn only_the_runtime_and_tests_may_read_the_clock_or_spawn() {
+        let text = "fn a() { tokio::spawn(x); std::time::SystemTime::now(); }\n";
+        assert_eq!(rules("state/src/a.rs", text).len(), 2);
+        assert_eq!(rules("runtime/src/a.rs", text), []);
+        assert_eq!(rules("state/tests/a.rs", text), []);
+        assert_eq!(rules("state/src/a_tests.rs", text), []);
+        assert_eq!(
+            rules("state/src/a.rs", &format!("#[cfg(test)]\nmod tests {{\n{text}}}\n")),
+            []
+        );
+    }
+
+    #[test]
+    fn names_in_comments_strings_and_longer_identifiers_are_allowed() {
+        let text = "// tokio::spawn\nfn a() { b(\"Instant::now\"); my_thread_rng_x(); tokio::spawn_x(); }\n";
+        assert_eq!(rules("state/src/a.rs", text), []);
+    }
+
+    #[test]
+    fn unfinished_code_and_ignored_tests_are_rejected() {
+        let text = "fn a() { todo!() }\n#[ignore = \"slow\"]\nfn b() {}\n";
+        assert_eq!(rules("runtime/src/a.rs", text), [(1, "banned"), (2, "banned")]);
+    }
+
+    #[test]
+    fn lengths_are_limited() {
+        let function = |body_lines| format!("fn a() {{\n{}}}\n", "    b();\n".repeat(body_lines));
+        assert_eq!(rules("api/src/a.rs", &function(69)), [(1, "function-length")]);
+        assert_eq!(rules("api/src/a.rs", &function(68)), []);
+        assert_eq!(rules("api/tests/a.rs", &function(69)), []);
+        assert_eq!(rules("api/src/a.rs", &"\n".repeat(801)), [(800, "file-length")]);
+    }
+
+    #[test]
+    fn single_use_library_is_rejected_in_other_files() {
+        assert_eq!(rules("state/src/engine/rocks.rs", "use rocksdb::DB;\n"), []);
+        assert_eq!(
+            rules("state/src/other.rs", "\nfn a(x: rocksdb::DB) {}\n"),
+            [(2, "single-use")]
+        );
+        assert_eq!(rules("state/src/other.rs", "use crate::rocksdb::Engine;\n"), []);
+        assert_eq!(rules("state/tests/t.rs", "use rocksdb::DB;\n"), []);
+    }
+}

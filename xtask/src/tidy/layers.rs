@@ -1,0 +1,205 @@
+//! Checks the dependencies in every `Cargo.toml` against the layering in `docs/ARCHITECTURE.md`.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use super::finding::Finding;
+use crate::cargo;
+
+/// Workspace crates from the bottom up, each with the crates that it may depend on. The `hanse-` prefix is omitted.
+///
+/// A new edge is a design decision: update `docs/ARCHITECTURE.md` together with this table.
+const LAYERS: &[(&str, &str)] = &[
+    ("meta", ""),
+    ("api", "meta"),
+    ("runtime", "meta"),
+    ("testkit", ""),
+    ("state", "meta runtime"),
+    ("etcd", "meta runtime state"),
+    ("tunnel", "meta api runtime"),
+    ("consensus", "meta runtime state etcd"),
+    ("controller", "meta api runtime state"),
+    ("apiserver", "meta api runtime state"),
+    ("audit", "meta api runtime state apiserver"),
+    ("auth", "meta api runtime state apiserver audit"),
+    ("oidc", "meta api runtime state apiserver audit auth"),
+    ("resources", "meta api runtime state tunnel apiserver audit auth oidc"),
+    (
+        "gateway",
+        "meta api runtime state tunnel apiserver audit auth oidc resources",
+    ),
+    ("regions", "meta api runtime state tunnel controller"),
+    ("agent", "meta api runtime tunnel"),
+    (
+        "server",
+        "meta api runtime state etcd tunnel consensus controller gateway regions",
+    ),
+    ("hanse", "meta api runtime tunnel agent server"),
+    ("chaos-tests", "meta api runtime state etcd consensus testkit"),
+    (
+        "bench",
+        "meta api runtime state etcd tunnel consensus testkit chaos-tests",
+    ),
+    (FEATURES, ""),
+    ("xtask", ""),
+];
+
+/// Crate that lists every third-party dependency. See `xtask/features/lib.rs`.
+const FEATURES: &str = "features";
+
+/// Libraries that would bring an async runtime or I/O into the crates of pure types and rules.
+const IO_LIBRARIES: &[&str] = &[
+    "tokio",
+    "async-std",
+    "mio",
+    "hyper",
+    "axum",
+    "tonic",
+    "reqwest",
+    "kube",
+    "rustix",
+];
+
+/// Third-party libraries that a crate must not depend on, as name prefixes.
+const FORBIDDEN: &[(&str, &[&str])] = &[
+    ("meta", IO_LIBRARIES),
+    ("api", IO_LIBRARIES),
+    ("runtime", &["axum"]),
+    ("state", &["axum"]),
+    ("tunnel", &["axum"]),
+    ("xtask", &["tokio"]),
+];
+
+/// Third-party libraries, as name prefixes, that only one crate may depend on, so that they can be replaced there.
+const OWNERS: &[(&str, &str)] = &[("openraft", "consensus"), ("rocksdb", "state"), ("quinn", "tunnel")];
+
+/// Checks the manifests of all workspace members.
+pub(super) fn check(root: &Path) -> Result<Vec<Finding>> {
+    let metadata = cargo::metadata()?;
+    let packages = metadata["packages"]
+        .as_array()
+        .context("cargo metadata lists no packages")?;
+    let features = packages.iter().find(|package| short_name(&package["name"]) == FEATURES);
+    let unified = features.map(dependencies).unwrap_or_default();
+    let mut findings = Vec::new();
+    for package in packages {
+        let manifest = Path::new(package["manifest_path"].as_str().unwrap_or_default());
+        let text = fs::read_to_string(manifest).with_context(|| format!("read {}", manifest.display()))?;
+        let file = manifest.strip_prefix(root).unwrap_or(manifest);
+        let name = short_name(&package["name"]);
+        if !LAYERS.iter().any(|(layer, _)| *layer == name) {
+            findings.push(Finding::new(
+                file,
+                1,
+                "layers",
+                format!("add {name} to xtask/src/tidy/layers.rs"),
+            ));
+            continue;
+        }
+        for dependency in dependencies(package) {
+            let line = line_of(&text, dependency["name"].as_str().unwrap_or_default());
+            let is_dev = dependency["kind"] == "dev";
+            let problem = check_edge(name, short_name(&dependency["name"]), is_dev);
+            findings.extend(problem.map(|message| Finding::new(file, line, "layers", message)));
+            let is_listed =
+                |other: &Value| other["name"] == dependency["name"] && other["features"] == dependency["features"];
+            if dependency["path"].is_null() && dependency["optional"] == false && !unified.iter().any(is_listed) {
+                let message = "set its features in the workspace manifest, and list it in xtask/features/Cargo.toml";
+                findings.push(Finding::new(file, line, "features", message));
+            }
+        }
+    }
+    Ok(findings)
+}
+
+fn dependencies(package: &Value) -> &[Value] {
+    package["dependencies"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default()
+}
+
+fn short_name(name: &Value) -> &str {
+    name.as_str().unwrap_or_default().trim_start_matches("hanse-")
+}
+
+/// Returns the problem and its remedy if the crate `name` must not depend on `dependency`.
+fn check_edge(name: &str, dependency: &str, is_dev: bool) -> Option<String> {
+    if name == FEATURES || dependency == name || is_dev && dependency == "testkit" {
+        return None;
+    }
+    if LAYERS.iter().any(|(layer, _)| *layer == dependency) {
+        let allowed = LAYERS
+            .iter()
+            .any(|(layer, below)| *layer == name && below.split(' ').any(|b| b == dependency));
+        return (!allowed)
+            .then(|| format!("{name} must not depend on {dependency}: move the shared code to a lower crate"));
+    }
+    if let Some((_, owner)) = OWNERS
+        .iter()
+        .find(|(prefix, owner)| dependency.starts_with(prefix) && *owner != name)
+    {
+        return Some(format!("only {owner} may depend on {dependency}: use that crate's API"));
+    }
+    let (_, prefixes) = FORBIDDEN.iter().find(|(layer, _)| *layer == name)?;
+    let forbidden = prefixes.iter().any(|prefix| dependency.starts_with(prefix));
+    forbidden.then(|| format!("{name} must not depend on {dependency}: do this in a higher crate"))
+}
+
+/// Returns the number of the line that declares `dependency`, or 1.
+fn line_of(manifest: &str, dependency: &str) -> usize {
+    let declares = |line: &str| {
+        line.strip_prefix(dependency)
+            .is_some_and(|rest| rest.starts_with([' ', '.', '=']))
+    };
+    manifest.lines().position(declares).map_or(1, |index| index + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_crate_depends_only_on_lower_layers() {
+        for (index, (name, dependencies)) in LAYERS.iter().enumerate() {
+            for dependency in dependencies.split_whitespace() {
+                let is_below = LAYERS[..index].iter().any(|(layer, _)| *layer == dependency);
+                assert!(is_below, "{name} depends on {dependency}, which is not below it");
+            }
+        }
+    }
+
+    #[test]
+    fn edges_are_checked_against_layers_owners_and_forbidden_libraries() {
+        for (name, dependency, is_dev, allowed) in [
+            ("gateway", "state", false, true),
+            ("gateway", "axum", false, true),
+            ("gateway", "consensus", false, false),
+            ("gateway", "consensus", true, false),
+            ("agent", "state", false, false),
+            ("agent", "testkit", true, true),
+            ("agent", "testkit", false, false),
+            ("consensus", "openraft-multi", false, true),
+            ("server", "openraft-multi", false, false),
+            ("gateway", "quinn-proto", false, false),
+            ("api", "serde", false, true),
+            ("api", "tokio-util", false, false),
+        ] {
+            assert_eq!(
+                check_edge(name, dependency, is_dev).is_none(),
+                allowed,
+                "{name} -> {dependency}"
+            );
+        }
+    }
+
+    #[test]
+    fn finding_points_at_the_declaration() {
+        let manifest = "[dependencies]\nkube-runtime = \"1\"\nkube.workspace = true\n";
+        assert_eq!(line_of(manifest, "kube"), 3);
+        assert_eq!(line_of(manifest, "absent"), 1);
+    }
+}

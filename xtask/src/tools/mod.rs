@@ -1,0 +1,33 @@
+//! Installs third-party programs and libraries into the user's cache.
+//!
+//! A program comes prebuilt from conda-forge if a conda client is on `PATH`, and is built from pinned sources otherwise.
+//! `docs/design/0002-build-and-tools.md` describes the layout of the cache.
+
+use anyhow::Result;
+
+pub(crate) mod cache;
+mod conda;
+pub(crate) mod go;
+pub(crate) mod kubernetes;
+mod oidc_provider;
+pub(crate) mod packages;
+pub(crate) mod programs;
+pub(crate) mod rocksdb;
+mod versions;
+
+/// Installs what Cargo needs to build the workspace.
+pub(crate) fn ensure_build_dependencies() -> Result<()> {
+    packages::install_build_packages()?;
+    rocksdb::ensure()
+}
+
+/// Installs the programs that `cargo xtask test` runs.
+pub(crate) fn ensure_test_tools() -> Result<()> {
+    packages::install_test_packages()?;
+    kubernetes::ensure_default()?;
+    programs::etcd()?;
+    programs::etcdctl()?;
+    programs::etcdutl()?;
+    programs::helm()?;
+    oidc_provider::ensure()
+}

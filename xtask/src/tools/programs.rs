@@ -1,0 +1,140 @@
+//! Installs single programs for checks, tests and benchmarks.
+//!
+//! Each function returns the program's path. The program is also linked into `tools/bin` in the cache, where
+//! `hanse-testkit` finds it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use super::versions::Versions;
+use super::{cache, conda, go};
+use crate::cargo;
+use crate::step::Step;
+
+pub(crate) fn etcd() -> Result<PathBuf> {
+    let version = Versions::read()?.go.etcd;
+    from_go("etcd", &version, "etcd", "go.etcd.io/etcd/server/v3", "")
+}
+
+pub(crate) fn etcdctl() -> Result<PathBuf> {
+    let version = Versions::read()?.go.etcd;
+    from_go("etcdctl", &version, "etcd", "go.etcd.io/etcd/etcdctl/v3", "")
+}
+
+pub(crate) fn etcdutl() -> Result<PathBuf> {
+    let version = Versions::read()?.go.etcd;
+    from_go("etcdutl", &version, "etcd-suite", "go.etcd.io/etcd/etcdutl/v3", "")
+}
+
+/// Installs etcd's `benchmark` tool as `etcd-benchmark`.
+pub(crate) fn etcd_benchmark() -> Result<PathBuf> {
+    let version = Versions::read()?.go.etcd_benchmark;
+    from_go(
+        "etcd-benchmark",
+        &version,
+        "etcd-benchmark",
+        "go.etcd.io/etcd/v3/tools/benchmark",
+        "",
+    )
+}
+
+/// Installs the test binary of etcd's end-to-end suite.
+pub(crate) fn etcd_suite() -> Result<PathBuf> {
+    ensure("etcd-suite", &Versions::read()?.go.etcd, |step, out| {
+        let mut build = go::command("etcd-suite");
+        build
+            .args(["test", "-tags=e2e", "-c", "-o"])
+            .arg(out.join("bin/etcd-suite"));
+        step.run(build.arg("go.etcd.io/etcd/tests/v3/common"))
+    })
+}
+
+/// Installs a small program that runs a client-go informer and prints its events.
+pub(crate) fn informer() -> Result<PathBuf> {
+    from_go("informer", &Versions::read()?.go.kubernetes, "kube", "./informer", "")
+}
+
+pub(crate) fn vcluster() -> Result<PathBuf> {
+    let version = Versions::read()?.go.vcluster;
+    // Without this flag the CLI reports version 0.0.1 and asks for an upgrade on every run.
+    let flags = format!("-X main.version={version}");
+    from_go(
+        "vcluster",
+        &version,
+        "vcluster",
+        "github.com/loft-sh/vcluster/cmd/vclusterctl",
+        &flags,
+    )
+}
+
+pub(crate) fn helm() -> Result<PathBuf> {
+    let Versions { prebuilt, go, .. } = Versions::read()?;
+    prebuilt_or("helm", "kubernetes-helm", &prebuilt.helm, || {
+        let flags = format!("-X helm.sh/helm/v4/internal/version.version=v{}", go.helm);
+        from_go("helm", &go.helm, "helm", "helm.sh/helm/v4/cmd/helm", &flags)
+    })
+}
+
+pub(crate) fn cargo_deny() -> Result<PathBuf> {
+    cargo_subcommand("cargo-deny", &Versions::read()?.cargo.deny)
+}
+
+pub(crate) fn cargo_nextest() -> Result<PathBuf> {
+    cargo_subcommand("cargo-nextest", &Versions::read()?.cargo.nextest)
+}
+
+fn cargo_subcommand(name: &'static str, version: &str) -> Result<PathBuf> {
+    prebuilt_or(name, name, version, || {
+        ensure(name, version, |step, out| {
+            step.report("building with cargo install (about 5 minutes on two cores)");
+            let mut install = cargo::command();
+            install
+                .args(["install", name, "--locked", "--version", version, "--root"])
+                .arg(out);
+            // Outside the checkout, so that its Cargo configuration does not apply.
+            step.run(install.current_dir(out).env_remove("CARGO_TARGET_DIR"))
+        })
+    })
+}
+
+/// Installs the conda-forge `package`. Calls `build` instead if there is no conda client or the download fails.
+fn prebuilt_or(
+    name: &'static str,
+    package: &str,
+    version: &str,
+    build: impl FnOnce() -> Result<PathBuf>,
+) -> Result<PathBuf> {
+    if conda::client().is_none() {
+        return build();
+    }
+    let packages = [format!("{package}={version}")];
+    ensure(name, version, |step, out| conda::install(step, out, &packages, &[name])).or_else(|error| {
+        eprintln!("{name}: no prebuilt package, building from source instead: {error:#}");
+        build()
+    })
+}
+
+fn from_go(name: &'static str, version: &str, module: &str, package: &str, linker_flags: &str) -> Result<PathBuf> {
+    let version = format!("{version}-r{}", Versions::read()?.go.recipe);
+    ensure(name, &version, |step, out| {
+        step.report(&format!("building from {package}"));
+        step.run(&mut go::build(
+            module,
+            package,
+            linker_flags,
+            &out.join("bin").join(name),
+        ))
+    })
+}
+
+/// Returns the cached program, or calls `install` to create `bin/<name>` in the given directory.
+fn ensure(name: &'static str, version: &str, install: impl FnOnce(&Step, &Path) -> Result<()>) -> Result<PathBuf> {
+    let tools = cache::root()?.join("tools");
+    let program = format!("bin/{name}");
+    let dir = cache::ensure(name, &tools, &format!("{name}-{version}"), &[&program], install)?;
+    fs::create_dir_all(tools.join("bin")).with_context(|| format!("create {}/bin", tools.display()))?;
+    cache::relink(&tools.join(&program), &dir.join(&program))?;
+    Ok(dir.join(program))
+}

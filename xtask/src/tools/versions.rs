@@ -1,0 +1,95 @@
+//! Pinned versions of third-party programs, read from `deploy/kube-tools/versions.toml`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use serde::Deserialize;
+
+use crate::cargo;
+
+/// Pinned versions, without a leading `v`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Versions {
+    pub(super) prebuilt: PrebuiltVersions,
+    pub(super) go: GoVersions,
+    pub(super) cargo: CargoVersions,
+}
+
+/// Versions of conda-forge packages.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PrebuiltVersions {
+    /// Kubernetes versions, newest first.
+    pub(super) kubernetes: Vec<String>,
+    pub(super) helm: String,
+}
+
+/// Versions of programs that are built from Go modules.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GoVersions {
+    pub(super) kubernetes: String,
+    pub(super) kwok: String,
+    pub(super) etcd: String,
+    pub(super) etcd_benchmark: String,
+    pub(super) helm: String,
+    pub(super) vcluster: String,
+    /// Version of the build flags and of the Go sources in this repository. It is part of every cache key.
+    pub(super) recipe: u32,
+}
+
+/// Versions of Cargo subcommands.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CargoVersions {
+    pub(super) deny: String,
+    pub(super) nextest: String,
+}
+
+impl Versions {
+    pub(super) fn read() -> Result<Self> {
+        let path = modules_dir().join("versions.toml");
+        let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        toml::from_str(&text).with_context(|| format!("parse {}", path.display()))
+    }
+}
+
+/// Returns the directory that contains `versions.toml` and the pinned Go modules.
+pub(super) fn modules_dir() -> PathBuf {
+    cargo::root().join("deploy/kube-tools")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn go_modules_pin_the_listed_versions() {
+        let go = Versions::read().unwrap().go;
+        let go_mod = |dir: &str| fs::read_to_string(modules_dir().join(dir).join("go.mod")).unwrap();
+        for (dir, module, version) in [
+            ("kube", "k8s.io/kubernetes", &go.kubernetes),
+            ("kube", "sigs.k8s.io/kwok", &go.kwok),
+            ("etcd", "go.etcd.io/etcd/server/v3", &go.etcd),
+            ("etcd", "go.etcd.io/etcd/etcdctl/v3", &go.etcd),
+            ("etcd-suite", "go.etcd.io/etcd/tests/v3", &go.etcd),
+            ("etcd-suite", "go.etcd.io/etcd/etcdutl/v3", &go.etcd),
+            ("etcd-benchmark", "go.etcd.io/etcd/v3", &go.etcd_benchmark),
+            ("helm", "helm.sh/helm/v4", &go.helm),
+            ("vcluster", "github.com/loft-sh/vcluster", &go.vcluster),
+        ] {
+            let text = go_mod(dir);
+            let words = Vec::from_iter(text.split_whitespace());
+            let pinned = words.windows(2).any(|pair| pair == [module, &format!("v{version}")]);
+            assert!(pinned, "{dir}/go.mod does not pin {module} v{version}");
+        }
+        // The libraries of Kubernetes 1.x.y are published as v0.x.y.
+        let libraries = go.kubernetes.replacen("1.", "v0.", 1);
+        let kube = go_mod("kube");
+        let replacements = Vec::from_iter(kube.lines().filter(|line| line.contains(" => ")));
+        assert!(replacements.len() > 30);
+        assert!(replacements.iter().all(|line| line.ends_with(&libraries)));
+    }
+}
