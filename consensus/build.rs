@@ -1,4 +1,4 @@
-//! Generates the code of `proto/consensus.proto`, without needing `protoc`.
+//! Generates the code for `proto/consensus.proto` without requiring `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");

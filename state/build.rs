@@ -1,4 +1,4 @@
-//! Compiles the wire formats with a compiler written in Rust, so that a build needs no `protoc`.
+//! Compiles the `.proto` files with `protox`, a pure Rust compiler, so that the build does not need `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [

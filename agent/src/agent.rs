@@ -1,31 +1,31 @@
-//! Puts the parts together.
+//! Agent startup: wires the components together and spawns the background tasks.
 
 use crate::api_proxy::{ApiProxy, Targets, status_response};
 use crate::config::AgentConfig;
 use crate::error::AgentError;
-use crate::executor::{Executor, Inbox, Position};
+use crate::executor::{Executor, IntentInbox, IntentPosition};
 use crate::files;
 use crate::journal::Journal;
 use crate::paths::Layout;
-use crate::ports::PortBook;
-use crate::process::{self, LOG_KEEP, LOG_MAX, ProcessError};
-use crate::renewal::Renewal;
+use crate::ports::PortAllocator;
+use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
+use crate::renewal::ReEnrolment;
 use crate::servers::KnownServers;
-use crate::tenant::render::HostFacts;
-use crate::tenant::{Board, Host, log};
-use crate::tools::{KubeTools, Search};
+use crate::tenant::render::HostInfo;
+use crate::tenant::{Host, StatusCache, log};
+use crate::tools::{KubeTools, ToolSearch};
 use crate::{identity, own_api, sim};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::intent::AgentReport;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, chain};
+use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_tunnel::assertion::Verifier;
-use hanse_tunnel::hub::Parts;
+use hanse_tunnel::hub::TunnelDeps;
 use hanse_tunnel::{
     AgentEvents, Body, Credentials, Dialer, DialerConfig, RequestHead, Settings, StoreHead, Target, TunnelError,
-    Upgraded, Uplink, refuse,
+    UpgradeOutcome, Uplink, refuse,
 };
 use rustix::fs::{FlockOperation, flock};
 use rustls::pki_types::CertificateDer;
@@ -37,25 +37,25 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// How often a report is sent when nothing changes.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
-/// Reports are not sent faster than this.
-const REPORT_PAUSE: Duration = Duration::from_millis(100);
-/// How often logs are looked at.
-const ROTATE_EVERY: Duration = Duration::from_secs(30);
-/// Whose port the listener for simulated pods has in the port book.
+/// Interval between reports when nothing changes.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum interval between two reports.
+const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between log rotation checks.
+const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(30);
+/// Owner and usage under which the port of the simulated pod listener is allocated.
 const SIMULATED_PODS: (&str, &str) = ("_agent", "simulated-pods");
 
-/// What an agent takes from its process.
+/// Dependencies that the process injects into the agent.
 #[derive(Clone)]
 pub struct Deps {
-    /// Time.
+    /// Time source.
     pub clock: SharedClock,
-    /// Randomness.
+    /// Random number generator.
     pub rng: SharedRng,
-    /// Tasks.
+    /// Supervisor of the agent's tasks.
     pub supervisor: Supervisor,
-    /// Version of the program, for reports.
+    /// Version of the binary, included in reports.
     pub version: String,
 }
 
@@ -67,12 +67,13 @@ impl std::fmt::Debug for Deps {
     }
 }
 
-/// An uplink that is there before the tunnel is: the tunnel needs someone to call, and tenants need the tunnel.
+/// Uplink that is set after construction. It breaks a dependency cycle: the tunnel needs an event handler, and tenants
+/// need the tunnel.
 #[derive(Default)]
-struct LateUplink(OnceLock<Arc<dyn Uplink>>);
+struct DeferredUplink(OnceLock<Arc<dyn Uplink>>);
 
 #[async_trait]
-impl Uplink for LateUplink {
+impl Uplink for DeferredUplink {
     async fn store_call(&self, head: StoreHead, body: Body) -> Result<http::Response<Body>, TunnelError> {
         match self.0.get() {
             Some(uplink) => uplink.store_call(head, body).await,
@@ -89,14 +90,15 @@ impl Uplink for LateUplink {
     }
 }
 
-/// An agent without its tunnel: what the tunnel calls, and what calls the tunnel.
+/// The agent's components, without the tunnel. It handles tunnel events and sends requests through an attached
+/// [`Uplink`].
 pub struct Agent {
     proxy: ApiProxy,
-    inbox: Arc<Inbox>,
+    inbox: Arc<IntentInbox>,
     host: Arc<Host>,
-    uplink: Arc<LateUplink>,
+    uplink: Arc<DeferredUplink>,
     servers: Arc<KnownServers>,
-    // Held as long as the agent lives.
+    // Held for the lifetime of the agent.
     _lock: File,
 }
 
@@ -114,14 +116,14 @@ impl AgentEvents for Agent {
         let Target::Logs { id } = &head.target else {
             return self.proxy.request(head, body).await;
         };
-        let read = match self.proxy.identify(&head) {
+        let read = match self.proxy.authenticate(&head) {
             Ok(_reader) => log::read(&self.host, id, &head).await,
             Err(status) => Err(status),
         };
         read.unwrap_or_else(|status| status_response(&status))
     }
 
-    async fn upgrade(&self, _server: &str, head: RequestHead) -> Upgraded {
+    async fn upgrade(&self, _server: &str, head: RequestHead) -> UpgradeOutcome {
         self.proxy.upgrade(head).await
     }
 
@@ -130,15 +132,15 @@ impl AgentEvents for Agent {
     }
 
     fn members(&self, server: &str, members: Bytes) {
-        self.servers.take(server, &members);
+        self.servers.update(server, &members);
     }
 }
 
-/// What the tunnel holds of the agent. Weak, since the agent holds the tunnel: the one who runs the agent ends both.
-struct Events(Weak<Agent>);
+/// The tunnel's reference to the agent. It is weak because the agent owns the tunnel, so dropping the agent drops both.
+struct WeakEventHandler(Weak<Agent>);
 
-impl Events {
-    fn gone() -> TunnelError {
+impl WeakEventHandler {
+    fn shutdown_error() -> TunnelError {
         TunnelError::Draining {
             peer: "the agent".into(),
         }
@@ -146,18 +148,18 @@ impl Events {
 }
 
 #[async_trait]
-impl AgentEvents for Events {
+impl AgentEvents for WeakEventHandler {
     async fn request(&self, server: &str, head: RequestHead, body: Body) -> http::Response<Body> {
         match self.0.upgrade() {
             Some(agent) => agent.request(server, head, body).await,
-            None => refuse(Self::gone()),
+            None => refuse(Self::shutdown_error()),
         }
     }
 
-    async fn upgrade(&self, server: &str, head: RequestHead) -> Upgraded {
+    async fn upgrade(&self, server: &str, head: RequestHead) -> UpgradeOutcome {
         match self.0.upgrade() {
             Some(agent) => AgentEvents::upgrade(&*agent, server, head).await,
-            None => Upgraded::Answered(refuse(Self::gone())),
+            None => UpgradeOutcome::NotSwitched(refuse(Self::shutdown_error())),
         }
     }
 
@@ -175,15 +177,20 @@ impl AgentEvents for Events {
 }
 
 impl Agent {
-    /// Runs an agent until its process is told to end. Tenants are left running.
+    /// Runs an agent until shutdown is requested. Tenant processes are left running.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the Kubernetes binaries are missing, the data directory is unusable or locked, enrolment
+    /// fails, or the tunnel cannot be started.
     pub async fn run(config: AgentConfig, deps: Deps) -> Result<(), AgentError> {
-        // First everything that can be wrong on this host, then the network.
-        let tools = Search::from_env(config.kube_tools.clone()).find()?;
+        // Check everything local before using the network.
+        let tools = ToolSearch::from_env(config.kube_tools.clone()).find()?;
         files::private_dir(&config.data_dir)?;
         let lock = lock(&config.data_dir)?;
         let settings = Settings::default();
         let servers = Arc::new(KnownServers::open(Layout::new(&config.data_dir).servers(), &config)?);
-        let credentials = identity::obtain(&config, &servers.now().all, &settings, &deps.clock).await?;
+        let credentials = identity::load_or_enrol(&config, &servers.current().all, &settings, &deps.clock).await?;
         let agent = Self::start(&config, &deps, tools, &credentials.ca, (lock, servers)).await?;
         agent.connect(&config, &deps, credentials, settings)?;
         deps.supervisor.shutdown_token().cancelled().await;
@@ -198,28 +205,27 @@ impl Agent {
         settings: Settings,
     ) -> Result<(), AgentError> {
         let dialer = DialerConfig {
-            servers: self.servers.now(),
+            servers: self.servers.current(),
             credentials,
             version: deps.version.clone(),
             store: true,
             local: None,
             settings: settings.clone(),
         };
-        let parts = Parts {
+        let tunnel_deps = TunnelDeps {
             clock: deps.clock.clone(),
             rng: deps.rng.clone(),
             supervisor: deps.supervisor.clone(),
         };
-        let dialer =
-            Dialer::start(dialer, parts, Arc::new(Events(Arc::downgrade(self)))).map_err(AgentError::Tunnel)?;
+        let dialer = Dialer::start(dialer, tunnel_deps, Arc::new(WeakEventHandler(Arc::downgrade(self))))
+            .map_err(AgentError::Tunnel)?;
         let stop = || deps.supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
-        let (known, follower, stopped) = (Arc::clone(&self.servers), dialer.clone(), stop());
-        deps.supervisor
-            .spawn(TaskKind::BestEffort, "list of servers", async move {
-                known.follow(follower, stopped).await;
-                Ok(())
-            });
-        let renewal = Renewal {
+        let (known_servers, dialer_handle, stopped) = (Arc::clone(&self.servers), dialer.clone(), stop());
+        deps.supervisor.spawn(TaskKind::BestEffort, "server list", async move {
+            known_servers.follow(dialer_handle, stopped).await;
+            Ok(())
+        });
+        let renewal = ReEnrolment {
             config: config.clone(),
             settings,
             clock: deps.clock.clone(),
@@ -238,7 +244,11 @@ impl Agent {
         Ok(())
     }
 
-    /// Starts everything but the tunnel; `ca` is the system's authority.
+    /// Starts everything except the tunnel. `ca` is the installation's CA certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the data directory is unusable or locked, no port can be bound, or `ca` is invalid.
     pub async fn start_offline(
         config: &AgentConfig,
         deps: &Deps,
@@ -263,11 +273,11 @@ impl Agent {
             files::private_dir(&dir)?;
         }
         let journal = Journal::open(layout.journal(), &config.cluster)?;
-        let ports = PortBook::open(layout.ports(), config.listen_address, config.ports)?;
+        let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
         let pod_port = serve_pods(&ports, &deps.supervisor).await?;
-        let uplink = Arc::new(LateUplink::default());
+        let uplink = Arc::new(DeferredUplink::default());
         let targets = Arc::new(Targets::default());
-        let facts = HostFacts {
+        let info = HostInfo {
             layout,
             tools,
             address: config.listen_address,
@@ -276,21 +286,21 @@ impl Agent {
             root: rustix::process::geteuid().is_root(),
         };
         let host = Arc::new(Host {
-            facts,
+            info,
             ports,
             uplink: uplink.clone(),
             targets: targets.clone(),
-            board: Board::default(),
-            roles: watch::Sender::default(),
-            own_roles: watch::Sender::default(),
+            status_cache: StatusCache::default(),
+            role_definitions: watch::Sender::default(),
+            cluster_roles: watch::Sender::default(),
             clock: deps.clock.clone(),
             rng: deps.rng.clone(),
             supervisor: deps.supervisor.clone(),
-            bring_up: Arc::new(Semaphore::new(
+            startup_permits: Arc::new(Semaphore::new(
                 std::thread::available_parallelism().map_or(1, usize::from),
             )),
         });
-        let inbox = Arc::new(Inbox::default());
+        let inbox = Arc::new(IntentInbox::default());
         let executor = Executor::new(host.clone(), journal, inbox.clone());
         let position = executor.position();
         deps.supervisor.spawn(
@@ -301,7 +311,7 @@ impl Agent {
         let verifier = Verifier::new(ca).map_err(AgentError::Tunnel)?;
         let kubernetes = config.kubernetes.as_ref();
         let own = kubernetes.map(|kubernetes| own_api::start(kubernetes, &config.cluster, &host));
-        let proxy = ApiProxy::new(&config.cluster, verifier, targets, deps.clock.clone()).with_own(own);
+        let proxy = ApiProxy::new(&config.cluster, verifier, targets, deps.clock.clone()).with_cluster_api(own);
         let agent = Arc::new(Self {
             proxy,
             inbox,
@@ -315,24 +325,24 @@ impl Agent {
         Ok(agent)
     }
 
-    /// Gives the agent its way to the servers. Only the first counts.
+    /// Attaches the uplink to the servers. Only the first call has an effect.
     pub fn attach(&self, uplink: Arc<dyn Uplink>) {
         let attached = self.uplink.0.set(uplink).is_ok();
         if !attached {
-            tracing::warn!("the agent has an uplink already");
+            tracing::warn!("the agent already has an uplink");
         }
     }
 
-    /// What is reported of the tenants now.
-    pub fn board(&self) -> &Board {
-        &self.host.board
+    /// Returns the current status of all tenants.
+    pub fn status_cache(&self) -> &StatusCache {
+        &self.host.status_cache
     }
 
-    fn spawn_reports(&self, cluster: String, version: String, mut position: watch::Receiver<Position>) {
+    fn spawn_reports(&self, cluster: String, version: String, mut position: watch::Receiver<IntentPosition>) {
         let (host, uplink) = (self.host.clone(), self.uplink.clone());
         self.host.supervisor.spawn(TaskKind::BestEffort, "reports", async move {
             let shutdown = host.supervisor.shutdown_token();
-            let mut changes = host.board.changes();
+            let mut changes = host.status_cache.changes();
             loop {
                 let (intent_epoch, intent_revision) = *position.borrow_and_update();
                 changes.mark_unchanged();
@@ -342,13 +352,13 @@ impl Agent {
                     intent_epoch,
                     intent_revision,
                     observed_at: host.clock.wall(),
-                    tenants: host.board.all(),
+                    tenants: host.status_cache.all(),
                 };
                 uplink.report(Bytes::from(serde_json::to_vec(&report)?));
-                host.clock.sleep(REPORT_PAUSE).await;
+                host.clock.sleep(MIN_REPORT_INTERVAL).await;
                 tokio::select! {
                     () = shutdown.cancelled() => return Ok(()),
-                    () = host.clock.sleep(REPORT_EVERY) => {}
+                    () = host.clock.sleep(REPORT_INTERVAL) => {}
                     changed = changes.changed() => changed?,
                     changed = position.changed() => changed?,
                 }
@@ -365,9 +375,9 @@ impl Agent {
                 loop {
                     tokio::select! {
                         () = shutdown.cancelled() => return Ok(()),
-                        () = host.clock.sleep(ROTATE_EVERY) => {}
+                        () = host.clock.sleep(LOG_ROTATION_INTERVAL) => {}
                     }
-                    let layout = host.facts.layout.clone();
+                    let layout = host.info.layout.clone();
                     tokio::task::spawn_blocking(move || rotate_all(&layout)).await??;
                 }
             });
@@ -375,28 +385,28 @@ impl Agent {
 }
 
 fn rotate_all(layout: &Layout) -> Result<(), AgentError> {
-    for tenant in files::names_in(&layout.tenants())? {
+    for tenant in files::list_names(&layout.tenants())? {
         let dir = layout.tenant(&tenant).log();
-        for name in files::names_in(&dir)?.iter().filter(|name| name.ends_with(".log")) {
+        for name in files::list_names(&dir)?.iter().filter(|name| name.ends_with(".log")) {
             let path = dir.join(name);
-            if let Err(source) = process::rotate(&path, LOG_MAX, LOG_KEEP) {
-                // Other logs still have to be bounded.
-                tracing::warn!(path = %path.display(), error = %source, "a log cannot be rotated");
+            if let Err(source) = process::rotate(&path, MAX_LOG_BYTES, MAX_ROTATED_LOGS) {
+                // Keep going, so that the other logs stay bounded.
+                tracing::warn!(path = %path.display(), error = %source, "failed to rotate a log");
             }
         }
     }
     Ok(())
 }
 
-async fn serve_pods(ports: &PortBook, supervisor: &Supervisor) -> Result<u16, AgentError> {
+async fn serve_pods(ports: &PortAllocator, supervisor: &Supervisor) -> Result<u16, AgentError> {
     let (owner, usage) = SIMULATED_PODS;
     let port = ports.get(owner, usage)?;
     match sim::serve(SocketAddr::new(ports.address(), port), supervisor).await {
         Ok(()) => Ok(port),
         Err(error) => {
             tracing::warn!(
-                error = chain(&error),
-                "the port for simulated pods is in use; another is taken"
+                error = error_chain(&error),
+                "the port for simulated pods is in use; allocating another one"
             );
             let port = ports.replace(owner, usage)?;
             sim::serve(SocketAddr::new(ports.address(), port), supervisor).await?;
@@ -405,10 +415,10 @@ async fn serve_pods(ports: &PortBook, supervisor: &Supervisor) -> Result<u16, Ag
     }
 }
 
-/// Keeps a second agent off the data directory.
+/// Locks the data directory against use by a second agent.
 fn lock(data_dir: &Path) -> Result<File, AgentError> {
     let path = data_dir.join("agent.lock");
-    let fault = |source| AgentError::File {
+    let file_error = |source| AgentError::File {
         what: "lock",
         path: path.clone(),
         source,
@@ -418,19 +428,25 @@ fn lock(data_dir: &Path) -> Result<File, AgentError> {
         .truncate(false)
         .write(true)
         .open(&path)
-        .map_err(fault)?;
+        .map_err(file_error)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(fault(io::Error::new(
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(file_error(io::Error::new(
             io::ErrorKind::AddrInUse,
-            "another agent runs on this data directory; stop it first",
+            "another agent is using this data directory; stop it first",
         ))),
-        Err(error) => Err(fault(error.into())),
+        Err(error) => Err(file_error(error.into())),
     }
 }
 
-/// Stops all processes of all tenants below `data_dir`, for when no agent runs. With no grace they are killed at once.
-/// Only processes that the records certainly name are touched. Says how many there were.
+/// Stops the processes of all tenants under `data_dir` and returns how many were running. Use it only while no agent is
+/// running.
+///
+/// With a zero `grace`, they are killed immediately. Only processes that provably match a record are signalled.
+///
+/// # Errors
+///
+/// Returns an error if the records cannot be read or a process cannot be stopped.
 pub async fn stop_all(data_dir: &Path, grace: Duration, clock: &dyn Clock) -> Result<usize, AgentError> {
     let layout = Layout::new(data_dir);
     let stop = async |tenant: String| -> Result<usize, ProcessError> {
@@ -443,7 +459,7 @@ pub async fn stop_all(data_dir: &Path, grace: Duration, clock: &dyn Clock) -> Re
         process::stop_records(&run, records, grace, clock).await?;
         Ok(alive)
     };
-    let all = files::names_in(&layout.tenants())?.into_iter().map(|tenant| {
+    let all = files::list_names(&layout.tenants())?.into_iter().map(|tenant| {
         let stop = &stop;
         async move {
             stop(tenant.clone())
@@ -451,7 +467,7 @@ pub async fn stop_all(data_dir: &Path, grace: Duration, clock: &dyn Clock) -> Re
                 .map_err(|source| AgentError::Process { tenant, source })
         }
     });
-    // Each tenant gets its chance, also when another's fails.
+    // Try every tenant, even if another one fails.
     let outcomes = futures::future::join_all(all).await;
     outcomes.into_iter().sum()
 }

@@ -1,7 +1,8 @@
-//! `agent.toml`: everything one agent needs to know. Unknown keys are faults; every fault is told at once.
+//! The agent's configuration file, `agent.toml`. Unknown keys are errors, and all validation errors are reported
+//! together.
 
 use crate::paths::{Layout, SOCKET_PATH_MAX};
-use hanse_api::members::SERVERS_MAX;
+use hanse_api::members::MAX_SERVERS;
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_runtime::config::{ConfigErrors, Validate};
 use hanse_runtime::telemetry::Format;
@@ -10,27 +11,27 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// The whole file.
+/// Contents of `agent.toml`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AgentConfig {
-    /// Connected cluster that this agent stands for.
+    /// Name of the connected cluster that this agent serves.
     pub cluster: String,
-    /// Holds everything that the agent keeps.
+    /// Directory for all of the agent's persistent state.
     pub data_dir: PathBuf,
-    /// Region whose servers are asked first.
+    /// Region whose servers are preferred.
     #[serde(default)]
     pub region: String,
-    /// Certificate of the system's authority, PEM: servers must have theirs from it.
+    /// Path of the installation's CA certificate, in PEM format. Server certificates must be issued by this CA.
     pub ca_file: PathBuf,
-    /// Enrolment token, read only while there is no certificate yet, or the agent was revoked.
+    /// Path of the enrolment token. It is read only if the agent has no certificate yet or has been revoked.
     #[serde(default)]
     pub enrolment_token_file: Option<PathBuf>,
-    /// Folder of the Kubernetes tools: programs in it or in its `bin/`, kwok's stages in `kwok-stages/`. Otherwise
-    /// `HANSE_KUBE_TOOLS`, then the user's cache, then `PATH` are searched.
+    /// Directory of the Kubernetes tools. Binaries are in the directory itself or in `bin/`, and kwok's stages in
+    /// `kwok-stages/`. If unset, `HANSE_KUBE_TOOLS`, the user's cache and `PATH` are searched in that order.
     #[serde(default)]
     pub kube_tools: Option<PathBuf>,
-    /// Address on which the tenants' API servers listen. Keep it on loopback: users come through the tunnel.
+    /// Address on which the tenant API servers listen. Keep it on loopback, because users connect through the tunnel.
     #[serde(default = "default_listen_address")]
     pub listen_address: IpAddr,
     /// Ports for the tenants' processes.
@@ -39,25 +40,25 @@ pub struct AgentConfig {
     /// Simulated nodes.
     #[serde(default)]
     pub simulation: SimulationConfig,
-    /// The Kubernetes API of the connected cluster itself, if it has one.
+    /// Access to the connected cluster's own Kubernetes API, if it has one.
     #[serde(default)]
     pub kubernetes: Option<KubernetesConfig>,
-    /// Form of log lines.
+    /// Log output format.
     #[serde(default)]
     pub log_format: Format,
-    /// Servers to connect to at first. Any of them names all that there are, which the agent goes by from then on.
+    /// Bootstrap servers. Once connected, the agent receives the full server list and uses that instead.
     #[serde(rename = "server", default)]
     pub servers: Vec<ServerEntry>,
 }
 
-/// How the agent gets to the Kubernetes API of its cluster.
+/// Credentials for the connected cluster's own Kubernetes API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KubernetesConfig {
-    /// kubeconfig with a certificate or a token of somebody who may impersonate users and groups, and make ClusterRoles and their
-    /// bindings.
+    /// Path of a kubeconfig with a client certificate or token. Its user must be allowed to impersonate users and
+    /// groups, and to create ClusterRoles and ClusterRoleBindings.
     pub kubeconfig: PathBuf,
-    /// Context in it; otherwise the current one.
+    /// Context to use. Defaults to the kubeconfig's current context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
 }
@@ -66,27 +67,27 @@ pub struct KubernetesConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServerEntry {
-    /// Its name, as its certificate says.
+    /// Server name, as it appears in the server's certificate.
     pub name: String,
-    /// Its region.
+    /// Region of the server.
     pub region: String,
     /// Address of its tunnel endpoint (UDP).
     pub address: SocketAddr,
 }
 
-/// First and last port that may be used.
+/// Inclusive range of ports that the agent may allocate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PortRange {
     /// First port.
     pub first: u16,
-    /// Last port, included.
+    /// Last port, inclusive.
     pub last: u16,
 }
 
 impl Default for PortRange {
     fn default() -> Self {
-        // Below the range from which Linux picks ports of outgoing connections (32768 and up).
+        // Below Linux's ephemeral port range (32768 and up).
         Self {
             first: 20_000,
             last: 29_999,
@@ -98,8 +99,9 @@ impl Default for PortRange {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SimulationConfig {
-    /// Lets `kubectl exec` in a simulated pod run the command on this host (as `nobody` when the agent is root, with an
-    /// environment of its own). There is no sandbox: only for development hosts.
+    /// Allows `kubectl exec` in a simulated pod to run the command on this host. The command gets a separate
+    /// environment and runs as UID 65534 if the agent is root. There is no sandbox, so enable this only on development
+    /// hosts.
     #[serde(default)]
     pub exec_on_host: bool,
 }
@@ -108,29 +110,30 @@ const fn default_listen_address() -> IpAddr {
     IpAddr::V4(Ipv4Addr::LOCALHOST)
 }
 
-/// Ports that one tenant needs.
+/// Number of ports that one tenant needs.
 const PORTS_PER_TENANT: u16 = 2;
 
 impl Validate for AgentConfig {
     fn validate(&self, errors: &mut ConfigErrors) {
-        if let Err(fault) = check_subdomain(&self.cluster) {
-            errors.add("cluster", fault);
+        if let Err(error) = check_subdomain(&self.cluster) {
+            errors.add("cluster", error);
         }
         errors.require(self.data_dir.is_absolute(), "data_dir", "must be an absolute path");
         let longest = Layout::new(&self.data_dir).socket("any").as_os_str().len();
         if longest > SOCKET_PATH_MAX {
-            let most = self.data_dir.as_os_str().len() + SOCKET_PATH_MAX - longest;
+            let max_len = self.data_dir.as_os_str().len() + SOCKET_PATH_MAX - longest;
             errors.add(
                 "data_dir",
                 format!(
-                    "must not be longer than {most} bytes, because Unix sockets below it may have {SOCKET_PATH_MAX}"
+                    "must not be longer than {max_len} bytes, because the Unix socket paths under it are limited \
+                     to {SOCKET_PATH_MAX} bytes"
                 ),
             );
         }
         if !self.region.is_empty()
-            && let Err(fault) = check_label(&self.region)
+            && let Err(error) = check_label(&self.region)
         {
-            errors.add("region", fault);
+            errors.add("region", error);
         }
         if let Some(kubernetes) = &self.kubernetes {
             errors.require(
@@ -142,12 +145,12 @@ impl Validate for AgentConfig {
         errors.require(
             !self.listen_address.is_unspecified(),
             "listen_address",
-            "must be one address, not all",
+            "must be a specific address, not a wildcard",
         );
         let PortRange { first, last } = self.ports;
         errors.require(first > 1023, "ports.first", "must be above 1023");
         errors.require(
-            last.checked_sub(first).is_some_and(|more| more >= PORTS_PER_TENANT),
+            last.checked_sub(first).is_some_and(|span| span >= PORTS_PER_TENANT),
             "ports.last",
             "must be greater than ports.first by at least 2",
         );
@@ -156,7 +159,7 @@ impl Validate for AgentConfig {
 }
 
 impl AgentConfig {
-    /// The servers, those of the preferred region first.
+    /// Returns the servers, with those in the preferred region first.
     pub fn servers_by_preference(&self) -> Vec<&ServerEntry> {
         let mut servers: Vec<&ServerEntry> = self.servers.iter().collect();
         servers.sort_by_key(|server| server.region != self.region);
@@ -165,16 +168,19 @@ impl AgentConfig {
 
     fn validate_servers(&self, errors: &mut ConfigErrors) {
         errors.require(!self.servers.is_empty(), "server", "needs at least one [[server]]");
-        errors.require(self.servers.len() <= SERVERS_MAX, "server", "has more than 32 entries");
+        errors.require(self.servers.len() <= MAX_SERVERS, "server", "has more than 32 entries");
         let mut names = BTreeSet::new();
-        for (n, server) in self.servers.iter().enumerate().take(SERVERS_MAX) {
+        for (n, server) in self.servers.iter().enumerate().take(MAX_SERVERS) {
             for (key, value) in [("name", &server.name), ("region", &server.region)] {
-                if let Err(fault) = check_label(value) {
-                    errors.add(format!("server[{n}].{key}"), fault);
+                if let Err(error) = check_label(value) {
+                    errors.add(format!("server[{n}].{key}"), error);
                 }
             }
             if !names.insert(&server.name) {
-                errors.add(format!("server[{n}].name"), format!("{:?} is there twice", server.name));
+                errors.add(
+                    format!("server[{n}].name"),
+                    format!("{:?} is listed more than once", server.name),
+                );
             }
             if server.address.port() == 0 {
                 errors.add(format!("server[{n}].address"), "needs a port");
@@ -189,7 +195,7 @@ mod tests {
     use hanse_runtime::config::parse_text;
     use std::path::Path;
 
-    const GOOD: &str = r#"
+    const VALID_CONFIG: &str = r#"
         cluster = "eu"
         data_dir = "/var/lib/hanse/agent"
         region = "eu"
@@ -206,8 +212,8 @@ mod tests {
     }
 
     #[test]
-    fn defaults_fill_the_rest() {
-        let config = parse(GOOD).unwrap();
+    fn omitted_keys_get_defaults() {
+        let config = parse(VALID_CONFIG).unwrap();
         assert_eq!(
             config.ports,
             PortRange {
@@ -220,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_is_named() {
+    fn all_validation_errors_are_reported() {
         let text = r#"
             cluster = "EU"
             data_dir = "relative"
@@ -238,7 +244,7 @@ mod tests {
             address = "127.0.0.1:1"
         "#;
         let errors = parse(text).unwrap_err();
-        let keys: Vec<&str> = errors.faults().iter().map(|(key, _)| key.as_str()).collect();
+        let keys: Vec<&str> = errors.entries().iter().map(|(key, _)| key.as_str()).collect();
         assert_eq!(
             keys,
             [
@@ -256,18 +262,18 @@ mod tests {
     }
 
     #[test]
-    fn a_data_dir_that_is_too_long_for_sockets_says_how_long_it_may_be() {
-        let text = GOOD.replace("/var/lib/hanse/agent", &format!("/{}", "x".repeat(90)));
-        let fault = parse(&text).unwrap_err().to_string();
-        assert!(fault.contains("data_dir: must not be longer than"), "{fault}");
+    fn data_dir_too_long_for_sockets_is_rejected_with_the_limit() {
+        let text = VALID_CONFIG.replace("/var/lib/hanse/agent", &format!("/{}", "x".repeat(90)));
+        let error = parse(&text).unwrap_err().to_string();
+        assert!(error.contains("data_dir: must not be longer than"), "{error}");
     }
 
     #[test]
-    fn a_file_without_servers_or_with_unknown_keys_is_refused() {
+    fn config_without_servers_or_with_unknown_keys_is_rejected() {
         let text = "cluster = \"eu\"\ndata_dir = \"/d\"\nca_file = \"x\"\n";
         assert!(parse(text).unwrap_err().to_string().contains("[[server]]"));
         assert!(
-            parse(&format!("color = 1\n{GOOD}"))
+            parse(&format!("color = 1\n{VALID_CONFIG}"))
                 .unwrap_err()
                 .to_string()
                 .contains("color")

@@ -1,4 +1,4 @@
-//! What can go wrong in an agent.
+//! The agent's error type.
 
 use crate::process::ProcessError;
 use hanse_runtime::pki::PkiError;
@@ -7,162 +7,163 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Why an agent could not do something.
+/// Error returned by agent operations.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// A file or directory cannot be used.
+    /// A file system operation failed.
     #[error("cannot {what} {path}; check its owner, its mode and the free space")]
     File {
-        /// What was tried.
+        /// The operation that failed, as a verb.
         what: &'static str,
-        /// Which file.
+        /// Path of the file or directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// A file of ours holds something else than it should.
-    #[error("{path} is damaged ({fault}); restore it, or remove it to start over: {loss}")]
-    Damaged {
-        /// Which file.
+    /// One of the agent's state files is corrupt.
+    #[error("{path} is corrupt ({reason}); restore it, or remove it to start over: {consequence}")]
+    Corrupt {
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong.
-        fault: String,
-        /// What is lost by removing it.
-        loss: &'static str,
+        /// Description of the corruption.
+        reason: String,
+        /// Consequence of removing the file.
+        consequence: &'static str,
     },
-    /// A program that tenants need is not there.
+    /// A binary that tenants need is missing.
     #[error(
-        "{missing} not found in {searched}; run `cargo xtask kube-tools`, or name a folder that holds it in kube_tools \
-         or HANSE_KUBE_TOOLS"
+        "{missing} not found in {searched}; run `cargo xtask kube-tools`, or set kube_tools or HANSE_KUBE_TOOLS to \
+         a directory that contains the binaries"
     )]
-    Tools {
-        /// Names of what is missing.
+    ToolsNotFound {
+        /// Names of the missing binaries.
         missing: String,
-        /// Where it was looked for.
+        /// The location that was searched.
         searched: String,
     },
-    /// There is neither a certificate nor a token.
+    /// The agent has neither a certificate nor an enrolment token.
     #[error("this agent has no certificate at {cert} and enrolment_token_file is not set; create a token and set it")]
     NotEnrolled {
-        /// Where the certificate would be.
+        /// Expected path of the certificate.
         cert: PathBuf,
     },
     /// The token was issued for another cluster.
     #[error(
-        "the enrolment token is for cluster {theirs:?}, but agent.toml says {ours:?}; use the token of that cluster"
+        "the enrolment token is for cluster {actual:?}, but agent.toml specifies {configured:?}; use a token for \
+         that cluster"
     )]
-    OtherCluster {
+    ClusterMismatch {
         /// The token's cluster.
-        theirs: String,
+        actual: String,
         /// The configured cluster.
-        ours: String,
+        configured: String,
     },
-    /// No server enrolled this agent.
+    /// Enrolment failed on every server that was tried.
     #[error("no server enrolled this agent")]
     Enrolment(#[source] TunnelError),
     /// The tunnel failed.
     #[error("the tunnel to the servers failed")]
     Tunnel(#[source] TunnelError),
     /// A key or certificate is unusable.
-    #[error("cannot use keys of {whose}")]
+    #[error("cannot use keys of {owner}")]
     Keys {
-        /// Whose.
-        whose: String,
-        /// Why.
+        /// Owner of the key or certificate.
+        owner: String,
+        /// The underlying error.
         #[source]
         source: PkiError,
     },
-    /// A TLS configuration cannot be made.
-    #[error("cannot use TLS keys of {whose}: {fault}")]
+    /// A TLS configuration cannot be built.
+    #[error("cannot use TLS keys of {owner}: {reason}")]
     Tls {
-        /// Whose.
-        whose: String,
-        /// Why.
-        fault: String,
+        /// Owner of the keys.
+        owner: String,
+        /// Description of the failure.
+        reason: String,
     },
-    /// The intent lacks keys.
-    #[error("the intent for tenant {tenant} carries no keys; the server that sent it could not unseal them")]
+    /// The intent contains no keys for a tenant.
+    #[error("the intent for tenant {tenant} contains no keys; the server that sent it could not unseal them")]
     NoKeys {
-        /// Which tenant.
+        /// Tenant ID.
         tenant: String,
     },
-    /// The id of a tenant cannot be the name of a directory.
-    #[error("{tenant:?} is no valid id of a tenant: {fault}")]
-    BadTenant {
-        /// The id.
+    /// A tenant ID is not a valid directory name.
+    #[error("{tenant:?} is not a valid tenant ID: {reason}")]
+    InvalidTenantId {
+        /// The invalid ID.
         tenant: String,
-        /// What is wrong with it.
-        fault: String,
+        /// Reason why it is invalid.
+        reason: String,
     },
-    /// All ports are given out.
+    /// All ports in the range are in use.
     #[error("no free port between {first} and {last}; widen `ports` in agent.toml")]
-    NoPort {
+    PortsExhausted {
         /// First port of the range.
         first: u16,
         /// Last port of the range.
         last: u16,
     },
-    /// An address cannot be listened on.
+    /// A listener cannot be bound.
     #[error("cannot listen on {address}; free it or configure another")]
     Bind {
-        /// Which address.
+        /// The listen address.
         address: SocketAddr,
-        /// The system's reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// A message cannot be read.
-    #[error("malformed {what}: {fault}")]
+    /// An input cannot be parsed.
+    #[error("malformed {what}: {reason}")]
     Malformed {
-        /// What it should be.
+        /// The kind of input that was expected.
         what: &'static str,
-        /// What is wrong.
-        fault: String,
+        /// Description of the problem.
+        reason: String,
     },
     /// A process cannot be managed.
     #[error("a process of tenant {tenant} failed")]
     Process {
-        /// Whose process.
+        /// ID of the tenant that owns the process.
         tenant: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: ProcessError,
     },
-    /// The API server of a tenant refuses what the agent needs in it.
+    /// A request by the agent to a tenant's API server failed.
     #[error("the API server of tenant {tenant} did not {what}")]
     Kube {
-        /// Which tenant.
+        /// Tenant ID.
         tenant: String,
-        /// What was wanted.
+        /// The operation that failed, as a verb phrase.
         what: &'static str,
-        /// Its answer.
+        /// The underlying error.
         #[source]
         source: Box<kube::Error>,
     },
 }
 
 impl AgentError {
-    /// Whether the same may succeed later without a change by a person.
+    /// Returns true if the operation may succeed on retry, without manual intervention.
     pub fn retryable(&self) -> bool {
         match self {
-            Self::File { .. } | Self::Kube { .. } | Self::Bind { .. } | Self::NoPort { .. } => true,
+            Self::File { .. } | Self::Kube { .. } | Self::Bind { .. } | Self::PortsExhausted { .. } => true,
             Self::Process { source, .. } => source.retryable(),
             Self::Enrolment(source) | Self::Tunnel(source) => source.retryable(),
             Self::Keys { source, .. } => source.retryable(),
-            Self::Damaged { .. }
-            | Self::Tools { .. }
+            Self::Corrupt { .. }
+            | Self::ToolsNotFound { .. }
             | Self::NotEnrolled { .. }
-            | Self::OtherCluster { .. }
+            | Self::ClusterMismatch { .. }
             | Self::Tls { .. }
             | Self::NoKeys { .. }
-            | Self::BadTenant { .. }
+            | Self::InvalidTenantId { .. }
             | Self::Malformed { .. } => false,
         }
     }
 
-    pub(crate) fn keys(whose: &str) -> impl FnOnce(PkiError) -> Self {
-        let whose = whose.to_owned();
-        move |source| Self::Keys { whose, source }
+    pub(crate) fn keys(owner: &str) -> impl FnOnce(PkiError) -> Self {
+        let owner = owner.to_owned();
+        move |source| Self::Keys { owner, source }
     }
 }

@@ -1,30 +1,32 @@
-//! Turns intents into workers: one per tenant, told what it should be.
+//! Applies intents: runs one worker per tenant and sends it the tenant's desired state.
 
 use crate::error::AgentError;
 use crate::files;
-use crate::journal::{Accepted, Journal};
+use crate::journal::{AcceptOutcome, Journal};
 use crate::tenant::render::check_tenant;
 use crate::tenant::{Host, Worker};
 use bytes::Bytes;
 use hanse_api::intent::{Intent, TenantIntent, TenantReport, TenantState};
-use hanse_runtime::supervisor::{TaskKind, chain};
+use hanse_runtime::supervisor::{TaskKind, error_chain};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, mpsc, watch};
 
-/// Tenants whose workers ended and were not looked after yet.
-const ENDED: usize = 64;
+/// Capacity of the channel on which workers report that they have exited.
+const EXIT_CHANNEL_CAPACITY: usize = 64;
 
-/// Intents that came in: the latest of each server. A late intent of one server must not push out a newer one of
-/// another before they were compared.
+/// Received intents, the latest from each server.
+///
+/// They are stored per server so that a delayed intent from one server cannot overwrite a newer one from another before
+/// the two are compared.
 #[derive(Debug, Default)]
-pub struct Inbox {
+pub struct IntentInbox {
     by_server: Mutex<BTreeMap<String, Bytes>>,
     arrived: Notify,
 }
 
-impl Inbox {
-    /// Takes the latest intent of `server` in.
+impl IntentInbox {
+    /// Stores `intent` as the latest one from `server`.
     pub fn put(&self, server: &str, intent: Bytes) {
         self.by_server
             .lock()
@@ -44,22 +46,22 @@ impl Inbox {
     }
 }
 
-/// Which intent the host works on: epoch and revision.
-pub type Position = (i64, i64);
+/// Epoch and revision of the intent that the host is applying.
+pub type IntentPosition = (i64, i64);
 
-/// Tells workers what their tenants should be.
+/// Task that distributes the desired state of each tenant to its worker.
 #[derive(Debug)]
 pub struct Executor {
     host: Arc<Host>,
     journal: Journal,
-    inbox: Arc<Inbox>,
+    inbox: Arc<IntentInbox>,
     workers: BTreeMap<String, watch::Sender<Option<TenantIntent>>>,
-    position: watch::Sender<Position>,
+    position: watch::Sender<IntentPosition>,
 }
 
 impl Executor {
-    /// An executor that goes on with what `journal` holds.
-    pub fn new(host: Arc<Host>, journal: Journal, inbox: Arc<Inbox>) -> Self {
+    /// Creates an executor that resumes from the intent in `journal`.
+    pub fn new(host: Arc<Host>, journal: Journal, inbox: Arc<IntentInbox>) -> Self {
         Self {
             host,
             journal,
@@ -69,107 +71,116 @@ impl Executor {
         }
     }
 
-    /// Which intent is worked on.
-    pub fn position(&self) -> watch::Receiver<Position> {
+    /// Subscribes to the epoch and revision of the current intent.
+    pub fn position(&self) -> watch::Receiver<IntentPosition> {
         self.position.subscribe()
     }
 
-    /// Works until the agent ends.
+    /// Runs until the agent shuts down.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the tenant directories cannot be listed at startup.
     pub async fn run(mut self) -> Result<(), AgentError> {
         let shutdown = self.host.supervisor.shutdown_token();
-        let (tell_ended, mut ended) = mpsc::channel::<String>(ENDED);
+        let (exited_tx, mut exited_rx) = mpsc::channel::<String>(EXIT_CHANNEL_CAPACITY);
         if let Some(intent) = self.journal.last().cloned() {
             tracing::info!(
                 epoch = intent.epoch,
                 revision = intent.revision,
-                "going on with the intent in the journal"
+                "resuming from the intent in the journal"
             );
-            self.leave(&intent, &tell_ended)?;
-            self.apply(&intent, &tell_ended);
+            self.remove_orphans(&intent, &exited_tx)?;
+            self.apply(&intent, &exited_tx);
         }
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return Ok(()),
                 arrived = self.inbox.take() => {
                     for (server, bytes) in arrived {
-                        self.accept(&server, &bytes, &tell_ended);
+                        self.accept(&server, &bytes, &exited_tx);
                     }
                 }
-                Some(tenant) = ended.recv() => {
+                Some(tenant) = exited_rx.recv() => {
                     self.workers.remove(&tenant);
-                    // It may have been wanted again while its worker was ending.
+                    // The tenant may have been assigned to this host again while its worker was exiting.
                     if let Some(intent) = self.journal.last().cloned() {
-                        self.apply(&intent, &tell_ended);
+                        self.apply(&intent, &exited_tx);
                     }
                 }
             }
         }
     }
 
-    fn accept(&mut self, server: &str, bytes: &[u8], tell_ended: &mpsc::Sender<String>) {
+    fn accept(&mut self, server: &str, bytes: &[u8], exited_tx: &mpsc::Sender<String>) {
         match self.journal.accept(bytes) {
-            Ok(Accepted::Stale) => tracing::debug!(server, "an intent that is not newer was ignored"),
-            Ok(Accepted::Taken) => {
+            Ok(AcceptOutcome::Stale) => tracing::debug!(server, "ignored a stale intent"),
+            Ok(AcceptOutcome::Stored) => {
                 if let Some(intent) = self.journal.last().cloned() {
-                    tracing::info!(server, epoch = intent.epoch, revision = intent.revision, "a new intent");
-                    self.apply(&intent, tell_ended);
+                    tracing::info!(
+                        server,
+                        epoch = intent.epoch,
+                        revision = intent.revision,
+                        "received a new intent"
+                    );
+                    self.apply(&intent, exited_tx);
                 }
             }
-            Err(error) => tracing::warn!(server, error = chain(&error), "an intent could not be taken in"),
+            Err(error) => tracing::warn!(server, error = error_chain(&error), "failed to accept an intent"),
         }
     }
 
-    /// Tenants on disk that the intent does not name are to go.
-    fn leave(&mut self, intent: &Intent, tell_ended: &mpsc::Sender<String>) -> Result<(), AgentError> {
-        for tenant in files::names_in(&self.host.facts.layout.tenants())? {
+    /// Starts the removal of tenants that exist on disk but are not in the intent.
+    fn remove_orphans(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) -> Result<(), AgentError> {
+        for tenant in files::list_names(&self.host.info.layout.tenants())? {
             if !intent.tenants.iter().any(|wanted| wanted.tenant == tenant) && check_tenant(&tenant).is_ok() {
-                self.tell(&tenant, None, tell_ended);
+                self.set_desired(&tenant, None, exited_tx);
             }
         }
         Ok(())
     }
 
-    fn apply(&mut self, intent: &Intent, tell_ended: &mpsc::Sender<String>) {
-        self.host.roles.send_if_modified(|known| {
-            let differs = **known != intent.roles;
-            if differs {
-                *known = Arc::new(intent.roles.clone());
+    fn apply(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) {
+        self.host.role_definitions.send_if_modified(|current| {
+            let changed = **current != intent.roles;
+            if changed {
+                *current = Arc::new(intent.roles.clone());
             }
-            differs
+            changed
         });
-        self.host.own_roles.send_if_modified(|known| {
-            let differs = *known != intent.own_roles;
-            if differs {
-                known.clone_from(&intent.own_roles);
+        self.host.cluster_roles.send_if_modified(|current| {
+            let changed = *current != intent.own_roles;
+            if changed {
+                current.clone_from(&intent.own_roles);
             }
-            differs
+            changed
         });
         for tenant in &intent.tenants {
-            self.tell(&tenant.tenant, Some(tenant), tell_ended);
+            self.set_desired(&tenant.tenant, Some(tenant), exited_tx);
         }
         for (tenant, worker) in &self.workers {
             if !intent.tenants.iter().any(|wanted| wanted.tenant == *tenant) {
                 worker.send_if_modified(|desired| desired.take().is_some());
             }
         }
-        // Reports of tenants that never got a worker.
-        for report in self.host.board.all() {
+        // Remove the reports of unassigned tenants that never got a worker.
+        for report in self.host.status_cache.all() {
             let wanted = intent.tenants.iter().any(|wanted| wanted.tenant == report.tenant);
             if !wanted && !self.workers.contains_key(&report.tenant) {
-                self.host.board.remove(&report.tenant);
+                self.host.status_cache.remove(&report.tenant);
             }
         }
         self.position.send_replace((intent.epoch, intent.revision));
     }
 
-    fn tell(&mut self, tenant: &str, desired: Option<&TenantIntent>, tell_ended: &mpsc::Sender<String>) {
+    fn set_desired(&mut self, tenant: &str, desired: Option<&TenantIntent>, exited_tx: &mpsc::Sender<String>) {
         if let Some(worker) = self.workers.get(tenant) {
-            worker.send_if_modified(|known| {
-                let differs = known.as_ref() != desired;
-                if differs {
-                    *known = desired.cloned();
+            worker.send_if_modified(|current| {
+                let changed = current.as_ref() != desired;
+                if changed {
+                    *current = desired.cloned();
                 }
-                differs
+                changed
             });
             return;
         }
@@ -177,26 +188,26 @@ impl Executor {
         match Worker::new(self.host.clone(), tenant, receiver) {
             Ok(worker) => {
                 self.workers.insert(tenant.to_owned(), sender);
-                let (tell, tenant) = (tell_ended.clone(), tenant.to_owned());
+                let (set_desired, tenant) = (exited_tx.clone(), tenant.to_owned());
                 self.host
                     .supervisor
                     .spawn(TaskKind::Session, format!("tenant {tenant}"), async move {
                         worker.run().await;
-                        // The executor ends before its workers only when the agent does.
-                        let _ending = tell.send(tenant).await.is_err();
+                        // The executor exits before its workers only when the agent shuts down.
+                        let _executor_gone = set_desired.send(tenant).await.is_err();
                         Ok(())
                     });
             }
-            Err(error) => self.host.board.set(failed(tenant, &error)),
+            Err(error) => self.host.status_cache.set(failure_report(tenant, &error)),
         }
     }
 }
 
-fn failed(tenant: &str, error: &AgentError) -> TenantReport {
+fn failure_report(tenant: &str, error: &AgentError) -> TenantReport {
     TenantReport {
         tenant: tenant.to_owned(),
         state: TenantState::Failed,
-        message: chain(error),
+        message: error_chain(error),
         ..TenantReport::default()
     }
 }

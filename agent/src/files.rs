@@ -1,4 +1,5 @@
-//! Files that must be whole and private: written beside, synced, renamed.
+//! File helpers. Files are private to the agent's user and are replaced atomically: write a temporary file, sync,
+//! rename.
 
 use crate::error::AgentError;
 use std::fs::{self, File, OpenOptions};
@@ -8,59 +9,73 @@ use std::path::Path;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::block_in_place;
 
-/// Mode of files that hold secrets, and of everything else here: nobody else needs to read it.
+/// Mode of all files. Some contain secrets, and no other user needs to read the rest.
 const PRIVATE_FILE: u32 = 0o600;
 const PRIVATE_DIR: u32 = 0o700;
 
-fn fault(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> AgentError {
+fn file_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> AgentError {
     let path = path.to_owned();
     move |source| AgentError::File { what, path, source }
 }
 
-/// Does `work`, which waits for the disk, and has another thread serve the tenants meanwhile: an agent may have one only.
+/// Runs blocking disk I/O while another thread takes over the runtime's tasks. The agent may have only one worker
+/// thread.
 #[expect(
     clippy::disallowed_methods,
-    reason = "other tasks go on; that of the caller waits anyway"
+    reason = "other tasks keep running, and the calling task has to wait anyway"
 )]
-fn aside<T>(work: impl FnOnce() -> T) -> T {
+fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
-        _no_others => work(),
+        _single_threaded => work(),
     }
 }
 
-/// Makes `dir` (and its parents) with mode 0700, or narrows its mode to that.
+/// Creates `dir` and its parents with mode 0700, or restricts an existing `dir` to that mode.
+///
+/// # Errors
+///
+/// Returns [`AgentError::File`] if the directory cannot be created or its mode cannot be set.
 pub fn private_dir(dir: &Path) -> Result<(), AgentError> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(PRIVATE_DIR)
         .create(dir)
-        .map_err(fault("create", dir))?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(PRIVATE_DIR)).map_err(fault("set the mode of", dir))
+        .map_err(file_error("create", dir))?;
+    fs::set_permissions(dir, fs::Permissions::from_mode(PRIVATE_DIR)).map_err(file_error("set the mode of", dir))
 }
 
-/// Replaces `path` by `content` so that a crash leaves the old or the new file, whole; mode 0600.
+/// Atomically replaces `path` with `content`, with mode 0600. A crash leaves either the complete old file or the
+/// complete new one.
+///
+/// # Errors
+///
+/// Returns [`AgentError::File`] if writing, syncing or renaming fails.
 pub fn write_atomic(path: &Path, content: &[u8]) -> Result<(), AgentError> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let beside = Path::new(&beside);
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".new");
+    let temp_path = Path::new(&temp_path);
     let write = || -> io::Result<()> {
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(true)
             .mode(PRIVATE_FILE)
-            .open(beside)?;
+            .open(temp_path)?;
         file.set_permissions(fs::Permissions::from_mode(PRIVATE_FILE))?;
         file.write_all(content)?;
         file.sync_all()?;
-        fs::rename(beside, path)?;
+        fs::rename(temp_path, path)?;
         path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     };
-    aside(write).map_err(fault("write", path))
+    run_blocking(write).map_err(file_error("write", path))
 }
 
-/// The same, unless the file holds `content` already. Says whether it wrote.
+/// Calls [`write_atomic`] unless the file already contains `content`. Returns true if it wrote the file.
+///
+/// # Errors
+///
+/// Returns [`AgentError::File`] if the write fails.
 pub fn write_if_changed(path: &Path, content: &[u8]) -> Result<bool, AgentError> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);
@@ -69,47 +84,67 @@ pub fn write_if_changed(path: &Path, content: &[u8]) -> Result<bool, AgentError>
     Ok(true)
 }
 
-/// Gives `from` the name `to`, in the same directory, whatever was called so.
+/// Durably renames `from` to `to` within one directory, replacing any existing file.
+///
+/// # Errors
+///
+/// Returns [`AgentError::File`] if renaming or syncing fails.
 pub fn rename(from: &Path, to: &Path) -> Result<(), AgentError> {
     let rename = || fs::rename(from, to).and_then(|()| to.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all()));
-    aside(rename).map_err(fault("replace", to))
+    run_blocking(rename).map_err(file_error("replace", to))
 }
 
-/// The content of `path`, or nothing when there is no such file.
+/// Returns the contents of `path`, or `None` if the file does not exist.
+///
+/// # Errors
+///
+/// Returns [`AgentError::File`] on any other I/O error.
 pub fn read_optional(path: &Path) -> Result<Option<Vec<u8>>, AgentError> {
     match fs::read(path) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(fault("read", path)(error)),
+        Err(error) => Err(file_error("read", path)(error)),
     }
 }
 
-/// Removes `path`; it is no error when it is not there.
+/// Removes the file at `path`, if it exists.
+///
+/// # Errors
+///
+/// Returns [`AgentError::File`] if the file exists and cannot be removed.
 pub fn remove_file(path: &Path) -> Result<(), AgentError> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fault("remove", path)(error)),
-        _gone => Ok(()),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error("remove", path)(error)),
+        _removed => Ok(()),
     }
 }
 
-/// Removes the directory `path` and all in it; it is no error when it is not there.
+/// Recursively removes the directory at `path`, if it exists.
+///
+/// # Errors
+///
+/// Returns [`AgentError::File`] if the directory exists and cannot be removed.
 pub fn remove_dir(path: &Path) -> Result<(), AgentError> {
-    match aside(|| fs::remove_dir_all(path)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fault("remove", path)(error)),
-        _gone => Ok(()),
+    match run_blocking(|| fs::remove_dir_all(path)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error("remove", path)(error)),
+        _removed => Ok(()),
     }
 }
 
-/// Names of the entries of `dir`, sorted; none when there is no such directory.
-pub fn names_in(dir: &Path) -> Result<Vec<String>, AgentError> {
+/// Returns the sorted names of the entries in `dir`. The list is empty if `dir` does not exist.
+///
+/// # Errors
+///
+/// Returns [`AgentError::File`] if the directory cannot be listed.
+pub fn list_names(dir: &Path) -> Result<Vec<String>, AgentError> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(fault("list", dir)(error)),
+        Err(error) => return Err(file_error("list", dir)(error)),
     };
     let mut names = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(fault("list", dir))?;
+        let entry = entry.map_err(file_error("list", dir))?;
         names.extend(entry.file_name().into_string());
     }
     names.sort();
@@ -121,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_private_whole_and_written_only_when_changed() {
+    fn files_are_private_and_written_only_when_changed() {
         let dir = tempfile::tempdir().unwrap();
         let sub = dir.path().join("a/b");
         private_dir(&sub).unwrap();
@@ -133,10 +168,10 @@ mod tests {
         assert!(write_if_changed(&file, b"new").unwrap());
         assert!(!write_if_changed(&file, b"new").unwrap());
         assert_eq!(mode(&file), 0o600);
-        assert_eq!(names_in(&sub).unwrap(), ["f"]);
+        assert_eq!(list_names(&sub).unwrap(), ["f"]);
         assert_eq!(read_optional(&sub.join("g")).unwrap(), None);
         remove_file(&sub.join("g")).unwrap();
         remove_dir(&sub).unwrap();
-        assert!(names_in(&sub).unwrap().is_empty());
+        assert!(list_names(&sub).unwrap().is_empty());
     }
 }

@@ -1,8 +1,8 @@
-//! The agent's identity: a key that never leaves the host, and a certificate for it.
+//! The agent's identity: a private key that never leaves the host, and its certificate.
 //!
-//! The key is written before the first server is asked: when an answer is lost, the same key and token are shown again,
-//! and the server recognises them. An agent that was revoked enrols anew with another key ([`enrol_anew`]), which takes the old
-//! one's place when there is a certificate for it.
+//! The key is written to disk before the first enrolment request. If the response is lost, the agent retries with the
+//! same key and token, and the server recognizes them. A revoked agent re-enrols with a new key ([`re_enrol`]), which
+//! replaces the old key once it has a certificate.
 
 use crate::config::AgentConfig;
 use crate::error::AgentError;
@@ -12,12 +12,17 @@ use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki;
 use hanse_tunnel::enrol::{EnrolmentToken, enrol};
 use hanse_tunnel::settings::Settings;
-use hanse_tunnel::{Credentials, Enrolled, Identity, ServerAddress, TunnelError};
+use hanse_tunnel::{Credentials, EnrolledAgent, Identity, ServerAddress, TunnelError};
 use std::fs;
 use std::path::Path;
 
-/// The agent's credentials; enrols at one of `servers` when there is no certificate yet.
-pub async fn obtain(
+/// Loads the agent's credentials. If there is no certificate yet, enrols with one of `servers` first.
+///
+/// # Errors
+///
+/// Returns an error if enrolment fails, a file is unreadable, the certificate does not match the key, or it belongs to
+/// another cluster.
+pub async fn load_or_enrol(
     config: &AgentConfig,
     servers: &[ServerAddress],
     settings: &Settings,
@@ -28,8 +33,9 @@ pub async fn obtain(
     let cert = match files::read_optional(&layout.cert())? {
         Some(cert) => String::from_utf8_lossy(&cert).into_owned(),
         None => {
-            let token = token(config, &layout)?;
-            let enrolled = ask(&token, &own_key(&layout.key())?, servers, settings, clock).await?;
+            let token = read_token(config, &layout)?;
+            let enrolled =
+                request_enrolment(&token, &load_or_generate_key(&layout.key())?, servers, settings, clock).await?;
             check_cluster(&enrolled.cluster, config)?;
             files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
             tracing::info!(cluster = enrolled.cluster, "enrolled");
@@ -37,40 +43,40 @@ pub async fn obtain(
         }
     };
     let mut credentials = Credentials::from_pem(&cert, &read(&layout.key())?, &ca).map_err(AgentError::Tunnel)?;
-    if !credentials.key_fits() && layout.next_key().exists() {
-        // A crash cut the exchange of keys short.
+    if !credentials.key_matches() && layout.next_key().exists() {
+        // A crash interrupted the key rotation.
         let next = Credentials::from_pem(&cert, &read(&layout.next_key())?, &ca).map_err(AgentError::Tunnel)?;
-        if next.key_fits() {
+        if next.key_matches() {
             files::rename(&layout.next_key(), &layout.key())?;
             credentials = next;
         }
     }
-    if !credentials.key_fits() {
-        return Err(AgentError::Damaged {
+    if !credentials.key_matches() {
+        return Err(AgentError::Corrupt {
             path: layout.cert(),
-            fault: "it is not for the key beside it".into(),
-            loss: "the agent needs a new enrolment token",
+            reason: "it does not match the agent's private key".into(),
+            consequence: "the agent needs a new enrolment token",
         });
     }
     match credentials.identity().map_err(AgentError::Tunnel)? {
         Identity::Agent(cluster) => check_cluster(&cluster, config)?,
         other @ (Identity::Server(_) | Identity::Operator { .. }) => {
-            return Err(AgentError::OtherCluster {
-                theirs: other.to_string(),
-                ours: config.cluster.clone(),
+            return Err(AgentError::ClusterMismatch {
+                actual: other.to_string(),
+                configured: config.cluster.clone(),
             });
         }
     }
     Ok(credentials)
 }
 
-fn check_cluster(theirs: &str, config: &AgentConfig) -> Result<(), AgentError> {
-    if theirs == config.cluster {
+fn check_cluster(actual: &str, config: &AgentConfig) -> Result<(), AgentError> {
+    if actual == config.cluster {
         return Ok(());
     }
-    Err(AgentError::OtherCluster {
-        theirs: theirs.to_owned(),
-        ours: config.cluster.clone(),
+    Err(AgentError::ClusterMismatch {
+        actual: actual.to_owned(),
+        configured: config.cluster.clone(),
     })
 }
 
@@ -82,8 +88,12 @@ fn read(path: &Path) -> Result<String, AgentError> {
     })
 }
 
-/// New credentials for an agent that was revoked, by a new token, which is good once.
-pub async fn enrol_anew(
+/// Obtains new credentials for a revoked agent, using a new one-time token.
+///
+/// # Errors
+///
+/// Returns an error if enrolment fails, the token is for another cluster, or the new credentials cannot be stored.
+pub async fn re_enrol(
     config: &AgentConfig,
     token: &EnrolmentToken,
     servers: &[ServerAddress],
@@ -91,8 +101,8 @@ pub async fn enrol_anew(
     clock: &SharedClock,
 ) -> Result<Credentials, AgentError> {
     let layout = Layout::new(&config.data_dir);
-    let key = own_key(&layout.next_key())?;
-    let enrolled = ask(token, &key, servers, settings, clock).await?;
+    let key = load_or_generate_key(&layout.next_key())?;
+    let enrolled = request_enrolment(token, &key, servers, settings, clock).await?;
     check_cluster(&enrolled.cluster, config)?;
     let credentials =
         Credentials::from_pem(&enrolled.cert_pem, &key, &read(&config.ca_file)?).map_err(AgentError::Tunnel)?;
@@ -101,7 +111,7 @@ pub async fn enrol_anew(
     Ok(credentials)
 }
 
-fn token(config: &AgentConfig, layout: &Layout) -> Result<EnrolmentToken, AgentError> {
+fn read_token(config: &AgentConfig, layout: &Layout) -> Result<EnrolmentToken, AgentError> {
     let file = config
         .enrolment_token_file
         .as_ref()
@@ -109,8 +119,8 @@ fn token(config: &AgentConfig, layout: &Layout) -> Result<EnrolmentToken, AgentE
     EnrolmentToken::parse(&read(file)?).map_err(AgentError::Enrolment)
 }
 
-/// The key at `path`: the one of an earlier try, or a new one.
-fn own_key(path: &Path) -> Result<String, AgentError> {
+/// Loads the key that an earlier attempt left at `path`, or generates and stores a new one.
+fn load_or_generate_key(path: &Path) -> Result<String, AgentError> {
     if let Some(key) = files::read_optional(path)? {
         return Ok(String::from_utf8_lossy(&key).into_owned());
     }
@@ -119,14 +129,14 @@ fn own_key(path: &Path) -> Result<String, AgentError> {
     Ok(key)
 }
 
-async fn ask(
+async fn request_enrolment(
     token: &EnrolmentToken,
     key: &str,
     servers: &[ServerAddress],
     settings: &Settings,
     clock: &SharedClock,
-) -> Result<Enrolled, AgentError> {
-    let mut last = TunnelError::NotConnected {
+) -> Result<EnrolledAgent, AgentError> {
+    let mut last_error = TunnelError::NotConnected {
         peer: "any server".into(),
     };
     for server in servers {
@@ -135,13 +145,13 @@ async fn ask(
             Err(error) => {
                 tracing::warn!(server = server.name, error = %error, "enrolment failed");
                 let refused = matches!(error, TunnelError::EnrolmentRefused { .. });
-                last = error;
+                last_error = error;
                 if refused {
-                    // The others would say the same: tokens are kept in the replicated store.
+                    // Tokens are in the replicated store, so the other servers would reject this one too.
                     break;
                 }
             }
         }
     }
-    Err(AgentError::Enrolment(last))
+    Err(AgentError::Enrolment(last_error))
 }

@@ -1,26 +1,26 @@
-//! The last intent, kept on disk: an agent that is cut off, or that restarts while cut off, works through it.
+//! Persists the latest intent, so that the agent can keep applying it while disconnected, even across a restart.
 //!
-//! It holds keys of tenants, so the file is private. An intent takes effect only after it is on disk: a restart
-//! never goes back to an older one.
+//! The intent contains tenant keys, so the file is private. An intent takes effect only after it is on disk, so a
+//! restart never reverts to an older one.
 
 use crate::error::AgentError;
 use crate::files;
 use hanse_api::intent::Intent;
 use std::path::PathBuf;
 
-/// Largest intent that is taken.
-pub const INTENT_MAX: usize = 64 << 20;
+/// Maximum size of an intent, in bytes.
+pub const MAX_INTENT_BYTES: usize = 64 << 20;
 
-/// What became of an intent that came in.
+/// Outcome of [`Journal::accept`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Accepted {
-    /// It is the newest and on disk.
-    Taken,
-    /// It is known already, or older.
+pub enum AcceptOutcome {
+    /// The intent is the newest one and has been persisted.
+    Stored,
+    /// The intent is not newer than the current one and was ignored.
     Stale,
 }
 
-/// The last intent.
+/// Persistent copy of the latest intent.
 #[derive(Debug)]
 pub struct Journal {
     path: PathBuf,
@@ -28,20 +28,24 @@ pub struct Journal {
     last: Option<Intent>,
 }
 
-/// Whether `new` replaces `old`: a higher epoch always does, within one epoch a higher revision.
+/// Returns true if `new` has a higher epoch than `old`, or the same epoch and a higher revision.
 pub fn supersedes(new: &Intent, old: Option<&Intent>) -> bool {
     old.is_none_or(|old| (new.epoch, new.revision) > (old.epoch, old.revision))
 }
 
 impl Journal {
-    /// Reads the journal of `cluster` at `path`.
+    /// Opens the journal of `cluster` at `path`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file is unreadable, is corrupt, or belongs to another cluster.
     pub fn open(path: PathBuf, cluster: &str) -> Result<Self, AgentError> {
         let last = match files::read_optional(&path)? {
             None => None,
-            Some(bytes) => Some(parse(&bytes, cluster).map_err(|fault| AgentError::Damaged {
+            Some(bytes) => Some(parse(&bytes, cluster).map_err(|reason| AgentError::Corrupt {
                 path: path.clone(),
-                fault,
-                loss: "tenants stop until a server sends the next intent",
+                reason,
+                consequence: "tenants stop until a server sends the next intent",
             })?),
         };
         Ok(Self {
@@ -51,37 +55,41 @@ impl Journal {
         })
     }
 
-    /// The last intent.
+    /// Returns the latest intent.
     pub fn last(&self) -> Option<&Intent> {
         self.last.as_ref()
     }
 
-    /// Takes an intent in, unless it is stale.
-    pub fn accept(&mut self, bytes: &[u8]) -> Result<Accepted, AgentError> {
-        let malformed = |fault| AgentError::Malformed { what: "intent", fault };
-        if bytes.len() > INTENT_MAX {
+    /// Persists an intent, unless it is stale.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the intent is too large, is malformed, is for another cluster, or cannot be written.
+    pub fn accept(&mut self, bytes: &[u8]) -> Result<AcceptOutcome, AgentError> {
+        let malformed = |reason| AgentError::Malformed { what: "intent", reason };
+        if bytes.len() > MAX_INTENT_BYTES {
             return Err(malformed(format!(
-                "it has {} bytes, more than {INTENT_MAX}",
+                "its size of {} bytes exceeds the limit of {MAX_INTENT_BYTES}",
                 bytes.len()
             )));
         }
         let intent = parse(bytes, &self.cluster).map_err(malformed)?;
         if !supersedes(&intent, self.last.as_ref()) {
-            return Ok(Accepted::Stale);
+            return Ok(AcceptOutcome::Stale);
         }
         files::write_atomic(&self.path, bytes)?;
         self.last = Some(intent);
-        Ok(Accepted::Taken)
+        Ok(AcceptOutcome::Stored)
     }
 }
 
 fn parse(bytes: &[u8], cluster: &str) -> Result<Intent, String> {
-    // Only where, never what: the text holds keys.
+    // Report only the position of the error, because the text contains keys.
     let intent: Intent = serde_json::from_slice(bytes)
         .map_err(|error| format!("line {} column {}: not an intent", error.line(), error.column()))?;
     if intent.cluster != cluster {
         return Err(format!(
-            "it is for cluster {:?}, this agent is of {cluster:?}",
+            "it is for cluster {:?}, but this agent serves {cluster:?}",
             intent.cluster
         ));
     }
@@ -104,19 +112,19 @@ mod tests {
     }
 
     #[test]
-    fn only_newer_intents_count_and_they_survive() {
+    fn only_newer_intents_are_stored_and_they_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal.json");
         let mut journal = Journal::open(path.clone(), "eu").unwrap();
         assert!(journal.last().is_none());
         let cases = [
-            ((5, 10), Accepted::Taken),
-            ((5, 10), Accepted::Stale),
-            ((5, 9), Accepted::Stale),
-            ((4, 99), Accepted::Stale),
-            ((5, 11), Accepted::Taken),
-            ((6, 1), Accepted::Taken),
-            ((5, 12), Accepted::Stale),
+            ((5, 10), AcceptOutcome::Stored),
+            ((5, 10), AcceptOutcome::Stale),
+            ((5, 9), AcceptOutcome::Stale),
+            ((4, 99), AcceptOutcome::Stale),
+            ((5, 11), AcceptOutcome::Stored),
+            ((6, 1), AcceptOutcome::Stored),
+            ((5, 12), AcceptOutcome::Stale),
         ];
         for ((epoch, revision), expected) in cases {
             assert_eq!(
@@ -126,12 +134,12 @@ mod tests {
             );
         }
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        let again = Journal::open(path, "eu").unwrap();
-        assert_eq!(again.last().map(|i| (i.epoch, i.revision)), Some((6, 1)));
+        let reopened = Journal::open(path, "eu").unwrap();
+        assert_eq!(reopened.last().map(|i| (i.epoch, i.revision)), Some((6, 1)));
     }
 
     #[test]
-    fn foreign_and_damaged_intents_are_refused_without_quoting_them() {
+    fn foreign_and_malformed_intents_are_rejected_without_leaking_content() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal.json");
         let mut journal = Journal::open(path.clone(), "us").unwrap();
@@ -140,7 +148,7 @@ mod tests {
                 .accept(&intent(1, 1))
                 .unwrap_err()
                 .to_string()
-                .contains("this agent is of \"us\"")
+                .contains("this agent serves \"us\"")
         );
         let text = journal
             .accept(br#"{"cluster": "us", "epoch": "SECRET"}"#)
@@ -148,6 +156,6 @@ mod tests {
             .to_string();
         assert!(!text.contains("SECRET"), "{text}");
         std::fs::write(&path, "{").unwrap();
-        assert!(matches!(Journal::open(path, "us"), Err(AgentError::Damaged { .. })));
+        assert!(matches!(Journal::open(path, "us"), Err(AgentError::Corrupt { .. })));
     }
 }

@@ -1,10 +1,13 @@
-//! The agent: dials out to the servers, runs what they want of this host, and is the end of the Kubernetes API proxy.
+//! The agent. It dials out to the servers, runs the tenant control planes assigned to this host, and forwards proxied
+//! Kubernetes API requests to them.
 //!
-//! - [`config`], [`identity`], [`servers`]: who it is and whom it talks to. [`renewal`]: what it does when it was revoked.
-//! - [`journal`], [`plan`], [`tenant`]: from the last intent to running tenants. The plan is pure; tenants act.
-//! - [`process`]: processes that outlive the agent.
-//! - [`store_socket`]: where a tenant's kube-apiserver finds its store.
-//! - [`api_proxy`]: requests of users to tenants' API servers.
+//! - [`config`], [`identity`], [`servers`]: the configuration, the agent's credentials and the server list.
+//! - [`renewal`]: re-enrolment after revocation.
+//! - [`journal`], [`plan`], [`tenant`]: reconciliation of tenants with the latest intent. Planning is pure, and tenant
+//!   workers execute the plans.
+//! - [`process`]: child processes that outlive the agent.
+//! - [`store_socket`]: the etcd endpoint of a tenant's kube-apiserver.
+//! - [`api_proxy`]: the proxy for user requests to tenant API servers.
 
 mod agent;
 pub mod api_proxy;

@@ -1,19 +1,19 @@
-//! The Kubernetes API of the connected cluster itself, where it has one: how the agent gets there, and the roles of those whom
-//! ClusterAccesses let in.
+//! Access to the connected cluster's own Kubernetes API, if it has one. Connects to that API and reconciles the roles
+//! that ClusterAccess objects grant.
 
-use crate::api_proxy::{ApiTarget, Door, LateTarget, Token, client_tls};
+use crate::api_proxy::{ApiEndpoint, ApiTarget, DeferredTarget, Token, client_tls};
 use crate::config::KubernetesConfig;
 use crate::error::AgentError;
 use crate::files;
 use crate::tenant::Host;
 use crate::tenant::health::Health;
-use crate::tenant::roles::{Keeper, OF_CLUSTERS};
+use crate::tenant::roles::{CLUSTER_MARKERS, RoleReconciler};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::access::CLUSTER_ADMIN;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::pki::{load_certs, load_key};
-use hanse_runtime::supervisor::{TaskKind, chain};
+use hanse_runtime::supervisor::{TaskKind, error_chain};
 use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -22,127 +22,135 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Port of an address that names none.
-const HTTPS: u16 = 443;
+/// Default port for a server URL without one.
+const DEFAULT_HTTPS_PORT: u16 = 443;
 
-/// Between two looks at a kubeconfig that cannot be used.
+/// Bounds of the backoff between attempts to load an unusable kubeconfig.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// The client certificate and its key.
-type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// Begins to look for it, and looks after it from then on. An agent whose kubeconfig cannot be used goes on without, as its tenants
-/// need it, and tries again.
-pub fn start(config: &KubernetesConfig, cluster: &str, host: &Arc<Host>) -> Arc<LateTarget> {
-    let whose = format!("connected cluster {cluster:?}");
-    let way = Arc::new(LateTarget::new(&whose, "its kubeconfig is being read"));
-    let (found, config, host) = (Arc::clone(&way), config.clone(), Arc::clone(host));
+/// Spawns a task that connects to the cluster's API and then reconciles its roles.
+///
+/// If the kubeconfig is unusable, the task retries. The agent keeps running meanwhile, because its tenants depend on
+/// it.
+pub fn start(config: &KubernetesConfig, cluster: &str, host: &Arc<Host>) -> Arc<DeferredTarget> {
+    let owner = format!("connected cluster {cluster:?}");
+    let target = Arc::new(DeferredTarget::new(&owner, "its kubeconfig is being read"));
+    let (deferred, config, host) = (Arc::clone(&target), config.clone(), Arc::clone(host));
     let supervisor = host.supervisor.clone();
     supervisor.spawn(TaskKind::BestEffort, "API of the connected cluster", async move {
         let stop = host.supervisor.shutdown_token();
         tokio::select! {
             () = stop.cancelled() => Ok(()),
-            kept = keep(&config, whose, &found, &host) => Ok(kept?),
+            result = connect_and_reconcile(&config, owner, &deferred, &host) => Ok(result?),
         }
     });
-    way
+    target
 }
 
-async fn keep(config: &KubernetesConfig, whose: String, found: &LateTarget, host: &Host) -> Result<(), AgentError> {
-    let mut pause = Backoff::new(RETRY_MIN, RETRY_MAX);
+async fn connect_and_reconcile(
+    config: &KubernetesConfig,
+    owner: String,
+    deferred: &DeferredTarget,
+    host: &Host,
+) -> Result<(), AgentError> {
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let client = loop {
-        match reach(config, &whose, host).await {
+        match connect(config, &owner, host).await {
             Ok((target, client)) => {
-                found.set(Ok(target));
+                deferred.set(Ok(target));
                 break client;
             }
             Err(error) => {
-                let fault = chain(&error);
-                tracing::warn!(error = fault, "the API of the connected cluster cannot be used yet");
-                found.set(Err(fault));
-                host.clock.sleep(pause.next(host.rng.as_ref())).await;
+                let reason = error_chain(&error);
+                tracing::warn!(error = reason, "the API of the connected cluster is not usable yet");
+                deferred.set(Err(reason));
+                host.clock.sleep(backoff.next(host.rng.as_ref())).await;
             }
         }
     };
-    // What is asked of it says how it is: nobody here starts it.
-    let (_always, health) = watch::channel(Health {
+    // The agent does not manage this API server, so treat it as ready and let failed requests reveal an outage.
+    let (_health_tx, health) = watch::channel(Health {
         ready: true,
         ..Health::default()
     });
-    let keeper = Keeper {
-        whose,
-        marks: OF_CLUSTERS,
-        desired: host.own_roles.subscribe(),
-        named: |roles| Some(roles.iter().cloned().chain([CLUSTER_ADMIN.to_owned()]).collect()),
-        definitions: host.roles.subscribe(),
+    let reconciler = RoleReconciler {
+        display_name: owner,
+        markers: CLUSTER_MARKERS,
+        desired: host.cluster_roles.subscribe(),
+        role_names: |roles| Some(roles.iter().cloned().chain([CLUSTER_ADMIN.to_owned()]).collect()),
+        definitions: host.role_definitions.subscribe(),
         health,
         clock: host.clock.clone(),
         rng: host.rng.clone(),
     };
-    keeper.run(client).await
+    reconciler.run(client).await
 }
 
-async fn reach(config: &KubernetesConfig, whose: &str, host: &Host) -> Result<(Arc<ApiTarget>, Client), AgentError> {
-    let access = read(config).await?;
-    let door = door(whose, &access).map_err(|fault| refused(&config.kubeconfig, fault))?;
-    // kube takes the process' default; a second call changes nothing.
+async fn connect(config: &KubernetesConfig, owner: &str, host: &Host) -> Result<(Arc<ApiTarget>, Client), AgentError> {
+    let access = read_kubeconfig(config).await?;
+    let endpoint =
+        endpoint_from_config(owner, &access).map_err(|reason| invalid_kubeconfig(&config.kubeconfig, reason))?;
+    // kube uses the process-wide default provider. Installing it again has no effect.
     let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
-    let client = Client::try_from(access).map_err(|error| refused(&config.kubeconfig, error.to_string()))?;
-    let target = ApiTarget::behind("", door, host.clock.clone(), host.supervisor.clone())?;
+    let client = Client::try_from(access).map_err(|error| invalid_kubeconfig(&config.kubeconfig, error.to_string()))?;
+    let target = ApiTarget::from_endpoint("", endpoint, host.clock.clone(), host.supervisor.clone())?;
     target.open();
     Ok((Arc::new(target), client))
 }
 
-fn refused(file: &Path, fault: String) -> AgentError {
+fn invalid_kubeconfig(file: &Path, reason: String) -> AgentError {
     AgentError::Malformed {
         what: "kubeconfig of the connected cluster",
-        fault: format!("{}: {fault}", file.display()),
+        reason: format!("{}: {reason}", file.display()),
     }
 }
 
-async fn read(config: &KubernetesConfig) -> Result<Config, AgentError> {
-    let fault = |error: kube::config::KubeconfigError| refused(&config.kubeconfig, error.to_string());
-    let kubeconfig = Kubeconfig::read_from(&config.kubeconfig).map_err(fault)?;
+async fn read_kubeconfig(config: &KubernetesConfig) -> Result<Config, AgentError> {
+    let invalid = |error: kube::config::KubeconfigError| invalid_kubeconfig(&config.kubeconfig, error.to_string());
+    let kubeconfig = Kubeconfig::read_from(&config.kubeconfig).map_err(invalid)?;
     let options = KubeConfigOptions {
         context: config.context.clone(),
         ..KubeConfigOptions::default()
     };
     Config::from_custom_kubeconfig(kubeconfig, &options)
         .await
-        .map_err(fault)
+        .map_err(invalid)
 }
 
-/// The way to the API server that `access` describes. The fault is for people.
-fn door(whose: &str, access: &Config) -> Result<Door, String> {
-    let url = &access.cluster_url;
+/// Builds the endpoint of the API server that `config` describes. The error is a human-readable message.
+fn endpoint_from_config(owner: &str, config: &Config) -> Result<ApiEndpoint, String> {
+    let url = &config.cluster_url;
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
     if url.scheme_str() != Some("https") || host.is_empty() || !matches!(url.path(), "" | "/") {
         return Err(format!(
-            "the server {url} must be https://host:port, with nothing behind it"
+            "the server URL {url} must be https://host:port, without a path"
         ));
     }
-    if access.accept_invalid_certs || access.proxy_url.is_some() {
+    if config.accept_invalid_certs || config.proxy_url.is_some() {
         return Err("insecure-skip-tls-verify and proxy-url are not supported".to_owned());
     }
-    let roots = access.root_cert.as_ref().filter(|roots| !roots.is_empty());
-    let roots = roots.ok_or("the cluster names no certificate-authority")?;
+    let roots = config.root_cert.as_ref().filter(|roots| !roots.is_empty());
+    let roots = roots.ok_or("the cluster has no certificate-authority")?;
     let roots = roots.iter().map(|cert| CertificateDer::from(cert.clone())).collect();
-    let (own, token) = credentials(&access.auth_info)?;
-    let name = access.tls_server_name.as_ref().unwrap_or(&host).clone();
-    Ok(Door {
+    let (identity, token) = credentials(&config.auth_info)?;
+    let name = config.tls_server_name.as_ref().unwrap_or(&host).clone();
+    Ok(ApiEndpoint {
         server_name: ServerName::try_from(name).map_err(|error| error.to_string())?,
-        tls: client_tls(whose, roots, own).map_err(|error| error.to_string())?,
-        whose: whose.to_owned(),
-        address: (host, url.port_u16().unwrap_or(HTTPS)),
+        tls: client_tls(owner, roots, identity).map_err(|error| error.to_string())?,
+        display_name: owner.to_owned(),
+        address: (host, url.port_u16().unwrap_or(DEFAULT_HTTPS_PORT)),
         token,
     })
 }
 
-/// A certificate or a token: what holds without a program that has to be asked.
-fn credentials(user: &AuthInfo) -> Result<(Option<Own>, Option<Token>), String> {
+/// Extracts a client certificate or a token. Credential plugins are not supported.
+fn credentials(user: &AuthInfo) -> Result<(Option<ClientIdentity>, Option<Token>), String> {
     use secrecy::ExposeSecret as _;
-    let text = |fault: AgentError| fault.to_string();
+    let text = |error: AgentError| error.to_string();
     let cert = pem(
         user.client_certificate_data.as_deref(),
         user.client_certificate.as_deref(),
@@ -154,7 +162,7 @@ fn credentials(user: &AuthInfo) -> Result<(Option<Own>, Option<Token>), String> 
         return Ok((Some((chain, load_key(&key).map_err(|error| error.to_string())?)), None));
     }
     if let Some(file) = &user.token_file {
-        return Ok((None, Some(Token::in_file(file.into()))));
+        return Ok((None, Some(Token::from_file(file.into()))));
     }
     if let Some(token) = &user.token {
         return Ok((None, Some(Token::fixed(token.expose_secret()).map_err(text)?)));
@@ -165,13 +173,13 @@ fn credentials(user: &AuthInfo) -> Result<(Option<Own>, Option<Token>), String> 
     )
 }
 
-/// PEM in base64, or in a file.
+/// Reads PEM from base64 `data`, or else from `file`.
 fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>, String> {
     let bytes = match (data, file) {
         (Some(data), _) => Some(STANDARD.decode(data).map_err(|error| error.to_string())?),
         (None, Some(file)) => {
             let content = files::read_optional(Path::new(file)).map_err(|error| error.to_string())?;
-            Some(content.ok_or_else(|| format!("there is no file {file}"))?)
+            Some(content.ok_or_else(|| format!("file {file} does not exist"))?)
         }
         (None, None) => None,
     };
@@ -184,7 +192,7 @@ fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>, String>
 mod tests {
     use super::*;
 
-    async fn fault(server: &str, cluster: &str, user: &str) -> Option<String> {
+    async fn endpoint_error(server: &str, cluster: &str, user: &str) -> Option<String> {
         let dir = tempfile::tempdir().unwrap();
         let kubeconfig = dir.path().join("config");
         let text = format!(
@@ -196,20 +204,20 @@ mod tests {
             kubeconfig,
             context: None,
         };
-        let access = read(&config).await.unwrap();
-        door("it", &access).err()
+        let access = read_kubeconfig(&config).await.unwrap();
+        endpoint_from_config("it", &access).err()
     }
 
     #[tokio::test]
-    async fn what_cannot_serve_is_told() {
+    async fn unusable_kubeconfigs_are_rejected_with_a_reason() {
         let ca = hanse_runtime::pki::Ca::generate("a", 1, hanse_api::Timestamp::from_millis(0)).unwrap();
         let ca = format!(", certificate-authority-data: {}", STANDARD.encode(ca.cert_pem()));
         let token = "token: abc";
-        assert_eq!(fault("https://api.example.com", &ca, token).await, None);
-        assert_eq!(fault("https://[::1]:6443", &ca, token).await, None);
-        for (server, cluster, user, wanted) in [
+        assert_eq!(endpoint_error("https://api.example.com", &ca, token).await, None);
+        assert_eq!(endpoint_error("https://[::1]:6443", &ca, token).await, None);
+        for (server, cluster, user, expected) in [
             ("http://api:80", ca.as_str(), token, "must be https"),
-            ("https://api:6443/k8s/x", &ca, token, "nothing behind it"),
+            ("https://api:6443/k8s/x", &ca, token, "without a path"),
             ("https://api:6443", "", token, "certificate-authority"),
             (
                 "https://api:6443",
@@ -222,11 +230,11 @@ mod tests {
                 "https://api:6443",
                 &ca,
                 "client-certificate: /none, client-key: /none",
-                "no file",
+                "does not exist",
             ),
         ] {
-            let fault = fault(server, cluster, user).await.unwrap();
-            assert!(fault.contains(wanted), "{fault}");
+            let message = endpoint_error(server, cluster, user).await.unwrap();
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

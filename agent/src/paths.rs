@@ -1,35 +1,35 @@
-//! Where the agent keeps what, below its data directory.
+//! Layout of the agent's data directory.
 //!
 //! ```text
-//! agent.crt, agent.key      identity of the agent
-//! agent.key.new             key of an agent that was revoked and is about to enrol anew
-//! servers.json              the servers, as they were last named
-//! journal.json              last intent, with keys of tenants
-//! ports.json                ports that were given out
-//! s/<hash>.sock             store socket of a tenant (short: Unix allows 107 bytes)
+//! agent.crt, agent.key      the agent's identity
+//! agent.key.new             new key of a revoked agent that is re-enrolling
+//! servers.json              latest server list
+//! journal.json              latest intent, including tenant keys
+//! ports.json                allocated ports
+//! s/<hash>.sock             a tenant's store socket (the path is limited to 107 bytes)
 //! tenants/<id>/pki          keys and certificates
-//! tenants/<id>/conf         kubeconfigs, configuration of kwok
-//! tenants/<id>/log          output of processes
-//! tenants/<id>/run          records of processes
-//! tenants/<id>/home         HOME of processes, empty
+//! tenants/<id>/conf         kubeconfigs and kwok configuration
+//! tenants/<id>/log          process output
+//! tenants/<id>/run          process records
+//! tenants/<id>/home         empty HOME directory for processes
 //! ```
 
 use hanse_runtime::pki::sha256_hex;
 use std::path::{Path, PathBuf};
 
-/// Longest path of a Unix socket: `sun_path` has 108 bytes with the final zero (unix(7)).
+/// Maximum length of a Unix socket path. `sun_path` has 108 bytes, including the terminating NUL (unix(7)).
 pub const SOCKET_PATH_MAX: usize = 107;
-/// Characters of the hash in a socket's name: 48 bits, ample for the tenants of one host.
-const SOCKET_HASH: usize = 12;
+/// Number of hex digits of the hash in a socket name. 48 bits are ample for the tenants of one host.
+const SOCKET_HASH_LEN: usize = 12;
 
-/// The data directory of an agent.
+/// Paths within an agent's data directory.
 #[derive(Clone, Debug)]
 pub struct Layout {
     root: PathBuf,
 }
 
 impl Layout {
-    /// Of the data directory `root`.
+    /// Creates the layout of the data directory `root`.
     pub fn new(root: &Path) -> Self {
         Self { root: root.to_owned() }
     }
@@ -49,22 +49,22 @@ impl Layout {
         self.root.join("agent.key")
     }
 
-    /// The key with which an agent that was revoked enrols anew.
+    /// The new key with which a revoked agent re-enrols.
     pub fn next_key(&self) -> PathBuf {
         self.root.join("agent.key.new")
     }
 
-    /// Who the servers are.
+    /// The server list.
     pub fn servers(&self) -> PathBuf {
         self.root.join("servers.json")
     }
 
-    /// The last intent.
+    /// The latest intent.
     pub fn journal(&self) -> PathBuf {
         self.root.join("journal.json")
     }
 
-    /// Ports that were given out.
+    /// The allocated ports.
     pub fn ports(&self) -> PathBuf {
         self.root.join("ports.json")
     }
@@ -77,7 +77,7 @@ impl Layout {
     /// The store socket of `tenant`.
     pub fn socket(&self, tenant: &str) -> PathBuf {
         let mut name = sha256_hex(tenant.as_bytes());
-        name.truncate(SOCKET_HASH);
+        name.truncate(SOCKET_HASH_LEN);
         name.push_str(".sock");
         self.sockets().join(name)
     }
@@ -87,7 +87,7 @@ impl Layout {
         self.root.join("tenants")
     }
 
-    /// Directory of `tenant`, whose id was checked.
+    /// Directory of `tenant`. The caller must have validated the ID.
     pub fn tenant(&self, tenant: &str) -> TenantDir {
         TenantDir {
             root: self.tenants().join(tenant),
@@ -117,22 +117,22 @@ impl TenantDir {
         self.root.join("conf")
     }
 
-    /// Output of processes.
+    /// Process output.
     pub fn log(&self) -> PathBuf {
         self.root.join("log")
     }
 
-    /// Records of processes.
+    /// Process records.
     pub fn run(&self) -> PathBuf {
         self.root.join("run")
     }
 
-    /// HOME of processes.
+    /// `HOME` directory of the processes.
     pub fn home(&self) -> PathBuf {
         self.root.join("home")
     }
 
-    /// All directories that must exist, outermost first.
+    /// All directories that must exist, parents first.
     pub fn all(&self) -> [PathBuf; 6] {
         [
             self.root.clone(),
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sockets_are_short_and_their_own() {
+    fn socket_paths_are_short_and_unique() {
         let layout = Layout::new(Path::new("/d"));
         let (a, b) = (layout.socket("tenant-a"), layout.socket(&"b".repeat(200)));
         assert_ne!(a, b);

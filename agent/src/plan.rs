@@ -1,14 +1,15 @@
-//! The executor's pure core: from what a tenant should be and what it is to the next steps.
+//! Pure reconciliation logic: computes the next steps from a tenant's desired and observed state.
 //!
-//! One tenant at a time: tenants share nothing but the host. The plan is level-based: it looks at the present state
-//! only, so that it does not matter whether the agent just started, was cut off, or missed an intent.
+//! Each tenant is planned separately, because tenants share nothing but the host. Planning is level-triggered. It
+//! depends only on the current state, so it does not matter whether the agent has just started, was disconnected, or
+//! missed an intent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A process of a tenant.
+/// A control plane component of a tenant. Each runs as one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Part {
+pub enum Component {
     /// kube-apiserver.
     ApiServer,
     /// kube-controller-manager.
@@ -19,11 +20,11 @@ pub enum Part {
     Kwok,
 }
 
-impl Part {
-    /// All, in the order in which they are started.
+impl Component {
+    /// All components, in start order.
     pub const ALL: [Self; 4] = [Self::ApiServer, Self::ControllerManager, Self::Scheduler, Self::Kwok];
 
-    /// Name of the program and of its files.
+    /// Returns the name of the binary, which is also used for the component's files.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ApiServer => "kube-apiserver",
@@ -33,12 +34,13 @@ impl Part {
         }
     }
 
-    /// The part whose files have this name.
-    pub fn by_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|part| part.name() == name)
+    /// Returns the component with the given name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|component| component.name() == name)
     }
 
-    /// Clients of the API server are stopped before it: open watches would hold up its end.
+    /// Returns the stop priority; higher ranks stop first. Clients stop before the API server, because their open
+    /// watches would delay its shutdown.
     pub const fn stop_rank(self) -> u8 {
         match self {
             Self::ApiServer => 0,
@@ -47,126 +49,131 @@ impl Part {
     }
 }
 
-/// What a tenant should be.
+/// Desired state of a tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
-    /// Host epoch for calls to the store.
+pub struct DesiredState {
+    /// Host epoch for requests to the store.
     pub epoch: u64,
-    /// Digest of the files that must be there.
+    /// Digest of the required files.
     pub files: String,
-    /// Digest of what each process runs.
-    pub parts: BTreeMap<Part, String>,
+    /// Digest of each component's process spec.
+    pub components: BTreeMap<Component, String>,
 }
 
-/// One process of a tenant.
+/// State of one component.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PartState {
-    /// It runs what this digest says.
+pub enum ComponentState {
+    /// The process is running the spec with this digest.
     Running(String),
-    /// It ended; not to be started before this time.
+    /// The process has exited and must not be restarted before this monotonic time.
     Backoff(Duration),
 }
 
-/// What a tenant is. A part that is not named does not run.
+/// Observed state of a tenant. A component that is not listed is not running.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Observed {
-    /// Digest of the files that are there.
+pub struct ObservedState {
+    /// Digest of the files on disk.
     pub files: Option<String>,
-    /// Host epoch that the store socket passes on, when the socket is open.
+    /// Host epoch that the store socket sends, if the socket is open.
     pub socket: Option<u64>,
-    /// Processes.
-    pub parts: BTreeMap<Part, PartState>,
-    /// Whether the API server serves requests (`/readyz` is good).
+    /// State of each component.
+    pub components: BTreeMap<Component, ComponentState>,
+    /// True if the API server passes `/readyz`.
     pub serving: bool,
-    /// Whether the tenant's directory is gone.
+    /// True if the tenant's directory has been removed.
     pub removed: bool,
 }
 
-/// One effect.
+/// A single reconciliation action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Bring files in line.
+    /// Write the required files.
     WriteFiles,
-    /// Open the store socket, or let it pass on another epoch.
+    /// Open the store socket, or update its host epoch.
     OpenSocket(u64),
     /// Start a process.
-    Start(Part),
-    /// Stop processes and wait for their end.
-    Stop(Vec<Part>),
+    Start(Component),
+    /// Stop processes and wait for them to exit.
+    Stop(Vec<Component>),
     /// Close the store socket.
     CloseSocket,
-    /// Remove the tenant's directory and give its ports back.
+    /// Remove the tenant's directory and release its ports.
     Remove,
 }
 
-/// What to do now, and when to look again if nothing else happens.
+/// The steps to run now, and the time of the next reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// In this order; look again afterwards.
+    /// Steps to run in order. Plan again afterwards.
     pub steps: Vec<Step>,
-    /// Time (monotonic) at which something is due.
-    pub wake: Option<Duration>,
+    /// Monotonic time at which the earliest backoff expires.
+    pub wake_at: Option<Duration>,
 }
 
-/// The next steps for one tenant. `wanted` is nothing when the tenant should not be on this host.
-pub fn plan(wanted: Option<&Wanted>, observed: &Observed, now: Duration) -> Plan {
-    match wanted {
-        Some(wanted) => towards(wanted, observed, now),
-        None => away(observed),
+/// Computes the next steps for one tenant. `desired` is `None` if the tenant should not run on this host.
+pub fn plan(desired: Option<&DesiredState>, observed: &ObservedState, now: Duration) -> Plan {
+    match desired {
+        Some(desired) => plan_convergence(desired, observed, now),
+        None => plan_removal(observed),
     }
 }
 
-fn running(observed: &Observed) -> impl Iterator<Item = (Part, &str)> {
-    observed.parts.iter().filter_map(|(part, state)| match state {
-        PartState::Running(spec) => Some((*part, spec.as_str())),
-        PartState::Backoff(_) => None,
+fn running(observed: &ObservedState) -> impl Iterator<Item = (Component, &str)> {
+    observed.components.iter().filter_map(|(component, state)| match state {
+        ComponentState::Running(spec) => Some((*component, spec.as_str())),
+        ComponentState::Backoff(_) => None,
     })
 }
 
-fn away(observed: &Observed) -> Plan {
-    let stop: Vec<Part> = running(observed).map(|(part, _)| part).collect();
+fn plan_removal(observed: &ObservedState) -> Plan {
+    let stop: Vec<Component> = running(observed).map(|(component, _)| component).collect();
     let steps = if !stop.is_empty() {
         vec![Step::Stop(stop)]
     } else if observed.socket.is_some() {
-        // Only now: a process that stops still finishes its writes.
+        // Close the socket only now, because a stopping process still finishes its writes.
         vec![Step::CloseSocket]
     } else if !observed.removed {
         vec![Step::Remove]
     } else {
         Vec::new()
     };
-    Plan { steps, wake: None }
+    Plan { steps, wake_at: None }
 }
 
-fn towards(wanted: &Wanted, observed: &Observed, now: Duration) -> Plan {
-    // Outdated processes go before the files change under them.
-    let outdated = running(observed).filter(|(part, spec)| wanted.parts.get(part).is_none_or(|wanted| wanted != spec));
-    let outdated: Vec<Part> = outdated.map(|(part, _)| part).collect();
+fn plan_convergence(desired: &DesiredState, observed: &ObservedState, now: Duration) -> Plan {
+    // Stop outdated processes before their files change.
+    let outdated = running(observed)
+        .filter(|(component, spec)| desired.components.get(component).is_none_or(|desired| desired != spec));
+    let outdated: Vec<Component> = outdated.map(|(component, _)| component).collect();
     if !outdated.is_empty() {
         return Plan {
             steps: vec![Step::Stop(outdated)],
-            wake: None,
+            wake_at: None,
         };
     }
     let mut plan = Plan::default();
-    if observed.files.as_ref() != Some(&wanted.files) {
+    if observed.files.as_ref() != Some(&desired.files) {
         plan.steps.push(Step::WriteFiles);
     }
-    if observed.socket != Some(wanted.epoch) {
-        plan.steps.push(Step::OpenSocket(wanted.epoch));
+    if observed.socket != Some(desired.epoch) {
+        plan.steps.push(Step::OpenSocket(desired.epoch));
     }
-    let api_runs = matches!(observed.parts.get(&Part::ApiServer), Some(PartState::Running(_)));
-    for part in wanted.parts.keys().copied() {
-        let due = match observed.parts.get(&part) {
-            Some(PartState::Running(_)) => continue,
-            Some(PartState::Backoff(until)) => *until,
+    let api_server_running = matches!(
+        observed.components.get(&Component::ApiServer),
+        Some(ComponentState::Running(_))
+    );
+    for component in desired.components.keys().copied() {
+        let due = match observed.components.get(&component) {
+            Some(ComponentState::Running(_)) => continue,
+            Some(ComponentState::Backoff(until)) => *until,
             None => Duration::ZERO,
         };
         if due > now {
-            plan.wake = Some(plan.wake.map_or(due, |wake| wake.min(due)));
-        } else if part == Part::ApiServer || (api_runs && observed.serving) {
-            // Its clients would only wait, take the processor from it, and give up after ten seconds.
-            plan.steps.push(Step::Start(part));
+            plan.wake_at = Some(plan.wake_at.map_or(due, |wake_at| wake_at.min(due)));
+        } else if component == Component::ApiServer || (api_server_running && observed.serving) {
+            // Clients start only once the API server is ready. Otherwise they would compete with it for CPU and give up
+            // after ten seconds.
+            plan.steps.push(Step::Start(component));
         }
     }
     plan
@@ -178,118 +185,127 @@ mod tests {
 
     const NOW: Duration = Duration::from_secs(100);
 
-    fn wanted(parts: &[Part]) -> Wanted {
-        let parts = parts.iter().map(|part| (*part, "v1".to_owned())).collect();
-        Wanted {
+    fn desired(components: &[Component]) -> DesiredState {
+        let components = components
+            .iter()
+            .map(|component| (*component, "v1".to_owned()))
+            .collect();
+        DesiredState {
             epoch: 7,
             files: "f1".into(),
-            parts,
+            components,
         }
     }
 
-    fn observed(parts: &[(Part, PartState)]) -> Observed {
-        Observed {
+    fn observed(components: &[(Component, ComponentState)]) -> ObservedState {
+        ObservedState {
             files: Some("f1".into()),
             socket: Some(7),
-            parts: parts.iter().cloned().collect(),
+            components: components.iter().cloned().collect(),
             serving: true,
             removed: false,
         }
     }
 
-    fn runs(spec: &str) -> PartState {
-        PartState::Running(spec.into())
+    fn running_state(spec: &str) -> ComponentState {
+        ComponentState::Running(spec.into())
     }
 
     struct Case {
         name: &'static str,
-        wanted: Wanted,
-        observed: Observed,
+        desired: DesiredState,
+        observed: ObservedState,
         steps: Vec<Step>,
-        wake: Option<Duration>,
+        wake_at: Option<Duration>,
     }
 
-    fn case(name: &'static str, wanted: Wanted, observed: Observed, steps: Vec<Step>, wake: Option<Duration>) -> Case {
+    fn case(
+        name: &'static str,
+        desired: DesiredState,
+        observed: ObservedState,
+        steps: Vec<Step>,
+        wake_at: Option<Duration>,
+    ) -> Case {
         Case {
             name,
-            wanted,
+            desired,
             observed,
             steps,
-            wake,
+            wake_at,
         }
     }
 
     fn check(cases: Vec<Case>) {
         for Case {
             name,
-            wanted,
+            desired,
             observed,
             steps,
-            wake,
+            wake_at,
         } in cases
         {
-            assert_eq!(plan(Some(&wanted), &observed, NOW), Plan { steps, wake }, "{name}");
+            assert_eq!(plan(Some(&desired), &observed, NOW), Plan { steps, wake_at }, "{name}");
         }
     }
 
-    use Part::{ApiServer, ControllerManager, Kwok, Scheduler};
+    use Component::{ApiServer, ControllerManager, Kwok, Scheduler};
 
     #[test]
-    fn towards_a_tenant() {
-        let most = [ApiServer, ControllerManager, Scheduler];
+    fn plan_starts_components_in_order() {
+        let core_components = [ApiServer, ControllerManager, Scheduler];
         let later = NOW + Duration::from_secs(3);
         let soon = NOW + Duration::from_secs(1);
-        let ends = |until| PartState::Backoff(until);
+        let backoff = |until| ComponentState::Backoff(until);
         check(vec![
             case(
                 "a new tenant",
-                wanted(&most),
-                Observed::default(),
+                desired(&core_components),
+                ObservedState::default(),
                 vec![Step::WriteFiles, Step::OpenSocket(7), Step::Start(ApiServer)],
                 None,
             ),
             case(
-                "the API server does not serve yet",
-                wanted(&most),
-                Observed {
+                "the API server is not ready yet",
+                desired(&core_components),
+                ObservedState {
                     serving: false,
-                    ..observed(&[(ApiServer, runs("v1"))])
+                    ..observed(&[(ApiServer, running_state("v1"))])
                 },
                 vec![],
                 None,
             ),
             case(
-                "it serves",
-                wanted(&most),
-                observed(&[(ApiServer, runs("v1"))]),
+                "the API server is ready",
+                desired(&core_components),
+                observed(&[(ApiServer, running_state("v1"))]),
                 vec![Step::Start(ControllerManager), Step::Start(Scheduler)],
                 None,
             ),
             case(
-                "all runs",
-                wanted(&[ApiServer]),
-                observed(&[(ApiServer, runs("v1"))]),
+                "everything is running",
+                desired(&[ApiServer]),
+                observed(&[(ApiServer, running_state("v1"))]),
                 vec![],
                 None,
             ),
             case(
-                "ended processes wait for their time, the earliest counts",
-                wanted(&most),
+                "exited processes back off, and the earliest expiry is the wake time",
+                desired(&core_components),
                 observed(&[
-                    (ApiServer, runs("v1")),
-                    (ControllerManager, ends(later)),
-                    (Scheduler, ends(soon)),
+                    (ApiServer, running_state("v1")),
+                    (ControllerManager, backoff(later)),
+                    (Scheduler, backoff(soon)),
                 ]),
                 vec![],
                 Some(soon),
             ),
             case(
-                "their time has come",
-                wanted(&most),
+                "the backoff has expired",
+                desired(&core_components),
                 observed(&[
-                    (ApiServer, ends(NOW)),
-                    (ControllerManager, runs("v1")),
-                    (Scheduler, runs("v1")),
+                    (ApiServer, backoff(NOW)),
+                    (ControllerManager, running_state("v1")),
+                    (Scheduler, running_state("v1")),
                 ]),
                 vec![Step::Start(ApiServer)],
                 None,
@@ -298,31 +314,31 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_a_tenant() {
+    fn plan_applies_changes_to_a_running_tenant() {
         check(vec![
             case(
                 "nodes are no longer wanted",
-                wanted(&[ApiServer]),
-                observed(&[(ApiServer, runs("v1")), (Kwok, runs("v1"))]),
+                desired(&[ApiServer]),
+                observed(&[(ApiServer, running_state("v1")), (Kwok, running_state("v1"))]),
                 vec![Step::Stop(vec![Kwok])],
                 None,
             ),
             case(
                 "a new version: stop first, then files, then start",
-                wanted(&[ApiServer]),
-                Observed {
+                desired(&[ApiServer]),
+                ObservedState {
                     files: None,
-                    ..observed(&[(ApiServer, runs("v0"))])
+                    ..observed(&[(ApiServer, running_state("v0"))])
                 },
                 vec![Step::Stop(vec![ApiServer])],
                 None,
             ),
             case(
                 "another epoch restarts nothing",
-                wanted(&[ApiServer]),
-                Observed {
+                desired(&[ApiServer]),
+                ObservedState {
                     socket: Some(6),
-                    ..observed(&[(ApiServer, runs("v1"))])
+                    ..observed(&[(ApiServer, running_state("v1"))])
                 },
                 vec![Step::OpenSocket(7)],
                 None,
@@ -331,15 +347,15 @@ mod tests {
     }
 
     #[test]
-    fn away_from_a_tenant() {
+    fn plan_removes_an_unassigned_tenant() {
         let mut now = observed(&[
-            (Part::ApiServer, runs("v1")),
-            (Part::Kwok, runs("v1")),
-            (Part::Scheduler, PartState::Backoff(NOW)),
+            (Component::ApiServer, running_state("v1")),
+            (Component::Kwok, running_state("v1")),
+            (Component::Scheduler, ComponentState::Backoff(NOW)),
         ]);
-        let step = |observed: &Observed| plan(None, observed, NOW).steps;
-        assert_eq!(step(&now), [Step::Stop(vec![Part::ApiServer, Part::Kwok])]);
-        now.parts.clear();
+        let step = |observed: &ObservedState| plan(None, observed, NOW).steps;
+        assert_eq!(step(&now), [Step::Stop(vec![Component::ApiServer, Component::Kwok])]);
+        now.components.clear();
         assert_eq!(step(&now), [Step::CloseSocket]);
         now.socket = None;
         assert_eq!(step(&now), [Step::Remove]);
@@ -348,32 +364,32 @@ mod tests {
     }
 
     #[test]
-    fn carrying_out_plans_always_ends() {
-        let want = wanted(&Part::ALL);
-        let mut now = Observed {
+    fn executing_plans_converges() {
+        let desired_state = desired(&Component::ALL);
+        let mut now = ObservedState {
             serving: true,
-            ..Observed::default()
+            ..ObservedState::default()
         };
-        for (wanted, rounds) in [(Some(&want), 3), (None, 4)] {
+        for (desired, rounds) in [(Some(&desired_state), 3), (None, 4)] {
             for _ in 0..rounds {
-                for step in plan(wanted, &now, NOW).steps {
-                    apply(&mut now, step, &want);
+                for step in plan(desired, &now, NOW).steps {
+                    apply(&mut now, step, &desired_state);
                 }
             }
-            assert_eq!(plan(wanted, &now, NOW), Plan::default());
+            assert_eq!(plan(desired, &now, NOW), Plan::default());
         }
-        assert!(now.removed && now.parts.is_empty());
+        assert!(now.removed && now.components.is_empty());
     }
 
-    fn apply(now: &mut Observed, step: Step, want: &Wanted) {
+    fn apply(now: &mut ObservedState, step: Step, desired_state: &DesiredState) {
         match step {
-            Step::WriteFiles => now.files = Some(want.files.clone()),
+            Step::WriteFiles => now.files = Some(desired_state.files.clone()),
             Step::OpenSocket(epoch) => now.socket = Some(epoch),
-            Step::Start(part) => {
-                now.parts.insert(part, runs("v1"));
+            Step::Start(component) => {
+                now.components.insert(component, running_state("v1"));
             }
-            Step::Stop(parts) => parts.iter().for_each(|part| {
-                now.parts.remove(part);
+            Step::Stop(components) => components.iter().for_each(|component| {
+                now.components.remove(component);
             }),
             Step::CloseSocket => now.socket = None,
             Step::Remove => now.removed = true,
@@ -381,10 +397,10 @@ mod tests {
     }
 
     #[test]
-    fn names_lead_back_to_parts() {
-        for part in Part::ALL {
-            assert_eq!(Part::by_name(part.name()), Some(part));
+    fn component_names_round_trip() {
+        for component in Component::ALL {
+            assert_eq!(Component::from_name(component.name()), Some(component));
         }
-        assert_eq!(Part::by_name("etcd"), None);
+        assert_eq!(Component::from_name("etcd"), None);
     }
 }

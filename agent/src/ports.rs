@@ -1,4 +1,4 @@
-//! Ports of tenants' processes, remembered so that a restart keeps them.
+//! Port allocation for tenant processes. Allocations are persisted, so they survive a restart.
 
 use crate::config::PortRange;
 use crate::error::AgentError;
@@ -8,90 +8,106 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Who got which port. The key is `<tenant>/<use>`.
+/// Persistent port allocator. Allocations are keyed by `<tenant>/<usage>`.
 #[derive(Debug)]
-pub struct PortBook {
+pub struct PortAllocator {
     path: PathBuf,
     address: IpAddr,
     range: PortRange,
-    given: Mutex<BTreeMap<String, u16>>,
+    allocated: Mutex<BTreeMap<String, u16>>,
 }
 
-impl PortBook {
-    /// Reads the book at `path`.
+impl PortAllocator {
+    /// Loads the allocations from `path`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file is unreadable or corrupt.
     pub fn open(path: PathBuf, address: IpAddr, range: PortRange) -> Result<Self, AgentError> {
-        let given = match files::read_optional(&path)? {
+        let allocated = match files::read_optional(&path)? {
             None => BTreeMap::new(),
-            Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| AgentError::Damaged {
+            Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| AgentError::Corrupt {
                 path: path.clone(),
-                fault: error.to_string(),
-                loss: "tenants get other ports and restart",
+                reason: error.to_string(),
+                consequence: "tenants get new ports and restart",
             })?,
         };
         Ok(Self {
             path,
             address,
             range,
-            given: Mutex::new(given),
+            allocated: Mutex::new(allocated),
         })
     }
 
-    /// Address that the ports are for.
+    /// Returns the address on which ports are allocated.
     pub fn address(&self) -> IpAddr {
         self.address
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, u16>> {
-        self.given.lock().unwrap_or_else(PoisonError::into_inner)
+        self.allocated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The port of `tenant` for `usage`; a new one at the first call.
+    /// Returns the port of `tenant` for `usage`, allocating one on the first call.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if no port is free or the allocation cannot be persisted.
     pub fn get(&self, tenant: &str, usage: &str) -> Result<u16, AgentError> {
-        let mut given = self.lock();
+        let mut allocated = self.lock();
         let key = format!("{tenant}/{usage}");
-        match given.get(&key) {
+        match allocated.get(&key) {
             Some(&port) => Ok(port),
-            None => self.assign(&mut given, key),
+            None => self.assign(&mut allocated, key),
         }
     }
 
-    /// Another port instead of the one that `tenant` has for `usage`, because something else listens on it.
+    /// Allocates a different port to `tenant` for `usage`. Use it when another process listens on the current one.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if no port is free or the allocation cannot be persisted.
     pub fn replace(&self, tenant: &str, usage: &str) -> Result<u16, AgentError> {
         self.assign(&mut self.lock(), format!("{tenant}/{usage}"))
     }
 
-    /// Takes back all ports of `tenant`.
+    /// Releases all ports of `tenant`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the change cannot be persisted.
     pub fn release(&self, tenant: &str) -> Result<(), AgentError> {
-        let mut given = self.lock();
+        let mut allocated = self.lock();
         let prefix = format!("{tenant}/");
-        let before = given.len();
-        given.retain(|key, _| !key.starts_with(&prefix));
-        if given.len() == before {
+        let before = allocated.len();
+        allocated.retain(|key, _| !key.starts_with(&prefix));
+        if allocated.len() == before {
             Ok(())
         } else {
-            self.save(&given)
+            self.save(&allocated)
         }
     }
 
-    /// Whether `port` can be listened on right now.
+    /// Returns true if `port` can currently be bound.
     pub fn is_free(&self, port: u16) -> bool {
         TcpListener::bind(SocketAddr::new(self.address, port)).is_ok()
     }
 
-    fn assign(&self, given: &mut BTreeMap<String, u16>, key: String) -> Result<u16, AgentError> {
-        let taken: BTreeSet<u16> = given.values().copied().collect();
+    fn assign(&self, allocated: &mut BTreeMap<String, u16>, key: String) -> Result<u16, AgentError> {
+        let taken: BTreeSet<u16> = allocated.values().copied().collect();
         let PortRange { first, last } = self.range;
         let port = (first..=last).find(|port| !taken.contains(port) && self.is_free(*port));
-        let port = port.ok_or(AgentError::NoPort { first, last })?;
-        given.insert(key, port);
-        self.save(given)?;
+        let port = port.ok_or(AgentError::PortsExhausted { first, last })?;
+        allocated.insert(key, port);
+        self.save(allocated)?;
         Ok(port)
     }
 
-    fn save(&self, given: &BTreeMap<String, u16>) -> Result<(), AgentError> {
-        let text = serde_json::to_vec_pretty(given).map_err(|error| AgentError::Malformed {
-            what: "port book",
-            fault: error.to_string(),
+    fn save(&self, allocated: &BTreeMap<String, u16>) -> Result<(), AgentError> {
+        let text = serde_json::to_vec_pretty(allocated).map_err(|error| AgentError::Malformed {
+            what: "port allocations",
+            reason: error.to_string(),
         })?;
         files::write_atomic(&self.path, &text)
     }
@@ -103,30 +119,33 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[test]
-    fn ports_are_kept_unique_and_free() {
+    fn allocated_ports_are_persistent_unique_and_free() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ports.json");
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        // A port that something else uses, and a few above it.
+        // A range that starts with a port that is already in use.
         let busy = TcpListener::bind((address, 0)).unwrap();
         let first = busy.local_addr().unwrap().port();
         let range = PortRange {
             first,
             last: first.saturating_add(200),
         };
-        let open = || PortBook::open(path.clone(), address, range).unwrap();
-        let book = open();
-        let a = book.get("a", "api").unwrap();
-        let b = book.get("b", "api").unwrap();
+        let open = || PortAllocator::open(path.clone(), address, range).unwrap();
+        let allocator = open();
+        let a = allocator.get("a", "api").unwrap();
+        let b = allocator.get("b", "api").unwrap();
         assert!(a != b && a != first && b != first);
         assert_eq!(open().get("a", "api").unwrap(), a, "kept over a restart");
-        let other = book.replace("a", "api").unwrap();
+        let other = allocator.replace("a", "api").unwrap();
         assert_ne!(other, a);
-        assert_eq!(book.get("a", "api").unwrap(), other);
-        book.release("a").unwrap();
+        assert_eq!(allocator.get("a", "api").unwrap(), other);
+        allocator.release("a").unwrap();
         assert_eq!(open().get("b", "api").unwrap(), b);
-        assert!(!book.is_free(first));
-        let none = PortBook::open(dir.path().join("x"), address, PortRange { first, last: first }).unwrap();
-        assert!(matches!(none.get("a", "api"), Err(AgentError::NoPort { .. })));
+        assert!(!allocator.is_free(first));
+        let exhausted = PortAllocator::open(dir.path().join("x"), address, PortRange { first, last: first }).unwrap();
+        assert!(matches!(
+            exhausted.get("a", "api"),
+            Err(AgentError::PortsExhausted { .. })
+        ));
     }
 }

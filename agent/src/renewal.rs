@@ -1,25 +1,27 @@
-//! What an agent does that was revoked: it says so, with the remedy, and enrols anew as soon as there is a new token.
+//! Re-enrolment after revocation. A revoked agent logs the remedy and enrols again as soon as a new token is available.
 //!
-//! Its tenants' processes go on meanwhile, without their store; whoever revoked it decides what becomes of them.
+//! Tenant processes keep running meanwhile, without access to their store. The administrator who revoked the agent
+//! decides what happens to them.
 
 use crate::config::AgentConfig;
-use crate::identity::enrol_anew;
+use crate::identity::re_enrol;
 use crate::servers::KnownServers;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Dialer, EnrolmentToken, Settings};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A server that has not heard yet of an agent that just enrolled refuses it for a moment.
-const CREDIBLE: Duration = Duration::from_secs(1);
-/// Between two looks for a new token.
-const LOOK: Duration = Duration::from_secs(1);
+/// Time that a rejection must persist before it is treated as a revocation. A server that has not yet seen a new
+/// enrolment briefly rejects the agent.
+const REVOCATION_GRACE: Duration = Duration::from_secs(1);
+/// Interval between checks for a new token.
+const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Watches over the agent's right to connect.
-pub(crate) struct Renewal {
+/// Task that detects revocation and re-enrols the agent.
+pub(crate) struct ReEnrolment {
     pub(crate) config: AgentConfig,
     pub(crate) settings: Settings,
     pub(crate) clock: SharedClock,
@@ -27,73 +29,82 @@ pub(crate) struct Renewal {
     pub(crate) dialer: Dialer,
 }
 
-impl Renewal {
-    /// Goes on for as long as the dialer does.
+impl ReEnrolment {
+    /// Runs for as long as the dialer exists.
     pub(crate) async fn run(self) {
         let mut revoked = self.dialer.revoked();
-        // Tokens that no server took.
-        let mut spent = BTreeSet::new();
+        // IDs of tokens that have already been used or rejected.
+        let mut tried_tokens = BTreeSet::new();
         while revoked.wait_for(|revoked| *revoked).await.is_ok() {
-            if self.passes(&mut revoked, CREDIBLE).await {
+            if self.accepted_within(&mut revoked, REVOCATION_GRACE).await {
                 continue;
             }
-            tracing::error!("{}", remedy(&self.config));
+            tracing::error!("{}", revocation_message(&self.config));
             loop {
-                self.try_anew(&mut spent).await;
-                if self.passes(&mut revoked, LOOK).await {
+                self.try_re_enrol(&mut tried_tokens).await;
+                if self.accepted_within(&mut revoked, TOKEN_POLL_INTERVAL).await {
                     break;
                 }
             }
-            tracing::info!(cluster = self.config.cluster, "the servers take this agent again");
+            tracing::info!(cluster = self.config.cluster, "the servers accept this agent again");
         }
     }
 
-    /// Whether a server takes the agent within `limit`.
-    async fn passes(&self, revoked: &mut watch::Receiver<bool>, limit: Duration) -> bool {
-        let good = async { revoked.wait_for(|revoked| !*revoked).await.map(|_good| ()) };
-        timeout(self.clock.as_ref(), limit, good).await.is_ok()
+    /// Returns true if a server accepts the agent within `limit`.
+    async fn accepted_within(&self, revoked: &mut watch::Receiver<bool>, limit: Duration) -> bool {
+        let accepted = async { revoked.wait_for(|revoked| !*revoked).await.map(|_good| ()) };
+        timeout(self.clock.as_ref(), limit, accepted).await.is_ok()
     }
 
-    /// Enrols by the token in the configured file, if there is one that was not tried yet.
-    async fn try_anew(&self, spent: &mut BTreeSet<String>) {
+    /// Enrols with the token in the configured file, unless that token has already been tried.
+    async fn try_re_enrol(&self, tried_tokens: &mut BTreeSet<String>) {
         let file = self.config.enrolment_token_file.as_ref();
         let text = file.and_then(|file| std::fs::read_to_string(file).ok());
         let Some(token) = text.and_then(|text| EnrolmentToken::parse(&text).ok()) else {
             return;
         };
-        if spent.contains(token.id()) {
+        if tried_tokens.contains(token.id()) {
             return;
         }
-        let servers = self.servers.now().all;
-        let enrolled = enrol_anew(&self.config, &token, &servers, &self.settings, &self.clock).await;
+        let servers = self.servers.current().all;
+        let enrolled = re_enrol(&self.config, &token, &servers, &self.settings, &self.clock).await;
         let renewed = match enrolled {
-            Ok(credentials) => self.dialer.renew(&credentials).map_err(|error| chain(&error)),
-            // Nobody could be asked, or the answer was lost: the same token is shown again.
+            Ok(credentials) => self.dialer.renew(&credentials).map_err(|error| error_chain(&error)),
+            // No server was reachable or the response was lost, so retry with the same token.
             Err(error) if error.retryable() => {
-                tracing::warn!(token = token.id(), error = chain(&error), "enrolment failed; trying on");
+                tracing::warn!(
+                    token = token.id(),
+                    error = error_chain(&error),
+                    "enrolment failed; retrying"
+                );
                 return;
             }
-            Err(error) => Err(chain(&error)),
+            Err(error) => Err(error_chain(&error)),
         };
-        spent.insert(token.id().to_owned());
+        tried_tokens.insert(token.id().to_owned());
         match renewed {
-            Ok(()) => tracing::info!(cluster = self.config.cluster, token = token.id(), "enrolled anew"),
-            Err(error) => tracing::error!(token = token.id(), error, "this token does not help; make a new one"),
+            Ok(()) => tracing::info!(cluster = self.config.cluster, token = token.id(), "re-enrolled"),
+            Err(error) => tracing::error!(
+                token = token.id(),
+                error,
+                "re-enrolment with this token failed; create a new one"
+            ),
         }
     }
 }
 
-/// What happened, and what to do.
-fn remedy(config: &AgentConfig) -> String {
+/// Returns a message that explains the revocation and how to recover.
+fn revocation_message(config: &AgentConfig) -> String {
     let cluster = &config.cluster;
-    let put = match &config.enrolment_token_file {
+    let instruction = match &config.enrolment_token_file {
         Some(file) => format!("`hanse agent token create --cluster {cluster}` into {}", file.display()),
         None => format!(
-            "`hanse agent token create --cluster {cluster}` into a file, name that in enrolment_token_file and start the agent again"
+            "`hanse agent token create --cluster {cluster}` into a file, set enrolment_token_file to that file and \
+             restart the agent"
         ),
     };
     format!(
         "the servers refuse this agent: it was revoked, or another agent of cluster {cluster} has enrolled since. To bring it back, \
-         put the output of {put}"
+         put the output of {instruction}"
     )
 }

@@ -1,127 +1,136 @@
-//! Whom the agent is connected to: the servers of its configuration at first, and from then on those that any of them names.
+//! The agent's server list. It starts with the configured servers and is then replaced by the lists that servers send.
 //!
-//! The last list is kept on disk, so that an agent finds its way back when all that its configuration names are gone. A server that
-//! is named still has to show a certificate of the system's authority with that name: a list leads to no stranger.
+//! The latest list is persisted, so the agent can reconnect even if all configured servers are gone. A listed server
+//! must still present a certificate for its name from the installation's CA, so a list cannot direct the agent to an
+//! untrusted host.
 
 use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::files;
 use bytes::Bytes;
-use hanse_api::members::{Kept, Members, Place, SERVERS_MAX};
-use hanse_runtime::supervisor::chain;
+use hanse_api::members::{MAX_SERVERS, Members, SavedMembers, ServerEndpoint};
+use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Dialer, ServerAddress, Servers};
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// What the agent knows of the servers.
+/// The agent's current server list.
 #[derive(Debug)]
 pub struct KnownServers {
     path: PathBuf,
     region: String,
     state: Mutex<State>,
-    news: Notify,
+    changed: Notify,
 }
 
 #[derive(Debug)]
 struct State {
-    kept: Kept,
-    now: Vec<Place>,
+    persisted: SavedMembers,
+    current: Vec<ServerEndpoint>,
 }
 
 impl KnownServers {
-    /// Reads what was kept at `path`. A damaged file is as none: the configuration is there, too.
+    /// Loads the persisted list from `path`. A corrupt file is ignored in favour of the configured servers.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file exists but cannot be read.
     pub fn open(path: PathBuf, config: &AgentConfig) -> Result<Self, AgentError> {
-        let mut kept = match files::read_optional(&path)? {
-            None => Kept::default(),
+        let mut persisted = match files::read_optional(&path)? {
+            None => SavedMembers::default(),
             Some(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(path = %path.display(), %error, "the list of servers is damaged; those of the configuration are asked");
-                Kept::default()
+                tracing::warn!(path = %path.display(), %error, "the persisted server list is corrupt; using the configured servers");
+                SavedMembers::default()
             }),
         };
-        let configured = config.servers_by_preference().into_iter().map(|server| Place {
+        let configured = config.servers_by_preference().into_iter().map(|server| ServerEndpoint {
             name: server.name.clone(),
             region: server.region.clone(),
             tunnel: server.address.to_string(),
             gateway: String::new(),
         });
-        let now = kept.begin(configured.collect());
+        let current = persisted.initial_servers(configured.collect());
         Ok(Self {
             path,
             region: config.region.clone(),
-            state: Mutex::new(State { kept, now }),
-            news: Notify::new(),
+            state: Mutex::new(State { persisted, current }),
+            changed: Notify::new(),
         })
     }
 
-    /// Whom to connect to now, those of the agent's own region first.
-    pub fn now(&self) -> Servers {
+    /// Returns the servers to connect to, with those in the agent's region first.
+    pub fn current(&self) -> Servers {
         let state = self.state.lock();
-        choose(&state.now, &self.region, &state.kept.members.refused_keys)
+        select_servers(&state.current, &self.region, &state.persisted.members.refused_keys)
     }
 
-    /// Takes in what `server` says of the servers.
-    pub fn take(&self, server: &str, members: &Bytes) {
+    /// Applies a server list received from `server`.
+    pub fn update(&self, server: &str, members: &Bytes) {
         let members: Members = match serde_json::from_slice(members) {
             Ok(members) => members,
             Err(error) => {
-                tracing::warn!(server, %error, "a list of servers cannot be read");
+                tracing::warn!(server, %error, "failed to parse a server list");
                 return;
             }
         };
         let mut state = self.state.lock();
-        let before = state.kept.members.clone();
-        if !state.kept.take(members) {
+        let before = state.persisted.members.clone();
+        if !state.persisted.update(members) {
             return;
         }
-        let State { kept, now } = &mut *state;
-        if before != kept.members || *now != kept.members.servers {
-            now.clone_from(&kept.members.servers);
-            self.news.notify_one();
+        let State { persisted, current } = &mut *state;
+        if before != persisted.members || *current != persisted.members.servers {
+            current.clone_from(&persisted.members.servers);
+            self.changed.notify_one();
         }
     }
 
-    /// Keeps what comes in, and has `dialer` follow it, until `stop`.
+    /// Persists each change of the list and passes it to `dialer`, until `stop` is cancelled.
     pub async fn follow(&self, dialer: Dialer, stop: CancellationToken) {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.news.notified() => {}
+                () = self.changed.notified() => {}
             }
-            let kept = serde_json::to_vec(&self.state.lock().kept);
-            let written = kept
-                .map_err(|error| error.to_string())
-                .and_then(|kept| files::write_if_changed(&self.path, &kept).map_err(|error| chain(&error)));
+            let persisted = serde_json::to_vec(&self.state.lock().persisted);
+            let written = persisted.map_err(|error| error.to_string()).and_then(|persisted| {
+                files::write_if_changed(&self.path, &persisted).map_err(|error| error_chain(&error))
+            });
             if let Err(error) = written {
                 tracing::error!(
                     error,
-                    "the list of servers cannot be kept; after a restart an older one counts"
+                    "failed to persist the server list; an older list will be used after a restart"
                 );
             }
-            let servers = self.now();
+            let servers = self.current();
             let names: Vec<&str> = servers.all.iter().map(|server| server.name.as_str()).collect();
-            tracing::info!(servers = ?names, "the servers are told");
-            if let Err(error) = dialer.follow(servers) {
-                tracing::error!(%error, "the list of servers is of no use");
+            tracing::info!(servers = ?names, "updated the server list");
+            if let Err(error) = dialer.set_servers(servers) {
+                tracing::error!(%error, "the server list is unusable");
             }
         }
     }
 }
 
-/// As many as an agent connects to, those of `region` first, which are preferred. Pure.
-fn choose(places: &[Place], region: &str, refused_keys: &[String]) -> Servers {
-    let mut usable: Vec<&Place> = places.iter().filter(|place| !place.tunnel.is_empty()).collect();
-    usable.sort_by_key(|place| place.region != region);
-    usable.truncate(SERVERS_MAX);
-    let own = usable.iter().filter(|place| place.region == region);
+/// Selects up to the maximum number of servers that an agent dials. Servers in `region` are listed first and marked as
+/// preferred.
+fn select_servers(endpoints: &[ServerEndpoint], region: &str, refused_keys: &[String]) -> Servers {
+    let mut usable: Vec<&ServerEndpoint> = endpoints
+        .iter()
+        .filter(|endpoint| !endpoint.tunnel.is_empty())
+        .collect();
+    usable.sort_by_key(|endpoint| endpoint.region != region);
+    usable.truncate(MAX_SERVERS);
+    let local = usable.iter().filter(|endpoint| endpoint.region == region);
     Servers {
-        preferred: own.map(|place| place.name.clone()).collect(),
+        preferred: local.map(|endpoint| endpoint.name.clone()).collect(),
         all: usable
             .iter()
-            .map(|place| ServerAddress {
-                name: place.name.clone(),
-                address: place.tunnel.clone(),
+            .map(|endpoint| ServerAddress {
+                name: endpoint.name.clone(),
+                address: endpoint.tunnel.clone(),
             })
             .collect(),
         refused_keys: refused_keys.iter().cloned().collect(),
@@ -134,57 +143,57 @@ mod tests {
     use hanse_runtime::config::parse_text;
     use std::path::Path;
 
-    fn place(name: &str, region: &str) -> Place {
-        Place {
+    fn endpoint(name: &str, region: &str) -> ServerEndpoint {
+        ServerEndpoint {
             name: name.to_owned(),
             region: region.to_owned(),
             tunnel: format!("{name}:8445"),
-            ..Place::default()
+            ..ServerEndpoint::default()
         }
     }
 
     #[test]
-    fn servers_of_the_own_region_come_first_and_no_more_than_can_be_dialed() {
-        let mut places = vec![
-            place("us-1", "us"),
-            place("eu-1", "eu"),
-            Place::default(),
-            place("eu-2", "eu"),
+    fn local_servers_come_first_and_the_list_is_capped() {
+        let mut endpoints = vec![
+            endpoint("us-1", "us"),
+            endpoint("eu-1", "eu"),
+            ServerEndpoint::default(),
+            endpoint("eu-2", "eu"),
         ];
-        let chosen = choose(&places, "eu", &["k".to_owned()]);
+        let chosen = select_servers(&endpoints, "eu", &["k".to_owned()]);
         let names: Vec<&str> = chosen.all.iter().map(|server| server.name.as_str()).collect();
         assert_eq!(names, ["eu-1", "eu-2", "us-1"]);
         assert_eq!(chosen.preferred, ["eu-1".to_owned(), "eu-2".to_owned()].into());
         assert!(chosen.refused_keys.contains("k"));
-        places.extend((0..50).map(|n| place(&format!("ap-{n}"), "ap")));
-        let chosen = choose(&places, "us", &[]);
-        assert_eq!((chosen.all.len(), chosen.all[0].name.as_str()), (SERVERS_MAX, "us-1"));
+        endpoints.extend((0..50).map(|n| endpoint(&format!("ap-{n}"), "ap")));
+        let chosen = select_servers(&endpoints, "us", &[]);
+        assert_eq!((chosen.all.len(), chosen.all[0].name.as_str()), (MAX_SERVERS, "us-1"));
     }
 
     #[test]
-    fn what_was_told_counts_after_a_restart_and_a_damaged_file_does_no_harm() {
+    fn received_list_survives_a_restart_and_a_corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("servers.json");
         let text = "cluster = \"eu\"\ndata_dir = \"/d\"\nregion = \"eu\"\nca_file = \"x\"\n[[server]]\nname = \"eu-1\"\nregion = \
                     \"eu\"\naddress = \"127.0.0.1:1\"\n";
         let config: AgentConfig = parse_text(text, Path::new("agent.toml")).unwrap();
         let open = || KnownServers::open(path.clone(), &config).unwrap();
-        let names = |known: &KnownServers| -> Vec<String> { known.now().all.into_iter().map(|s| s.name).collect() };
+        let names = |known: &KnownServers| -> Vec<String> { known.current().all.into_iter().map(|s| s.name).collect() };
         let known = open();
         assert_eq!(names(&known), ["eu-1"]);
-        let told = |revision, places: &[Place]| {
+        let encode = |revision, endpoints: &[ServerEndpoint]| {
             let members = Members {
                 revision,
-                servers: places.to_vec(),
+                servers: endpoints.to_vec(),
                 ..Members::default()
             };
             Bytes::from(serde_json::to_vec(&members).unwrap())
         };
-        known.take("eu-1", &told(7, &[place("us-1", "us"), place("ap-1", "ap")]));
-        known.take("us-1", &told(6, &[place("old", "us")]));
-        known.take("us-1", &Bytes::from_static(b"{"));
+        known.update("eu-1", &encode(7, &[endpoint("us-1", "us"), endpoint("ap-1", "ap")]));
+        known.update("us-1", &encode(6, &[endpoint("old", "us")]));
+        known.update("us-1", &Bytes::from_static(b"{"));
         assert_eq!(names(&known), ["us-1", "ap-1"]);
-        std::fs::write(&path, serde_json::to_vec(&known.state.lock().kept).unwrap()).unwrap();
+        std::fs::write(&path, serde_json::to_vec(&known.state.lock().persisted).unwrap()).unwrap();
         assert_eq!(names(&open()), ["us-1", "ap-1"], "the configured one is gone");
         std::fs::write(&path, "{").unwrap();
         assert_eq!(names(&open()), ["eu-1"]);

@@ -1,4 +1,4 @@
-//! Answers for simulated pods: `kubectl port-forward` to any of them ends here.
+//! HTTP stub for simulated pods. `kubectl port-forward` to any simulated pod connects here.
 
 use crate::error::AgentError;
 use bytes::Bytes;
@@ -15,23 +15,23 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-/// Most connections at once.
-const CONNECTIONS_MAX: usize = 256;
-/// What every pod answers.
-const TEXT: &str = "This pod is simulated: no container runs.\n";
+/// Maximum number of concurrent connections.
+const MAX_CONNECTIONS: usize = 256;
+/// Body of every response.
+const RESPONSE_BODY: &str = "This pod is simulated: no container runs.\n";
 
-/// Listens at `address` until the agent ends.
+/// Listens on `address` until the agent shuts down.
 pub(crate) async fn serve(address: SocketAddr, supervisor: &Supervisor) -> Result<(), AgentError> {
     let listener = TcpListener::bind(address)
         .await
         .map_err(|source| AgentError::Bind { address, source })?;
     let tasks = supervisor.clone();
-    supervisor.spawn(TaskKind::BestEffort, "answers for simulated pods", async move {
+    supervisor.spawn(TaskKind::BestEffort, "simulated pod listener", async move {
         let shutdown = tasks.shutdown_token();
-        let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
             let accept = async {
-                let permit = free.clone().acquire_owned().await?;
+                let permit = permits.clone().acquire_owned().await?;
                 let (stream, _peer) = listener.accept().await?;
                 Ok::<_, hanse_runtime::BoxError>((permit, stream))
             };
@@ -39,14 +39,14 @@ pub(crate) async fn serve(address: SocketAddr, supervisor: &Supervisor) -> Resul
                 () = shutdown.cancelled() => return Ok(()),
                 accepted = accept => accepted?,
             };
-            let ending = shutdown.clone();
-            tasks.spawn(TaskKind::BestEffort, "a simulated pod", async move {
+            let stop = shutdown.clone();
+            tasks.spawn(TaskKind::BestEffort, "simulated pod connection", async move {
                 let _permit = permit;
                 let connection = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service_fn(answer));
+                    .serve_connection(TokioIo::new(stream), service_fn(respond));
                 tokio::select! {
-                    () = ending.cancelled() => Ok(()),
-                    // How a forwarded connection ends is the client's business.
+                    () = stop.cancelled() => Ok(()),
+                    // Connection errors concern only the client.
                     _ended = connection => Ok(()),
                 }
             });
@@ -55,8 +55,8 @@ pub(crate) async fn serve(address: SocketAddr, supervisor: &Supervisor) -> Resul
     Ok(())
 }
 
-async fn answer(_request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let mut response = Response::new(Full::new(Bytes::from_static(TEXT.as_bytes())));
+async fn respond(_request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    let mut response = Response::new(Full::new(Bytes::from_static(RESPONSE_BODY.as_bytes())));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));

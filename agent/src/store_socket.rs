@@ -1,8 +1,8 @@
-//! The store socket of a tenant: where its kube-apiserver believes etcd to be.
+//! A tenant's store socket: the Unix socket that its kube-apiserver uses as the etcd endpoint.
 //!
-//! kube-apiserver opens about 130 HTTP/2 connections to it (without TLS, by prior knowledge). HTTP/2 ends here: every
-//! gRPC call goes on alone through the uplink, so that calls move to another server when one dies. What fails on the
-//! way becomes the gRPC status by which etcd's clients know whether they may repeat the call.
+//! kube-apiserver opens about 130 HTTP/2 connections to it (cleartext, with prior knowledge). The agent terminates
+//! HTTP/2 and forwards each gRPC call separately through the uplink, so calls fail over to another server when one
+//! dies. Transport errors are mapped to the gRPC statuses that etcd clients use to decide whether a retry is safe.
 
 use crate::error::AgentError;
 use crate::files;
@@ -29,21 +29,22 @@ use std::task::{Context, Poll};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 
-/// Most connections of one tenant. kube-apiserver opens about 130, more with many kinds of custom resources.
-const CONNECTIONS_MAX: usize = 4096;
-/// Most calls at once on one connection. A watch is one; a shared connection may carry one per kind.
-const STREAMS_MAX: u32 = 4096;
-/// Flow control window of one call: a page of a large list in flight.
+/// Maximum number of connections per tenant. kube-apiserver opens about 130, and more if there are many custom resource
+/// types.
+const MAX_CONNECTIONS: usize = 4096;
+/// Maximum number of concurrent calls per connection. A shared connection may carry one watch per resource type.
+const MAX_STREAMS: u32 = 4096;
+/// Flow control window per call, sized for one page of a large list.
 const STREAM_WINDOW: u32 = 1 << 20;
 /// Flow control window of one connection.
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// Largest header list of one call.
-const HEADERS_MAX: u32 = 64 << 10;
-/// What may wait to be sent on one call before the store is asked for no more.
+/// Maximum size of a call's header list, in bytes.
+const MAX_HEADER_BYTES: u32 = 64 << 10;
+/// Bytes buffered per call before backpressure is applied to the store.
 const SEND_BUFFER: usize = 256 << 10;
 
-/// Metadata that is passed on. Everything else a client may add means nothing to the store.
-const PASSED: [&str; 8] = [
+/// Metadata keys that are forwarded. The store has no use for any others.
+const FORWARDED_METADATA: [&str; 8] = [
     "content-type",
     "grpc-timeout",
     "grpc-encoding",
@@ -61,8 +62,8 @@ const OK: &[u8] = b"0";
 const PERMISSION_DENIED: &[u8] = b"7";
 const UNIMPLEMENTED: u32 = 12;
 const UNAVAILABLE: u32 = 14;
-/// How the store's refusal of a host whose epoch is no longer accepted reads.
-const FENCED_WORD: &str = "fenced";
+/// Substring of the store's error message when it rejects a stale host epoch.
+const FENCED_MARKER: &str = "fenced";
 
 /// An open store socket. Dropping it closes it.
 #[derive(Debug)]
@@ -91,7 +92,11 @@ impl std::fmt::Debug for Shared {
 }
 
 impl StoreSocket {
-    /// Opens the socket of `tenant` at `path` (mode 0600, directory 0700) and serves it.
+    /// Binds the socket of `tenant` at `path` (mode 0600, directory 0700) and starts serving it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the path is too long or the socket cannot be created.
     pub fn open(
         path: PathBuf,
         tenant: &str,
@@ -109,7 +114,7 @@ impl StoreSocket {
             supervisor: supervisor.clone(),
         });
         let stop = CancellationToken::new();
-        // A session, not a vital task: without it one tenant lacks its store, and the others go on.
+        // Not a critical task: if it fails, only this tenant loses its store.
         supervisor.spawn(
             TaskKind::Session,
             format!("store socket of {tenant}"),
@@ -123,23 +128,23 @@ impl StoreSocket {
         Ok(Self { path, shared, stop })
     }
 
-    /// Host epoch that is passed on.
+    /// Returns the host epoch that is sent with each call.
     pub fn epoch(&self) -> u64 {
         self.shared.epoch.load(Ordering::Acquire)
     }
 
-    /// Passes on another host epoch from now on.
+    /// Sets the host epoch for subsequent calls.
     pub fn set_epoch(&self, epoch: u64) {
         self.shared.epoch.store(epoch, Ordering::Release);
         self.shared.fenced.store(false, Ordering::Release);
     }
 
-    /// Whether the store refused this host's epoch: another host has taken the tenant over.
+    /// Returns true if the store has rejected this host's epoch, because another host has taken over the tenant.
     pub fn fenced(&self) -> bool {
         self.shared.fenced.load(Ordering::Acquire)
     }
 
-    /// Open connections.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         self.shared.connections.load(Ordering::Acquire)
     }
@@ -149,30 +154,30 @@ impl Drop for StoreSocket {
     fn drop(&mut self) {
         self.stop.cancel();
         if let Err(error) = files::remove_file(&self.path) {
-            tracing::warn!(error = %error, "a store socket was left behind");
+            tracing::warn!(error = %error, "failed to remove a store socket");
         }
     }
 }
 
 fn listen(path: &Path) -> Result<UnixListener, AgentError> {
-    let fault = |source| AgentError::File {
+    let listen_error = |source| AgentError::File {
         what: "listen on",
         path: path.to_owned(),
         source,
     };
     if path.as_os_str().len() > SOCKET_PATH_MAX {
-        return Err(fault(io::Error::new(
+        return Err(listen_error(io::Error::new(
             io::ErrorKind::InvalidInput,
-            format!("its path has more than {SOCKET_PATH_MAX} bytes; choose a shorter data_dir"),
+            format!("the path is longer than {SOCKET_PATH_MAX} bytes; choose a shorter data_dir"),
         )));
     }
     if let Some(dir) = path.parent() {
-        // The directory's mode guards the moment between bind and chmod.
+        // The directory's mode protects the socket between bind and chmod.
         files::private_dir(dir)?;
     }
     files::remove_file(path)?;
-    let listener = UnixListener::bind(path).map_err(fault)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(fault)?;
+    let listener = UnixListener::bind(path).map_err(listen_error)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(listen_error)?;
     Ok(listener)
 }
 
@@ -188,10 +193,10 @@ async fn accept(
             () = shutdown.cancelled() => return Ok(()),
             accepted = listener.accept() => accepted?.0,
         };
-        if shared.connections.load(Ordering::Acquire) >= CONNECTIONS_MAX {
+        if shared.connections.load(Ordering::Acquire) >= MAX_CONNECTIONS {
             tracing::warn!(
                 tenant = shared.tenant,
-                "more than {CONNECTIONS_MAX} store connections; one was refused"
+                "rejected a store connection: the limit of {MAX_CONNECTIONS} was reached"
             );
             continue;
         }
@@ -209,26 +214,26 @@ async fn accept(
     }
 }
 
-struct Counted(Arc<Shared>);
+struct ConnectionGuard(Arc<Shared>);
 
-impl Counted {
+impl ConnectionGuard {
     fn new(shared: Arc<Shared>) -> Self {
         shared.connections.fetch_add(1, Ordering::AcqRel);
         Self(shared)
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-/// Lets hyper run its streams as supervised tasks.
+/// hyper executor that runs streams as supervised tasks.
 #[derive(Clone)]
-struct Tasks(Supervisor);
+struct SupervisedExecutor(Supervisor);
 
-impl<F> Executor<F> for Tasks
+impl<F> Executor<F> for SupervisedExecutor
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
@@ -242,28 +247,28 @@ where
 }
 
 async fn serve(stream: UnixStream, shared: Arc<Shared>) {
-    let counted = Counted::new(shared.clone());
-    let tasks = Tasks(shared.supervisor.clone());
+    let guard = ConnectionGuard::new(shared.clone());
+    let tasks = SupervisedExecutor(shared.supervisor.clone());
     let mut http = hyper::server::conn::http2::Builder::new(tasks);
-    http.max_concurrent_streams(STREAMS_MAX)
+    http.max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_header_list_size(HEADERS_MAX)
+        .max_header_list_size(MAX_HEADER_BYTES)
         .max_send_buf_size(SEND_BUFFER)
-        // An API server that ends, or whose clients do, gives up all its calls at once; that is no attack here.
-        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        // An API server resets many streams at once when it or its clients exit. That is not an attack.
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .auto_date_header(false);
     let service = service_fn(move |request| {
         let shared = shared.clone();
-        async move { Ok::<_, Infallible>(call(&shared, request).await) }
+        async move { Ok::<_, Infallible>(forward_call(&shared, request).await) }
     });
     if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
-        // Clients come and go; what matters shows in their own logs.
-        tracing::debug!(tenant = counted.0.tenant, error = %error, "a store connection ended");
+        // Disconnects are routine, and clients log the ones that matter.
+        tracing::debug!(tenant = guard.0.tenant, error = %error, "a store connection ended");
     }
 }
 
-async fn call(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<GrpcBody> {
+async fn forward_call(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<GrpcBody> {
     if request.method() != Method::POST {
         return status_only(UNIMPLEMENTED, "only gRPC calls are served here");
     }
@@ -272,33 +277,34 @@ async fn call(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Grpc
         tenant: shared.tenant.clone(),
         epoch: shared.epoch.load(Ordering::Acquire),
         path: parts.uri.path().to_owned(),
-        headers: passed(&parts.headers),
+        headers: forwarded_metadata(&parts.headers),
         needs_leader: false,
     };
     let body: Body = body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync();
     match shared.uplink.store_call(head, body).await {
         Ok(mut response) => match take_refusal(&mut response) {
-            None => answer(shared, response),
-            Some(error) => refused(&error),
+            None => forward_response(shared, response),
+            Some(error) => error_response(&error),
         },
-        Err(error) => refused(&error),
+        Err(error) => error_response(&error),
     }
 }
 
-fn refused(error: &TunnelError) -> Response<GrpcBody> {
+fn error_response(error: &TunnelError) -> Response<GrpcBody> {
     tracing::debug!(error = %error, "a store call failed");
-    let (code, message) = error.grpc();
+    let (code, message) = error.grpc_status();
     status_only(code, message)
 }
 
-fn answer(shared: &Arc<Shared>, response: Response<Body>) -> Response<GrpcBody> {
+fn forward_response(shared: &Arc<Shared>, response: Response<Body>) -> Response<GrpcBody> {
     let (mut parts, body) = response.into_parts();
     if parts.status != StatusCode::OK && !parts.headers.contains_key(GRPC_STATUS) {
-        return status_only(UNAVAILABLE, "the store answered without a gRPC status");
+        return status_only(UNAVAILABLE, "the store responded without a gRPC status");
     }
     parts.version = http::Version::HTTP_2;
-    shared.note_fence(&parts.headers);
-    // A status in the head counts only if the head ends the stream (gRPC's "Trailers-Only"), and the tunnel tells of the end later.
+    shared.update_fenced(&parts.headers);
+    // A status in the headers is valid only if they end the stream (gRPC "Trailers-Only"). The tunnel signals the end
+    // later, so end the body here.
     let ended = parts.headers.contains_key(GRPC_STATUS);
     Response::from_parts(
         parts,
@@ -310,33 +316,33 @@ fn answer(shared: &Arc<Shared>, response: Response<Body>) -> Response<GrpcBody> 
 }
 
 impl Shared {
-    fn note_fence(&self, headers: &HeaderMap) {
+    fn update_fenced(&self, headers: &HeaderMap) {
         let Some(code) = headers.get(GRPC_STATUS) else { return };
         if code.as_bytes() == OK {
-            // A server that had not heard of this host yet may have refused it for a moment.
+            // A server that had not yet seen this host's epoch may have rejected it briefly.
             self.fenced.store(false, Ordering::Release);
             return;
         }
-        let says_so = |message: &HeaderValue| message.to_str().is_ok_and(|text| text.contains(FENCED_WORD));
-        let stale = code.as_bytes() == PERMISSION_DENIED && headers.get(GRPC_MESSAGE).is_some_and(says_so);
+        let mentions_fence = |message: &HeaderValue| message.to_str().is_ok_and(|text| text.contains(FENCED_MARKER));
+        let stale = code.as_bytes() == PERMISSION_DENIED && headers.get(GRPC_MESSAGE).is_some_and(mentions_fence);
         if stale && !self.fenced.swap(true, Ordering::AcqRel) {
             tracing::warn!(
                 tenant = self.tenant,
-                "the store refuses this host's epoch: another host has the tenant now"
+                "the store rejected this host's epoch: the tenant has moved to another host"
             );
         }
     }
 }
 
-fn passed(headers: &HeaderMap) -> HeaderMap {
-    let mut passed = HeaderMap::new();
-    for name in PASSED {
+fn forwarded_metadata(headers: &HeaderMap) -> HeaderMap {
+    let mut forwarded = HeaderMap::new();
+    for name in FORWARDED_METADATA {
         for value in headers.get_all(name) {
-            passed.append(HeaderName::from_static(name), value.clone());
+            forwarded.append(HeaderName::from_static(name), value.clone());
         }
     }
-    passed.entry(TE).or_insert(HeaderValue::from_static("trailers"));
-    passed
+    forwarded.entry(TE).or_insert(HeaderValue::from_static("trailers"));
+    forwarded
 }
 
 fn status_headers(code: u32, message: &'static str) -> HeaderMap {
@@ -346,7 +352,7 @@ fn status_headers(code: u32, message: &'static str) -> HeaderMap {
     headers
 }
 
-/// An answer that is a status and nothing else.
+/// Builds a Trailers-Only response.
 fn status_only(code: u32, message: &'static str) -> Response<GrpcBody> {
     let mut response = Response::new(GrpcBody {
         inner: None,
@@ -359,9 +365,9 @@ fn status_only(code: u32, message: &'static str) -> Response<GrpcBody> {
     response
 }
 
-/// A body that always ends with a gRPC status, also when the uplink breaks off.
+/// Body that always ends with a gRPC status, even if the uplink fails.
 struct GrpcBody {
-    /// None: the status is given.
+    /// `None` once the status has been sent.
     inner: Option<Body>,
     shared: Option<Arc<Shared>>,
 }
@@ -379,13 +385,13 @@ impl http_body::Body for GrpcBody {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
                     if let Some(shared) = &self.shared {
-                        shared.note_fence(trailers);
+                        shared.update_fenced(trailers);
                     }
                     self.inner = None;
                 }
                 return Poll::Ready(Some(Ok(frame)));
             }
-            Some(Err(error)) => error.grpc(),
+            Some(Err(error)) => error.grpc_status(),
             None => (
                 UNAVAILABLE,
                 "etcdserver: request timed out, possibly due to connection lost",

@@ -1,14 +1,15 @@
-//! Finds the Kubernetes programs: configuration, then `HANSE_KUBE_TOOLS`, then the user's cache, then `PATH`.
+//! Locates the Kubernetes binaries. The search order is the configuration, `HANSE_KUBE_TOOLS`, the user's cache, and
+//! `PATH`.
 
 use crate::error::AgentError;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-/// Programs that every tenant needs.
-const PROGRAMS: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
-/// Program that simulates nodes.
+/// Binaries that every tenant needs.
+const REQUIRED_BINARIES: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+/// Binary that simulates nodes.
 const KWOK: &str = "kwok";
-/// Without these kwok does nothing.
+/// Stage files that kwok requires.
 const STAGES: [&str; 5] = [
     "node-initialize.yaml",
     "node-heartbeat-with-lease.yaml",
@@ -16,10 +17,10 @@ const STAGES: [&str; 5] = [
     "pod-complete.yaml",
     "pod-delete.yaml",
 ];
-/// The word that asks for `PATH` instead of a folder.
-const PATH_WORD: &str = "PATH";
+/// Special value that selects `PATH` instead of a directory.
+const PATH_KEYWORD: &str = "PATH";
 
-/// Where the programs are.
+/// Paths of the Kubernetes binaries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KubeTools {
     /// kube-apiserver.
@@ -28,23 +29,23 @@ pub struct KubeTools {
     pub controller_manager: PathBuf,
     /// kube-scheduler.
     pub scheduler: PathBuf,
-    /// kwok and its stages, when there are any.
+    /// kwok and its stages, if they are installed.
     pub kwok: Option<Kwok>,
 }
 
-/// What simulates nodes.
+/// Paths of the kwok node simulator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kwok {
-    /// The program.
+    /// The kwok binary.
     pub program: PathBuf,
     /// Stage files, each passed by its own `--config`.
     pub stages: Vec<PathBuf>,
 }
 
-/// Where to look.
+/// Locations to search for the binaries.
 #[derive(Clone, Debug, Default)]
-pub struct Search {
-    /// Folder from the configuration.
+pub struct ToolSearch {
+    /// Directory from the configuration.
     pub configured: Option<PathBuf>,
     /// `HANSE_KUBE_TOOLS`.
     pub env: Option<PathBuf>,
@@ -54,8 +55,8 @@ pub struct Search {
     pub path: Vec<PathBuf>,
 }
 
-impl Search {
-    /// By this process' environment.
+impl ToolSearch {
+    /// Reads the search locations from the process environment.
     pub fn from_env(configured: Option<PathBuf>) -> Self {
         let var = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         let cache = var("XDG_CACHE_HOME")
@@ -71,31 +72,36 @@ impl Search {
         }
     }
 
-    /// The programs of the first place that is named or exists. A place that is named must be complete.
+    /// Returns the binaries from the first location that is set explicitly or exists. There is no fallback if that
+    /// location is incomplete.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AgentError::ToolsNotFound`] if a required binary is missing.
     pub fn find(&self) -> Result<KubeTools, AgentError> {
         match self.configured.as_ref().or(self.env.as_ref()) {
-            Some(named) if named.as_os_str() == OsStr::new(PATH_WORD) => return self.on_path(),
-            Some(named) => return in_folder(named),
+            Some(explicit) if explicit.as_os_str() == OsStr::new(PATH_KEYWORD) => return self.find_on_path(),
+            Some(explicit) => return find_in_dir(explicit),
             None => {}
         }
         if let Some(cached) = self.cache.as_ref().map(|cache| cache.join("hanse/kube-tools/current"))
             && cached.is_dir()
         {
-            return in_folder(&cached);
+            return find_in_dir(&cached);
         }
-        self.on_path()
+        self.find_on_path()
     }
 
-    fn on_path(&self) -> Result<KubeTools, AgentError> {
+    fn find_on_path(&self) -> Result<KubeTools, AgentError> {
         let find = |name: &str| self.path.iter().map(|dir| dir.join(name)).find(|file| file.is_file());
         let share = |program: &Path| program.parent().map(|bin| bin.join("../share/hanse/kwok-stages"));
         collect(find, share, "PATH")
     }
 }
 
-fn in_folder(folder: &Path) -> Result<KubeTools, AgentError> {
-    // Resolved, so that a newer build behind the same link is another program and processes are restarted with it.
-    let real = std::fs::canonicalize(folder).unwrap_or_else(|_missing| folder.to_owned());
+fn find_in_dir(dir: &Path) -> Result<KubeTools, AgentError> {
+    // Resolve symlinks, so that a new build behind the same link changes the path and restarts the processes.
+    let real = std::fs::canonicalize(dir).unwrap_or_else(|_missing| dir.to_owned());
     let find = |name: &str| {
         [real.join("bin").join(name), real.join(name)]
             .into_iter()
@@ -104,7 +110,7 @@ fn in_folder(folder: &Path) -> Result<KubeTools, AgentError> {
     collect(
         find,
         |_program| Some(real.join("kwok-stages")),
-        &folder.display().to_string(),
+        &dir.display().to_string(),
     )
 }
 
@@ -113,9 +119,12 @@ fn collect(
     stages: impl Fn(&Path) -> Option<PathBuf>,
     searched: &str,
 ) -> Result<KubeTools, AgentError> {
-    let missing: Vec<&str> = PROGRAMS.into_iter().filter(|name| find(name).is_none()).collect();
-    let [Some(apiserver), Some(controller_manager), Some(scheduler)] = PROGRAMS.map(&find) else {
-        return Err(AgentError::Tools {
+    let missing: Vec<&str> = REQUIRED_BINARIES
+        .into_iter()
+        .filter(|name| find(name).is_none())
+        .collect();
+    let [Some(apiserver), Some(controller_manager), Some(scheduler)] = REQUIRED_BINARIES.map(&find) else {
+        return Err(AgentError::ToolsNotFound {
             missing: missing.join(", "),
             searched: searched.to_owned(),
         });
@@ -141,10 +150,10 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn folder(dir: &Path, bin: &str, with_kwok: bool) {
+    fn create_tools_dir(dir: &Path, bin: &str, with_kwok: bool) {
         let bin = dir.join(bin);
         fs::create_dir_all(&bin).unwrap();
-        for name in PROGRAMS.into_iter().chain(with_kwok.then_some(KWOK)) {
+        for name in REQUIRED_BINARIES.into_iter().chain(with_kwok.then_some(KWOK)) {
             fs::write(bin.join(name), "").unwrap();
         }
         if with_kwok {
@@ -156,50 +165,50 @@ mod tests {
     }
 
     #[test]
-    fn places_are_searched_in_order() {
+    fn locations_are_searched_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().canonicalize().unwrap();
-        let place = |name: &str| root.join(name);
-        folder(&place("configured"), "", false);
-        folder(&place("env"), "bin", true);
-        folder(&place("cache/hanse/kube-tools/v1"), "bin", true);
-        std::os::unix::fs::symlink("v1", place("cache/hanse/kube-tools/current")).unwrap();
-        folder(&place("path"), "", false);
-        let mut search = Search {
-            configured: Some(place("configured")),
-            env: Some(place("env")),
-            cache: Some(place("cache")),
-            path: vec![place("nowhere"), place("path")],
+        let path_of = |name: &str| root.join(name);
+        create_tools_dir(&path_of("configured"), "", false);
+        create_tools_dir(&path_of("env"), "bin", true);
+        create_tools_dir(&path_of("cache/hanse/kube-tools/v1"), "bin", true);
+        std::os::unix::fs::symlink("v1", path_of("cache/hanse/kube-tools/current")).unwrap();
+        create_tools_dir(&path_of("path"), "", false);
+        let mut search = ToolSearch {
+            configured: Some(path_of("configured")),
+            env: Some(path_of("env")),
+            cache: Some(path_of("cache")),
+            path: vec![path_of("nowhere"), path_of("path")],
         };
         let found = search.find().unwrap();
         assert_eq!(
             (found.apiserver, found.kwok),
-            (place("configured/kube-apiserver"), None)
+            (path_of("configured/kube-apiserver"), None)
         );
         search.configured = None;
         let found = search.find().unwrap();
-        assert_eq!(found.apiserver, place("env/bin/kube-apiserver"));
+        assert_eq!(found.apiserver, path_of("env/bin/kube-apiserver"));
         assert_eq!(found.kwok.unwrap().stages.len(), 5);
         search.env = None;
         assert_eq!(
             search.find().unwrap().scheduler,
-            place("cache/hanse/kube-tools/v1/bin/kube-scheduler")
+            path_of("cache/hanse/kube-tools/v1/bin/kube-scheduler")
         );
         search.env = Some("PATH".into());
-        assert_eq!(search.find().unwrap().scheduler, place("path/kube-scheduler"));
+        assert_eq!(search.find().unwrap().scheduler, path_of("path/kube-scheduler"));
         search.cache = None;
         search.env = None;
-        assert_eq!(search.find().unwrap().scheduler, place("path/kube-scheduler"));
+        assert_eq!(search.find().unwrap().scheduler, path_of("path/kube-scheduler"));
     }
 
     #[test]
-    fn a_named_place_must_be_complete() {
+    fn explicit_location_must_be_complete() {
         let dir = tempfile::tempdir().unwrap();
-        folder(dir.path(), "bin", false);
+        create_tools_dir(dir.path(), "bin", false);
         fs::remove_file(dir.path().join("bin/kube-scheduler")).unwrap();
-        let search = Search {
+        let search = ToolSearch {
             env: Some(dir.path().to_owned()),
-            ..Search::default()
+            ..ToolSearch::default()
         };
         let text = search.find().unwrap_err().to_string();
         assert!(text.starts_with("kube-scheduler not found in"), "{text}");

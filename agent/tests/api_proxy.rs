@@ -1,4 +1,4 @@
-//! The API proxy between a tunnel and an API server that writes down what reaches it.
+//! Tests the API proxy against a fake API server that records the requests it receives.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -15,7 +15,7 @@ use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::assertion::{Claims, Signer, Verifier};
 use hanse_tunnel::testing::TestPki;
-use hanse_tunnel::{Body, RequestHead, Target, TunnelError, Upgraded, empty_body, full_body, take_refusal};
+use hanse_tunnel::{Body, RequestHead, Target, TunnelError, UpgradeOutcome, empty_body, full_body, take_refusal};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -35,14 +35,14 @@ use tokio_rustls::TlsAcceptor;
 const TENANT: &str = "t1";
 
 #[derive(Default)]
-struct Seen {
+struct Recorded {
     requests: Mutex<Vec<(Method, String, HeaderMap, Bytes)>>,
     connections: AtomicUsize,
     client: Mutex<String>,
 }
 
-/// An API server with the tenant's certificates, which echoes.
-async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Seen>) {
+/// Starts a fake API server that uses the tenant's certificates.
+async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Recorded>) {
     let now = SystemClock::new().wall();
     let spec = LeafSpec {
         common_name: "kube-apiserver".into(),
@@ -68,12 +68,12 @@ async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Seen>) {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let seen = Arc::new(Seen::default());
-    let shared = seen.clone();
+    let recorded = Arc::new(Recorded::default());
+    let shared = recorded.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (acceptor, seen) = (acceptor.clone(), shared.clone());
-            seen.connections.fetch_add(1, Ordering::SeqCst);
+            let (acceptor, recorded) = (acceptor.clone(), shared.clone());
+            recorded.connections.fetch_add(1, Ordering::SeqCst);
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(stream).await else {
                     return;
@@ -83,8 +83,8 @@ async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Seen>) {
                     .1
                     .alpn_protocol()
                     .map(|p| String::from_utf8_lossy(p).into_owned());
-                *seen.client.lock().unwrap() = alpn.unwrap_or_default();
-                let service = service_fn(move |request| serve(request, seen.clone()));
+                *recorded.client.lock().unwrap() = alpn.unwrap_or_default();
+                let service = service_fn(move |request| serve(request, recorded.clone()));
                 let http = hyper::server::conn::http1::Builder::new();
                 let _ended = http
                     .serve_connection(TokioIo::new(stream), service)
@@ -94,10 +94,10 @@ async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Seen>) {
             });
         }
     });
-    (address, seen)
+    (address, recorded)
 }
 
-async fn serve(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Response<Body>, Infallible> {
+async fn serve(mut request: Request<Incoming>, recorded: Arc<Recorded>) -> Result<Response<Body>, Infallible> {
     let path = request.uri().to_string();
     if path.starts_with("/switch") {
         let upgrade = hyper::upgrade::on(&mut request);
@@ -109,7 +109,7 @@ async fn serve(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Respon
             io.shutdown().await.unwrap();
         });
         let protocol = if path == "/switch-other" { "h2c" } else { "SPDY/3.1" };
-        note(&seen, request).await;
+        record(&recorded, request).await;
         let response = Response::builder()
             .status(101)
             .header("Connection", "Upgrade")
@@ -119,7 +119,7 @@ async fn serve(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Respon
             .body(empty_body())
             .unwrap());
     }
-    note(&seen, request).await;
+    record(&recorded, request).await;
     let response = Response::builder();
     Ok(match path.as_str() {
         "/redirect" => response
@@ -142,33 +142,34 @@ async fn serve(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Respon
     })
 }
 
-async fn note(seen: &Seen, request: Request<Incoming>) {
+async fn record(recorded: &Recorded, request: Request<Incoming>) {
     let (parts, body) = request.into_parts();
     let body = if parts.uri.path().starts_with("/switch") {
         Bytes::new()
     } else {
         body.collect().await.unwrap().to_bytes()
     };
-    seen.requests
+    recorded
+        .requests
         .lock()
         .unwrap()
         .push((parts.method, parts.uri.to_string(), parts.headers, body));
 }
 
-struct Setup {
+struct Fixture {
     proxy: ApiProxy,
     signer: Signer,
-    seen: Arc<Seen>,
+    recorded: Arc<Recorded>,
     targets: Arc<Targets>,
     now: Timestamp,
 }
 
-async fn setup() -> Setup {
+async fn setup() -> Fixture {
     let clock = SystemClock::shared();
     let now = clock.wall();
     let system = TestPki::new(now).unwrap();
     let (ca, pki) = tenant_keys(now);
-    let (address, seen) = api_server(&pki, &ca).await;
+    let (address, recorded) = api_server(&pki, &ca).await;
     let targets = Arc::new(Targets::default());
     let target = ApiTarget::new(TENANT, address, &pki, clock.clone(), Supervisor::default()).unwrap();
     targets.set(target).open();
@@ -178,10 +179,10 @@ async fn setup() -> Setup {
         targets.clone(),
         clock,
     );
-    Setup {
+    Fixture {
         proxy,
         signer: Signer::new(&system.server("eu-1").unwrap()).unwrap(),
-        seen,
+        recorded,
         targets,
         now,
     }
@@ -197,7 +198,7 @@ fn ann() -> Principal {
     }
 }
 
-impl Setup {
+impl Fixture {
     fn head(&self, principal: Principal, target: Target, path: &str, headers: &[(&str, &str)]) -> RequestHead {
         let claims = Claims {
             principal,
@@ -229,11 +230,11 @@ impl Setup {
     }
 
     fn connections(&self) -> usize {
-        self.seen.connections.load(Ordering::SeqCst)
+        self.recorded.connections.load(Ordering::SeqCst)
     }
 
     fn requests(&self) -> usize {
-        self.seen.requests.lock().unwrap().len()
+        self.recorded.requests.lock().unwrap().len()
     }
 }
 
@@ -246,9 +247,9 @@ async fn text(response: Response<Body>) -> String {
 }
 
 #[tokio::test]
-async fn a_request_arrives_with_the_callers_identity_and_nothing_else() {
+async fn request_is_forwarded_with_only_the_asserted_identity() {
     let setup = setup().await;
-    let evil = [
+    let malicious = [
         ("accept", "application/json"),
         ("content-type", "application/json"),
         ("content-length", "2"),
@@ -260,13 +261,13 @@ async fn a_request_arrives_with_the_callers_identity_and_nothing_else() {
         ("x-remote-user", "root"),
         ("host", "evil"),
     ];
-    let mut head = setup.head(ann(), tenant(), "/api/v1/namespaces?x=%2F", &evil);
+    let mut head = setup.head(ann(), tenant(), "/api/v1/namespaces?x=%2F", &malicious);
     head.method = Method::POST;
     let response = setup.proxy.request(head, full_body("{}")).await;
     assert_eq!(response.status(), StatusCode::OK);
     assert!(response.headers().contains_key("audit-id") && !response.headers().contains_key("set-cookie"));
     assert_eq!(text(response).await, "hello");
-    let requests = setup.seen.requests.lock().unwrap();
+    let requests = setup.recorded.requests.lock().unwrap();
     let (method, uri, headers, body) = &requests[0];
     assert_eq!(
         (method, uri.as_str(), &body[..]),
@@ -288,11 +289,11 @@ async fn a_request_arrives_with_the_callers_identity_and_nothing_else() {
     expected.sort_unstable();
     assert_eq!(found, expected);
     assert!(headers["host"].to_str().unwrap().starts_with("127.0.0.1:"));
-    assert_eq!(*setup.seen.client.lock().unwrap(), "http/1.1");
+    assert_eq!(*setup.recorded.client.lock().unwrap(), "http/1.1");
 }
 
 #[tokio::test]
-async fn identities_that_do_not_hold_or_are_reserved_go_no_further() {
+async fn invalid_or_reserved_identities_are_rejected() {
     let setup = setup().await;
     let with = |principal: Principal| setup.head(principal, tenant(), "/api", &[]);
     let group = |group: &str| Principal {
@@ -336,7 +337,7 @@ async fn identities_that_do_not_hold_or_are_reserved_go_no_further() {
 }
 
 #[tokio::test]
-async fn connections_are_used_again_and_watches_starve_nobody() {
+async fn connections_are_reused_and_watches_do_not_block_requests() {
     let setup = setup().await;
     for _ in 0..5 {
         assert_eq!(
@@ -357,7 +358,7 @@ async fn connections_are_used_again_and_watches_starve_nobody() {
         "hello"
     );
     assert_eq!(setup.connections(), 121);
-    // A caller that goes away takes its watch along.
+    // A watch's connection is closed when its caller disconnects.
     let target = setup.targets.get(TENANT).unwrap();
     drop(watches);
     while target.connections() > 1 {
@@ -366,9 +367,9 @@ async fn connections_are_used_again_and_watches_starve_nobody() {
 }
 
 #[tokio::test]
-async fn what_was_not_sent_may_be_repeated_and_what_was_lost_may_not() {
+async fn unsent_requests_are_retryable_and_lost_requests_are_not() {
     let setup = setup().await;
-    let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+    let unused_address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
         .await
         .unwrap()
         .local_addr()
@@ -378,14 +379,14 @@ async fn what_was_not_sent_may_be_repeated_and_what_was_lost_may_not() {
     let clock = SystemClock::shared();
     setup
         .targets
-        .set(ApiTarget::new(TENANT, free, &pki, clock.clone(), Supervisor::default()).unwrap())
+        .set(ApiTarget::new(TENANT, unused_address, &pki, clock.clone(), Supervisor::default()).unwrap())
         .open();
     let response = setup.proxy.request(setup.get("/a"), empty_body()).await;
     assert_eq!(
         (response.status(), &response.headers()["retry-after"]),
         (StatusCode::SERVICE_UNAVAILABLE, &HeaderValue::from(1))
     );
-    // An API server that takes the request and hangs up.
+    // An API server that reads the request and closes the connection.
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let spec = LeafSpec {
         ips: vec![Ipv4Addr::LOCALHOST.into()],
@@ -420,27 +421,27 @@ async fn what_was_not_sent_may_be_repeated_and_what_was_lost_may_not() {
 }
 
 #[tokio::test]
-async fn bursts_of_requests_find_the_connections_of_those_before() {
+async fn request_bursts_reuse_pooled_connections() {
     const BURST: usize = 32;
     let setup = setup().await;
     let get = async |_| text(setup.proxy.request(setup.get("/a"), empty_body()).await).await;
     for _ in 0..10 {
         assert_eq!(futures::future::join_all((0..BURST).map(get)).await, ["hello"; BURST]);
     }
-    // A connection may become free a moment after its answer was read.
+    // A connection may return to the pool slightly after its response was read.
     assert!(setup.connections() <= 2 * BURST, "{} handshakes", setup.connections());
 }
 
 #[tokio::test]
-async fn nothing_gets_to_an_api_server_that_is_not_open_yet() {
+async fn requests_do_not_reach_a_target_that_is_not_open() {
     let setup = setup().await;
     let (_, pki) = tenant_keys(setup.now);
     let clock = SystemClock::shared();
-    let shut = ApiTarget::new(TENANT, ([127, 0, 0, 1], 1).into(), &pki, clock, Supervisor::default()).unwrap();
-    setup.targets.set(shut);
+    let closed = ApiTarget::new(TENANT, ([127, 0, 0, 1], 1).into(), &pki, clock, Supervisor::default()).unwrap();
+    setup.targets.set(closed);
     let response = setup.proxy.request(setup.get("/a"), empty_body()).await;
     let upgrade = setup.head(ann(), tenant(), "/switch", &SPDY);
-    let Upgraded::Answered(upgrade) = setup.proxy.upgrade(upgrade).await else {
+    let UpgradeOutcome::NotSwitched(upgrade) = setup.proxy.upgrade(upgrade).await else {
         panic!("switched")
     };
     for response in [response, upgrade] {
@@ -454,7 +455,7 @@ async fn nothing_gets_to_an_api_server_that_is_not_open_yet() {
 }
 
 #[tokio::test]
-async fn redirects_are_not_followed_and_hosts_without_an_api_say_so() {
+async fn redirects_and_missing_targets_return_errors() {
     let setup = setup().await;
     let response = setup.proxy.request(setup.get("/redirect"), empty_body()).await;
     assert_eq!(response.status(), StatusCode::BAD_GATEWAY);
@@ -478,10 +479,10 @@ const SPDY: [(&str, &str); 2] = [
 ];
 
 #[tokio::test]
-async fn after_a_101_bytes_flow_both_ways_on_a_connection_of_its_own() {
+async fn upgrade_streams_both_ways_on_a_dedicated_connection() {
     let setup = setup().await;
     let head = setup.head(ann(), tenant(), "/switch", &SPDY);
-    let Upgraded::Switched { response, mut io } = setup.proxy.upgrade(head).await else {
+    let UpgradeOutcome::Switched { response, mut io } = setup.proxy.upgrade(head).await else {
         panic!("not switched")
     };
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
@@ -496,12 +497,12 @@ async fn after_a_101_bytes_flow_both_ways_on_a_connection_of_its_own() {
     let mut echo = Vec::new();
     io.read_to_end(&mut echo).await.unwrap();
     assert_eq!(echo, b"hello");
-    let headers = setup.seen.requests.lock().unwrap()[0].2.clone();
+    let headers = setup.recorded.requests.lock().unwrap()[0].2.clone();
     assert_eq!(
         (&headers["connection"], &headers["impersonate-user"]),
         (&HeaderValue::from_static("Upgrade"), &HeaderValue::from_static("ann"))
     );
-    // The next request does not get the switched connection.
+    // The upgraded connection is not reused for the next request.
     assert_eq!(
         text(setup.proxy.request(setup.get("/a"), empty_body()).await).await,
         "hello"
@@ -510,31 +511,31 @@ async fn after_a_101_bytes_flow_both_ways_on_a_connection_of_its_own() {
 }
 
 #[tokio::test]
-async fn nothing_is_spliced_without_the_right_101() {
+async fn connection_is_spliced_only_after_a_valid_101() {
     let setup = setup().await;
-    let answered = async |head: RequestHead| match setup.proxy.upgrade(head).await {
-        Upgraded::Answered(response) => response.status(),
-        Upgraded::Switched { .. } => panic!("switched"),
+    let upgrade_status = async |head: RequestHead| match setup.proxy.upgrade(head).await {
+        UpgradeOutcome::NotSwitched(response) => response.status(),
+        UpgradeOutcome::Switched { .. } => panic!("switched"),
     };
     assert_eq!(
-        answered(setup.head(ann(), tenant(), "/plain", &SPDY)).await,
+        upgrade_status(setup.head(ann(), tenant(), "/plain", &SPDY)).await,
         StatusCode::OK
     );
     assert_eq!(
-        answered(setup.head(ann(), tenant(), "/switch-other", &SPDY)).await,
+        upgrade_status(setup.head(ann(), tenant(), "/switch-other", &SPDY)).await,
         StatusCode::BAD_GATEWAY
     );
     assert_eq!(
-        answered(setup.head(ann(), tenant(), "/redirect", &SPDY)).await,
+        upgrade_status(setup.head(ann(), tenant(), "/redirect", &SPDY)).await,
         StatusCode::BAD_GATEWAY
     );
     let before = setup.connections();
     assert_eq!(
-        answered(setup.head(ann(), tenant(), "/switch", &[("upgrade", "h2c")])).await,
+        upgrade_status(setup.head(ann(), tenant(), "/switch", &[("upgrade", "h2c")])).await,
         StatusCode::BAD_REQUEST
     );
     assert_eq!(
-        answered(setup.head(ann(), tenant(), "/switch", &[])).await,
+        upgrade_status(setup.head(ann(), tenant(), "/switch", &[])).await,
         StatusCode::BAD_REQUEST
     );
     let masters = Principal {
@@ -542,7 +543,7 @@ async fn nothing_is_spliced_without_the_right_101() {
         ..ann()
     };
     assert_eq!(
-        answered(setup.head(masters, tenant(), "/switch", &SPDY)).await,
+        upgrade_status(setup.head(masters, tenant(), "/switch", &SPDY)).await,
         StatusCode::FORBIDDEN
     );
     assert_eq!(setup.connections(), before);

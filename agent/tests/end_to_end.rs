@@ -1,11 +1,11 @@
-//! A whole tenant on real parts: kube-apiserver over the store socket, simulated nodes, kubectl through the proxy; the
-//! agent restarts, processes die, and in the end nothing is left.
+//! Tests a tenant's full lifecycle with real binaries: kube-apiserver on the store socket, simulated nodes, and kubectl
+//! through the proxy. The agent restarts, processes are killed, and the tenant is finally removed without leftovers.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod support;
 
-use hanse_agent::tools::{KubeTools, Search};
+use hanse_agent::tools::{KubeTools, ToolSearch};
 use hanse_agent::{Agent, AgentConfig, Deps, PortRange, ServerEntry, SimulationConfig, process};
 use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ADMINS, Principal};
 use hanse_api::intent::{Intent, TenantIntent, TenantPki, TenantReport, TenantState};
@@ -20,14 +20,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use support::{Etcd, EtcdUplink, front, tenant_pki};
+use support::{Etcd, EtcdUplink, start_fake_gateway, tenant_pki};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 const TENANT: &str = "tenant-one";
-/// For one step; all of them together take less.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout of one step. The whole test normally takes less.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct World {
+struct Fixture {
     dir: tempfile::TempDir,
     system: TestPki,
     pki: TenantPki,
@@ -36,12 +36,12 @@ struct World {
     started: Instant,
 }
 
-impl World {
+impl Fixture {
     async fn new() -> Self {
         let mut dir = tempfile::tempdir().unwrap();
-        // To look at logs afterwards.
+        // Keeps the logs for inspection.
         dir.disable_cleanup(std::env::var_os("HANSE_TEST_KEEP").is_some());
-        let tools = Search::from_env(None).find().unwrap();
+        let tools = ToolSearch::from_env(None).find().unwrap();
         let etcd = Etcd::start(&tools.apiserver.with_file_name("etcd"), dir.path()).await;
         let system = TestPki::new(SystemClock::new().wall()).unwrap();
         Self {
@@ -62,11 +62,11 @@ impl World {
         self.data_dir().join("tenants").join(TENANT).join("run")
     }
 
-    fn say(&self, what: &str) {
+    fn log_step(&self, what: &str) {
         eprintln!("{:6.1} s  {what}", self.started.elapsed().as_secs_f64());
     }
 
-    /// An agent as a process would have it, with tasks of its own.
+    /// Starts an agent with its own supervisor, as a separate process would have.
     async fn agent(&self) -> (Arc<Agent>, Supervisor) {
         let first = std::net::TcpListener::bind("127.0.0.1:0")
             .unwrap()
@@ -130,7 +130,7 @@ impl World {
         serde_json::to_vec(&intent).unwrap().into()
     }
 
-    /// Pids by name of process.
+    /// Returns the PIDs by process name.
     fn pids(&self) -> BTreeMap<String, i32> {
         let records = process::load_all(&self.run_dir()).unwrap();
         records
@@ -142,11 +142,11 @@ impl World {
     async fn kubectl(&self, agent: &Arc<Agent>) -> Kubectl {
         let signer = Signer::new(&self.system.server("eu-1").unwrap()).unwrap();
         let agent: Arc<dyn AgentEvents> = agent.clone();
-        let front = front(Arc::downgrade(&agent), signer, TENANT, ann()).await;
+        let gateway = start_fake_gateway(Arc::downgrade(&agent), signer, TENANT, ann()).await;
         let cache = self.dir.path().join("kube-cache");
         Kubectl {
             program: self.tools.apiserver.with_file_name("kubectl"),
-            server: format!("http://{front}"),
+            server: format!("http://{gateway}"),
             cache,
         }
     }
@@ -178,19 +178,19 @@ impl Kubectl {
         }
     }
 
-    /// Statuses that requests for ConfigMaps get until one is answered well.
-    async fn until_answered(&self) -> Vec<String> {
+    /// Lists ConfigMaps until a request succeeds, and returns the status codes of the failed attempts.
+    async fn statuses_until_ok(&self) -> Vec<String> {
         let address = self.server.trim_start_matches("http://");
         let mut statuses = BTreeSet::new();
-        until("an answer", async || {
+        wait_until("a request succeeds", async || {
             let path = "/api/v1/namespaces/default/configmaps";
-            let answer = fetch(address, path, |text| text.contains("\r\n\r\n")).await;
-            let status = answer.split(' ').nth(1).unwrap_or_default().to_owned();
-            let well = status == "200";
-            if !well {
+            let response = fetch(address, path, |text| text.contains("\r\n\r\n")).await;
+            let status = response.split(' ').nth(1).unwrap_or_default().to_owned();
+            let ok = status == "200";
+            if !ok {
                 statuses.insert(status);
             }
-            well
+            ok
         })
         .await;
         statuses.into_iter().collect()
@@ -203,29 +203,29 @@ impl Kubectl {
     }
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
-    while !holds().await {
-        assert!(start.elapsed() < PATIENCE, "waited in vain: {what}");
+    while !condition().await {
+        assert!(start.elapsed() < STEP_TIMEOUT, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 fn report(agent: &Agent) -> TenantReport {
     agent
-        .board()
+        .status_cache()
         .all()
         .into_iter()
         .find(|report| report.tenant == TENANT)
         .unwrap_or_default()
 }
 
-async fn ready(agent: &Agent, world: &World) {
+async fn wait_ready(agent: &Agent, fixture: &Fixture) {
     let mut last = TenantReport::default();
-    until("the tenant is ready", async || {
+    wait_until("the tenant is ready", async || {
         let now = report(agent);
         if now != last {
-            world.say(&format!("{:?} {} {}", now.state, now.kubernetes_version, now.message));
+            fixture.log_step(&format!("{:?} {} {}", now.state, now.kubernetes_version, now.message));
             last = now;
         }
         last.state == TenantState::Ready && last.message.is_empty()
@@ -247,95 +247,95 @@ fn is_running(pid: i32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tenant_from_first_intent_to_last() {
+async fn tenant_lifecycle_from_creation_to_removal() {
     let _second = tracing_subscriber::fmt()
         .with_ansi(false)
         .with_env_filter("hanse_agent=info")
         .with_test_writer()
         .try_init()
         .is_ok();
-    let world = World::new().await;
-    let (agent, supervisor) = world.agent().await;
-    let guard = Cleanup(world.data_dir());
-    agent.intent("eu-1", world.intent(1, Some(2)));
-    let kubectl = world.kubectl(&agent).await;
+    let fixture = Fixture::new().await;
+    let (agent, supervisor) = fixture.agent().await;
+    let guard = Cleanup(fixture.data_dir());
+    agent.intent("eu-1", fixture.intent(1, Some(2)));
+    let kubectl = fixture.kubectl(&agent).await;
     assert_eq!(
-        kubectl.until_answered().await,
+        kubectl.statuses_until_ok().await,
         ["503"],
         "users wait, they are not refused"
     );
-    world.say("requests are answered");
-    ready(&agent, &world).await;
+    fixture.log_step("requests are answered");
+    wait_ready(&agent, &fixture).await;
 
-    memory(&world);
-    use_it(&world, &kubectl).await;
-    memory(&world);
+    log_memory(&fixture);
+    exercise_tenant(&fixture, &kubectl).await;
+    log_memory(&fixture);
 
-    dies(&world, "kube-scheduler").await;
-    until("its end is counted", async || report(&agent).restarts == 1).await;
+    kill_and_await_restart(&fixture, "kube-scheduler").await;
+    wait_until("the restart is counted", async || report(&agent).restarts == 1).await;
 
-    // The agent restarts: the API server and the others go on, and are adopted.
-    let before = world.pids();
+    // Restart the agent. The tenant's processes keep running and are adopted.
+    let before = fixture.pids();
     supervisor.shut_down(Duration::from_secs(2)).await;
     drop((agent, kubectl));
     assert!(
         before.values().all(|pid| is_running(*pid)),
         "processes outlive the agent"
     );
-    world.say("the agent restarts");
-    let (agent, supervisor) = world.agent().await;
-    ready(&agent, &world).await;
-    assert_eq!(world.pids(), before, "adopted, not restarted");
-    let kubectl = world.kubectl(&agent).await;
-    until("writes go on", async || {
+    fixture.log_step("the agent restarts");
+    let (agent, supervisor) = fixture.agent().await;
+    wait_ready(&agent, &fixture).await;
+    assert_eq!(fixture.pids(), before, "adopted, not restarted");
+    let kubectl = fixture.kubectl(&agent).await;
+    wait_until("writes go on", async || {
         kubectl.run("create configmap after-restart").await.is_ok()
     })
     .await;
-    world.say("adopted by a new agent");
+    fixture.log_step("adopted by a new agent");
 
-    // An adopted process dies.
-    dies(&world, "kwok").await;
+    // Kill an adopted process.
+    kill_and_await_restart(&fixture, "kwok").await;
 
-    // So does its API server: the next one lets users in when it can judge them.
-    dies(&world, "kube-apiserver").await;
-    let refused = kubectl.until_answered().await;
+    // Kill the API server. Its replacement admits users only once it can authorize them.
+    kill_and_await_restart(&fixture, "kube-apiserver").await;
+    let refused = kubectl.statuses_until_ok().await;
     assert!(refused.iter().all(|status| status == "503"), "{refused:?}");
-    ready(&agent, &world).await;
+    wait_ready(&agent, &fixture).await;
 
-    // Fewer nodes restart nothing.
-    let before = world.pids();
-    agent.intent("eu-1", world.intent(2, Some(1)));
-    until("one node is left", async || {
+    // Reducing the node count restarts nothing.
+    let before = fixture.pids();
+    agent.intent("eu-1", fixture.intent(2, Some(1)));
+    wait_until("one node is left", async || {
         kubectl.ok("get nodes -o name").await == "node/sim-1\n"
     })
     .await;
-    assert_eq!(world.pids(), before);
+    assert_eq!(fixture.pids(), before);
 
-    // No tenant any more: nothing is left.
-    agent.intent("eu-1", world.intent(3, None));
-    until("the tenant is gone", async || agent.board().all().is_empty()).await;
-    assert!(!world.run_dir().exists());
+    // Removing the tenant leaves nothing behind.
+    agent.intent("eu-1", fixture.intent(3, None));
+    wait_until("the tenant is gone", async || agent.status_cache().all().is_empty()).await;
+    assert!(!fixture.run_dir().exists());
     assert!(before.values().all(|pid| !is_running(*pid)));
-    world.say("stopped and removed");
+    fixture.log_step("stopped and removed");
     supervisor.shut_down(Duration::from_secs(2)).await;
     drop(guard);
 }
 
-/// A process is killed: it, and it alone, is started again.
-async fn dies(world: &World, name: &str) {
-    let before = world.pids();
+/// Kills a process and checks that only that process is restarted.
+async fn kill_and_await_restart(fixture: &Fixture, name: &str) {
+    let before = fixture.pids();
     kill(before[name]);
-    let back = async || world.pids().get(name).is_some_and(|pid| *pid != before[name]);
-    until("a killed process is back", back).await;
+    let restarted = async || fixture.pids().get(name).is_some_and(|pid| *pid != before[name]);
+    wait_until("a killed process is back", restarted).await;
     let others = |pids: BTreeMap<String, i32>| pids.into_iter().filter(|(n, _)| n != name).collect::<Vec<_>>();
-    assert_eq!(others(world.pids()), others(before));
-    world.say(&format!("{name} was killed and is back"));
+    assert_eq!(others(fixture.pids()), others(before));
+    fixture.log_step(&format!("{name} was killed and is back"));
 }
 
-async fn use_it(world: &World, kubectl: &Kubectl) {
+async fn exercise_tenant(fixture: &Fixture, kubectl: &Kubectl) {
     kubectl.ok("create deployment web --image=nginx --replicas=3").await;
     kubectl.ok("rollout status deployment/web --timeout=60s").await;
-    world.say("3 pods run");
+    fixture.log_step("3 pods run");
     let pods = kubectl.ok("get pods -o wide").await;
     assert_eq!(pods.matches("Running").count(), 3, "{pods}");
     let gpus = kubectl
@@ -343,39 +343,39 @@ async fn use_it(world: &World, kubectl: &Kubectl) {
         .await;
     assert_eq!(gpus, "4");
     assert!(kubectl.ok("logs deploy/web").await.contains("simulated"));
-    world.say("logs");
+    fixture.log_step("logs");
     assert_eq!(
         kubectl
             .ok("exec deploy/web -- echo hello from $HANSE_SIMULATED_POD")
             .await,
         "hello from $HANSE_SIMULATED_POD\n"
     );
-    world.say("exec");
+    fixture.log_step("exec");
     let mut forward = kubectl
         .command("port-forward deploy/web :80")
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    // Kept open: kubectl ends when it cannot write.
-    let mut said = BufReader::new(forward.stdout.take().unwrap()).lines();
-    let line = said.next_line().await.unwrap().unwrap();
+    // Keep stdout open, because kubectl exits if it cannot write.
+    let mut output = BufReader::new(forward.stdout.take().unwrap()).lines();
+    let line = output.next_line().await.unwrap().unwrap();
     let address = line
         .split_whitespace()
         .find(|word| word.starts_with("127.0.0.1:"))
         .unwrap()
         .to_owned();
-    // kwok does not pass the end of the stream on.
-    let answer = fetch(&address, "/", |text| text.contains("simulated")).await;
-    assert!(answer.contains("simulated"), "{answer}");
+    // kwok does not forward the end of the stream.
+    let response = fetch(&address, "/", |text| text.contains("simulated")).await;
+    assert!(response.contains("simulated"), "{response}");
     forward.kill().await.unwrap();
-    world.say("port-forward");
+    fixture.log_step("port-forward");
     let mut watch = kubectl
         .command("get configmaps --watch-only -o name")
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    // The watch may begin after the first of them.
+    // The watch may start after the first ConfigMap is created.
     let create = async {
         for n in 0.. {
             kubectl.ok(&format!("create configmap seen-{n}")).await;
@@ -383,14 +383,14 @@ async fn use_it(world: &World, kubectl: &Kubectl) {
     };
     let seen = tokio::select! {
         () = create => None,
-        seen = tokio::time::timeout(PATIENCE, lines.next_line()) => Some(seen),
+        seen = tokio::time::timeout(STEP_TIMEOUT, lines.next_line()) => Some(seen),
     };
     assert!(seen.unwrap().unwrap().unwrap().unwrap().starts_with("configmap/"));
     watch.kill().await.unwrap();
-    world.say("watch");
+    fixture.log_step("watch");
 }
 
-async fn fetch(address: &str, path: &str, enough: impl Fn(&str) -> bool) -> String {
+async fn fetch(address: &str, path: &str, is_complete: impl Fn(&str) -> bool) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
     stream
@@ -398,7 +398,7 @@ async fn fetch(address: &str, path: &str, enough: impl Fn(&str) -> bool) -> Stri
         .await
         .unwrap();
     let mut text = String::new();
-    while !enough(&text) {
+    while !is_complete(&text) {
         let mut part = [0; 1024];
         let n = stream.read(&mut part).await.unwrap();
         assert!(n > 0, "ended after {text:?}");
@@ -407,14 +407,14 @@ async fn fetch(address: &str, path: &str, enough: impl Fn(&str) -> bool) -> Stri
     text
 }
 
-fn memory(world: &World) {
-    for (name, pid) in world.pids() {
+fn log_memory(fixture: &Fixture) {
+    for (name, pid) in fixture.pids() {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let rss = status
             .lines()
             .find(|line| line.starts_with("VmRSS"))
             .unwrap_or_default();
-        world.say(&format!("{name}: {rss}"));
+        fixture.log_step(&format!("{name}: {rss}"));
     }
 }
 
@@ -423,7 +423,7 @@ fn kill(pid: i32) {
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
 }
 
-/// Leaves no process behind when the test fails.
+/// Guard that kills the tenant's processes, even if the test fails.
 struct Cleanup(PathBuf);
 
 impl Drop for Cleanup {

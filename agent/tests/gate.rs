@@ -1,4 +1,4 @@
-//! When requests are let through to an API server, which is played here.
+//! Tests the readiness gate against a fake API server.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -8,7 +8,7 @@ mod keys;
 use bytes::Bytes;
 use hanse_agent::api_proxy::{ApiTarget, Targets};
 use hanse_agent::tenant::health::{Health, Probe};
-use hanse_agent::tenant::nodes::Wanted;
+use hanse_agent::tenant::nodes::DesiredNodes;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_runtime::supervisor::Supervisor;
@@ -30,44 +30,45 @@ use tokio_rustls::TlsAcceptor;
 const STARTING: &str = "[+]ping ok\n[-]poststarthook/rbac/bootstrap-roles failed: not finished\nreadyz check failed";
 const NO_STORE: &str = "[+]ping ok\n[-]etcd failed: reason withheld\nreadyz check failed";
 
-/// What the API server answers, and what it was asked.
+/// Configured responses and recorded requests of the fake API server.
 #[derive(Default)]
-struct Part {
-    /// Nothing when it is good.
+struct FakeApiState {
+    /// Body of `/readyz`. Empty means ready.
     readyz: &'static str,
-    /// Reviews of the admins' rights before they have them, counted from the time when they are bound.
+    /// Number of access reviews that are denied after the admin binding is created.
     lag: usize,
-    /// Status of the answer to their binding, 201 unless set.
+    /// Status code for creating the binding. Zero means 201.
     binding: u16,
     target: Option<Arc<ApiTarget>>,
-    /// Whether it was open, at each look.
-    looks: Vec<bool>,
+    /// Whether the gate was open at each probe.
+    probes: Vec<bool>,
     reviews: usize,
     bindings: usize,
 }
 
-type Shared = Arc<Mutex<Part>>;
+type SharedState = Arc<Mutex<FakeApiState>>;
 
-fn answer(part: &mut Part, method: &Method, path: &str) -> (u16, String) {
+fn respond(state: &mut FakeApiState, method: &Method, path: &str) -> (u16, String) {
     match (method, path) {
         (&Method::GET, "/readyz") => {
-            part.looks
-                .push(part.target.as_ref().is_some_and(|target| target.is_open()));
-            let status = if part.readyz.is_empty() { 200 } else { 500 };
-            (status, part.readyz.into())
+            state
+                .probes
+                .push(state.target.as_ref().is_some_and(|target| target.is_open()));
+            let status = if state.readyz.is_empty() { 200 } else { 500 };
+            (status, state.readyz.into())
         }
         (&Method::POST, "/apis/authorization.k8s.io/v1/subjectaccessreviews") => {
-            part.reviews += 1;
-            let bound = part.bindings > 0 && matches!(part.binding, 0 | 409);
-            let allowed = bound && part.lag == 0;
-            part.lag -= usize::from(bound && !allowed);
+            state.reviews += 1;
+            let bound = state.bindings > 0 && matches!(state.binding, 0 | 409);
+            let allowed = bound && state.lag == 0;
+            state.lag -= usize::from(bound && !allowed);
             let review = json!({ "metadata": {}, "spec": {}, "status": { "allowed": allowed } });
             (201, review.to_string())
         }
         (&Method::POST, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings") => {
-            part.bindings += 1;
+            state.bindings += 1;
             let object = json!({ "metadata": { "name": "x" }, "roleRef": { "apiGroup": "", "kind": "", "name": "" } });
-            match part.binding {
+            match state.binding {
                 0 => (201, object.to_string()),
                 code => (code, status(code)),
             }
@@ -80,14 +81,14 @@ fn status(code: u16) -> String {
     json!({ "kind": "Status", "status": "Failure", "message": "no", "reason": "No", "code": code }).to_string()
 }
 
-async fn serve(part: Shared, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn serve(state: SharedState, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
     let _read = body.collect().await.is_ok();
-    let (code, text) = answer(&mut part.lock().unwrap(), &head.method, head.uri.path());
+    let (code, text) = respond(&mut state.lock().unwrap(), &head.method, head.uri.path());
     Ok(Response::builder().status(code).body(Full::from(text)).unwrap())
 }
 
-async fn api_server(ca: &Ca, part: Shared) -> SocketAddr {
+async fn api_server(ca: &Ca, state: SharedState) -> SocketAddr {
     let spec = LeafSpec {
         common_name: "kube-apiserver".into(),
         ips: vec![Ipv4Addr::LOCALHOST.into()],
@@ -107,13 +108,13 @@ async fn api_server(ca: &Ca, part: Shared) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (acceptor, part) = (acceptor.clone(), part.clone());
+            let (acceptor, state) = (acceptor.clone(), state.clone());
             tokio::spawn(async move {
-                // The probe's first connection only sees whether somebody listens.
+                // The probe's first connection only checks that the port is open.
                 let Ok(stream) = acceptor.accept(stream).await else {
                     return;
                 };
-                let service = service_fn(move |request| serve(part.clone(), request));
+                let service = service_fn(move |request| serve(state.clone(), request));
                 let http = hyper::server::conn::http1::Builder::new();
                 let _ended = http.serve_connection(TokioIo::new(stream), service).await.is_ok();
             });
@@ -122,153 +123,158 @@ async fn api_server(ca: &Ca, part: Shared) -> SocketAddr {
     address
 }
 
-struct Setup {
-    part: Shared,
+struct Fixture {
+    state: SharedState,
     target: Arc<ApiTarget>,
-    _nodes: watch::Sender<Wanted>,
+    _nodes: watch::Sender<DesiredNodes>,
     _health: watch::Receiver<Health>,
 }
 
-async fn probed(known: bool, part: Part) -> Setup {
+async fn start_probe(previously_serving: bool, state: FakeApiState) -> Fixture {
     let clock = SystemClock::shared();
     let (ca, pki) = tenant_keys(clock.wall());
-    let part = Arc::new(Mutex::new(part));
-    let address = api_server(&ca, part.clone()).await;
+    let state = Arc::new(Mutex::new(state));
+    let address = api_server(&ca, state.clone()).await;
     let target = ApiTarget::new("t", address, &pki, clock.clone(), Supervisor::default()).unwrap();
     let target = Targets::default().set(target);
-    part.lock().unwrap().target = Some(target.clone());
-    let (nodes, nodes_seen) = watch::channel(Wanted::default());
-    let (tell, health) = watch::channel(Health::default());
+    state.lock().unwrap().target = Some(target.clone());
+    let (nodes, nodes_rx) = watch::channel(DesiredNodes::default());
+    let (health_tx, health) = watch::channel(Health::default());
     let probe = Probe {
         target: target.clone(),
         address,
-        known,
+        previously_serving,
         pki,
         clock,
-        nodes: nodes_seen,
+        nodes: nodes_rx,
     };
-    tokio::spawn(probe.run(tell));
-    Setup {
-        part,
+    tokio::spawn(probe.run(health_tx));
+    Fixture {
+        state,
         target,
         _nodes: nodes,
         _health: health,
     }
 }
 
-impl Setup {
-    fn now(&self, change: impl FnOnce(&mut Part)) {
-        change(&mut self.part.lock().unwrap());
+impl Fixture {
+    fn update(&self, change: impl FnOnce(&mut FakeApiState)) {
+        change(&mut self.state.lock().unwrap());
     }
 
-    async fn until(&self, what: &str, holds: impl Fn(&Self, &Part) -> bool) {
+    async fn wait_until(&self, what: &str, condition: impl Fn(&Self, &FakeApiState) -> bool) {
         let start = Instant::now();
-        while !holds(self, &self.part.lock().unwrap()) {
-            assert!(start.elapsed() < Duration::from_secs(20), "waited in vain: {what}");
+        while !condition(self, &self.state.lock().unwrap()) {
+            assert!(
+                start.elapsed() < Duration::from_secs(20),
+                "timed out waiting for: {what}"
+            );
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
 
-    async fn opens(&self) {
-        self.until("it opens", |setup, _| setup.target.is_open()).await;
+    async fn wait_open(&self) {
+        self.wait_until("it opens", |setup, _| setup.target.is_open()).await;
     }
 
-    /// Sees it looked at, twice more, and shut all the time.
-    async fn stays_shut(&self) {
-        let before = self.part.lock().unwrap().looks.len();
-        self.until("two more looks", |setup, part| {
+    /// Asserts that the gate stays closed for two more probes.
+    async fn assert_stays_closed(&self) {
+        let before = self.state.lock().unwrap().probes.len();
+        self.wait_until("two more probes", |setup, state| {
             assert!(!setup.target.is_open());
-            part.looks.len() >= before + 2
+            state.probes.len() >= before + 2
         })
         .await;
     }
 }
 
 #[tokio::test]
-async fn a_started_api_server_opens_when_its_start_is_over_and_the_admins_binding_is_in_force() {
-    let setup = probed(
+async fn gate_opens_after_startup_once_the_admin_binding_is_in_effect() {
+    let setup = start_probe(
         false,
-        Part {
+        FakeApiState {
             readyz: STARTING,
             lag: 3,
-            ..Part::default()
+            ..FakeApiState::default()
         },
     )
     .await;
-    setup.stays_shut().await;
-    setup.now(|part| part.readyz = NO_STORE);
-    setup.stays_shut().await;
-    assert_eq!(setup.part.lock().unwrap().reviews, 0);
-    setup.now(|part| part.readyz = "");
-    setup.opens().await;
-    let part = setup.part.lock().unwrap();
+    setup.assert_stays_closed().await;
+    setup.update(|state| state.readyz = NO_STORE);
+    setup.assert_stays_closed().await;
+    assert_eq!(setup.state.lock().unwrap().reviews, 0);
+    setup.update(|state| state.readyz = "");
+    setup.wait_open().await;
+    let state = setup.state.lock().unwrap();
     assert!(
-        part.reviews >= 5 && part.lag == 0,
+        state.reviews >= 5 && state.lag == 0,
         "one before the binding, three too early"
     );
 }
 
 #[tokio::test]
-async fn one_that_was_good_before_opens_after_one_look() {
-    let good = probed(
+async fn previously_serving_api_server_opens_after_one_probe() {
+    let healthy = start_probe(
         true,
-        Part {
+        FakeApiState {
             bindings: 1,
-            ..Part::default()
+            ..FakeApiState::default()
         },
     )
     .await;
-    let cut_off = probed(
+    let cut_off = start_probe(
         true,
-        Part {
+        FakeApiState {
             bindings: 1,
             readyz: NO_STORE,
-            ..Part::default()
+            ..FakeApiState::default()
         },
     )
     .await;
-    for setup in [good, cut_off] {
-        setup.until("a second look", |_, part| part.looks.len() > 1).await;
-        let part = setup.part.lock().unwrap();
-        assert_eq!((&part.looks[..2], part.reviews), (&[false, true][..], 1));
+    for setup in [healthy, cut_off] {
+        setup
+            .wait_until("a second probe", |_, state| state.probes.len() > 1)
+            .await;
+        let state = setup.state.lock().unwrap();
+        assert_eq!((&state.probes[..2], state.reviews), (&[false, true][..], 1));
     }
 }
 
 #[tokio::test]
-async fn one_that_an_earlier_agent_had_only_just_started_is_not_opened_too_early() {
-    let setup = probed(
+async fn adopted_api_server_that_is_still_starting_stays_closed() {
+    let setup = start_probe(
         true,
-        Part {
+        FakeApiState {
             readyz: STARTING,
-            ..Part::default()
+            ..FakeApiState::default()
         },
     )
     .await;
-    setup.stays_shut().await;
-    setup.now(|part| part.readyz = "");
-    setup.opens().await;
+    setup.assert_stays_closed().await;
+    setup.update(|state| state.readyz = "");
+    setup.wait_open().await;
 }
 
 #[tokio::test]
-async fn a_tenant_that_refuses_the_binding_is_not_locked_out_and_one_that_cannot_take_it_yet_waits() {
-    let refuses = probed(
+async fn rejected_binding_opens_the_gate_but_a_server_error_keeps_it_closed() {
+    let rejecting = start_probe(
         false,
-        Part {
+        FakeApiState {
             binding: 403,
-            ..Part::default()
+            ..FakeApiState::default()
         },
     )
     .await;
-    refuses.opens().await;
-    let cannot = probed(
+    rejecting.wait_open().await;
+    let failing = start_probe(
         false,
-        Part {
+        FakeApiState {
             binding: 500,
-            ..Part::default()
+            ..FakeApiState::default()
         },
     )
     .await;
-    cannot.stays_shut().await;
-    cannot.now(|part| part.binding = 0);
-    cannot.opens().await;
+    failing.assert_stays_closed().await;
+    failing.update(|state| state.binding = 0);
+    failing.wait_open().await;
 }

@@ -1,8 +1,8 @@
-//! Real processes: adoption, records, and that nothing is left behind.
+//! Tests process records, adoption and cleanup with real processes.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use hanse_agent::process::{self, Exit, Process, Record, Spec, adopt, spawn, stop, stop_records};
+use hanse_agent::process::{self, Process, ProcessExit, ProcessRecord, ProcessSpec, adopt, spawn, stop, stop_records};
 use hanse_agent::{files, stop_all};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::{Rng, SystemRng};
@@ -11,19 +11,19 @@ use std::time::Duration;
 
 const GRACE: Duration = Duration::from_secs(5);
 
-struct Place {
+struct Fixture {
     dir: tempfile::TempDir,
 }
 
-impl Place {
+impl Fixture {
     fn new() -> Self {
-        let place = Self {
+        let fixture = Self {
             dir: tempfile::tempdir().unwrap(),
         };
-        for dir in [place.run(), place.log()] {
+        for dir in [fixture.run(), fixture.log()] {
             files::private_dir(&dir).unwrap();
         }
-        place
+        fixture
     }
 
     fn run(&self) -> PathBuf {
@@ -34,8 +34,8 @@ impl Place {
         self.dir.path().join("tenants/t/log")
     }
 
-    fn spec(&self, name: &str, script: &str) -> Spec {
-        Spec {
+    fn spec(&self, name: &str, script: &str) -> ProcessSpec {
+        ProcessSpec {
             name: name.into(),
             program: "/bin/sh".into(),
             args: vec!["-c".into(), script.into()],
@@ -51,7 +51,7 @@ impl Place {
         spawn(&self.spec(name, script), SystemRng.uuid(), &self.run(), &self.log()).unwrap()
     }
 
-    fn records(&self) -> Vec<Record> {
+    fn records(&self) -> Vec<ProcessRecord> {
         process::load_all(&self.run()).unwrap()
     }
 
@@ -60,18 +60,18 @@ impl Place {
     }
 }
 
-async fn wait_until(mut holds: impl FnMut() -> bool) {
+async fn wait_until(mut condition: impl FnMut() -> bool) {
     for _ in 0..1000 {
-        if holds() {
+        if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("waited in vain");
+    panic!("timed out");
 }
 
-/// Processes that carry `mark`, zombies not counted.
-fn marked(mark: &str) -> usize {
+/// Counts the live processes that have `mark` in their environment.
+fn count_marked(mark: &str) -> usize {
     let has = |pid: &Path| {
         let stat = std::fs::read_to_string(pid.join("stat")).unwrap_or_default();
         let alive = stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'));
@@ -84,158 +84,165 @@ fn marked(mark: &str) -> usize {
 }
 
 #[tokio::test]
-async fn output_goes_to_the_log_and_the_environment_is_its_own() {
-    let place = Place::new();
-    let mut process = place.spawn("a", "echo $WORD ${HOME-none}; exit 3");
-    assert_eq!(process.wait().await.unwrap(), Exit::Code(3));
+async fn output_is_logged_and_the_environment_is_not_inherited() {
+    let fixture = Fixture::new();
+    let mut process = fixture.spawn("a", "echo $WORD ${HOME-none}; exit 3");
+    assert_eq!(process.wait().await.unwrap(), ProcessExit::Code(3));
     assert_eq!(
-        std::fs::read_to_string(place.log().join("a.log")).unwrap(),
+        std::fs::read_to_string(fixture.log().join("a.log")).unwrap(),
         "hello none\n"
     );
-    assert!(process::load_alive(&place.run()).unwrap().is_empty());
-    assert!(place.records().is_empty(), "records of ended processes are removed");
+    assert!(process::load_alive(&fixture.run()).unwrap().is_empty());
+    assert!(fixture.records().is_empty(), "records of ended processes are removed");
 }
 
 #[tokio::test]
-async fn a_process_outlives_its_supervisor_is_adopted_and_its_end_noticed() {
-    let place = Place::new();
-    let first = place.spawn("a", "exec sleep 600");
+async fn process_outlives_its_handle_and_can_be_adopted() {
+    let fixture = Fixture::new();
+    let first = fixture.spawn("a", "exec sleep 600");
     let record = first.record().clone();
     drop(first);
-    let alive = process::load_alive(&place.run()).unwrap();
+    let alive = process::load_alive(&fixture.run()).unwrap();
     assert_eq!(alive, std::slice::from_ref(&record));
-    assert_eq!(record.spec, place.spec("a", "exec sleep 600").digest());
+    assert_eq!(record.spec, fixture.spec("a", "exec sleep 600").digest());
     let mut adopted = adopt(record.clone()).unwrap().unwrap();
     let clock = SystemClock::new();
     let (ended, stopped) = tokio::join!(adopted.wait(), stop(&record, GRACE, &clock));
-    assert_eq!(ended.unwrap(), Exit::Unknown);
+    assert_eq!(ended.unwrap(), ProcessExit::Unknown);
     stopped.unwrap();
     assert!(adopt(record).unwrap().is_none());
 }
 
 #[tokio::test]
-async fn a_record_without_pid_leads_to_the_process_by_its_mark() {
-    let place = Place::new();
-    let process = place.spawn("a", "sleep 600 & wait");
-    let whole = process.record().clone();
-    wait_until(|| marked(&whole.mark) == 2).await;
-    // As if the agent had died between the spawn and the second write.
-    let half = Record {
+async fn record_without_pid_is_resolved_by_its_marker() {
+    let fixture = Fixture::new();
+    let process = fixture.spawn("a", "sleep 600 & wait");
+    let complete = process.record().clone();
+    wait_until(|| count_marked(&complete.mark) == 2).await;
+    // Simulate an agent that died between the spawn and the second write of the record.
+    let partial = ProcessRecord {
         pid: None,
         start_ticks: None,
-        ..whole.clone()
+        ..complete.clone()
     };
-    std::fs::write(place.run().join("a.json"), serde_json::to_vec(&half).unwrap()).unwrap();
-    assert_eq!(place.records(), std::slice::from_ref(&whole));
-    stop(&whole, Duration::ZERO, &SystemClock::new()).await.unwrap();
+    std::fs::write(fixture.run().join("a.json"), serde_json::to_vec(&partial).unwrap()).unwrap();
+    assert_eq!(fixture.records(), std::slice::from_ref(&complete));
+    stop(&complete, Duration::ZERO, &SystemClock::new()).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_reused_pid_is_never_touched() {
-    let place = Place::new();
-    let stranger = place.spawn("stranger", "exec sleep 600");
-    let theirs = stranger.record().clone();
-    let ours = Record {
+async fn reused_pid_is_never_signalled() {
+    let fixture = Fixture::new();
+    let unrelated = fixture.spawn("stranger", "exec sleep 600");
+    let unrelated_record = unrelated.record().clone();
+    let stale_record = ProcessRecord {
         name: "a".into(),
         mark: "other".into(),
         start_ticks: Some(1),
-        ..theirs.clone()
+        ..unrelated_record.clone()
     };
-    let other_boot = Record {
+    let other_boot = ProcessRecord {
         boot_id: "before".into(),
         mark: "other".into(),
-        ..theirs.clone()
+        ..unrelated_record.clone()
     };
-    for record in [&ours, &other_boot] {
+    for record in [&stale_record, &other_boot] {
         assert!(!record.is_alive().unwrap());
         stop(record, Duration::ZERO, &SystemClock::new()).await.unwrap();
         assert!(adopt(record.clone()).unwrap().is_none());
     }
-    assert!(theirs.is_alive().unwrap());
-    stop(&theirs, Duration::ZERO, &SystemClock::new()).await.unwrap();
-    assert!(!theirs.is_alive().unwrap());
+    assert!(unrelated_record.is_alive().unwrap());
+    stop(&unrelated_record, Duration::ZERO, &SystemClock::new())
+        .await
+        .unwrap();
+    assert!(!unrelated_record.is_alive().unwrap());
 }
 
 #[tokio::test]
-async fn stopping_asks_first_kills_what_does_not_listen_and_spares_no_child() {
-    let place = Place::new();
-    let polite = place.spawn(
+async fn stop_escalates_from_sigterm_to_sigkill_and_kills_children() {
+    let fixture = Fixture::new();
+    let graceful = fixture.spawn(
         "polite",
         "trap 'echo bye > polite-bye; exit 0' TERM; touch polite-up; while :; do sleep 0.05; done",
     );
-    let deaf = place.spawn(
+    let ignores_term = fixture.spawn(
         "deaf",
         "trap '' TERM; setsid sleep 600 & touch deaf-up; while :; do sleep 0.05; done",
     );
-    place.wait_for("polite-up").await;
-    place.wait_for("deaf-up").await;
+    fixture.wait_for("polite-up").await;
+    fixture.wait_for("deaf-up").await;
     let clock = SystemClock::new();
-    stop(polite.record(), GRACE, &clock).await.unwrap();
-    place.wait_for("polite-bye").await;
-    stop(deaf.record(), Duration::from_millis(200), &clock).await.unwrap();
-    wait_until(|| marked(&polite.record().mark) + marked(&deaf.record().mark) == 0).await;
+    stop(graceful.record(), GRACE, &clock).await.unwrap();
+    fixture.wait_for("polite-bye").await;
+    stop(ignores_term.record(), Duration::from_millis(200), &clock)
+        .await
+        .unwrap();
+    wait_until(|| count_marked(&graceful.record().mark) + count_marked(&ignores_term.record().mark) == 0).await;
 }
 
 #[tokio::test]
 async fn higher_ranks_are_stopped_first() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let script = |name: &str| {
         format!("trap 'date +%s%N > {name}-end; exit 0' TERM; touch {name}-up; while :; do sleep 0.02; done")
     };
     let mut records = Vec::new();
     for (name, rank) in [("server", 0), ("client", 1)] {
-        let spec = Spec {
+        let spec = ProcessSpec {
             stop_rank: rank,
-            ..place.spec(name, &script(name))
+            ..fixture.spec(name, &script(name))
         };
         records.push(
-            spawn(&spec, SystemRng.uuid(), &place.run(), &place.log())
+            spawn(&spec, SystemRng.uuid(), &fixture.run(), &fixture.log())
                 .unwrap()
                 .record()
                 .clone(),
         );
-        place.wait_for(&format!("{name}-up")).await;
+        fixture.wait_for(&format!("{name}-up")).await;
     }
-    stop_records(&place.run(), records, GRACE, &SystemClock::new())
+    stop_records(&fixture.run(), records, GRACE, &SystemClock::new())
         .await
         .unwrap();
     let end = |name: &str| -> u64 {
-        std::fs::read_to_string(place.dir.path().join(format!("{name}-end")))
+        std::fs::read_to_string(fixture.dir.path().join(format!("{name}-end")))
             .unwrap()
             .trim()
             .parse()
             .unwrap()
     };
     assert!(end("client") < end("server"));
-    assert!(place.records().is_empty());
+    assert!(fixture.records().is_empty());
 }
 
 #[tokio::test]
 async fn stop_all_leaves_no_orphan() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let marks: Vec<String> = ["a", "b", "c"]
         .iter()
-        .map(|name| place.spawn(name, "sleep 600 & sleep 600").record().mark.clone())
+        .map(|name| fixture.spawn(name, "sleep 600 & sleep 600").record().mark.clone())
         .collect();
-    wait_until(|| marks.iter().all(|mark| marked(mark) == 3)).await;
+    wait_until(|| marks.iter().all(|mark| count_marked(mark) == 3)).await;
     assert_eq!(
-        stop_all(place.dir.path(), Duration::ZERO, &SystemClock::new())
+        stop_all(fixture.dir.path(), Duration::ZERO, &SystemClock::new())
             .await
             .unwrap(),
         3
     );
-    wait_until(|| marks.iter().all(|mark| marked(mark) == 0)).await;
-    assert_eq!(stop_all(place.dir.path(), GRACE, &SystemClock::new()).await.unwrap(), 0);
+    wait_until(|| marks.iter().all(|mark| count_marked(mark) == 0)).await;
+    assert_eq!(
+        stop_all(fixture.dir.path(), GRACE, &SystemClock::new()).await.unwrap(),
+        0
+    );
 }
 
 #[tokio::test]
-async fn a_missing_program_is_named_and_leaves_no_record() {
-    let place = Place::new();
-    let spec = Spec {
+async fn missing_binary_is_reported_and_leaves_no_record() {
+    let fixture = Fixture::new();
+    let spec = ProcessSpec {
         program: "/no/such/program".into(),
-        ..place.spec("a", "")
+        ..fixture.spec("a", "")
     };
-    let error = spawn(&spec, "m".into(), &place.run(), &place.log()).unwrap_err();
+    let error = spawn(&spec, "m".into(), &fixture.run(), &fixture.log()).unwrap_err();
     assert!(error.to_string().contains("/no/such/program") && !error.retryable());
-    assert!(place.records().is_empty());
+    assert!(fixture.records().is_empty());
 }

@@ -1,4 +1,4 @@
-//! The store socket between a gRPC client and a gRPC server that are not ours.
+//! Tests the store socket between a tonic client and a tonic server.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -34,10 +34,10 @@ fn text(text: &str) -> Text {
     Text { text: text.into() }
 }
 
-/// A store that answers texts by texts.
-struct Store;
+/// Fake store that echoes each text with `!` appended.
+struct EchoStore;
 
-impl tonic::server::UnaryService<Text> for Store {
+impl tonic::server::UnaryService<Text> for EchoStore {
     type Response = Text;
     type Future = futures::future::BoxFuture<'static, Result<tonic::Response<Text>, Status>>;
 
@@ -48,22 +48,22 @@ impl tonic::server::UnaryService<Text> for Store {
                 "compacted" => Err(Status::out_of_range(
                     "etcdserver: mvcc: required revision has been compacted",
                 )),
-                asked => Ok(tonic::Response::new(text(&format!("{asked}!")))),
+                input => Ok(tonic::Response::new(text(&format!("{input}!")))),
             }
         })
     }
 }
 
-impl tonic::server::StreamingService<Text> for Store {
+impl tonic::server::StreamingService<Text> for EchoStore {
     type Response = Text;
     type ResponseStream = BoxStream<'static, Result<Text, Status>>;
     type Future = futures::future::BoxFuture<'static, Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<tonic::Streaming<Text>>) -> Self::Future {
         Box::pin(async move {
-            let asked = request.into_inner();
-            let answers = asked.map(|asked| asked.map(|asked| text(&format!("{}!", asked.text))));
-            Ok(tonic::Response::new(answers.boxed()))
+            let input = request.into_inner();
+            let responses = input.map(|input| input.map(|input| text(&format!("{}!", input.text))));
+            Ok(tonic::Response::new(responses.boxed()))
         })
     }
 }
@@ -83,7 +83,7 @@ impl Uplink for Loopback {
             "/lost" => {
                 return Err(TunnelError::Lost {
                     peer: peer(),
-                    fault: "gone".into(),
+                    reason: "gone".into(),
                 });
             }
             _ => {}
@@ -94,8 +94,8 @@ impl Uplink for Loopback {
         let codec: ProstCodec<Text, Text> = ProstCodec::default();
         let mut grpc = tonic::server::Grpc::new(codec);
         let response = match head.path.as_str() {
-            "/unary" => grpc.unary(Store, request).await,
-            _ => grpc.streaming(Store, request).await,
+            "/unary" => grpc.unary(EchoStore, request).await,
+            _ => grpc.streaming(EchoStore, request).await,
         };
         let (parts, body) = response.into_parts();
         let body = body.map_err(|error| TunnelError::Body(error.into()));
@@ -106,7 +106,7 @@ impl Uplink for Loopback {
                 let broken = futures::stream::once(async move {
                     Err(TunnelError::Lost {
                         peer: peer(),
-                        fault: "gone".into(),
+                        reason: "gone".into(),
                     })
                 });
                 http_body_util::StreamBody::new(frames.chain(broken)).boxed_unsync()
@@ -119,13 +119,13 @@ impl Uplink for Loopback {
     fn report(&self, _report: Bytes) {}
 }
 
-struct Setup {
+struct Fixture {
     dir: tempfile::TempDir,
     uplink: Arc<Loopback>,
     socket: StoreSocket,
 }
 
-impl Setup {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let uplink = Arc::new(Loopback::default());
@@ -156,25 +156,25 @@ async fn connect(path: PathBuf) -> Channel {
         .unwrap()
 }
 
-async fn ask(client: &mut Grpc<Channel>, path: &'static str, question: &str) -> Result<String, Status> {
-    let mut request = tonic::Request::new(text(question));
+async fn unary_call(client: &mut Grpc<Channel>, path: &'static str, input: &str) -> Result<String, Status> {
+    let mut request = tonic::Request::new(text(input));
     for (name, value) in [("hasleader", "true"), ("source", "cache"), ("x-other", "1")] {
         request.metadata_mut().insert(name, MetadataValue::from_static(value));
     }
     request.set_timeout(std::time::Duration::from_secs(10));
     let codec: ProstCodec<Text, Text> = ProstCodec::default();
     client.ready().await.unwrap();
-    let answer = client.unary(request, PathAndQuery::from_static(path), codec).await?;
-    Ok(answer.into_inner().text)
+    let response = client.unary(request, PathAndQuery::from_static(path), codec).await?;
+    Ok(response.into_inner().text)
 }
 
 #[tokio::test]
 async fn a_call_carries_tenant_epoch_and_metadata() {
-    let setup = Setup::new();
+    let setup = Fixture::new();
     let mut client = setup.client().await;
-    assert_eq!(ask(&mut client, "/unary", "hi").await.unwrap(), "hi!");
+    assert_eq!(unary_call(&mut client, "/unary", "hi").await.unwrap(), "hi!");
     setup.socket.set_epoch(9);
-    assert_eq!(ask(&mut client, "/unary", "ho").await.unwrap(), "ho!");
+    assert_eq!(unary_call(&mut client, "/unary", "ho").await.unwrap(), "ho!");
     let seen = setup.uplink.seen.lock().unwrap();
     let epochs: Vec<(&str, u64)> = seen
         .iter()
@@ -194,10 +194,10 @@ async fn a_call_carries_tenant_epoch_and_metadata() {
 }
 
 #[tokio::test]
-async fn statuses_of_the_store_arrive_word_for_word() {
-    let setup = Setup::new();
+async fn store_statuses_are_forwarded_verbatim() {
+    let setup = Fixture::new();
     let mut client = setup.client().await;
-    let status = ask(&mut client, "/unary", "compacted").await.unwrap_err();
+    let status = unary_call(&mut client, "/unary", "compacted").await.unwrap_err();
     assert_eq!(status.code(), tonic::Code::OutOfRange);
     assert_eq!(
         status.message(),
@@ -207,105 +207,105 @@ async fn statuses_of_the_store_arrive_word_for_word() {
 }
 
 #[tokio::test]
-async fn a_stale_epoch_is_noticed_and_forgotten_with_the_next() {
-    let setup = Setup::new();
+async fn fenced_flag_is_set_by_a_stale_epoch_and_cleared_by_success_or_a_new_epoch() {
+    let setup = Fixture::new();
     let mut client = setup.client().await;
-    let status = ask(&mut client, "/unary", "stale").await.unwrap_err();
+    let status = unary_call(&mut client, "/unary", "stale").await.unwrap_err();
     assert_eq!(status.code(), tonic::Code::PermissionDenied);
     assert!(setup.socket.fenced());
-    ask(&mut client, "/unary", "taken again").await.unwrap();
+    unary_call(&mut client, "/unary", "taken again").await.unwrap();
     assert!(!setup.socket.fenced());
-    ask(&mut client, "/unary", "stale").await.unwrap_err();
+    unary_call(&mut client, "/unary", "stale").await.unwrap_err();
     assert!(setup.socket.fenced());
     setup.socket.set_epoch(5);
     assert!(!setup.socket.fenced());
 }
 
 #[tokio::test]
-async fn streams_flow_both_ways_at_once() {
-    let setup = Setup::new();
+async fn streams_are_full_duplex() {
+    let setup = Fixture::new();
     let mut client = setup.client().await;
-    let (send, questions) = tokio::sync::mpsc::channel(1);
+    let (send, requests) = tokio::sync::mpsc::channel(1);
     let codec: ProstCodec<Text, Text> = ProstCodec::default();
-    let request = tonic::Request::new(ReceiverStream::new(questions));
-    let answers = client
+    let request = tonic::Request::new(ReceiverStream::new(requests));
+    let responses = client
         .streaming(request, PathAndQuery::from_static("/stream"), codec)
         .await
         .unwrap();
-    let mut answers = answers.into_inner();
+    let mut responses = responses.into_inner();
     for n in 0..100 {
         send.send(text(&n.to_string())).await.unwrap();
-        assert_eq!(answers.message().await.unwrap().unwrap().text, format!("{n}!"));
+        assert_eq!(responses.message().await.unwrap().unwrap().text, format!("{n}!"));
     }
     drop(send);
-    assert_eq!(answers.message().await.unwrap(), None);
+    assert_eq!(responses.message().await.unwrap(), None);
 }
 
 #[tokio::test]
-async fn failures_become_statuses_that_etcd_clients_understand() {
-    let setup = Setup::new();
+async fn transport_failures_map_to_etcd_statuses() {
+    let setup = Fixture::new();
     let mut client = setup.client().await;
-    // Certainly not delivered: etcd's client repeats even a Txn.
-    let down = ask(&mut client, "/down", "x").await.unwrap_err();
+    // Definitely not delivered, so the etcd client retries even a Txn.
+    let down = unary_call(&mut client, "/down", "x").await.unwrap_err();
     assert_eq!(
         (down.code(), down.message()),
         (tonic::Code::Unavailable, "there is no connection available")
     );
-    // Perhaps delivered: it must not.
-    let lost = ask(&mut client, "/lost", "x").await.unwrap_err();
+    // Possibly delivered, so the client must not retry.
+    let lost = unary_call(&mut client, "/lost", "x").await.unwrap_err();
     assert_eq!(lost.code(), tonic::Code::Unavailable);
     assert_eq!(
         lost.message(),
         "etcdserver: request timed out, possibly due to connection lost"
     );
-    // The connection of a watch dies: the stream ends with a status, it is not torn.
+    // When a watch's connection dies, the stream ends with a status instead of a reset.
     let codec: ProstCodec<Text, Text> = ProstCodec::default();
-    let questions = futures::stream::iter([text("a")]).chain(futures::stream::pending());
-    let request = tonic::Request::new(questions);
+    let requests = futures::stream::iter([text("a")]).chain(futures::stream::pending());
+    let request = tonic::Request::new(requests);
     client.ready().await.unwrap();
-    let answers = client
+    let responses = client
         .streaming(request, PathAndQuery::from_static("/breaks"), codec)
         .await
         .unwrap();
-    let mut answers = answers.into_inner();
-    assert_eq!(answers.message().await.unwrap().unwrap().text, "a!");
-    assert_eq!(answers.message().await.unwrap_err().code(), tonic::Code::Unavailable);
+    let mut responses = responses.into_inner();
+    assert_eq!(responses.message().await.unwrap().unwrap().text, "a!");
+    assert_eq!(responses.message().await.unwrap_err().code(), tonic::Code::Unavailable);
 }
 
 #[tokio::test]
-async fn as_many_connections_as_kube_apiserver_opens() {
-    let setup = Setup::new();
+async fn socket_accepts_as_many_connections_as_kube_apiserver_opens() {
+    let setup = Fixture::new();
     let clients = futures::future::join_all((0..150).map(|_| setup.client())).await;
-    let asked = clients.into_iter().map(|mut client| async move {
-        let first = ask(&mut client, "/unary", "a").await.unwrap();
+    let input = clients.into_iter().map(|mut client| async move {
+        let first = unary_call(&mut client, "/unary", "a").await.unwrap();
         (client, first)
     });
-    let answered = futures::future::join_all(asked).await;
-    assert!(answered.iter().all(|(_, answer)| answer == "a!"));
+    let results = futures::future::join_all(input).await;
+    assert!(results.iter().all(|(_, response)| response == "a!"));
     assert_eq!(setup.socket.connections(), 150);
 }
 
 #[tokio::test]
-async fn the_socket_is_private_and_goes_with_its_owner() {
-    let setup = Setup::new();
+async fn socket_is_private_and_removed_on_drop() {
+    let setup = Fixture::new();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(
         (mode(&setup.path()), mode(setup.path().parent().unwrap())),
         (0o600, 0o700)
     );
-    let Setup { dir, socket, uplink } = setup;
+    let Fixture { dir, socket, uplink } = setup;
     let path = dir.path().join("s/a.sock");
     drop(socket);
     assert!(!path.exists());
     // A socket that a killed agent left behind is replaced.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     assert!(path.exists());
-    let again = StoreSocket::open(path.clone(), "t1", 3, uplink.clone(), &Supervisor::default()).unwrap();
+    let reopened = StoreSocket::open(path.clone(), "t1", 3, uplink.clone(), &Supervisor::default()).unwrap();
     let mut client = Grpc::new(connect(path).await);
-    assert_eq!(ask(&mut client, "/unary", "hi").await.unwrap(), "hi!");
-    drop(again);
+    assert_eq!(unary_call(&mut client, "/unary", "hi").await.unwrap(), "hi!");
+    drop(reopened);
     let long = dir.path().join("x".repeat(100));
     let error = StoreSocket::open(long, "t1", 3, uplink, &Supervisor::default()).unwrap_err();
-    let text = hanse_runtime::supervisor::chain(&error);
+    let text = hanse_runtime::supervisor::error_chain(&error);
     assert!(text.contains("107 bytes") && text.contains("data_dir"), "{text}");
 }

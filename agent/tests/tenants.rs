@@ -1,4 +1,4 @@
-//! Tenants whose programs are small scripts: what the agent does when processes and hosts misbehave.
+//! Tests how the agent handles process and host failures, with shell scripts in place of the Kubernetes binaries.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-const RUNS: &str = "exec sleep 600";
+const SLEEP_SCRIPT: &str = "exec sleep 600";
 
 #[derive(Default)]
 struct Reports(Mutex<Vec<AgentReport>>);
@@ -36,20 +36,20 @@ impl Uplink for Reports {
     }
 }
 
-struct World {
+struct Fixture {
     dir: tempfile::TempDir,
     system: TestPki,
     pki: TenantPki,
     first_port: u16,
 }
 
-struct Running {
+struct RunningAgent {
     agent: Arc<Agent>,
     supervisor: Supervisor,
     reports: Arc<Reports>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let now = SystemClock::new().wall();
         let ca = Ca::generate("tenant", 1, now).unwrap();
@@ -105,8 +105,9 @@ impl World {
         }
     }
 
-    /// `script` stands for kube-apiserver; the others never get to run, because it never serves.
-    async fn try_agent(&self, script: &str) -> Result<Running, AgentError> {
+    /// Starts an agent with `script` as kube-apiserver. The other components never start, because the script never
+    /// becomes ready.
+    async fn try_agent(&self, script: &str) -> Result<RunningAgent, AgentError> {
         let program = self.dir.path().join("kube-apiserver");
         std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -127,14 +128,14 @@ impl World {
         let agent = Agent::start_offline(&self.config(), &deps, tools, &ca).await?;
         let reports = Arc::new(Reports::default());
         agent.attach(reports.clone());
-        Ok(Running {
+        Ok(RunningAgent {
             agent,
             supervisor,
             reports,
         })
     }
 
-    async fn agent(&self, script: &str) -> Running {
+    async fn agent(&self, script: &str) -> RunningAgent {
         self.try_agent(script).await.unwrap()
     }
 
@@ -156,7 +157,7 @@ impl World {
         serde_json::to_vec(&intent).unwrap().into()
     }
 
-    fn records(&self, tenant: &str) -> Vec<process::Record> {
+    fn records(&self, tenant: &str) -> Vec<process::ProcessRecord> {
         process::load_all(&self.data_dir().join("tenants").join(tenant).join("run")).unwrap()
     }
 
@@ -167,10 +168,11 @@ impl World {
             .pid
     }
 
-    /// Waits for a process that is not `before`. It is looked up once: a record changes while its process starts.
-    async fn runs(&self, tenant: &str, before: Option<i32>) -> i32 {
+    /// Waits for a PID other than `before`. The PID is read only once, because a record changes while its process
+    /// starts.
+    async fn wait_for_pid(&self, tenant: &str, before: Option<i32>) -> i32 {
         let mut found = None;
-        until("it runs", || {
+        wait_until("it runs", || {
             found = self.pid(tenant).filter(|pid| Some(*pid) != before);
             found.is_some()
         })
@@ -178,175 +180,189 @@ impl World {
         found.unwrap()
     }
 
-    fn given_ports(&self) -> BTreeMap<String, u16> {
+    fn allocated_ports(&self) -> BTreeMap<String, u16> {
         serde_json::from_slice(&std::fs::read(self.data_dir().join("ports.json")).unwrap()).unwrap()
     }
 
-    async fn end(self) {
+    async fn shut_down(self) {
         stop_all(&self.data_dir(), Duration::ZERO, &SystemClock::new())
             .await
             .unwrap();
     }
 }
 
-impl Running {
-    fn of(&self, tenant: &str) -> TenantReport {
+impl RunningAgent {
+    fn report_for(&self, tenant: &str) -> TenantReport {
         self.agent
-            .board()
+            .status_cache()
             .all()
             .into_iter()
             .find(|report| report.tenant == tenant)
             .unwrap_or_default()
     }
 
-    async fn end(self) {
+    async fn shut_down(self) {
         self.supervisor.shut_down(Duration::from_secs(2)).await;
     }
 }
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < Duration::from_secs(30), "waited in vain: {what}");
+    while !condition() {
+        assert!(
+            start.elapsed() < Duration::from_secs(30),
+            "timed out waiting until {what}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test]
-async fn a_killed_process_is_started_again_after_a_wait() {
-    let world = World::new();
-    let running = world.agent(RUNS).await;
-    running.agent.intent("eu-1", world.intent(1, &["a"]));
-    let mut last = world.runs("a", None).await;
-    assert_eq!(running.of("a").state, TenantState::Starting);
+async fn killed_process_is_restarted_after_a_backoff() {
+    let fixture = Fixture::new();
+    let running = fixture.agent(SLEEP_SCRIPT).await;
+    running.agent.intent("eu-1", fixture.intent(1, &["a"]));
+    let mut last = fixture.wait_for_pid("a", None).await;
+    assert_eq!(running.report_for("a").state, TenantState::Starting);
     for n in 1..=3 {
         let pid = rustix::process::Pid::from_raw(last).unwrap();
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
-        until("it is counted", || running.of("a").restarts == n).await;
-        last = world.runs("a", Some(last)).await;
+        wait_until("it is counted", || running.report_for("a").restarts == n).await;
+        last = fixture.wait_for_pid("a", Some(last)).await;
     }
     assert!(
-        running.of("a").message.contains("ended by signal 9"),
+        running.report_for("a").message.contains("killed by signal 9"),
         "{:?}",
-        running.of("a")
+        running.report_for("a")
     );
-    running.end().await;
-    world.end().await;
+    running.shut_down().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
-async fn one_that_ends_again_and_again_fails_with_its_last_words() {
-    let world = World::new();
-    let running = world.agent("echo 'Error: bad flag'; exit 3").await;
-    running.agent.intent("eu-1", world.intent(1, &["a"]));
-    until("it counts as failed", || running.of("a").state == TenantState::Failed).await;
-    let message = running.of("a").message;
+async fn crash_looping_api_server_fails_with_its_last_log_line() {
+    let fixture = Fixture::new();
+    let running = fixture.agent("echo 'Error: bad flag'; exit 3").await;
+    running.agent.intent("eu-1", fixture.intent(1, &["a"]));
+    wait_until("it counts as failed", || {
+        running.report_for("a").state == TenantState::Failed
+    })
+    .await;
+    let message = running.report_for("a").message;
     assert!(
         message.contains("kube-apiserver exited with code 3") && message.contains("Error: bad flag"),
         "{message}"
     );
-    // The same tenant can still be taken away.
-    running.agent.intent("eu-1", world.intent(2, &[]));
-    until("it is gone", || running.agent.board().all().is_empty()).await;
-    assert!(!world.data_dir().join("tenants/a").exists());
-    running.end().await;
+    // A failed tenant can still be removed.
+    running.agent.intent("eu-1", fixture.intent(2, &[]));
+    wait_until("it is gone", || running.agent.status_cache().all().is_empty()).await;
+    assert!(!fixture.data_dir().join("tenants/a").exists());
+    running.shut_down().await;
 }
 
 #[tokio::test]
-async fn a_port_that_something_else_took_is_replaced() {
-    let world = World::new();
-    let running = world.agent(RUNS).await;
-    running.agent.intent("eu-1", world.intent(1, &["a"]));
-    until("it runs", || world.pid("a").is_some()).await;
-    running.end().await;
-    stop_all(&world.data_dir(), Duration::ZERO, &SystemClock::new())
+async fn port_taken_by_another_process_is_replaced() {
+    let fixture = Fixture::new();
+    let running = fixture.agent(SLEEP_SCRIPT).await;
+    running.agent.intent("eu-1", fixture.intent(1, &["a"]));
+    wait_until("it runs", || fixture.pid("a").is_some()).await;
+    running.shut_down().await;
+    stop_all(&fixture.data_dir(), Duration::ZERO, &SystemClock::new())
         .await
         .unwrap();
-    let before = world.given_ports()["a/kube-apiserver"];
+    let before = fixture.allocated_ports()["a/kube-apiserver"];
     let taken = std::net::TcpListener::bind(("127.0.0.1", before)).unwrap();
-    let running = world.agent(RUNS).await;
-    until("it runs", || world.pid("a").is_some()).await;
-    let after = world.given_ports()["a/kube-apiserver"];
+    let running = fixture.agent(SLEEP_SCRIPT).await;
+    wait_until("it runs", || fixture.pid("a").is_some()).await;
+    let after = fixture.allocated_ports()["a/kube-apiserver"];
     assert_ne!(before, after);
-    assert_eq!(world.records("a")[0].ports, [after]);
+    assert_eq!(fixture.records("a")[0].ports, [after]);
     drop(taken);
-    running.end().await;
-    world.end().await;
+    running.shut_down().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
-async fn a_restarted_agent_adopts_and_goes_on_with_its_journal() {
-    let world = World::new();
-    let running = world.agent(RUNS).await;
-    running.agent.intent("eu-1", world.intent(5, &["a", "b"]));
-    until("both run", || world.pid("a").is_some() && world.pid("b").is_some()).await;
+async fn restarted_agent_adopts_processes_and_resumes_from_its_journal() {
+    let fixture = Fixture::new();
+    let running = fixture.agent(SLEEP_SCRIPT).await;
+    running.agent.intent("eu-1", fixture.intent(5, &["a", "b"]));
+    wait_until("both run", || fixture.pid("a").is_some() && fixture.pid("b").is_some()).await;
     // A second agent on the same directory would start everything twice.
-    let second = world.try_agent(RUNS).await.err().unwrap();
+    let second = fixture.try_agent(SLEEP_SCRIPT).await.err().unwrap();
     assert!(
-        hanse_runtime::supervisor::chain(&second).contains("another agent runs"),
+        hanse_runtime::supervisor::error_chain(&second).contains("another agent is using"),
         "{second}"
     );
-    let pids = (world.pid("a"), world.pid("b"));
-    running.end().await;
-    let running = world.agent(RUNS).await;
-    until("both are reported", || running.agent.board().all().len() == 2).await;
-    assert_eq!((world.pid("a"), world.pid("b")), pids);
-    // Stale intents change nothing, whoever sends them; the newest does.
-    running.agent.intent("eu-1", world.intent(4, &[]));
-    running.agent.intent("us-1", world.intent(6, &["a"]));
-    until("b is gone", || !world.data_dir().join("tenants/b").exists()).await;
-    assert_eq!(world.pid("a"), pids.0);
-    until("the report says which intent", || {
+    let pids = (fixture.pid("a"), fixture.pid("b"));
+    running.shut_down().await;
+    let running = fixture.agent(SLEEP_SCRIPT).await;
+    wait_until("both are reported", || running.agent.status_cache().all().len() == 2).await;
+    assert_eq!((fixture.pid("a"), fixture.pid("b")), pids);
+    // A stale intent is ignored, regardless of its sender, and the newest one is applied.
+    running.agent.intent("eu-1", fixture.intent(4, &[]));
+    running.agent.intent("us-1", fixture.intent(6, &["a"]));
+    wait_until("b is gone", || !fixture.data_dir().join("tenants/b").exists()).await;
+    assert_eq!(fixture.pid("a"), pids.0);
+    wait_until("the report says which intent", || {
         let reports = running.reports.0.lock().unwrap();
         let last = reports.last();
         last.is_some_and(|report| report.intent_revision == 6 && report.tenants.len() == 1 && report.version == "v9")
     })
     .await;
-    running.end().await;
-    world.end().await;
+    running.shut_down().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
-async fn what_cannot_be_done_is_said_and_harms_no_other_tenant() {
-    let world = World::new();
-    let running = world.agent(RUNS).await;
-    let mut intent: Intent = serde_json::from_slice(&world.intent(1, &["a", "../b", "nokeys", "sim"])).unwrap();
+async fn invalid_tenants_are_reported_and_do_not_affect_others() {
+    let fixture = Fixture::new();
+    let running = fixture.agent(SLEEP_SCRIPT).await;
+    let mut intent: Intent = serde_json::from_slice(&fixture.intent(1, &["a", "../b", "nokeys", "sim"])).unwrap();
     intent.tenants[2].pki = None;
     intent.tenants[3].simulated_nodes = 1;
     running
         .agent
         .intent("eu-1", serde_json::to_vec(&intent).unwrap().into());
-    until("a runs", || world.pid("a").is_some()).await;
-    for (tenant, words) in [("../b", "no valid id"), ("nokeys", "carries no keys"), ("sim", "kwok")] {
-        until(words, || running.of(tenant).state == TenantState::Failed).await;
-        assert!(running.of(tenant).message.contains(words), "{:?}", running.of(tenant));
+    wait_until("a runs", || fixture.pid("a").is_some()).await;
+    for (tenant, expected) in [
+        ("../b", "not a valid tenant ID"),
+        ("nokeys", "contains no keys"),
+        ("sim", "kwok"),
+    ] {
+        wait_until(expected, || running.report_for(tenant).state == TenantState::Failed).await;
+        assert!(
+            running.report_for(tenant).message.contains(expected),
+            "{:?}",
+            running.report_for(tenant)
+        );
     }
-    running.agent.intent("eu-1", world.intent(2, &["a"]));
-    until("only a is reported", || running.agent.board().all().len() == 1).await;
-    running.end().await;
-    world.end().await;
+    running.agent.intent("eu-1", fixture.intent(2, &["a"]));
+    wait_until("only a is reported", || running.agent.status_cache().all().len() == 1).await;
+    running.shut_down().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
 async fn keys_are_private_on_disk() {
-    let world = World::new();
-    let running = world.agent(RUNS).await;
-    running.agent.intent("eu-1", world.intent(1, &["a"]));
-    until("it runs", || world.pid("a").is_some()).await;
-    let mut open = vec![world.data_dir()];
+    let fixture = Fixture::new();
+    let running = fixture.agent(SLEEP_SCRIPT).await;
+    running.agent.intent("eu-1", fixture.intent(1, &["a"]));
+    wait_until("it runs", || fixture.pid("a").is_some()).await;
+    let mut pending = vec![fixture.data_dir()];
     let mut files = 0;
-    while let Some(path) = open.pop() {
+    while let Some(path) = pending.pop() {
         let metadata = std::fs::symlink_metadata(&path).unwrap();
         let mode = metadata.permissions().mode() & 0o777;
         if metadata.is_dir() {
             assert_eq!(mode, 0o700, "{}", path.display());
-            open.extend(std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            pending.extend(std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
         } else if path.file_name().is_some_and(|name| name != "agent.lock") {
             assert_eq!(mode, 0o600, "{}", path.display());
             files += 1;
         }
     }
     assert!(files > 20);
-    running.end().await;
-    world.end().await;
+    running.shut_down().await;
+    fixture.shut_down().await;
 }

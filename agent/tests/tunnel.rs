@@ -1,20 +1,21 @@
-//! A whole agent against a server's end of the tunnel: enrolment, intents down, reports and store calls up.
+//! Tests a complete agent against a real tunnel hub: enrolment, intents and reports.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use hanse_agent::{Agent, AgentConfig, AgentError, Deps};
 use hanse_api::intent::{AgentReport, Intent};
-use hanse_api::members::{Members, Place};
+use hanse_api::members::{Members, ServerEndpoint};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::config::load;
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_runtime::pki::{LeafSpec, cert_key_sha256, load_certs, sha256_hex};
 use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::{Supervisor, chain};
-use hanse_tunnel::hub::Parts;
+use hanse_runtime::supervisor::{Supervisor, error_chain};
+use hanse_tunnel::hub::TunnelDeps;
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{
-    AgentHub, Body, Enrolled, EnrolmentToken, Hub, HubConfig, Identity, ServerEvents, Settings, StoreHead, empty_body,
+    AgentHub, Body, EnrolledAgent, EnrolmentToken, Hub, HubConfig, Identity, ServerEvents, Settings, StoreHead,
+    empty_body,
 };
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -22,21 +23,21 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 #[derive(Default)]
-struct Seen {
+struct Recorded {
     enrolments: Vec<String>,
     reports: Vec<AgentReport>,
 }
 
-struct Server {
+struct FakeServer {
     pki: TestPki,
-    seen: Mutex<Seen>,
+    recorded: Mutex<Recorded>,
 }
 
 #[async_trait::async_trait]
-impl ServerEvents for Server {
+impl ServerEvents for FakeServer {
     async fn report(&self, cluster: &str, report: bytes::Bytes) {
         assert_eq!(cluster, "eu");
-        self.seen
+        self.recorded
             .lock()
             .unwrap()
             .reports
@@ -47,8 +48,8 @@ impl ServerEvents for Server {
         http::Response::new(empty_body())
     }
 
-    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<Enrolled, String> {
-        self.seen.lock().unwrap().enrolments.push(token.to_owned());
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, String> {
+        self.recorded.lock().unwrap().enrolments.push(token.to_owned());
         if token.contains("used") {
             return Err("the token was used before; create another".into());
         }
@@ -61,7 +62,7 @@ impl ServerEvents for Server {
         };
         let ca = self.pki.authority();
         let cert_pem = ca.sign_csr(csr_pem, &spec, SystemClock::new().wall()).unwrap();
-        Ok(Enrolled {
+        Ok(EnrolledAgent {
             cert_pem,
             ca_pem: ca.cert_pem().to_owned(),
             cluster: "eu".into(),
@@ -69,14 +70,14 @@ impl ServerEvents for Server {
     }
 }
 
-struct World {
+struct Fixture {
     dir: tempfile::TempDir,
-    server: Arc<Server>,
+    server: Arc<FakeServer>,
     hub: Hub,
     supervisor: Supervisor,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let pki = TestPki::new(SystemClock::new().wall()).unwrap();
         let supervisor = Supervisor::default();
@@ -85,18 +86,18 @@ impl World {
             credentials: pki.server("eu-1").unwrap(),
             version: "test".into(),
             settings: Settings::default(),
-            lanes: Lanes::start(SystemClock::shared()).unwrap(),
+            lanes: CpuIsolation::start(SystemClock::shared()).unwrap(),
         };
-        let parts = Parts {
+        let deps = TunnelDeps {
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
             supervisor: supervisor.clone(),
         };
-        let server = Arc::new(Server {
+        let server = Arc::new(FakeServer {
             pki,
-            seen: Mutex::default(),
+            recorded: Mutex::default(),
         });
-        let hub = Hub::start(config, parts, server.clone()).unwrap();
+        let hub = Hub::start(config, deps, server.clone()).unwrap();
         Self {
             dir: tempfile::tempdir().unwrap(),
             server,
@@ -135,10 +136,10 @@ impl World {
     }
 
     fn write_token(&self, secret: &str) {
-        self.write_token_called("id", secret);
+        self.write_token_with_id("id", secret);
     }
 
-    fn write_token_called(&self, id: &str, secret: &str) {
+    fn write_token_with_id(&self, id: &str, secret: &str) {
         let ca = self.server.pki.ca().unwrap();
         let token = EnrolmentToken::compose(id, secret, &sha256_hex(&ca)).unwrap();
         std::fs::write(self.path("token"), token.text()).unwrap();
@@ -156,10 +157,13 @@ impl World {
     }
 }
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < Duration::from_secs(30), "waited in vain: {what}");
+    while !condition() {
+        assert!(
+            start.elapsed() < Duration::from_secs(30),
+            "timed out waiting until {what}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -169,13 +173,16 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_enrols_once_takes_intents_and_reports() {
-    let world = World::new();
-    world.write_token("secret");
-    let (supervisor, run) = world.start("eu");
-    until("it connects", || world.hub.sessions().iter().any(|s| s.cluster == "eu")).await;
+async fn agent_enrols_once_then_applies_intents_and_reports() {
+    let fixture = Fixture::new();
+    fixture.write_token("secret");
+    let (supervisor, run) = fixture.start("eu");
+    wait_until("it connects", || {
+        fixture.hub.sessions().iter().any(|s| s.cluster == "eu")
+    })
+    .await;
     for file in ["agent.crt", "agent.key"] {
-        assert_eq!(mode(&world.path("agent").join(file)), 0o600);
+        assert_eq!(mode(&fixture.path("agent").join(file)), 0o600);
     }
     let intent = Intent {
         cluster: "eu".into(),
@@ -183,115 +190,126 @@ async fn an_agent_enrols_once_takes_intents_and_reports() {
         revision: 7,
         ..Intent::default()
     };
-    assert!(world.hub.send_intent("eu", serde_json::to_vec(&intent).unwrap().into()));
+    assert!(
+        fixture
+            .hub
+            .send_intent("eu", serde_json::to_vec(&intent).unwrap().into())
+    );
     let reported = |revision: i64| {
-        let seen = world.server.seen.lock().unwrap();
-        seen.reports
+        let recorded = fixture.server.recorded.lock().unwrap();
+        recorded
+            .reports
             .iter()
             .any(|report| report.intent_revision == revision && report.version == "v9")
     };
-    until("the report names the intent", || reported(7)).await;
+    wait_until("the report names the intent", || reported(7)).await;
     supervisor.shut_down(Duration::from_secs(5)).await;
     run.await.unwrap().unwrap();
 
-    // The token is not needed any more, and not shown again.
-    std::fs::remove_file(world.path("token")).unwrap();
-    let (supervisor, run) = world.start("eu");
-    until("it connects again", || world.hub.sessions().len() == 1 && reported(7)).await;
-    assert_eq!(world.server.seen.lock().unwrap().enrolments.len(), 1);
+    // The token is no longer needed and is not sent again.
+    std::fs::remove_file(fixture.path("token")).unwrap();
+    let (supervisor, run) = fixture.start("eu");
+    wait_until("it connects again", || fixture.hub.sessions().len() == 1 && reported(7)).await;
+    assert_eq!(fixture.server.recorded.lock().unwrap().enrolments.len(), 1);
     supervisor.shut_down(Duration::from_secs(5)).await;
     run.await.unwrap().unwrap();
-    world.supervisor.shut_down(Duration::from_secs(5)).await;
+    fixture.supervisor.shut_down(Duration::from_secs(5)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_hinders_the_start_is_said() {
-    let world = World::new();
-    let fault = async |cluster: &str| {
-        let (_supervisor, run) = world.start(cluster);
-        chain(&run.await.unwrap().unwrap_err())
+async fn startup_errors_explain_the_cause() {
+    let fixture = Fixture::new();
+    let startup_error = async |cluster: &str| {
+        let (_supervisor, run) = fixture.start(cluster);
+        error_chain(&run.await.unwrap().unwrap_err())
     };
-    let text = fault("eu").await;
+    let text = startup_error("eu").await;
     assert!(text.contains("cannot read") && text.contains("token"), "{text}");
-    std::fs::write(world.path("token"), "nonsense").unwrap();
-    let text = fault("eu").await;
+    std::fs::write(fixture.path("token"), "nonsense").unwrap();
+    let text = startup_error("eu").await;
     assert!(text.contains("not an enrolment token"), "{text}");
-    world.write_token("used");
-    let text = fault("eu").await;
+    fixture.write_token("used");
+    let text = startup_error("eu").await;
     assert!(text.contains("the token was used before"), "{text}");
-    world.write_token("secret");
-    let text = fault("us").await;
+    fixture.write_token("secret");
+    let text = startup_error("us").await;
     assert!(
-        text.contains("for cluster \"eu\", but agent.toml says \"us\""),
+        text.contains("for cluster \"eu\", but agent.toml specifies \"us\""),
         "{text}"
     );
     assert!(
-        !world.path("agent/agent.crt").exists(),
+        !fixture.path("agent/agent.crt").exists(),
         "a certificate of another cluster is not kept"
     );
-    std::fs::remove_file(world.path("tools/kube-scheduler")).unwrap();
-    let mut config = world.config("eu");
-    config.kube_tools = Some(world.path("nowhere"));
+    std::fs::remove_file(fixture.path("tools/kube-scheduler")).unwrap();
+    let mut config = fixture.config("eu");
+    config.kube_tools = Some(fixture.path("nowhere"));
     let deps = Deps {
         clock: SystemClock::shared(),
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),
         version: "v9".into(),
     };
-    let text = chain(&Agent::run(config, deps).await.unwrap_err());
+    let text = error_chain(&Agent::run(config, deps).await.unwrap_err());
     assert!(text.contains("kube-scheduler not found in"), "{text}");
-    world.supervisor.shut_down(Duration::from_secs(5)).await;
+    fixture.supervisor.shut_down(Duration::from_secs(5)).await;
 }
 
 /// SHA-256 of the key in the agent's certificate.
-fn key_of(world: &World) -> String {
-    let cert = std::fs::read_to_string(world.path("agent/agent.crt")).unwrap();
+fn agent_key_hash(fixture: &Fixture) -> String {
+    let cert = std::fs::read_to_string(fixture.path("agent/agent.crt")).unwrap();
     cert_key_sha256(&load_certs(&cert).unwrap()[0]).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_that_was_revoked_comes_back_by_a_new_token_with_a_new_key() {
-    let world = World::new();
-    world.write_token("secret");
-    let (supervisor, run) = world.start("eu");
-    until("it connects", || world.hub.sessions().len() == 1).await;
-    let first = key_of(&world);
+async fn revoked_agent_re_enrols_with_a_new_token_and_key() {
+    let fixture = Fixture::new();
+    fixture.write_token("secret");
+    let (supervisor, run) = fixture.start("eu");
+    wait_until("it connects", || fixture.hub.sessions().len() == 1).await;
+    let first = agent_key_hash(&fixture);
     let members = Members {
         revision: 1,
-        servers: vec![Place {
+        servers: vec![ServerEndpoint {
             name: "eu-1".into(),
             region: "eu".into(),
-            tunnel: world.hub.local_addr().unwrap().to_string(),
-            ..Place::default()
+            tunnel: fixture.hub.local_addr().unwrap().to_string(),
+            ..ServerEndpoint::default()
         }],
         ..Members::default()
     };
-    world.hub.tell_members(serde_json::to_vec(&members).unwrap().into());
-    until("it keeps the list of servers", || {
-        world.path("agent/servers.json").exists()
+    fixture.hub.set_members(serde_json::to_vec(&members).unwrap().into());
+    wait_until("it keeps the list of servers", || {
+        fixture.path("agent/servers.json").exists()
     })
     .await;
-    world.hub.admit_only([("eu".to_owned(), String::new())].into());
-    until("it is sent away", || world.hub.sessions().is_empty()).await;
-    // A token that no server takes is shown once.
-    world.write_token_called("id-2", "used");
-    let shown = |wanted: &str| {
-        let seen = world.server.seen.lock().unwrap();
-        seen.enrolments.iter().filter(|token| token.contains(wanted)).count()
+    fixture.hub.set_agent_keys([("eu".to_owned(), String::new())].into());
+    wait_until("it is sent away", || fixture.hub.sessions().is_empty()).await;
+    // A rejected token is tried only once.
+    fixture.write_token_with_id("id-2", "used");
+    let attempts = |token_id: &str| {
+        let recorded = fixture.server.recorded.lock().unwrap();
+        recorded
+            .enrolments
+            .iter()
+            .filter(|token| token.contains(token_id))
+            .count()
     };
-    until("it shows the token", || shown("id-2") == 1).await;
-    world.write_token_called("id-3", "secret");
-    until("it enrols", || key_of(&world) != first).await;
-    world.hub.admit_only([("eu".to_owned(), key_of(&world))].into());
-    until("it is back", || world.hub.sessions().len() == 1).await;
-    assert_eq!((shown("id-2"), shown("id-3")), (1, 1));
-    assert!(!world.path("agent/agent.key.new").exists());
+    wait_until("it shows the token", || attempts("id-2") == 1).await;
+    fixture.write_token_with_id("id-3", "secret");
+    wait_until("it enrols", || agent_key_hash(&fixture) != first).await;
+    fixture
+        .hub
+        .set_agent_keys([("eu".to_owned(), agent_key_hash(&fixture))].into());
+    wait_until("it is back", || fixture.hub.sessions().len() == 1).await;
+    assert_eq!((attempts("id-2"), attempts("id-3")), (1, 1));
+    assert!(!fixture.path("agent/agent.key.new").exists());
     supervisor.shut_down(Duration::from_secs(5)).await;
     run.await.unwrap().unwrap();
-    // The new identity is the one that is kept.
-    let (supervisor, run) = world.start("eu");
-    until("it connects again", || world.hub.sessions().len() == 1).await;
+    // The new identity is persisted.
+    let (supervisor, run) = fixture.start("eu");
+    wait_until("it connects again", || fixture.hub.sessions().len() == 1).await;
     supervisor.shut_down(Duration::from_secs(5)).await;
     run.await.unwrap().unwrap();
-    world.supervisor.shut_down(Duration::from_secs(5)).await;
+    fixture.supervisor.shut_down(Duration::from_secs(5)).await;
 }

@@ -1,5 +1,8 @@
-//! Secrets of a project on their way into its tenant clusters. An agent asks by a store call for those that Secrets there name by
-//! their labels; the answer has a line of JSON for each, and another when it changes. It goes on until one side ends it.
+//! Protocol that syncs project secrets into tenant clusters.
+//!
+//! An agent makes a store call that lists the project secrets named by the labels of Secrets in the tenant cluster. The
+//! response is a stream with one JSON line per secret, and another line whenever a secret changes. It stays open until
+//! either side closes it.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,36 +10,36 @@ use std::fmt;
 
 /// Path of the store call.
 pub const FOLLOW_SECRETS: &str = "/hanse.dev.ProjectSecrets/Follow";
-/// Label of a Secret inside a tenant cluster: which secret of the project it gets its values from.
+/// Label on a Secret in a tenant cluster that names the project secret to copy values from.
 pub const LABEL_PROJECT_SECRET: &str = "loft.sh/project-secret-name";
-/// Most different secrets that one tenant cluster gets.
-pub const ASKED_MAX: usize = 100;
-/// Longest question, in bytes: so many names.
-pub const QUESTION_MAX: usize = ASKED_MAX * 300;
-/// Longest line of an answer, in bytes: the values of one secret in base64, with their names.
-pub const LINE_MAX: usize = 4 << 20;
+/// Maximum number of distinct project secrets per tenant cluster.
+pub const MAX_REQUESTED_SECRETS: usize = 100;
+/// Maximum request size in bytes, enough for [`MAX_REQUESTED_SECRETS`] names.
+pub const MAX_REQUEST_BYTES: usize = MAX_REQUESTED_SECRETS * 300;
+/// Maximum size of one response line in bytes: the keys and base64 values of one secret.
+pub const MAX_LINE_BYTES: usize = 4 << 20;
 
-/// What an agent asks for.
+/// An agent's request to sync project secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
-    /// Names of secrets of the tenant cluster's project.
+pub struct SecretSyncRequest {
+    /// Names of secrets in the tenant cluster's project.
     pub secrets: BTreeSet<String>,
 }
 
-/// One secret.
+/// Current state of one project secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
-    /// Its name.
+pub struct SecretUpdate {
+    /// Name of the secret.
     pub secret: String,
-    /// Its values in base64; nothing when there is no such secret for this tenant cluster.
+    /// Base64 values, or `None` if the secret does not exist or is not available to this tenant cluster.
     pub data: Option<BTreeMap<String, String>>,
 }
 
-impl fmt::Debug for Told {
+impl fmt::Debug for SecretUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Told")
+        f.debug_struct("SecretUpdate")
             .field("secret", &self.secret)
-            .field("there", &self.data.is_some())
+            .field("exists", &self.data.is_some())
             .finish()
     }
 }

@@ -1,4 +1,5 @@
-//! What a coordinator wants of an agent, and what an agent reports back. Travels as JSON on the control stream.
+//! Desired state that a coordinator sends to an agent, and the observed state that the agent reports back. Both are
+//! sent as JSON on the control stream.
 
 use crate::access::PolicyRule;
 use crate::time::Timestamp;
@@ -12,28 +13,28 @@ use std::fmt;
 pub struct Intent {
     /// Connected cluster.
     pub cluster: String,
-    /// Fencing token of the coordinator; an agent ignores an intent of a lower one.
+    /// Fencing token of the coordinator. An agent ignores intents with a lower epoch.
     pub epoch: i64,
-    /// Store revision of the intent; with the same epoch an agent ignores a lower or equal one.
+    /// Store revision of the intent. Within one epoch, an agent ignores lower or equal revisions.
     pub revision: i64,
-    /// Tenant clusters to run. A tenant that is not named is stopped and its files removed.
+    /// Tenant clusters to run. Any tenant that is not listed is stopped and its files are removed.
     pub tenants: Vec<TenantIntent>,
-    /// Definitions of roles that tenants name, where an administrator of the platform made one.
+    /// Definitions of the roles that tenants refer to, for those that a platform administrator has defined.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub roles: BTreeMap<String, TenantRole>,
-    /// ClusterRoles of the connected cluster itself that ClusterAccesses name.
+    /// ClusterRoles of the connected cluster itself that ClusterAccess objects refer to.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub own_roles: BTreeSet<String>,
 }
 
-/// A ClusterRole for tenant clusters and connected ones.
+/// A ClusterRole to create in tenant clusters and connected clusters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TenantRole {
-    /// Its labels.
+    /// Labels of the ClusterRole.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// What it allows.
+    /// Rules of the ClusterRole.
     pub rules: Vec<PolicyRule>,
 }
 
@@ -41,7 +42,7 @@ pub struct TenantRole {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TenantIntent {
-    /// Id of the tenant's key space.
+    /// ID of the tenant's key space.
     pub tenant: String,
     /// Project.
     pub project: String,
@@ -49,14 +50,14 @@ pub struct TenantIntent {
     pub name: String,
     /// Host epoch, sent with each store call.
     pub epoch: u64,
-    /// Simulated nodes.
+    /// Number of simulated nodes.
     pub simulated_nodes: u32,
     /// GPUs per simulated node.
     pub simulated_gpus: u32,
-    /// Roles that its access rules name, beside those that every tenant binds.
+    /// Roles that its access rules refer to, in addition to those that every tenant cluster binds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<String>,
-    /// Keys and certificates. Filled in when the intent is sent, never stored in clear.
+    /// Keys and certificates. They are added when the intent is sent and are never stored in plain text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pki: Option<TenantPki>,
 }
@@ -76,11 +77,11 @@ impl fmt::Debug for KeyPair {
     }
 }
 
-/// Everything secret that a tenant's control plane needs; the same on every host that may run it.
+/// Keys and certificates of a tenant control plane. They are the same on every host that may run it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TenantPki {
-    /// Root of the tenant.
+    /// Root CA of the tenant.
     pub ca: KeyPair,
     /// Client certificate of the agent's API proxy, allowed to impersonate (O=system:masters).
     pub admin: KeyPair,
@@ -88,60 +89,60 @@ pub struct TenantPki {
     pub controller_manager: KeyPair,
     /// Client certificate of kube-scheduler (CN=system:kube-scheduler).
     pub scheduler: KeyPair,
-    /// Client certificate of kube-apiserver towards kubelets.
+    /// Client certificate that kube-apiserver presents to kubelets.
     pub kubelet_client: KeyPair,
     /// Signs service account tokens (PKCS#8 PEM private key in `key`, PEM public key in `cert`).
     pub service_account: KeyPair,
 }
 
-/// What an agent observes, whole, sent when it changes and at least every few seconds.
+/// An agent's complete observed state. It is sent on every change and at least every few seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AgentReport {
     /// Connected cluster. The server trusts the certificate, not this field.
     pub cluster: String,
-    /// Version of the agent's program.
+    /// Version of the agent binary.
     pub version: String,
-    /// Epoch and revision of the intent that the agent works on.
+    /// Epoch of the intent that the agent is applying.
     pub intent_epoch: i64,
-    /// See `intent_epoch`.
+    /// Revision of the intent that the agent is applying.
     pub intent_revision: i64,
-    /// When it was observed, by the agent's clock.
+    /// Time of the observation, by the agent's clock.
     pub observed_at: Timestamp,
     /// One entry per tenant on the host.
     pub tenants: Vec<TenantReport>,
 }
 
-/// How far a tenant's control plane is.
+/// Lifecycle state of a tenant control plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TenantState {
     /// Processes are being started.
     #[default]
     Starting,
-    /// The API server answered `/readyz` and the built-in objects are in place.
+    /// The API server passed `/readyz` and the built-in objects exist.
     Ready,
-    /// Processes run but the API server does not answer.
+    /// The processes are running, but the API server does not respond.
     Unhealthy,
     /// Being stopped.
     Stopping,
-    /// Cannot run; the message says why.
+    /// The control plane cannot run. The message gives the reason.
     Failed,
 }
 
-/// What an agent observes of one tenant.
+/// Observed state of one tenant cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TenantReport {
-    /// Id of the tenant's key space.
+    /// ID of the tenant's key space.
     pub tenant: String,
-    /// Host epoch that it runs by.
+    /// Host epoch that the control plane runs with.
     pub epoch: u64,
-    /// How far it is.
+    /// Lifecycle state.
     pub state: TenantState,
-    /// What it waits for or what failed, for people.
+    /// Human-readable description of what is pending or what failed.
     pub message: String,
     /// Version that its API server reports.
     pub kubernetes_version: String,
-    /// Restarts of its processes since the agent took them over.
+    /// Number of process restarts since the agent started managing the tenant.
     pub restarts: u32,
 }

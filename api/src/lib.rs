@@ -1,8 +1,7 @@
-//! The vocabulary of Hanse and its pure rules.
+//! API types of Hanse and the pure rules that apply to them.
 //!
-//! Everything here is a value or a function of values: no IO, no clock, no randomness, no async runtime.
-//! The wire shapes follow Kubernetes (`metav1`) and vCluster Platform (`management.loft.sh/v1`); what only
-//! Hanse has lives in `hanse.dev/v1`.
+//! This crate has no I/O, clock, randomness or async runtime. Wire formats follow Kubernetes (`metav1`) and vCluster
+//! Platform (`management.loft.sh/v1`). Kinds that are specific to Hanse are in `hanse.dev/v1`.
 
 pub mod access;
 pub mod audit;

@@ -1,74 +1,77 @@
-//! Who the servers are, as those hear it who follow them: agents and front doors. They are told with every change, and keep it.
+//! The server list that agents and load balancers receive. Servers push it on every change, and the clients persist it.
 
 use serde::{Deserialize, Serialize};
 
-/// Most servers that a follower goes by.
-pub const SERVERS_MAX: usize = 32;
-/// Most keys of removed servers that are told. A key that is not among them is still of no server that is named.
-pub const REFUSED_MAX: usize = 10_000;
+/// Maximum number of servers that a client uses.
+pub const MAX_SERVERS: usize = 32;
+/// Maximum number of revoked server keys that are sent. A revoked key beyond this limit still does not belong to any
+/// listed server.
+pub const MAX_REVOKED_KEYS: usize = 10_000;
 
-/// One server.
+/// Name, region and addresses of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Place {
-    /// Its name, as its certificate says.
+pub struct ServerEndpoint {
+    /// Server name, as in its certificate.
     pub name: String,
-    /// Its region.
+    /// Region of the server.
     pub region: String,
-    /// `host:port` (TCP) of its gateway; empty where nobody asks for it.
+    /// TCP `host:port` of the gateway. Empty if the client does not need it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway: String,
-    /// `host:port` (UDP) of its tunnel endpoint; empty where nobody asks for it.
+    /// UDP `host:port` of the tunnel endpoint. Empty if the client does not need it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub tunnel: String,
 }
 
-/// The servers at one revision.
+/// The server list at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Members {
-    /// Store revision that this is of: a higher one replaces a lower one.
+    /// Store revision of the list. A higher revision replaces a lower one.
     pub revision: i64,
-    /// All of them.
-    pub servers: Vec<Place>,
-    /// Keys of servers that were removed, by their SHA-256 in lower-case hex: whoever shows one is no server, whatever his
-    /// certificate says.
+    /// All servers.
+    pub servers: Vec<ServerEndpoint>,
+    /// SHA-256 hashes (lower-case hex) of the keys of removed servers. A peer with one of these keys is rejected, even
+    /// if its certificate is valid.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refused_keys: Vec<String>,
 }
 
-/// What a follower keeps over its restarts.
+/// Server list that a client persists across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Kept {
-    /// The servers that its configuration named then.
-    pub configured: Vec<Place>,
-    /// The last that it was told.
+pub struct SavedMembers {
+    /// Servers in the client's configuration when the list was saved.
+    pub configured: Vec<ServerEndpoint>,
+    /// Last list received from a server.
     pub members: Members,
 }
 
-impl Kept {
-    /// Takes in what a server tells; false: it is older than what is known, or names nobody.
-    pub fn take(&mut self, told: Members) -> bool {
-        let counts = told.revision >= self.members.revision && !told.servers.is_empty();
-        if counts {
-            self.members = told;
+impl SavedMembers {
+    /// Applies a list received from a server. Returns false and ignores the list if it is stale or empty.
+    pub fn update(&mut self, received: Members) -> bool {
+        let accepted = received.revision >= self.members.revision && !received.servers.is_empty();
+        if accepted {
+            self.members = received;
         }
-        counts
+        accepted
     }
 
-    /// Whom to go by at a start: whom the servers named last. If the configuration was changed since, its servers come first, as
-    /// somebody had a reason for that; the next word of any server settles it.
-    pub fn begin(&mut self, configured: Vec<Place>) -> Vec<Place> {
+    /// Returns the servers to use at startup, normally the last received list.
+    ///
+    /// If the configuration has changed since, the configured servers come first, because the change was presumably
+    /// deliberate. The next list from any server replaces them.
+    pub fn initial_servers(&mut self, configured: Vec<ServerEndpoint>) -> Vec<ServerEndpoint> {
         let changed = configured != self.configured;
         let mut servers = if changed || self.members.servers.is_empty() {
             configured.clone()
         } else {
             Vec::new()
         };
-        for known in &self.members.servers {
-            if !servers.iter().any(|server| server.name == known.name) {
-                servers.push(known.clone());
+        for saved in &self.members.servers {
+            if !servers.iter().any(|server| server.name == saved.name) {
+                servers.push(saved.clone());
             }
         }
         self.configured = configured;
@@ -76,7 +79,7 @@ impl Kept {
     }
 }
 
-/// `host:port` of an HTTPS base, such as `https://eu.example.com`; none if it is no such thing.
+/// Returns the `host:port` of an HTTPS base URL such as `https://eu.example.com`, or `None` if the URL is invalid.
 pub fn authority(base: &str) -> Option<String> {
     let rest = base.strip_prefix("https://")?;
     let authority = rest.split('/').next().filter(|text| !text.is_empty())?;
@@ -94,51 +97,66 @@ pub fn authority(base: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn places(names: &[&str]) -> Vec<Place> {
-        let place = |name: &&str| Place {
+    fn endpoints(names: &[&str]) -> Vec<ServerEndpoint> {
+        let endpoint = |name: &&str| ServerEndpoint {
             name: (*name).to_owned(),
-            ..Place::default()
+            ..ServerEndpoint::default()
         };
-        names.iter().map(place).collect()
+        names.iter().map(endpoint).collect()
     }
 
-    fn told(revision: i64, names: &[&str]) -> Members {
+    fn server_list(revision: i64, names: &[&str]) -> Members {
         Members {
             revision,
-            servers: places(names),
+            servers: endpoints(names),
             ..Members::default()
         }
     }
 
     #[test]
-    fn the_newest_word_counts_and_nobody_is_left_without_a_server() {
-        let mut kept = Kept::default();
-        for (members, counts) in [
-            (told(5, &["a", "b"]), true),
-            (told(5, &["a", "b"]), true),
-            (told(4, &["a"]), false),
-            (told(9, &[]), false),
-            (told(6, &["b"]), true),
+    fn stale_and_empty_lists_are_ignored() {
+        let mut saved = SavedMembers::default();
+        for (members, accepted) in [
+            (server_list(5, &["a", "b"]), true),
+            (server_list(5, &["a", "b"]), true),
+            (server_list(4, &["a"]), false),
+            (server_list(9, &[]), false),
+            (server_list(6, &["b"]), true),
         ] {
-            assert_eq!(kept.take(members.clone()), counts, "{members:?}");
+            assert_eq!(saved.update(members.clone()), accepted, "{members:?}");
         }
-        assert_eq!(kept.members, told(6, &["b"]));
+        assert_eq!(saved.members, server_list(6, &["b"]));
     }
 
     #[test]
-    fn after_a_restart_the_last_word_counts_unless_the_configuration_was_changed_since() {
-        let mut kept = Kept::default();
-        assert_eq!(kept.begin(places(&["a"])), places(&["a"]), "nothing was told yet");
-        assert!(kept.take(told(7, &["b", "c"])));
-        assert_eq!(kept.begin(places(&["a"])), places(&["b", "c"]), "a was removed");
-        let mut moved = places(&["b", "d"]);
+    fn restart_uses_saved_list_unless_configuration_changed() {
+        let mut saved = SavedMembers::default();
+        assert_eq!(
+            saved.initial_servers(endpoints(&["a"])),
+            endpoints(&["a"]),
+            "no list was received yet"
+        );
+        assert!(saved.update(server_list(7, &["b", "c"])));
+        assert_eq!(
+            saved.initial_servers(endpoints(&["a"])),
+            endpoints(&["b", "c"]),
+            "a was removed"
+        );
+        let mut moved = endpoints(&["b", "d"]);
         moved[0].tunnel = "elsewhere:1".to_owned();
-        assert_eq!(kept.begin(moved.clone()), [&moved[..], &places(&["c"])].concat());
-        assert_eq!(kept.begin(moved), places(&["b", "c"]), "told once, it is no news");
+        assert_eq!(
+            saved.initial_servers(moved.clone()),
+            [&moved[..], &endpoints(&["c"])].concat()
+        );
+        assert_eq!(
+            saved.initial_servers(moved),
+            endpoints(&["b", "c"]),
+            "a configuration change applies only once"
+        );
     }
 
     #[test]
-    fn authorities() {
+    fn authority_is_parsed_from_base_url() {
         for (base, expected) in [
             ("https://eu.example.com", Some("eu.example.com:443")),
             ("https://127.0.1.1:8443/", Some("127.0.1.1:8443")),

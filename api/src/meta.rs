@@ -1,4 +1,4 @@
-//! `metav1` shapes that every stored object carries.
+//! `metav1` types that every stored object carries.
 
 use crate::time::Timestamp;
 use schemars::{JsonSchema, Schema};
@@ -13,40 +13,40 @@ pub struct ObjectMeta {
     /// Unique within kind and namespace.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Prefix from which the server makes a name when `name` is empty.
+    /// Prefix from which the server generates a name when `name` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generate_name: Option<String>,
     /// Absent for cluster-scoped kinds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Never reused, also not by a later object of the same name.
+    /// Unique ID. It is never reused, even by a later object with the same name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// Decimal store revision.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub resource_version: String,
-    /// Counts changes of `spec`.
+    /// Number that increases with every change of `spec`.
     #[serde(skip_serializing_if = "is_zero")]
     pub generation: i64,
-    /// Set by the server at create.
+    /// Set by the server on creation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub creation_timestamp: Option<Timestamp>,
-    /// Set by the server when deletion was asked for and finalizers hold the object.
+    /// Set by the server when deletion was requested and finalizers remain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_timestamp: Option<Timestamp>,
-    /// Seconds of grace, always 0 here.
+    /// Grace period in seconds. Always 0 in Hanse.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_grace_period_seconds: Option<i64>,
-    /// Names of those who must act before the object goes.
+    /// Finalizers that must be removed before the object is deleted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub finalizers: Vec<String>,
-    /// For selection.
+    /// Labels, for use in selectors.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// For people and tools.
+    /// Free-form metadata for users and tools.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// Fields that this version does not interpret (ownerReferences, managedFields) are kept.
+    /// Other fields, such as `ownerReferences` and `managedFields`, which are preserved as they are.
     #[serde(flatten)]
     pub other: BTreeMap<String, serde_json::Value>,
 }
@@ -55,34 +55,34 @@ pub(crate) fn is_zero(n: &i64) -> bool {
     *n == 0
 }
 
-/// `metav1.Condition`.
+/// One aspect of an object's current state, as in `metav1.Condition`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("required" = ["type"]))]
 pub struct Condition {
-    /// What is observed, in CamelCase.
+    /// Type of the condition, in CamelCase.
     #[serde(rename = "type")]
     pub kind: String,
     /// `True`, `False` or `Unknown`.
     pub status: String,
-    /// Generation of `spec` that the observation is of.
+    /// Generation of `spec` that the condition was computed for.
     pub observed_generation: i64,
-    /// When `status` last changed.
+    /// Time at which `status` last changed.
     pub last_transition_time: Timestamp,
-    /// One CamelCase word for programs.
+    /// Machine-readable reason, in CamelCase.
     pub reason: String,
-    /// A sentence for people.
+    /// Human-readable explanation.
     pub message: String,
 }
 
 impl Condition {
-    /// Whether this condition holds.
+    /// Returns true if the status is `True`.
     pub fn is_true(&self) -> bool {
         self.status == "True"
     }
 }
 
-/// Sets or replaces the condition of `kind`; the transition time moves only when the status changes.
+/// Sets or replaces the condition of the same type. The transition time changes only when the status changes.
 pub fn set_condition(conditions: &mut Vec<Condition>, mut new: Condition) {
     match conditions.iter_mut().find(|c| c.kind == new.kind) {
         Some(old) => {
@@ -95,7 +95,7 @@ pub fn set_condition(conditions: &mut Vec<Condition>, mut new: Condition) {
     }
 }
 
-/// An object of a kind with typed spec and status, as stored and as on the wire.
+/// An object with a typed spec and status, in the form used for storage and on the wire.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Object<Spec, Stat> {
@@ -105,36 +105,36 @@ pub struct Object<Spec, Stat> {
     /// Kind, such as `Region`.
     #[serde(default)]
     pub kind: String,
-    /// Names, versions, labels.
+    /// Standard object metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// What is wanted.
+    /// Desired state.
     #[serde(default)]
     pub spec: Spec,
-    /// What is observed.
+    /// Observed state.
     #[serde(default)]
     pub status: Stat,
 }
 
-/// How the description of a field ends that is kept and changes nothing. Whoever sets one is told so.
-pub const IDLE: &str = "Kept, without effect in this version.";
+/// Suffix of the description of a field that is stored but ignored. A client that sets such a field gets a warning.
+pub const IGNORED_FIELD_NOTE: &str = "Stored, but has no effect in this version.";
 
-/// Adds fields to a schema from which people may expect something, and which change nothing.
-pub(crate) fn keep_idle(schema: &mut Schema, fields: &[(&str, &str)]) {
-    for (name, about) in fields {
-        keep(schema, &[(name, &format!("{about} {IDLE}"))]);
+/// Adds fields to a schema that are stored but ignored, although users may expect them to have an effect.
+pub(crate) fn add_ignored_fields(schema: &mut Schema, fields: &[(&str, &str)]) {
+    for (name, description) in fields {
+        add_preserved_fields(schema, &[(name, &format!("{description} {IGNORED_FIELD_NOTE}"))]);
     }
 }
 
-/// Adds fields to a schema that are kept as they come, each with a word on what it is.
-pub(crate) fn keep(schema: &mut Schema, fields: &[(&str, &str)]) {
+/// Adds fields to a schema that are stored as they are, each with a description.
+pub(crate) fn add_preserved_fields(schema: &mut Schema, fields: &[(&str, &str)]) {
     let properties = schema.ensure_object().entry("properties").or_insert_with(|| json!({}));
     let Some(properties) = properties.as_object_mut() else {
         return;
     };
-    for (name, about) in fields {
-        let open = json!({ "description": about, "x-kubernetes-preserve-unknown-fields": true });
-        properties.entry(*name).or_insert(open);
+    for (name, description) in fields {
+        let property = json!({ "description": description, "x-kubernetes-preserve-unknown-fields": true });
+        properties.entry(*name).or_insert(property);
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_keeps_its_time_while_its_status_stays() {
+    fn transition_time_changes_only_with_status() {
         let at = |ms, status: &str| Condition {
             kind: "Ready".into(),
             status: status.into(),

@@ -1,12 +1,15 @@
-//! Names by the rules of Kubernetes: RFC 1123 labels and subdomains.
+//! Kubernetes name validation: RFC 1123 labels and subdomains, label keys and label values.
 
-/// Longest DNS label (RFC 1123).
+/// Maximum length of a DNS label (RFC 1123).
 pub const LABEL_MAX: usize = 63;
-/// Longest DNS subdomain (RFC 1123).
+/// Maximum length of a DNS subdomain (RFC 1123).
 pub const SUBDOMAIN_MAX: usize = 253;
 
-/// Checks that `name` is a DNS label; the error says what is wrong in Kubernetes' own words, so that
-/// clients which match on them keep working.
+/// Checks that `name` is a DNS label.
+///
+/// # Errors
+///
+/// Returns the same message as Kubernetes, so that clients that match on it keep working.
 pub fn check_label(name: &str) -> Result<(), String> {
     if name.len() > LABEL_MAX {
         return Err(format!("must be no more than {LABEL_MAX} bytes"));
@@ -23,6 +26,10 @@ pub fn check_label(name: &str) -> Result<(), String> {
 }
 
 /// Checks that `name` is a DNS subdomain: labels joined by dots.
+///
+/// # Errors
+///
+/// Returns the same message as Kubernetes.
 pub fn check_subdomain(name: &str) -> Result<(), String> {
     if name.len() > SUBDOMAIN_MAX {
         return Err(format!("must be no more than {SUBDOMAIN_MAX} bytes"));
@@ -39,17 +46,17 @@ pub fn check_subdomain(name: &str) -> Result<(), String> {
 }
 
 fn is_label(text: &str) -> bool {
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+    let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = text.as_bytes();
     let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else {
         return false;
     };
-    plain(first) && plain(last) && bytes.iter().all(|&b| plain(b) || b == b'-')
+    is_alphanumeric(first) && is_alphanumeric(last) && bytes.iter().all(|&b| is_alphanumeric(b) || b == b'-')
 }
 
-/// What is wrong with the key of a label or annotation, or with the name of a finalizer: a name of at most 63 bytes, behind a
-/// subdomain and a slash if it has one. In Kubernetes' own words.
-pub fn qualified_faults(text: &str) -> Vec<String> {
+/// Validates a label key, annotation key or finalizer name, and returns Kubernetes' error messages. A valid name has at
+/// most 63 bytes, after an optional subdomain and slash.
+pub fn qualified_name_errors(text: &str) -> Vec<String> {
     let (prefix, name) = match text.split_once('/') {
         None => (None, text),
         Some((_, name)) if name.contains('/') => {
@@ -59,63 +66,67 @@ pub fn qualified_faults(text: &str) -> Vec<String> {
         }
         Some((prefix, name)) => (Some(prefix), name),
     };
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     match prefix {
-        Some("") => faults.push("prefix part must be non-empty".to_owned()),
-        Some(prefix) => faults.extend(check_subdomain(prefix).err().map(|why| format!("prefix part {why}"))),
+        Some("") => errors.push("prefix part must be non-empty".to_owned()),
+        Some(prefix) => errors.extend(
+            check_subdomain(prefix)
+                .err()
+                .map(|reason| format!("prefix part {reason}")),
+        ),
         None => {}
     }
     if name.is_empty() {
-        faults.push("name part must be non-empty".to_owned());
+        errors.push("name part must be non-empty".to_owned());
     } else if name.len() > LABEL_MAX {
-        faults.push(format!("name part must be no more than {LABEL_MAX} bytes"));
+        errors.push(format!("name part must be no more than {LABEL_MAX} bytes"));
     }
     if name.is_empty() || !is_label_text(name) {
-        faults.push(format!("name part {QUALIFIED_RULE}"));
+        errors.push(format!("name part {QUALIFIED_RULE}"));
     }
-    faults
+    errors
 }
 
 const QUALIFIED_RULE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
                               alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation \
                               is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
 
-/// What is wrong with the value of a label, in Kubernetes' own words.
-pub fn label_value_faults(text: &str) -> Vec<String> {
-    let mut faults = Vec::new();
+/// Validates a label value, and returns Kubernetes' error messages.
+pub fn label_value_errors(text: &str) -> Vec<String> {
+    let mut errors = Vec::new();
     if text.len() > LABEL_MAX {
-        faults.push(format!("must be no more than {LABEL_MAX} bytes"));
+        errors.push(format!("must be no more than {LABEL_MAX} bytes"));
     }
     if !is_label_text(text) {
-        faults.push(
+        errors.push(
             "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start \
              and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation \
              is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')"
                 .to_owned(),
         );
     }
-    faults
+    errors
 }
 
 fn is_label_text(text: &str) -> bool {
-    let edge = |b: Option<&u8>| b.is_none_or(u8::is_ascii_alphanumeric);
+    let is_valid_edge = |b: Option<&u8>| b.is_none_or(u8::is_ascii_alphanumeric);
     let bytes = text.as_bytes();
-    edge(bytes.first())
-        && edge(bytes.last())
+    is_valid_edge(bytes.first())
+        && is_valid_edge(bytes.last())
         && bytes
             .iter()
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
 }
 
-/// Prefix of the namespace that holds the objects of a project.
+/// Prefix of project namespaces.
 pub const PROJECT_NAMESPACE_PREFIX: &str = "p-";
 
-/// The namespace that holds the objects of `project`.
+/// Returns the namespace of `project`.
 pub fn project_namespace(project: &str) -> String {
     format!("{PROJECT_NAMESPACE_PREFIX}{project}")
 }
 
-/// The project whose objects live in `namespace`, if it is a project's.
+/// Returns the project that owns `namespace`, if it is a project namespace.
 pub fn project_of_namespace(namespace: &str) -> Option<&str> {
     namespace
         .strip_prefix(PROJECT_NAMESPACE_PREFIX)
@@ -148,7 +159,7 @@ mod tests {
     fn qualified_names() {
         let long = "x".repeat(64);
         for good in ["a", "A.b_c-9", "example.com/MyName", &long[1..]] {
-            assert!(qualified_faults(good).is_empty(), "{good}");
+            assert!(qualified_name_errors(good).is_empty(), "{good}");
         }
         let rule = format!("name part {QUALIFIED_RULE}");
         let long_name = "name part must be no more than 63 bytes".to_owned();
@@ -161,21 +172,21 @@ mod tests {
             ("-", vec![rule]),
         ];
         for (text, want) in table {
-            assert_eq!(qualified_faults(text), want, "{text}");
+            assert_eq!(qualified_name_errors(text), want, "{text}");
         }
-        assert!(qualified_faults("Upper.Case/a")[0].starts_with("prefix part a lowercase RFC 1123 subdomain"));
-        assert!(qualified_faults("a/b/c")[0].starts_with("a valid label key must consist"));
+        assert!(qualified_name_errors("Upper.Case/a")[0].starts_with("prefix part a lowercase RFC 1123 subdomain"));
+        assert!(qualified_name_errors("a/b/c")[0].starts_with("a valid label key must consist"));
     }
 
     #[test]
-    fn values_of_labels() {
+    fn label_values() {
         for good in ["", "a", "MyValue", "my_value", "1.2-3"] {
-            assert!(label_value_faults(good).is_empty(), "{good}");
+            assert!(label_value_errors(good).is_empty(), "{good}");
         }
         for bad in ["-", "a b", "a/b", "ä", "a."] {
-            assert!(label_value_faults(bad)[0].starts_with("a valid label must be"), "{bad}");
+            assert!(label_value_errors(bad)[0].starts_with("a valid label must be"), "{bad}");
         }
-        assert_eq!(label_value_faults(&"x".repeat(64)), ["must be no more than 63 bytes"]);
+        assert_eq!(label_value_errors(&"x".repeat(64)), ["must be no more than 63 bytes"]);
     }
 
     #[test]

@@ -1,22 +1,23 @@
-//! What an object goes with: references to its owners, and what becomes of it when they go.
+//! Owner references and cascading deletion.
 //!
-//! The rules are those of Kubernetes' API server and garbage collector (`metav1.OwnerReference`, `DeleteOptions`), as pure
-//! functions. Who reads the facts and acts on the verdicts is the gateway's collector.
+//! These pure functions implement the rules of the Kubernetes API server and garbage collector
+//! (`metav1.OwnerReference`, `DeleteOptions`). The gateway's garbage collector gathers their inputs and carries out
+//! their decisions.
 
 use crate::status::Cause;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Finalizer of an object that goes after its dependents.
+/// Finalizer that delays an object's deletion until its dependents are deleted.
 pub const FINALIZER_FOREGROUND: &str = "foregroundDeletion";
-/// Finalizer of an object whose dependents must forget it before it goes.
+/// Finalizer that delays an object's deletion until its dependents are orphaned.
 pub const FINALIZER_ORPHAN: &str = "orphan";
-/// Most owners of one object: each is looked up when the object is judged.
+/// Maximum number of owners per object. The garbage collector looks up each of them.
 pub const MAX_OWNERS: usize = 64;
-/// Where references are, for faults.
-const FIELD: &str = "metadata.ownerReferences";
+/// Field path used in validation errors.
+const FIELD_PATH: &str = "metadata.ownerReferences";
 
-/// `metav1.OwnerReference`. The owner is in the namespace of its dependent, or in none.
+/// `metav1.OwnerReference`. The owner is in the dependent's namespace or is cluster-scoped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OwnerReference {
@@ -26,23 +27,23 @@ pub struct OwnerReference {
     pub kind: String,
     /// Name of the owner.
     pub name: String,
-    /// The owner's uid: another object of that name is no owner.
+    /// UID of the owner. Another object with the same name is not the owner.
     pub uid: String,
-    /// Whether the owner is the one that manages the object.
+    /// True if the owner is the object's managing controller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub controller: Option<bool>,
-    /// Whether an owner that is deleted in the foreground waits for this dependent.
+    /// True if foreground deletion of the owner waits for this dependent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub block_owner_deletion: Option<bool>,
 }
 
 impl OwnerReference {
-    /// Whether the owner waits for this dependent.
+    /// Returns true if foreground deletion of the owner waits for this dependent.
     pub fn blocks(&self) -> bool {
         self.block_owner_deletion == Some(true)
     }
 
-    /// Group and version; both empty when there are none to be read.
+    /// Returns the owner's group and version. Both are empty if `api_version` is malformed.
     pub fn group_version(&self) -> (&str, &str) {
         match self.api_version.split_once('/') {
             None => ("", &self.api_version),
@@ -52,26 +53,26 @@ impl OwnerReference {
     }
 }
 
-/// The references of an object, by its `metadata`. What cannot be read is none: it was refused when it was written.
+/// Returns the owner references in `metadata`. Malformed entries are skipped, since validation rejects them on write.
 pub fn owners(metadata: &Value) -> Vec<OwnerReference> {
     let items = metadata["ownerReferences"].as_array().map(Vec::as_slice);
     let read = |item: &Value| OwnerReference::deserialize(item).ok();
     items.unwrap_or_default().iter().filter_map(read).collect()
 }
 
-/// What happens to dependents when an object is deleted.
+/// Deletion propagation policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Propagation {
-    /// They go after it.
+    /// Dependents are deleted after the owner.
     Background,
-    /// They go before it.
+    /// Dependents are deleted before the owner.
     Foreground,
-    /// They stay and forget it.
+    /// Dependents are kept, and their references to the owner are removed.
     Orphan,
 }
 
 impl Propagation {
-    /// The policy of that name in `DeleteOptions`.
+    /// Parses a `DeleteOptions.propagationPolicy` value.
     pub fn parse(name: &str) -> Option<Self> {
         match name {
             "Background" => Some(Self::Background),
@@ -86,8 +87,8 @@ fn is_policy(finalizer: &str) -> bool {
     finalizer == FINALIZER_FOREGROUND || finalizer == FINALIZER_ORPHAN
 }
 
-/// The finalizers that an object has once its deletion was asked for. Without a policy the object's own finalizer says
-/// which, and without that the dependents go in the background.
+/// Returns the finalizers that an object has after a delete request. Without a policy, the object's existing finalizer
+/// decides. Without either, dependents are deleted in the background.
 pub fn finalizers_for(existing: &[&str], policy: Option<Propagation>) -> Vec<String> {
     let own = existing.iter().copied().find(|f| is_policy(f));
     let wanted = match policy {
@@ -104,60 +105,63 @@ pub fn finalizers_for(existing: &[&str], policy: Option<Propagation>) -> Vec<Str
     others.chain(wanted).map(str::to_owned).collect()
 }
 
-/// Every fault of `metadata.ownerReferences`, in the words of Kubernetes.
-pub fn faults(references: &Value) -> Vec<Cause> {
-    let fault = |part: &str, message: String| Cause {
+/// Validates `metadata.ownerReferences`, and returns all errors with Kubernetes' messages.
+pub fn validate(references: &Value) -> Vec<Cause> {
+    let invalid = |part: &str, message: String| Cause {
         reason: "FieldValueInvalid".into(),
         message,
-        field: format!("{FIELD}{part}"),
+        field: format!("{FIELD_PATH}{part}"),
     };
     let items = match references {
         Value::Null => return Vec::new(),
         Value::Array(items) => items,
-        _ => return vec![fault("", "Invalid value: must be a list of references".into())],
+        _ => return vec![invalid("", "Invalid value: must be a list of references".into())],
     };
     if items.len() > MAX_OWNERS {
-        return vec![fault(
+        return vec![invalid(
             "",
             format!("Too many: {}: must have at most {MAX_OWNERS} items", items.len()),
         )];
     }
-    let (mut faults, mut read) = (Vec::new(), Vec::with_capacity(items.len()));
+    let (mut causes, mut read) = (Vec::new(), Vec::with_capacity(items.len()));
     for item in items {
         match OwnerReference::deserialize(item) {
             Ok(reference) if item.is_object() => read.push(reference),
-            Ok(_) => faults.push(fault("", "Invalid value: each must be an object".into())),
-            Err(error) => faults.push(fault("", format!("Invalid value: {error}"))),
+            Ok(_) => causes.push(invalid("", "Invalid value: each must be an object".into())),
+            Err(error) => causes.push(invalid("", format!("Invalid value: {error}"))),
         }
     }
-    faults.extend(read.iter().flat_map(|reference| reference_faults(reference, &fault)));
-    let name = |of: &OwnerReference| format!("{}/{}", of.kind, of.name);
+    causes.extend(
+        read.iter()
+            .flat_map(|reference| validate_reference(reference, &invalid)),
+    );
+    let name = |reference: &OwnerReference| format!("{}/{}", reference.kind, reference.name);
     let mut controllers = read.iter().filter(|r| r.controller == Some(true));
     if let Some(first) = controllers.next().map(name) {
         let more = controllers.map(|more| {
             format!(
                 "Invalid value: {}: Only one reference can have Controller set to true. Found \"true\" in references for \
                  {first} and {}",
-                shown(&read),
+                to_json(&read),
                 name(more)
             )
         });
-        faults.extend(more.map(|message| fault("", message)));
+        causes.extend(more.map(|message| invalid("", message)));
     }
-    faults
+    causes
 }
 
-/// As JSON, with the fields in Kubernetes' order.
-fn shown(value: &impl Serialize) -> String {
+/// Serializes `value` as JSON, with the fields in Kubernetes' order.
+fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 
-fn reference_faults(reference: &OwnerReference, fault: &dyn Fn(&str, String) -> Cause) -> Vec<Cause> {
-    let mut faults = Vec::new();
+fn validate_reference(reference: &OwnerReference, invalid: &dyn Fn(&str, String) -> Cause) -> Vec<Cause> {
+    let mut causes = Vec::new();
     let (group, version) = reference.group_version();
     if version.is_empty() {
         let message = format!("Invalid value: {:?}: version must not be empty", reference.api_version);
-        faults.push(fault(".apiVersion", message));
+        causes.push(invalid(".apiVersion", message));
     }
     let texts = [
         ("kind", &reference.kind),
@@ -165,56 +169,56 @@ fn reference_faults(reference: &OwnerReference, fault: &dyn Fn(&str, String) -> 
         ("uid", &reference.uid),
     ];
     let missing = texts.into_iter().filter(|(_, text)| text.is_empty());
-    faults.extend(missing.map(|(key, _)| fault(&format!(".{key}"), "Invalid value: \"\": must not be empty".into())));
+    causes.extend(missing.map(|(key, _)| invalid(&format!(".{key}"), "Invalid value: \"\": must not be empty".into())));
     if (group, version, reference.kind.as_str()) == ("", "v1", "Event") {
         let message = format!(
             "Invalid value: {}: /v1, Kind=Event is disallowed from being an owner",
-            shown(reference)
+            to_json(reference)
         );
-        faults.push(fault("", message));
+        causes.push(invalid("", message));
     }
-    faults
+    causes
 }
 
-/// Takes references out that are there before in just the same words; gives their uids.
+/// Removes exact duplicates from `references` and returns their UIDs.
 pub fn deduplicate(references: &mut Vec<Value>) -> Vec<String> {
-    let (mut kept, mut twice) = (Vec::<Value>::with_capacity(references.len()), Vec::new());
+    let (mut unique, mut duplicates) = (Vec::<Value>::with_capacity(references.len()), Vec::new());
     for item in references.drain(..) {
-        if kept.contains(&item) {
-            twice.push(item["uid"].as_str().unwrap_or_default().to_owned());
+        if unique.contains(&item) {
+            duplicates.push(item["uid"].as_str().unwrap_or_default().to_owned());
         } else {
-            kept.push(item);
+            unique.push(item);
         }
     }
-    *references = kept;
-    twice
+    *references = unique;
+    duplicates
 }
 
-/// How far an object is on its way out, as far as its dependents are concerned.
+/// Deletion state of an object, as it affects its dependents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Stage {
-    /// Its deletion was not asked for.
+pub enum DeletionState {
+    /// Deletion was not requested.
     #[default]
-    Lives,
-    /// Its dependents must forget it first.
-    Orphans,
-    /// Its dependents must go first.
-    Waits,
-    /// Others hold it.
-    Dying,
+    Live,
+    /// Deletion waits for the dependents to be orphaned.
+    OrphaningDependents,
+    /// Deletion waits for the dependents to be deleted.
+    WaitingForDependents,
+    /// Deletion waits for other finalizers.
+    Terminating,
 }
 
-impl Stage {
-    /// By whether its deletion was asked for, and its finalizers.
-    pub fn of<'a>(dying: bool, finalizers: impl IntoIterator<Item = &'a str>) -> Self {
-        if !dying {
-            return Self::Lives;
+impl DeletionState {
+    /// Derives the state from the object's finalizers and from whether its deletion was requested.
+    pub fn new<'a>(deleting: bool, finalizers: impl IntoIterator<Item = &'a str>) -> Self {
+        if !deleting {
+            return Self::Live;
         }
-        let mut stage = Self::Dying;
+        let mut stage = Self::Terminating;
         for finalizer in finalizers {
             match finalizer {
-                FINALIZER_ORPHAN => return Self::Orphans,
-                FINALIZER_FOREGROUND => stage = Self::Waits,
+                FINALIZER_ORPHAN => return Self::OrphaningDependents,
+                FINALIZER_FOREGROUND => stage = Self::WaitingForDependents,
                 _ => {}
             }
         }
@@ -222,96 +226,96 @@ impl Stage {
     }
 }
 
-/// What became of an owner.
+/// State of an object's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerState {
-    /// It is there.
-    Solid,
-    /// It is there and waits for its dependents to go.
-    Waits,
-    /// There is none of that name, or one with another uid.
+    /// The owner exists ("solid" in the Kubernetes garbage collector).
+    Present,
+    /// The owner exists and is waiting for its dependents to be deleted.
+    WaitingForDependents,
+    /// No object has that name, or it has a different UID.
     Absent,
-    /// Nobody here knows its kind, or no owner of it could be meant. It may be there.
+    /// The kind is unknown or the reference cannot be resolved. The owner may exist.
     Unknown,
 }
 
-/// What is known of an object that is judged.
+/// Inputs to the garbage collection decision for one object.
 #[derive(Clone, Debug)]
-pub struct Situation<'a> {
-    /// Where the object is.
-    pub stage: Stage,
-    /// Which policy its finalizers ask for.
+pub struct GcInput<'a> {
+    /// Deletion state of the object.
+    pub stage: DeletionState,
+    /// Propagation policy that the object's finalizers request.
     pub policy: Option<Propagation>,
-    /// Uids of its owners and what became of them.
+    /// UID and state of each owner.
     pub owners: &'a [(String, OwnerState)],
-    /// Whether it has dependents.
+    /// True if the object has dependents.
     pub has_dependents: bool,
-    /// Whether there is a dependent that it waits for.
+    /// True if a dependent blocks the object's deletion.
     pub is_blocked: bool,
-    /// Whether a dependent of it waits for its own dependents: there may be a circle.
-    pub in_circle: bool,
+    /// True if a dependent is itself waiting for its dependents, which may indicate a cycle.
+    pub in_cycle: bool,
 }
 
-/// What is to be done with an object.
+/// Action that the garbage collector takes on an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Nothing.
+pub enum GcAction {
+    /// Do nothing.
     Keep,
-    /// It forgets these owners.
-    Forget(Vec<String>),
-    /// It goes, by this policy; first, if `unblock`, no owner waits for it any more.
+    /// Remove the references to the owners with these UIDs.
+    RemoveOwners(Vec<String>),
+    /// Delete the object.
     Delete {
-        /// What happens to its dependents.
+        /// Propagation policy for its dependents.
         policy: Propagation,
-        /// Whether a circle of waiting has to be opened.
+        /// If true, first clear `blockOwnerDeletion` on its owner references, to break a possible cycle.
         unblock: bool,
     },
-    /// Its dependents forget it, then its finalizer goes.
+    /// Orphan the dependents, then remove the finalizer.
     Orphan,
-    /// All dependents that it waited for are gone, so its finalizer goes.
-    Release,
+    /// Remove the foreground finalizer, because all blocking dependents are deleted.
+    RemoveFinalizer,
 }
 
-/// Decides.
-pub fn judge(of: &Situation<'_>) -> Verdict {
-    match of.stage {
-        Stage::Orphans => return Verdict::Orphan,
-        Stage::Waits if of.is_blocked => return Verdict::Keep,
-        Stage::Waits => return Verdict::Release,
-        // Only forward: it goes when its finalizers do.
-        Stage::Dying => return Verdict::Keep,
-        Stage::Lives => {}
+/// Decides what the garbage collector does with an object.
+pub fn decide_action(input: &GcInput<'_>) -> GcAction {
+    match input.stage {
+        DeletionState::OrphaningDependents => return GcAction::Orphan,
+        DeletionState::WaitingForDependents if input.is_blocked => return GcAction::Keep,
+        DeletionState::WaitingForDependents => return GcAction::RemoveFinalizer,
+        // Deletion is already in progress and completes when the finalizers are removed.
+        DeletionState::Terminating => return GcAction::Keep,
+        DeletionState::Live => {}
     }
     let uids = |wanted: &[OwnerState]| {
-        let of_state = of.owners.iter().filter(|(_, state)| wanted.contains(state));
+        let of_state = input.owners.iter().filter(|(_, state)| wanted.contains(state));
         of_state.map(|(uid, _)| uid.clone()).collect::<Vec<String>>()
     };
-    let any = |state: OwnerState| of.owners.iter().any(|(_, s)| *s == state);
-    if of.owners.is_empty() || any(OwnerState::Unknown) {
-        return Verdict::Keep;
+    let any = |state: OwnerState| input.owners.iter().any(|(_, s)| *s == state);
+    if input.owners.is_empty() || any(OwnerState::Unknown) {
+        return GcAction::Keep;
     }
-    if any(OwnerState::Solid) {
-        // Forgetting an owner that waits lets it go.
-        let gone = uids(&[OwnerState::Absent, OwnerState::Waits]);
-        return if gone.is_empty() {
-            Verdict::Keep
+    if any(OwnerState::Present) {
+        // Removing the reference to a waiting owner unblocks that owner's deletion.
+        let stale = uids(&[OwnerState::Absent, OwnerState::WaitingForDependents]);
+        return if stale.is_empty() {
+            GcAction::Keep
         } else {
-            Verdict::Forget(gone)
+            GcAction::RemoveOwners(stale)
         };
     }
-    if any(OwnerState::Waits) && of.has_dependents {
-        return Verdict::Delete {
+    if any(OwnerState::WaitingForDependents) && input.has_dependents {
+        return GcAction::Delete {
             policy: Propagation::Foreground,
-            unblock: of.in_circle,
+            unblock: input.in_cycle,
         };
     }
-    Verdict::Delete {
-        policy: of.policy.unwrap_or(Propagation::Background),
+    GcAction::Delete {
+        policy: input.policy.unwrap_or(Propagation::Background),
         unblock: false,
     }
 }
 
-/// The policy that an object's finalizers ask for.
+/// Returns the propagation policy that an object's finalizers request.
 pub fn policy_of<'a>(finalizers: impl IntoIterator<Item = &'a str>) -> Option<Propagation> {
     let mut policy = None;
     for finalizer in finalizers {
@@ -350,14 +354,14 @@ mod tests {
     }
 
     #[test]
-    fn references_are_checked_as_kubernetes_checks_them() {
+    fn references_are_validated_as_in_kubernetes() {
         let good = json!([
             { "apiVersion": "v1", "kind": "A", "name": "a", "uid": "1", "controller": true },
             { "apiVersion": "g/v1", "kind": "B", "name": "b", "uid": "2", "blockOwnerDeletion": true },
         ]);
-        assert_eq!(faults(&good), []);
-        assert_eq!(faults(&Value::Null), []);
-        let fields = |bad: Value| faults(&bad).into_iter().map(|f| f.field).collect::<Vec<_>>();
+        assert_eq!(validate(&good), []);
+        assert_eq!(validate(&Value::Null), []);
+        let fields = |bad: Value| validate(&bad).into_iter().map(|f| f.field).collect::<Vec<_>>();
         let empty = json!([{ "apiVersion": "a/b/c" }]);
         let named = |part: &str| format!("metadata.ownerReferences.{part}");
         assert_eq!(fields(empty), ["apiVersion", "kind", "name", "uid"].map(named));
@@ -374,27 +378,27 @@ mod tests {
         );
         let controllers =
             |kind: &str| json!({ "apiVersion": "v1", "kind": kind, "name": "n", "uid": kind, "controller": true });
-        let two = faults(&json!([controllers("A"), controllers("B")]));
+        let two = validate(&json!([controllers("A"), controllers("B")]));
         assert!(two[0].message.ends_with("for A/n and B/n"), "{two:?}");
         assert_eq!(fields(Value::Array(vec![controllers("A"); MAX_OWNERS + 1])), whole);
     }
 
     #[test]
-    fn what_is_there_twice_is_kept_once() {
+    fn duplicate_references_are_removed() {
         let (a, b) = (json!({ "uid": "1", "name": "a" }), json!({ "uid": "1", "name": "b" }));
         let mut references = vec![a.clone(), b.clone(), a.clone()];
         assert_eq!(deduplicate(&mut references), ["1"]);
         assert_eq!(references, [a, b]);
     }
 
-    fn situation(owners: &[(String, OwnerState)]) -> Situation<'_> {
-        Situation {
-            stage: Stage::Lives,
+    fn gc_input(owners: &[(String, OwnerState)]) -> GcInput<'_> {
+        GcInput {
+            stage: DeletionState::Live,
             policy: None,
             owners,
             has_dependents: false,
             is_blocked: false,
-            in_circle: false,
+            in_cycle: false,
         }
     }
 
@@ -403,82 +407,85 @@ mod tests {
     }
 
     #[test]
-    fn an_object_goes_when_no_owner_is_left() {
-        use OwnerState::{Absent, Solid, Unknown, Waits};
-        let background = Verdict::Delete {
+    fn object_without_remaining_owner_is_deleted() {
+        use OwnerState::{Absent, Present, Unknown, WaitingForDependents};
+        let background = GcAction::Delete {
             policy: Propagation::Background,
             unblock: false,
         };
         for (states, want) in [
-            (vec![], Verdict::Keep),
-            (vec![Solid], Verdict::Keep),
+            (vec![], GcAction::Keep),
+            (vec![Present], GcAction::Keep),
             (vec![Absent], background.clone()),
             (vec![Absent, Absent], background.clone()),
-            (vec![Waits], background.clone()),
+            (vec![WaitingForDependents], background.clone()),
             (
-                vec![Solid, Absent, Waits],
-                Verdict::Forget(vec!["1".into(), "2".into()]),
+                vec![Present, Absent, WaitingForDependents],
+                GcAction::RemoveOwners(vec!["1".into(), "2".into()]),
             ),
-            // Whoever is not known may be there.
-            (vec![Absent, Unknown], Verdict::Keep),
+            // An owner in an unknown state may exist.
+            (vec![Absent, Unknown], GcAction::Keep),
         ] {
-            assert_eq!(judge(&situation(&named(&states))), want, "{states:?}");
+            assert_eq!(decide_action(&gc_input(&named(&states))), want, "{states:?}");
         }
     }
 
     #[test]
-    fn waiting_goes_on_from_owner_to_dependent_and_circles_are_opened() {
-        let owners = named(&[OwnerState::Waits]);
-        let foreground = |unblock| Verdict::Delete {
+    fn foreground_deletion_propagates_and_breaks_cycles() {
+        let owners = named(&[OwnerState::WaitingForDependents]);
+        let foreground = |unblock| GcAction::Delete {
             policy: Propagation::Foreground,
             unblock,
         };
-        let deep = Situation {
+        let deep = GcInput {
             has_dependents: true,
-            ..situation(&owners)
+            ..gc_input(&owners)
         };
-        assert_eq!(judge(&deep), foreground(false));
-        let circle = Situation {
-            in_circle: true,
-            ..deep
-        };
-        assert_eq!(judge(&circle), foreground(true));
+        assert_eq!(decide_action(&deep), foreground(false));
+        let cycle = GcInput { in_cycle: true, ..deep };
+        assert_eq!(decide_action(&cycle), foreground(true));
     }
 
     #[test]
-    fn an_object_on_its_way_out_only_waits_for_its_dependents() {
+    fn terminating_object_ignores_its_owners() {
         let owners = named(&[OwnerState::Absent]);
         let at = |stage, is_blocked| {
-            judge(&Situation {
+            decide_action(&GcInput {
                 stage,
                 is_blocked,
-                ..situation(&owners)
+                ..gc_input(&owners)
             })
         };
-        assert_eq!(at(Stage::Dying, false), Verdict::Keep);
-        assert_eq!(at(Stage::Waits, true), Verdict::Keep);
-        assert_eq!(at(Stage::Waits, false), Verdict::Release);
-        assert_eq!(at(Stage::Orphans, false), Verdict::Orphan);
+        assert_eq!(at(DeletionState::Terminating, false), GcAction::Keep);
+        assert_eq!(at(DeletionState::WaitingForDependents, true), GcAction::Keep);
+        assert_eq!(
+            at(DeletionState::WaitingForDependents, false),
+            GcAction::RemoveFinalizer
+        );
+        assert_eq!(at(DeletionState::OrphaningDependents, false), GcAction::Orphan);
     }
 
     #[test]
-    fn an_objects_own_finalizer_decides_what_becomes_of_its_dependents() {
+    fn own_finalizer_selects_the_propagation_policy() {
         let owners = named(&[OwnerState::Absent]);
-        let held = Situation {
+        let with_finalizer = GcInput {
             policy: policy_of(["x", FINALIZER_ORPHAN]),
-            ..situation(&owners)
+            ..gc_input(&owners)
         };
-        let want = Verdict::Delete {
+        let want = GcAction::Delete {
             policy: Propagation::Orphan,
             unblock: false,
         };
-        assert_eq!(judge(&held), want);
-        assert_eq!(Stage::of(true, ["x"]), Stage::Dying);
-        assert_eq!(Stage::of(true, ["x", FINALIZER_FOREGROUND]), Stage::Waits);
+        assert_eq!(decide_action(&with_finalizer), want);
+        assert_eq!(DeletionState::new(true, ["x"]), DeletionState::Terminating);
         assert_eq!(
-            Stage::of(true, [FINALIZER_FOREGROUND, FINALIZER_ORPHAN]),
-            Stage::Orphans
+            DeletionState::new(true, ["x", FINALIZER_FOREGROUND]),
+            DeletionState::WaitingForDependents
         );
-        assert_eq!(Stage::of(false, [FINALIZER_ORPHAN]), Stage::Lives);
+        assert_eq!(
+            DeletionState::new(true, [FINALIZER_FOREGROUND, FINALIZER_ORPHAN]),
+            DeletionState::OrphaningDependents
+        );
+        assert_eq!(DeletionState::new(false, [FINALIZER_ORPHAN]), DeletionState::Live);
     }
 }

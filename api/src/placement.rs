@@ -1,82 +1,86 @@
-//! Which connected cluster a new tenant goes to: a pure choice over candidates.
+//! Placement: a pure function that chooses the connected cluster for a new tenant cluster.
 
-/// A connected cluster as placement sees it.
+/// A connected cluster that is considered for placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// Name.
     pub cluster: String,
     /// Region.
     pub region: String,
-    /// Its agent is connected.
+    /// True if its agent is connected.
     pub online: bool,
-    /// Its agent was revoked.
+    /// True if its agent was revoked.
     pub revoked: bool,
-    /// Closed for new tenants.
+    /// True if it is closed for new tenants.
     pub unusable: bool,
-    /// Allowed by the project.
+    /// True if the project allows it.
     pub allowed: bool,
-    /// Tenants that it hosts.
+    /// Number of tenant clusters that it hosts.
     pub tenants: usize,
 }
 
-/// What the tenant asks for.
+/// Placement constraints of a tenant cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
-    /// Only this cluster, when named.
+pub struct PlacementRequest {
+    /// Required cluster, if any.
     pub cluster: Option<String>,
-    /// Only this region, when named.
+    /// Required region, if any.
     pub region: Option<String>,
 }
 
-/// The fitting cluster with the fewest tenants (ties by name), or why there is none.
-pub fn choose<'a>(wish: &Wish, candidates: &'a [Candidate]) -> Result<&'a Candidate, String> {
-    wanted(wish, candidates)
+/// Returns the eligible cluster with the fewest tenants. Ties are broken by name.
+///
+/// # Errors
+///
+/// Returns an explanation for the user if no cluster is eligible.
+pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Result<&'a Candidate, String> {
+    matching(request, candidates)
         .into_iter()
         .filter(|c| c.online && !c.revoked && !c.unusable && c.allowed)
         .min_by(|a, b| (a.tenants, &a.cluster).cmp(&(b.tenants, &b.cluster)))
-        .ok_or_else(|| explain(wish, candidates))
+        .ok_or_else(|| explain(request, candidates))
 }
 
-fn wanted<'a>(wish: &Wish, candidates: &'a [Candidate]) -> Vec<&'a Candidate> {
+fn matching<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Vec<&'a Candidate> {
     candidates
         .iter()
-        .filter(|c| wish.cluster.as_deref().is_none_or(|name| name == c.cluster))
-        .filter(|c| wish.region.as_deref().is_none_or(|region| region == c.region))
+        .filter(|c| request.cluster.as_deref().is_none_or(|name| name == c.cluster))
+        .filter(|c| request.region.as_deref().is_none_or(|region| region == c.region))
         .collect()
 }
 
-/// Whether nothing but revoked agents is in the way: waiting does not help.
-pub fn only_revoked(wish: &Wish, candidates: &[Candidate]) -> bool {
-    let mut usable = wanted(wish, candidates)
+/// Returns true if every otherwise usable cluster has a revoked agent, so that retrying cannot help.
+pub fn only_revoked(request: &PlacementRequest, candidates: &[Candidate]) -> bool {
+    let mut usable = matching(request, candidates)
         .into_iter()
         .filter(|c| c.allowed && !c.unusable)
         .peekable();
     usable.peek().is_some() && usable.all(|c| c.revoked)
 }
 
-fn explain(wish: &Wish, candidates: &[Candidate]) -> String {
-    let wanted = wanted(wish, candidates);
-    if wanted.is_empty() {
-        let asked = match (&wish.cluster, &wish.region) {
+fn explain(request: &PlacementRequest, candidates: &[Candidate]) -> String {
+    let matching = matching(request, candidates);
+    if matching.is_empty() {
+        let problem = match (&request.cluster, &request.region) {
             (Some(cluster), _) => format!("no connected cluster is named {cluster:?}"),
             (None, Some(region)) => format!("no connected cluster is in region {region:?}"),
             (None, None) => "no cluster is connected".to_owned(),
         };
-        return format!("{asked}; connect one, or choose another");
+        return format!("{problem}; connect one, or choose another");
     }
-    let faults: Vec<String> = wanted
+    let reasons: Vec<String> = matching
         .iter()
         .map(|c| {
-            let why = match (c.allowed, c.unusable, c.online) {
+            let reason = match (c.allowed, c.unusable, c.online) {
                 (false, _, _) => "not allowed by the project",
                 (true, true, _) => "closed for new tenants (spec.unusable)",
                 (true, false, _) if c.revoked => "its agent was revoked",
                 (true, false, _) => "its agent is not connected",
             };
-            format!("{}: {why}", c.cluster)
+            format!("{}: {reason}", c.cluster)
         })
         .collect();
-    format!("no cluster fits: {}", faults.join("; "))
+    format!("no cluster fits: {}", reasons.join("; "))
 }
 
 #[cfg(test)]
@@ -98,8 +102,8 @@ mod tests {
     #[test]
     fn fewest_tenants_win_and_ties_go_by_name() {
         let all = [candidate("us", 1), candidate("eu", 1), candidate("ap", 2)];
-        assert_eq!(choose(&Wish::default(), &all).unwrap().cluster, "eu");
-        let us = Wish {
+        assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "eu");
+        let us = PlacementRequest {
             region: Some("us".into()),
             cluster: None,
         };
@@ -107,26 +111,29 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_says_why() {
+    fn placement_error_explains_each_candidate() {
         let mut eu = candidate("eu", 0);
         eu.online = false;
         let mut us = candidate("us", 0);
         us.unusable = true;
         let mut ap = candidate("ap", 0);
         ap.allowed = false;
-        let why = choose(&Wish::default(), &[eu, us, ap]).unwrap_err();
+        let reason = choose(&PlacementRequest::default(), &[eu, us, ap]).unwrap_err();
         for part in ["eu: its agent is not connected", "us: closed", "ap: not allowed"] {
-            assert!(why.contains(part), "{why}");
+            assert!(reason.contains(part), "{reason}");
         }
-        let mut gone = candidate("eu", 0);
-        gone.revoked = true;
+        let mut revoked_cluster = candidate("eu", 0);
+        revoked_cluster.revoked = true;
         let offline = candidate("us", 0);
-        let both = [gone, offline];
-        assert!(only_revoked(&Wish::default(), &both[..1]) && !only_revoked(&Wish::default(), &both));
-        assert!(!only_revoked(&Wish::default(), &[]));
-        let why = choose(&Wish::default(), &both[..1]).unwrap_err();
-        assert!(why.contains("eu: its agent was revoked"), "{why}");
-        let unknown = Wish {
+        let both = [revoked_cluster, offline];
+        assert!(
+            only_revoked(&PlacementRequest::default(), &both[..1])
+                && !only_revoked(&PlacementRequest::default(), &both)
+        );
+        assert!(!only_revoked(&PlacementRequest::default(), &[]));
+        let reason = choose(&PlacementRequest::default(), &both[..1]).unwrap_err();
+        assert!(reason.contains("eu: its agent was revoked"), "{reason}");
+        let unknown = PlacementRequest {
             region: Some("xx".into()),
             cluster: None,
         };

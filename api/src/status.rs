@@ -1,4 +1,4 @@
-//! `metav1.Status`: the one error shape that callers of the API see.
+//! `metav1.Status`, the single error format of the API.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -20,9 +20,9 @@ pub enum Reason {
     NotAcceptable,
     /// 409, an object of that name exists
     AlreadyExists,
-    /// 409, the object changed meanwhile
+    /// 409, the object was modified concurrently
     Conflict,
-    /// 410, the asked revision is no longer there
+    /// 410, the requested revision was compacted
     Expired,
     /// 413
     RequestEntityTooLarge,
@@ -34,7 +34,7 @@ pub enum Reason {
     TooManyRequests,
     /// 500
     InternalError,
-    /// 502: an upstream gave an answer that must not be passed on
+    /// 502, an upstream response must not be forwarded
     BadGateway,
     /// 503
     ServiceUnavailable,
@@ -65,7 +65,7 @@ impl Reason {
         }
     }
 
-    /// Whether the same request may succeed later without a change by the caller.
+    /// Returns true if retrying the same request may succeed.
     pub const fn retryable(self) -> bool {
         match self {
             Self::TooManyRequests
@@ -89,19 +89,19 @@ impl Reason {
     }
 }
 
-/// One thing that is wrong with one field.
+/// A validation error in one field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {
     /// `FieldValueRequired`, `FieldValueInvalid`, `FieldValueNotSupported`, `FieldValueForbidden`, ...
     pub reason: String,
-    /// What is wrong and what is allowed.
+    /// Description of the error and of the allowed values.
     pub message: String,
     /// Path of the field, such as `spec.clusterRef.cluster`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub field: String,
 }
 
-/// What the failure is about.
+/// Details that identify the object of a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Details {
@@ -114,15 +114,16 @@ pub struct Details {
     /// Resource (plural) or kind.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
-    /// Single faults of an invalid object.
+    /// Field errors of an invalid object.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
-    /// When to try again. Set only where the request certainly had no effect: client-go repeats any verb then.
+    /// Seconds to wait before retrying. Set it only if the request certainly had no effect, because client-go then
+    /// retries any verb.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_seconds: Option<u32>,
 }
 
-/// `metav1.Status` of a failure. `message` is for the caller and holds nothing internal.
+/// `metav1.Status` of a failure. `message` is shown to the caller and must not contain internal details.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
@@ -134,7 +135,7 @@ pub struct Status {
     pub message: String,
     /// Class of the failure.
     pub reason: Reason,
-    /// What it is about.
+    /// The object that the failure concerns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<Details>,
     /// HTTP status code.
@@ -142,7 +143,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// A failure of class `reason` with a message for the caller.
+    /// Creates a failure with a reason and a message for the caller.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self {
             kind: "Status".into(),
@@ -156,22 +157,22 @@ impl Status {
         }
     }
 
-    /// The same with details.
+    /// Sets the details.
     pub fn with_details(mut self, details: Details) -> Self {
         self.details = Some(details);
         self
     }
 
-    /// The same with a hint when to try again; only where the request certainly had no effect.
+    /// Sets the retry delay. Use it only if the request certainly had no effect.
     pub fn retry_after(mut self, seconds: u32) -> Self {
         self.details.get_or_insert_default().retry_after_seconds = Some(seconds);
         self
     }
 
-    /// `resource "name" not found`, in Kubernetes' words.
+    /// Creates Kubernetes' `resource "name" not found` error.
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         let qualified = qualify(group, resource);
-        Self::about(
+        Self::for_object(
             Reason::NotFound,
             format!("{qualified} {name:?} not found"),
             group,
@@ -180,10 +181,10 @@ impl Status {
         )
     }
 
-    /// `resource "name" already exists`, in Kubernetes' words.
+    /// Creates Kubernetes' `resource "name" already exists` error.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let qualified = qualify(group, resource);
-        Self::about(
+        Self::for_object(
             Reason::AlreadyExists,
             format!("{qualified} {name:?} already exists"),
             group,
@@ -192,35 +193,35 @@ impl Status {
         )
     }
 
-    /// Optimistic concurrency conflict, in Kubernetes' words.
+    /// Creates Kubernetes' error for an optimistic concurrency conflict.
     pub fn conflict(group: &str, resource: &str, name: &str) -> Self {
         let qualified = qualify(group, resource);
         let message = format!(
             "Operation cannot be fulfilled on {qualified} {name:?}: the object has been modified; please apply your \
              changes to the latest version and try again"
         );
-        Self::about(Reason::Conflict, message, group, resource, name)
+        Self::for_object(Reason::Conflict, message, group, resource, name)
     }
 
-    /// `resource "name" is forbidden: why`, in Kubernetes' words.
-    pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Self {
+    /// Creates Kubernetes' `resource "name" is forbidden: reason` error.
+    pub fn forbidden(group: &str, resource: &str, name: &str, reason: &str) -> Self {
         let qualified = qualify(group, resource);
-        let message = format!("{qualified} {name:?} is forbidden: {why}");
-        Self::about(Reason::Forbidden, message, group, resource, name)
+        let message = format!("{qualified} {name:?} is forbidden: {reason}");
+        Self::for_object(Reason::Forbidden, message, group, resource, name)
     }
 
-    /// An object that breaks rules of its kind; one cause per fault.
+    /// Creates Kubernetes' error for an invalid object, with one cause per field error.
     pub fn invalid(group: &str, kind: &str, name: &str, causes: Vec<Cause>) -> Self {
-        let faults: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
-        let faults = if let [one] = &faults[..] {
+        let errors: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
+        let errors = if let [one] = &errors[..] {
             one.clone()
         } else {
-            format!("[{}]", faults.join(", "))
+            format!("[{}]", errors.join(", "))
         };
         let qualified = qualify(group, kind);
-        let mut status = Self::about(
+        let mut status = Self::for_object(
             Reason::Invalid,
-            format!("{qualified} {name:?} is invalid: {faults}"),
+            format!("{qualified} {name:?} is invalid: {errors}"),
             group,
             kind,
             name,
@@ -229,7 +230,7 @@ impl Status {
         status
     }
 
-    fn about(reason: Reason, message: String, group: &str, kind: &str, name: &str) -> Self {
+    fn for_object(reason: Reason, message: String, group: &str, kind: &str, name: &str) -> Self {
         Self::new(reason, message).with_details(Details {
             name: name.into(),
             group: group.into(),
@@ -238,7 +239,7 @@ impl Status {
         })
     }
 
-    /// Whether the same request may succeed later without a change by the caller.
+    /// Returns true if retrying the same request may succeed.
     pub fn retryable(&self) -> bool {
         self.reason.retryable()
     }
@@ -265,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looks_like_what_kubernetes_sends() {
+    fn serializes_like_kubernetes() {
         let status = Status::not_found("management.loft.sh", "projects", "x");
         let json = serde_json::to_value(&status).unwrap();
         assert_eq!(json["kind"], "Status");

@@ -1,4 +1,4 @@
-//! Wall-clock time as a value. Reading a clock is `runtime`'s work.
+//! Wall-clock timestamps as values. The `runtime` crate reads the clock.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
@@ -8,35 +8,38 @@ use std::time::Duration;
 
 /// A point in wall-clock time, in whole milliseconds since the Unix epoch.
 ///
-/// Serialised the way Kubernetes writes `metav1.Time`: RFC 3339 in UTC with whole seconds.
-/// Use it to say *when*; order between writes is a revision's work, never a timestamp's.
+/// It is serialized like Kubernetes' `metav1.Time`: RFC 3339 in UTC with whole seconds. Use revisions, never
+/// timestamps, to order writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(i64);
 
 impl Timestamp {
-    /// From milliseconds since the Unix epoch.
+    /// Creates a timestamp from milliseconds since the Unix epoch.
     pub const fn from_millis(millis: i64) -> Self {
         Self(millis)
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     pub const fn as_millis(self) -> i64 {
         self.0
     }
 
-    /// The time that lies `by` later, or the last representable one.
-    pub fn plus(self, by: Duration) -> Self {
-        Self(self.0.saturating_add(i64::try_from(by.as_millis()).unwrap_or(i64::MAX)))
+    /// Adds a duration, saturating at the maximum timestamp.
+    pub fn plus(self, duration: Duration) -> Self {
+        Self(
+            self.0
+                .saturating_add(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)),
+        )
     }
 
-    /// As Kubernetes writes `metav1.MicroTime`.
-    pub fn micros(self) -> String {
+    /// Formats the timestamp like Kubernetes' `metav1.MicroTime`.
+    pub fn to_micro_time(self) -> String {
         let millis = self.0.rem_euclid(1000);
         let seconds = self.to_string();
         format!("{}.{millis:03}000Z", seconds.trim_end_matches('Z'))
     }
 
-    /// How long after `earlier` this is; zero when it is not after it.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
     }
@@ -81,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn written_as_kubernetes_writes_times() {
+    fn serializes_as_metav1_time() {
         let time = Timestamp::from_millis(1_700_000_000_999);
         assert_eq!(serde_json::to_string(&time).unwrap(), "\"2023-11-14T22:13:20Z\"");
         let back: Timestamp = serde_json::from_str("\"2023-11-14T22:13:20Z\"").unwrap();
@@ -89,16 +92,19 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_seconds_are_written_as_kubernetes_does() {
+    fn formats_as_metav1_micro_time() {
         assert_eq!(
-            Timestamp::from_millis(1_700_000_000_045).micros(),
+            Timestamp::from_millis(1_700_000_000_045).to_micro_time(),
             "2023-11-14T22:13:20.045000Z"
         );
-        assert_eq!(Timestamp::from_millis(-1).micros(), "1969-12-31T23:59:59.999000Z");
+        assert_eq!(
+            Timestamp::from_millis(-1).to_micro_time(),
+            "1969-12-31T23:59:59.999000Z"
+        );
     }
 
     #[test]
-    fn since_never_runs_backwards() {
+    fn since_saturates_at_zero() {
         let (a, b) = (Timestamp::from_millis(1000), Timestamp::from_millis(4000));
         assert_eq!(b.since(a), Duration::from_secs(3));
         assert_eq!(a.since(b), Duration::ZERO);

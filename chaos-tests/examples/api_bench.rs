@@ -1,11 +1,12 @@
-//! The management API and kube-apiserver on etcd side by side: the same load on the same machine, in turns, in one run.
+//! Benchmarks the management API against kube-apiserver on etcd. Both get the same load on the same machine, in
+//! alternating order.
 //!
 //! ```text
 //! cargo xtask bench api [--runs N] [--seconds S] [--clients N] [--objects N] [--watchers N] [--rate N] [--nodes N]
 //! ```
 //!
-//! builds all of it and runs this with the programs' paths. Figures are of the machine that they were taken on; the ratios are
-//! what can be compared.
+//! This command builds all binaries and runs the example with their paths. Absolute results depend on the machine, so
+//! compare the ratios.
 
 #![allow(missing_docs, reason = "a program")]
 
@@ -16,45 +17,45 @@ use hanse_chaos_tests::programs::tool;
 use std::path::PathBuf;
 
 #[derive(Parser)]
-#[command(about = "Loads hanse server and kube-apiserver in turns and writes a table and a plot")]
+#[command(about = "Benchmarks hanse server against kube-apiserver and writes a table and a plot")]
 struct Options {
-    /// The hanse program
+    /// Path of the hanse binary
     #[arg(long)]
     hanse: PathBuf,
-    /// The kube-apiserver program; etcd is looked for beside it
+    /// Path of the kube-apiserver binary
     #[arg(long)]
     kube_apiserver: PathBuf,
-    /// The etcd program
+    /// Path of the etcd binary; defaults to the one next to kube-apiserver
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Where the table and the plot go
+    /// Output directory for the table and the plot
     #[arg(long)]
     out: PathBuf,
-    /// Where data goes while it runs: a folder on a real disk
+    /// Directory for temporary data; must be on a real disk
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     data: PathBuf,
-    /// How often everything is run; who begins changes from run to run
+    /// Number of runs; the system that goes first alternates
     #[arg(long, default_value_t = Plan::default().runs)]
     runs: usize,
-    /// Seconds that count, of each work
+    /// Measured seconds per workload
     #[arg(long, default_value_t = Plan::default().seconds)]
     seconds: f64,
-    /// Clients of get, create, update and apply
+    /// Concurrent clients for get, create, update and apply
     #[arg(long, default_value_t = Plan::default().clients)]
     clients: usize,
-    /// Objects that are there
+    /// Number of preloaded objects
     #[arg(long, default_value_t = Plan::default().objects)]
     objects: usize,
-    /// Watches at once
+    /// Number of concurrent watches
     #[arg(long, default_value_t = Plan::default().watchers)]
     watchers: usize,
-    /// Writes per second that they are told of
+    /// Writes per second in the watch workload
     #[arg(long, default_value_t = Plan::default().rate)]
     rate: u32,
-    /// Servers on each side: 1 or 3
+    /// Servers per system: 1 or 3
     #[arg(long, default_value_t = Plan::default().nodes)]
     nodes: usize,
-    /// Only works whose title holds this
+    /// Run only the workloads whose title contains this text
     #[arg(long, default_value = "")]
     only: String,
 }
@@ -73,10 +74,10 @@ async fn main() -> Result<()> {
         only: options.only,
     };
     plan.check()?;
-    let beside = options.kube_apiserver.with_file_name("etcd");
+    let sibling = options.kube_apiserver.with_file_name("etcd");
     let etcd = match options.etcd {
         Some(etcd) => etcd,
-        None if beside.is_file() => beside,
+        None if sibling.is_file() => sibling,
         None => tool("etcd")?,
     };
     let programs = Programs {

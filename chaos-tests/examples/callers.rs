@@ -1,5 +1,5 @@
-//! What callers cost each other: a list for somebody who may see ten of many tenants, and a quiet caller's requests beside a
-//! flood of somebody else's.
+//! Benchmarks isolation between callers. It measures a filtered list for a user who can see ten of many tenants, and
+//! that user's latency while another caller floods the server.
 //!
 //! ```text
 //! cargo run --release -p hanse-chaos-tests --example callers -- --hanse target/release/hanse [--projects N] [--flood N] [--seconds S]
@@ -10,9 +10,9 @@
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
-use hanse_chaos_tests::api_bench::client::{Call, Connection, Target};
-use hanse_chaos_tests::bench::turn::Turn;
-use hanse_chaos_tests::bench::{Ask, Figures, Window, closed_loop};
+use hanse_chaos_tests::api_bench::client::{ApiRequest, Connection, Target};
+use hanse_chaos_tests::bench::turn::SchedPriority;
+use hanse_chaos_tests::bench::{ClientOperation, RunStats, Window, closed_loop};
 use hanse_chaos_tests::hanse_servers::{HanseServers, TOKEN};
 use http::Method;
 use serde_json::{Value, json};
@@ -22,72 +22,74 @@ use tokio::sync::oneshot;
 
 const API: &str = "/apis/management.loft.sh/v1";
 const KEYS: &str = "/apis/storage.loft.sh/v1/accesskeys";
-/// Tenants of each project; one project is hers.
-const TENANTS: usize = 10;
-/// Requests that fill the system, at once.
-const FILLERS: usize = 32;
-/// Threads of the flood.
-const FLOODING: usize = 2;
-/// Connections of the flood.
-const CONNECTIONS: usize = 16;
+/// Number of tenants per project. The quiet user is a member of one project.
+const TENANTS_PER_PROJECT: usize = 10;
+/// Number of concurrent requests while preloading.
+const PRELOAD_CONCURRENCY: usize = 32;
+/// Number of threads for the flood.
+const FLOOD_THREADS: usize = 2;
+/// Number of connections for the flood.
+const FLOOD_CONNECTIONS: usize = 16;
 
 #[derive(Parser)]
 struct Options {
-    /// The hanse program
+    /// Path of the hanse binary
     #[arg(long)]
     hanse: PathBuf,
-    /// Projects, each with ten tenants
+    /// Number of projects, each with ten tenants
     #[arg(long, default_value_t = 100)]
     projects: usize,
-    /// Clients of the flood
+    /// Number of clients in the flood
     #[arg(long, default_value_t = 128)]
     flood: usize,
-    /// Seconds that count, of each measurement
+    /// Measured seconds per case
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// Where data goes while it runs
+    /// Directory for temporary data
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     data: PathBuf,
 }
 
-/// Always the same request.
-struct Same {
+/// Operation that repeats one GET request.
+struct RepeatedGet {
     path: String,
-    /// What each answer must hold so often.
-    holds: Option<(&'static str, usize)>,
+    /// A substring and the number of times that each response must contain it.
+    expected: Option<(&'static str, usize)>,
 }
 
-impl Ask<Connection> for Same {
+impl ClientOperation<Connection> for RepeatedGet {
     type Error = String;
 
-    async fn ask(&self, client: &mut Connection) -> Result<(), String> {
-        let body = client.send(Call::get(self.path.clone())).await;
+    async fn execute(&self, client: &mut Connection) -> Result<(), String> {
+        let body = client.send(ApiRequest::get(self.path.clone())).await;
         let body = body.map_err(|error| format!("{error:#}"))?;
-        let Some((word, times)) = self.holds else { return Ok(()) };
-        match String::from_utf8_lossy(&body).matches(word).count() {
-            found if found == times => Ok(()),
-            found => Err(format!("{found} times {word} instead of {times}")),
+        let Some((needle, count)) = self.expected else {
+            return Ok(());
+        };
+        match String::from_utf8_lossy(&body).matches(needle).count() {
+            found if found == count => Ok(()),
+            found => Err(format!("found {needle} {found} times instead of {count}")),
         }
     }
 }
 
-fn post(path: String, body: &Value) -> Call {
-    Call {
+fn post(path: String, body: &Value) -> ApiRequest {
+    ApiRequest {
         method: Method::POST,
         path,
-        media: "application/json",
+        content_type: "application/json",
         body: body.to_string(),
     }
 }
 
-/// Makes all there is, and gives the key of `ann`, who may see the tenants of one project.
-async fn fill(admin: &mut Connection, projects: usize) -> Result<String> {
+/// Creates the projects and tenants. Returns the access key of `ann`, who can see the tenants of one project.
+async fn preload(admin: &mut Connection, projects: usize) -> Result<String> {
     let ann = json!({ "metadata": { "name": "ann" }, "spec": { "username": "ann" } });
     admin.send(post(format!("{API}/users"), &ann)).await.context("a user")?;
     let key = json!({ "metadata": { "name": "ann" }, "spec": { "user": "ann" } });
     let key = admin.send(post(KEYS.into(), &key)).await.context("a key")?;
     let key: Value = serde_json::from_slice(&key)?;
-    let made = (0..projects).map(|project| {
+    let creates = (0..projects).map(|project| {
         let mut admin = admin.clone();
         async move {
             let user = if project == 0 {
@@ -100,7 +102,7 @@ async fn fill(admin: &mut Connection, projects: usize) -> Result<String> {
             let name = format!("team-{project}");
             let body = json!({ "metadata": { "name": name }, "spec": spec });
             admin.send(post(format!("{API}/projects"), &body)).await?;
-            for tenant in 0..TENANTS {
+            for tenant in 0..TENANTS_PER_PROJECT {
                 let body =
                     json!({ "metadata": { "name": format!("t-{tenant}") }, "spec": { "owner": { "user": user } } });
                 let path = format!("{API}/namespaces/p-{name}/virtualclusterinstances");
@@ -109,54 +111,57 @@ async fn fill(admin: &mut Connection, projects: usize) -> Result<String> {
             anyhow::Ok(())
         }
     });
-    let made = iter(made).buffer_unordered(FILLERS);
-    made.try_for_each(|()| async { Ok(()) }).await.context("fill")?;
+    let creates = iter(creates).buffer_unordered(PRELOAD_CONCURRENCY);
+    creates.try_for_each(|()| async { Ok(()) }).await.context("fill")?;
     key["spec"]["key"].as_str().map(str::to_owned).context("no key")
 }
 
-/// Does `work` on threads of its own, as if on a machine of its own: a quiet caller goes first, so that what is measured of him waits
-/// neither for the flood nor for a processor on which the server works; the flood has what is left.
-async fn apart<T: Send + 'static>(
+/// Runs `work` on dedicated threads with the given priority, to approximate a separate machine.
+///
+/// The quiet caller gets real-time priority, so that its latency includes no wait for a CPU. The flood gets the
+/// remaining CPU time.
+async fn run_with_priority<T: Send + 'static>(
     threads: usize,
-    turn: Turn,
+    priority: SchedPriority,
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     let (sender, done) = oneshot::channel();
-    let started = move || {
-        if !turn.take() {
+    let on_start = move || {
+        if !priority.apply() {
             eprintln!(
-                "without `chrt`, or without the right to it, callers and server hold each other up: times are too long"
+                "`chrt` is missing or not permitted, so callers and the server compete for CPUs and latencies are \
+                 overstated"
             );
         }
     };
     std::thread::spawn(move || {
         let mut runtime = Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(threads).on_thread_start(started).enable_all();
+        let runtime = runtime.worker_threads(threads).on_thread_start(on_start).enable_all();
         let outcome = runtime.build().context("a runtime").and_then(|runtime| {
             let done = runtime.spawn(work);
             runtime.block_on(done).context("the load failed")?
         });
-        // Nobody waits for it when the program ends.
+        // The receiver is gone if the program is exiting.
         sender.send(outcome).ok();
     });
     done.await.context("a thread ended")?
 }
 
-fn show(what: &str, figures: &Figures) {
-    let Figures {
+fn show(title: &str, stats: &RunStats) {
+    let RunStats {
         per_second, p50, p99, ..
-    } = figures;
-    println!("{what:<44} {per_second:>9.0}/s  p50 {p50:>8.2} ms  p99 {p99:>8.2} ms");
+    } = stats;
+    println!("{title:<44} {per_second:>9.0}/s  p50 {p50:>8.2} ms  p99 {p99:>8.2} ms");
 }
 
-/// A server, as its administrator and somebody who may see a few tenants call it.
-struct Side {
+/// A server, with targets for its administrator and for a user who can see a few tenants.
+struct Fixture {
     _servers: HanseServers,
     admin: Target,
     ann: Target,
 }
 
-async fn side(options: &Options, projects: usize) -> Result<Side> {
+async fn start_fixture(options: &Options, projects: usize) -> Result<Fixture> {
     let mut servers = HanseServers::start(&options.hanse, &options.data, 1)?;
     let admin = Target {
         address: servers.addresses()[0],
@@ -165,45 +170,50 @@ async fn side(options: &Options, projects: usize) -> Result<Side> {
         prefix: "/kubernetes/management",
     };
     servers
-        .settle(async |_| {
+        .wait_ready(async |_| {
             let mut connection = Connection::open(&admin).await?;
-            connection.send(Call::get(format!("{API}/projects"))).await?;
+            connection.send(ApiRequest::get(format!("{API}/projects"))).await?;
             Ok(())
         })
         .await?;
-    let token = fill(&mut Connection::open(&admin).await?, projects).await?;
+    let token = preload(&mut Connection::open(&admin).await?, projects).await?;
     let ann = Target { token, ..admin.clone() };
-    Ok(Side {
+    Ok(Fixture {
         _servers: servers,
         admin,
         ann,
     })
 }
 
-/// One caller who asks for the same again and again.
-async fn ask(caller: &Target, window: Window, path: &str, holds: Option<(&'static str, usize)>) -> Result<Figures> {
+/// Measures one client that repeats a request.
+async fn measure_client(
+    caller: &Target,
+    window: Window,
+    path: &str,
+    expected: Option<(&'static str, usize)>,
+) -> Result<RunStats> {
     let (caller, path) = (caller.clone(), path.to_owned());
-    apart(1, Turn::First, async move {
+    run_with_priority(1, SchedPriority::RealTime, async move {
         let clients = vec![Connection::open(&caller).await?];
-        let figures = closed_loop(&[], clients, window, Same { path, holds }).await?;
-        ensure!(figures.errors == 0, "{} requests failed", figures.errors);
-        Ok(figures)
+        let stats = closed_loop(&[], clients, window, RepeatedGet { path, expected }).await?;
+        ensure!(stats.errors == 0, "{} requests failed", stats.errors);
+        Ok(stats)
     })
     .await
 }
 
-/// So many clients who ask for the same without pause.
-async fn flood(caller: Target, count: usize, path: String, window: Window) -> Result<Figures> {
-    apart(FLOODING, Turn::Last, async move {
+/// Runs `count` clients that repeat a request without pausing.
+async fn flood(caller: Target, count: usize, path: String, window: Window) -> Result<RunStats> {
+    run_with_priority(FLOOD_THREADS, SchedPriority::Idle, async move {
         let mut clients = Vec::new();
         for n in 0..count {
-            let connection = match clients.get(n % CONNECTIONS) {
+            let connection = match clients.get(n % FLOOD_CONNECTIONS) {
                 Some(connection) => Connection::clone(connection),
                 None => Connection::open(&caller).await?,
             };
             clients.push(connection);
         }
-        closed_loop(&[], clients, window, Same { path, holds: None }).await
+        closed_loop(&[], clients, window, RepeatedGet { path, expected: None }).await
     })
     .await
 }
@@ -211,33 +221,36 @@ async fn flood(caller: Target, count: usize, path: String, window: Window) -> Re
 #[tokio::main]
 async fn main() -> Result<()> {
     let options = Options::parse();
-    let (busy, idle) = (side(&options, options.projects).await?, side(&options, 1).await?);
-    let window = Window::of_seconds(options.seconds);
+    let (busy, idle) = (
+        start_fixture(&options, options.projects).await?,
+        start_fixture(&options, 1).await?,
+    );
+    let window = Window::from_seconds(options.seconds);
     let tenants = "virtualclusterinstances";
-    let own = Some((r#""uid":""#, TENANTS));
-    let many = options.projects * TENANTS;
+    let own_tenants = Some((r#""uid":""#, TENANTS_PER_PROJECT));
+    let many = options.projects * TENANTS_PER_PROJECT;
     let all = format!("{API}/{tenants}");
     show(
-        &format!("her {TENANTS} of {many} tenants"),
-        &ask(&busy.ann, window, &all, own).await?,
+        &format!("list of {TENANTS_PER_PROJECT} visible out of {many} tenants"),
+        &measure_client(&busy.ann, window, &all, own_tenants).await?,
     );
     let inside = format!("{API}/namespaces/p-team-0/{tenants}");
     show(
-        "the same, of their namespace",
-        &ask(&busy.ann, window, &inside, own).await?,
+        "the same list, in their namespace",
+        &measure_client(&busy.ann, window, &inside, own_tenants).await?,
     );
     let one = format!("{inside}/t-0");
-    let alone = ask(&busy.ann, window, &one, None).await?;
-    show("her get, alone", &alone);
-    for (what, path) in [("gets", format!("{API}/projects/team-1")), ("lists", all)] {
-        // At a server that nobody else asks, it is the machine alone that makes her wait.
-        for (at, caller) in [("her get", &busy.ann), ("her get at an idle server", &idle.ann)] {
+    let alone = measure_client(&busy.ann, window, &one, None).await?;
+    show("quiet get, alone", &alone);
+    for (title, path) in [("gets", format!("{API}/projects/team-1")), ("lists", all)] {
+        // An idle server is the control: any slowdown there comes from sharing the machine.
+        for (label, caller) in [("quiet get", &busy.ann), ("quiet get at an idle server", &idle.ann)] {
             let flood = flood(busy.admin.clone(), options.flood, path.clone(), window);
-            let (flood, quiet) = tokio::join!(flood, ask(caller, window, &one, None));
+            let (flood, quiet) = tokio::join!(flood, measure_client(caller, window, &one, None));
             let quiet = quiet?;
-            show(&format!("{what} of {} others", options.flood), &flood?);
+            show(&format!("{title} by {} other clients", options.flood), &flood?);
             show(
-                &format!("{at} beside them ({:.1} times p99)", quiet.p99 / alone.p99),
+                &format!("{label} during the flood ({:.1} times p99)", quiet.p99 / alone.p99),
                 &quiet,
             );
         }

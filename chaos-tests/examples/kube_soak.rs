@@ -1,41 +1,41 @@
-//! kube-apiserver on three members of `hanse store`, under load, while members are killed: as long as one likes.
+//! Soak test of any duration: kube-apiserver under load on three `hanse store` members, which are killed and restarted.
 //!
 //! ```text
 //! cargo xtask soak [--minutes N] [--between SECONDS] [--seed N] [--out FILE]
 //! ```
 //!
-//! builds all of it and runs this with the programs' paths.
+//! This command builds all binaries and runs the example with their paths.
 
 #![allow(missing_docs, reason = "a program")]
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use hanse_chaos_tests::soak::{Plan, Tools, run};
+use hanse_chaos_tests::soak::{Plan, SoakPrograms, run};
 use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Parser)]
-#[command(about = "Loads kube-apiserver on hanse store while members are killed, and checks what must hold")]
+#[command(about = "Runs kube-apiserver under load on hanse store while members are killed, and checks consistency")]
 struct Options {
-    /// The hanse program
+    /// Path of the hanse binary
     #[arg(long)]
     hanse: PathBuf,
-    /// The kube-apiserver program
+    /// Path of the kube-apiserver binary
     #[arg(long)]
     kube_apiserver: PathBuf,
-    /// Where data goes while it runs: a folder on a real disk
+    /// Directory for temporary data; must be on a real disk
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     data: PathBuf,
-    /// How long
+    /// Duration of the load, in minutes
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// Seconds from one kill to the next, on average
+    /// Mean interval between kills, in seconds
     #[arg(long, default_value_t = 20.0)]
     between: f64,
-    /// Decides who is killed when
+    /// Seed for the fault schedule and the workload
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// A file for the figures, as JSON
+    /// File to which the results are written as JSON
     #[arg(long)]
     out: Option<PathBuf>,
 }
@@ -49,10 +49,10 @@ async fn main() -> Result<()> {
     );
     let plan = Plan {
         duration: Duration::from_secs_f64(options.minutes * 60.0),
-        between: Duration::from_secs_f64(options.between),
+        kill_interval: Duration::from_secs_f64(options.between),
         seed: options.seed,
     };
-    let tools = Tools {
+    let tools = SoakPrograms {
         hanse: options.hanse,
         api_server: options.kube_apiserver,
         data: options.data,

@@ -1,31 +1,32 @@
-//! What the way through the gateway costs: the same requests to one tenant's API server by several ways, in turns, in one run.
+//! Measures the overhead of the gateway by sending the same requests to one tenant's API server over several routes,
+//! interleaved in one run.
 //!
-//! - *direct*: straight to it with keys that its agent keeps, in the name of the caller. The API server has the same work as behind the
-//!   gateway: impersonation, the caller's roles, his turn in its queues. The other ways are told as what they take more than this one.
-//! - *gateway*: through a context that `hanse connect` made.
-//! - *nginx*: as *direct*, through an nginx that only ends TLS and begins it anew.
-//! - *master*: straight to it as one of `system:masters`, for whom the API server skips that work.
+//! - *direct*: directly to the API server with the agent's keys, impersonating the caller. The API server does the same
+//!   work as behind the gateway: impersonation, authorization and queueing. This is the baseline for the other routes.
+//! - *gateway*: through a context created by `hanse connect`.
+//! - *nginx*: like *direct*, but through an nginx that only terminates and re-establishes TLS.
+//! - *master*: directly, as a member of `system:masters`, for which the API server skips that work.
 //!
 //! ```text
 //! cargo xtask bench gateway
 //! cargo run --release -p hanse-chaos-tests --example tenant_latency -- HOME CONTEXT [REQUESTS [NGINX]]
 //! ```
 //!
-//! HOME is the installation's, NGINX the program; without it that way is left out. The kubeconfig is found as kubectl does. One client for
-//! each way, with as many connections as there are requests at once. Processor time is that of nginx and of everything that Hanse
-//! runs for the installation, the store included, while only one way is used.
+//! HOME is the installation's home directory. NGINX is the nginx binary, and that route is skipped without it. The
+//! kubeconfig is located as kubectl does. Each route has one client, with one connection per concurrent request. CPU
+//! time covers nginx and all Hanse processes, including the store, and is measured while only one route is in use.
 //!
-//! A second table is taken while Hanse and nginx have a processor to themselves. In the first they also wait for whatever API server and
-//! controllers have left to do, which a gateway on a machine of its own does not.
+//! A second table is measured with Hanse and nginx pinned to their own CPU. In the first, they also wait for background
+//! work of the API server and the controllers, which a gateway on its own machine would not.
 
 #![allow(missing_docs, reason = "a program")]
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
-use hanse_chaos_tests::bench::apart::Apart;
-use hanse_chaos_tests::bench::pauses::Pauses;
-use hanse_chaos_tests::bench::usage::cpu;
-use hanse_chaos_tests::processes::holding;
+use hanse_chaos_tests::bench::apart::CpuPartition;
+use hanse_chaos_tests::bench::pauses::PauseDetector;
+use hanse_chaos_tests::bench::usage::cpu_time;
+use hanse_chaos_tests::processes::find_by_cmdline;
 use http::{HeaderName, HeaderValue};
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, UserInfo};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
@@ -41,26 +42,26 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Requests of each kind to each side, unless told otherwise.
+/// Default number of requests per kind and route.
 const REQUESTS: usize = 1000;
-/// Requests at once on each side.
+/// Numbers of concurrent requests per route.
 const CONCURRENCY: [usize; 2] = [1, 16];
-/// Requests of each worker before it counts: connections are made, caches filled.
-const WARM_UP: usize = 20;
-/// Objects that LIST finds, besides the one that Kubernetes puts into every namespace.
-const LISTED: usize = 100;
-/// Bytes of each object's data.
-const DATA: usize = 256;
+/// Unmeasured requests per worker, which establish connections and fill caches.
+const WARM_UP_REQUESTS: usize = 20;
+/// Number of objects that LIST returns, besides the one that Kubernetes adds to every namespace.
+const LISTED_OBJECTS: usize = 100;
+/// Size of each object's data, in bytes.
+const DATA_BYTES: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     Version,
     Get,
     List,
     Update,
 }
 
-impl Kind {
+impl RequestKind {
     const ALL: [Self; 4] = [Self::Version, Self::Get, Self::List, Self::Update];
 
     const fn title(self) -> &'static str {
@@ -73,46 +74,46 @@ impl Kind {
     }
 }
 
-/// One worker's requests on one side.
-struct Side {
+/// One worker's client for one route.
+struct RouteClient {
     client: Client,
     maps: Api<ConfigMap>,
-    own: ConfigMap,
-    /// When each request began, and how long it took.
-    times: Vec<(Instant, Duration)>,
+    object: ConfigMap,
+    /// Start time and latency of each request.
+    latencies: Vec<(Instant, Duration)>,
 }
 
-impl Side {
+impl RouteClient {
     async fn new(client: &Client, namespace: &str, name: &str) -> Result<Self> {
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
-        let own = match maps.get_opt(name).await? {
-            Some(own) => own,
+        let object = match maps.get_opt(name).await? {
+            Some(object) => object,
             None => maps.create(&PostParams::default(), &config_map(name)).await?,
         };
         Ok(Self {
             client: client.clone(),
             maps,
-            own,
-            times: Vec::new(),
+            object,
+            latencies: Vec::new(),
         })
     }
 
-    async fn ask(&mut self, kind: Kind, name: &str) -> Result<()> {
-        let begun = Instant::now();
+    async fn send(&mut self, kind: RequestKind, name: &str) -> Result<()> {
+        let started = Instant::now();
         match kind {
-            Kind::Version => drop(self.client.apiserver_version().await?),
-            Kind::Get => drop(self.maps.get(name).await?),
-            Kind::List => {
+            RequestKind::Version => drop(self.client.apiserver_version().await?),
+            RequestKind::Get => drop(self.maps.get(name).await?),
+            RequestKind::List => {
                 let found = self.maps.list(&ListParams::default()).await?.items.len();
-                ensure!(found >= LISTED, "LIST found only {found} objects");
+                ensure!(found >= LISTED_OBJECTS, "LIST found only {found} objects");
             }
-            Kind::Update => {
-                let data = self.own.data.get_or_insert_default();
-                data.insert("changed".into(), self.times.len().to_string());
-                self.own = self.maps.replace(name, &PostParams::default(), &self.own).await?;
+            RequestKind::Update => {
+                let data = self.object.data.get_or_insert_default();
+                data.insert("changed".into(), self.latencies.len().to_string());
+                self.object = self.maps.replace(name, &PostParams::default(), &self.object).await?;
             }
         }
-        self.times.push((begun, begun.elapsed()));
+        self.latencies.push((started, started.elapsed()));
         Ok(())
     }
 }
@@ -120,13 +121,13 @@ impl Side {
 fn config_map(name: &str) -> ConfigMap {
     let mut map = ConfigMap::default();
     map.metadata.name = Some(name.to_owned());
-    map.data = Some(BTreeMap::from([("data".to_owned(), "x".repeat(DATA))]));
+    map.data = Some(BTreeMap::from([("data".to_owned(), "x".repeat(DATA_BYTES))]));
     map
 }
 
 type Headers = Vec<(HeaderName, HeaderValue)>;
 
-/// A client that sends `headers` with each request.
+/// Builds a client that sends `headers` with each request.
 async fn client(kubeconfig: Kubeconfig, context: Option<&str>, headers: Headers) -> Result<Client> {
     let options = KubeConfigOptions {
         context: context.map(str::to_owned),
@@ -138,29 +139,29 @@ async fn client(kubeconfig: Kubeconfig, context: Option<&str>, headers: Headers)
     Client::try_from(config).context("make a client")
 }
 
-/// Who the API server takes the caller for.
-async fn who(client: &Client) -> Result<UserInfo> {
+/// Returns the identity that the API server sees for `client`.
+async fn whoami(client: &Client) -> Result<UserInfo> {
     let reviews: Api<SelfSubjectReview> = Api::all(client.clone());
     let review = reviews
         .create(&PostParams::default(), &SelfSubjectReview::default())
         .await;
-    let status = review.context("ask who the caller is")?.status;
+    let status = review.context("get the caller's identity")?.status;
     status
         .and_then(|status| status.user_info)
-        .context("the review names nobody")
+        .context("the review contains no user")
 }
 
-/// Headers by which a request runs as `user`.
+/// Builds the headers that impersonate `user`.
 fn impersonating(user: UserInfo) -> Result<Headers> {
-    let mut told = vec![
+    let mut attributes = vec![
         ("user".to_owned(), Vec::from_iter(user.username)),
         ("uid".to_owned(), Vec::from_iter(user.uid)),
         ("group".to_owned(), user.groups.unwrap_or_default()),
     ];
     let extra = user.extra.into_iter().flatten();
-    told.extend(extra.map(|(key, values)| (format!("extra-{}", key.replace('/', "%2f")), values)));
+    attributes.extend(extra.map(|(key, values)| (format!("extra-{}", key.replace('/', "%2f")), values)));
     let mut headers = Headers::new();
-    for (name, values) in told {
+    for (name, values) in attributes {
         for value in values {
             headers.push((format!("impersonate-{name}").parse()?, value.parse()?));
         }
@@ -173,20 +174,21 @@ async fn cluster_id(client: &Client) -> Result<String> {
     let uid = all
         .get("kube-system")
         .await
-        .context("ask who the cluster is")?
+        .context("get the cluster's ID")?
         .metadata
         .uid;
     uid.context("the namespace kube-system has no uid")
 }
 
-/// A way to the tenant's API server.
-struct Way {
+/// A route to the tenant's API server.
+struct Route {
     name: &'static str,
     client: Client,
 }
 
-/// The kubeconfig for the same cluster with keys from an agent's folder: those that its simulated nodes use.
-async fn direct(home: &Path, wanted: &str) -> Result<Kubeconfig> {
+/// Finds a kubeconfig for direct access to the cluster with ID `cluster`. It uses the keys of the tenant's simulated
+/// nodes from an agent's directory.
+async fn direct_kubeconfig(home: &Path, cluster: &str) -> Result<Kubeconfig> {
     for region in std::fs::read_dir(home.join("regions")).context("read HOME/regions")? {
         let Ok(tenants) = std::fs::read_dir(region?.path().join("agent/tenants")) else {
             continue;
@@ -197,8 +199,8 @@ async fn direct(home: &Path, wanted: &str) -> Result<Kubeconfig> {
                 continue;
             };
             let client = client(kubeconfig.clone(), None, Headers::new()).await?;
-            // One that does not run is not the one.
-            if cluster_id(&client).await.is_ok_and(|id| id == wanted) {
+            // Skip tenants that are not running.
+            if cluster_id(&client).await.is_ok_and(|id| id == cluster) {
                 return Ok(kubeconfig);
             }
         }
@@ -206,7 +208,7 @@ async fn direct(home: &Path, wanted: &str) -> Result<Kubeconfig> {
     bail!("no agent of {} runs this tenant with simulated nodes", home.display())
 }
 
-/// An nginx in front of the API server; it ends with this.
+/// An nginx in front of the API server. It is killed on drop.
 struct Nginx {
     child: Child,
     _dir: TempDir,
@@ -214,19 +216,19 @@ struct Nginx {
 
 impl Drop for Nginx {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may already have exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
 impl Nginx {
-    /// Starts one that uses the keys of `straight`, and gives the kubeconfig for the way through it.
-    fn start(program: &str, straight: &Kubeconfig) -> Result<(Self, Kubeconfig)> {
-        let mut through = straight.clone();
-        let cluster = through.clusters.first_mut().and_then(|named| named.cluster.as_mut());
+    /// Starts nginx with the keys of `direct`, and returns it with a kubeconfig that connects through it.
+    fn start(program: &str, direct: &Kubeconfig) -> Result<(Self, Kubeconfig)> {
+        let mut proxied = direct.clone();
+        let cluster = proxied.clusters.first_mut().and_then(|named| named.cluster.as_mut());
         let cluster = cluster.context("the kubeconfig names no cluster")?;
-        let user = straight.auth_infos.first().and_then(|named| named.auth_info.as_ref());
+        let user = direct.auth_infos.first().and_then(|named| named.auth_info.as_ref());
         let user = user.context("the kubeconfig names no user")?;
         let (Some(cert), Some(key)) = (&user.client_certificate, &user.client_key) else {
             bail!("the kubeconfig names no files of a certificate and its key");
@@ -253,79 +255,84 @@ impl Nginx {
         cluster.server = Some(format!("https://127.0.0.1:{port}"));
         cluster.insecure_skip_tls_verify = Some(true);
         cluster.certificate_authority = None;
-        Ok((Self { child, _dir: dir }, through))
+        Ok((Self { child, _dir: dir }, proxied))
     }
 }
 
-fn quantile(times: &[Duration], per_cent: usize) -> f64 {
-    let at = (times.len() * per_cent / 100).min(times.len().saturating_sub(1));
-    times.get(at).map_or(0.0, |time| time.as_secs_f64() * 1e3)
+fn percentile(latencies: &[Duration], percent: usize) -> f64 {
+    let index = (latencies.len() * percent / 100).min(latencies.len().saturating_sub(1));
+    latencies.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e3)
 }
 
-/// What is asked for, and how.
+/// Parameters of one measurement.
 #[derive(Clone, Copy)]
-struct Work<'a> {
+struct Workload<'a> {
     namespace: &'a str,
-    kind: Kind,
-    /// Requests at once.
+    kind: RequestKind,
+    /// Number of concurrent requests.
     workers: usize,
     requests: usize,
 }
 
-/// When each request by each way began, and how long it took. The ways take turns.
-async fn in_turns(ways: &[Way], work: Work<'_>) -> Result<Vec<Vec<(Instant, Duration)>>> {
-    let each = work.requests.div_ceil(work.workers);
+/// Runs the workload with the routes interleaved. Returns the start time and latency of each request, by route.
+async fn run_interleaved(routes: &[Route], workload: Workload<'_>) -> Result<Vec<Vec<(Instant, Duration)>>> {
+    let each = workload.requests.div_ceil(workload.workers);
     let worker = async |number: usize| -> Result<Vec<Vec<(Instant, Duration)>>> {
-        // Of its own, so that no two updates are in each other's way.
-        let names: Vec<String> = ways.iter().map(|way| format!("{}-{number}", way.name)).collect();
-        let mut sides = Vec::new();
-        for (way, name) in ways.iter().zip(&names) {
-            sides.push(Side::new(&way.client, work.namespace, name).await?);
+        // Each worker has its own object per route, so that updates do not conflict.
+        let names: Vec<String> = routes.iter().map(|route| format!("{}-{number}", route.name)).collect();
+        let mut clients = Vec::new();
+        for (route, name) in routes.iter().zip(&names) {
+            clients.push(RouteClient::new(&route.client, workload.namespace, name).await?);
         }
-        let mut order = Vec::from_iter(0..ways.len());
+        let mut order = Vec::from_iter(0..routes.len());
         let mut rng = SmallRng::seed_from_u64(number as u64);
-        for turn in 0..WARM_UP + each {
-            if turn == WARM_UP {
-                sides.iter_mut().for_each(|side| side.times.clear());
+        for iteration in 0..WARM_UP_REQUESTS + each {
+            if iteration == WARM_UP_REQUESTS {
+                clients
+                    .iter_mut()
+                    .for_each(|route_client| route_client.latencies.clear());
             }
-            // What one way leaves to be done must not always be in the time of the same other one.
+            // Shuffle, so that background work left by one route does not always slow down the same other route.
             order.shuffle(&mut rng);
-            for &which in &order {
-                sides[which].ask(work.kind, &names[which]).await?;
+            for &index in &order {
+                clients[index].send(workload.kind, &names[index]).await?;
             }
         }
-        Ok(sides.into_iter().map(|side| side.times).collect())
+        Ok(clients.into_iter().map(|route_client| route_client.latencies).collect())
     };
-    let mut found = vec![Vec::new(); ways.len()];
-    for times in try_join_all((0..work.workers).map(worker)).await? {
-        found.iter_mut().zip(times).for_each(|(all, times)| all.extend(times));
+    let mut found = vec![Vec::new(); routes.len()];
+    for latencies in try_join_all((0..workload.workers).map(worker)).await? {
+        found
+            .iter_mut()
+            .zip(latencies)
+            .for_each(|(all, latencies)| all.extend(latencies));
     }
     Ok(found)
 }
 
-/// Processor time that `processes` take for a request by one way, while no other is used.
-async fn cost(way: &Way, processes: &[u32], work: Work<'_>) -> Result<Duration> {
-    let before = cpu(processes);
-    in_turns(std::slice::from_ref(way), work).await?;
-    let asked = work.workers * (WARM_UP + work.requests.div_ceil(work.workers));
-    Ok((cpu(processes) - before) / u32::try_from(asked)?)
+/// Measures the CPU time per request that `processes` use while only `route` is in use.
+async fn cpu_per_request(route: &Route, processes: &[u32], workload: Workload<'_>) -> Result<Duration> {
+    let before = cpu_time(processes);
+    run_interleaved(std::slice::from_ref(route), workload).await?;
+    let sent = workload.workers * (WARM_UP_REQUESTS + workload.requests.div_ceil(workload.workers));
+    Ok((cpu_time(processes) - before) / u32::try_from(sent)?)
 }
 
-/// Those of the installation, and nginx.
+/// PIDs of the installation and of nginx.
 #[derive(Default)]
 struct Processes {
     /// Hanse and nginx.
     proxies: Vec<u32>,
-    /// Control planes.
+    /// Tenant control planes.
     tenants: Vec<u32>,
 }
 
 impl Processes {
-    fn of(home: &str) -> Result<Self> {
+    fn find(home: &str) -> Result<Self> {
         let mut found = Self::default();
-        for (process, line) in holding(home) {
+        for (process, line) in find_by_cmdline(home) {
             match u32::try_from(process.pid)? {
-                own if own == std::process::id() => {}
+                own_pid if own_pid == std::process::id() => {}
                 pid if line.contains("hanse ") => found.proxies.push(pid),
                 pid => found.tenants.push(pid),
             }
@@ -334,55 +341,63 @@ impl Processes {
     }
 }
 
-async fn tables(ways: &[Way], processes: &Processes, namespace: &str, requests: usize) -> Result<()> {
-    let straight = ways.first().context("no way")?;
-    let maps: Api<ConfigMap> = Api::namespaced(straight.client.clone(), namespace);
-    for number in 0..LISTED {
+async fn tables(routes: &[Route], processes: &Processes, namespace: &str, requests: usize) -> Result<()> {
+    let direct = routes.first().context("no route")?;
+    let maps: Api<ConfigMap> = Api::namespaced(direct.client.clone(), namespace);
+    for number in 0..LISTED_OBJECTS {
         maps.create(&PostParams::default(), &config_map(&format!("listed-{number}")))
             .await?;
     }
-    let works = |workers| {
-        Kind::ALL.map(|kind| Work {
+    let workloads = |workers| {
+        RequestKind::ALL.map(|kind| Workload {
             namespace,
             kind,
             workers,
             requests,
         })
     };
-    let pauses = Pauses::watch();
+    let pauses = PauseDetector::start();
     println!("milliseconds, {requests} requests each; all share the processors\n");
-    table(ways, &processes.proxies, &pauses, &CONCURRENCY.map(works).concat()).await?;
+    table(
+        routes,
+        &processes.proxies,
+        &pauses,
+        &CONCURRENCY.map(workloads).concat(),
+    )
+    .await?;
     if std::thread::available_parallelism()?.get() > 1 {
-        let _apart = Apart::keep(&processes.proxies, &processes.tenants)?;
-        println!("\nthe same, Hanse and nginx on a processor of their own\n");
-        table(ways, &processes.proxies, &pauses, &works(1)).await?;
+        let _partition = CpuPartition::isolate(&processes.proxies, &processes.tenants)?;
+        println!("\nthe same, with Hanse and nginx on a dedicated CPU\n");
+        table(routes, &processes.proxies, &pauses, &workloads(1)).await?;
     }
     Ok(())
 }
 
-async fn table(ways: &[Way], processes: &[u32], pauses: &Pauses, works: &[Work<'_>]) -> Result<()> {
-    println!("| request | at once | way | p50 | p99 | p50: more | p99: more | µs of CPU: more |");
+async fn table(routes: &[Route], processes: &[u32], pauses: &PauseDetector, workloads: &[Workload<'_>]) -> Result<()> {
+    println!("| request | concurrency | route | p50 | p99 | added p50 | added p99 | added µs of CPU |");
     println!("|---|---|---|---|---|---|---|---|");
-    for &work in works {
-        let found = in_turns(ways, work).await?;
-        let quantiles = found.into_iter().map(|times| {
-            let without = times.into_iter().map(|(begun, took)| pauses.without(begun, took));
-            let mut times: Vec<Duration> = without.collect();
-            times.sort_unstable();
-            [50, 99].map(|q| quantile(&times, q))
+    for &workload in workloads {
+        let found = run_interleaved(routes, workload).await?;
+        let quantiles = found.into_iter().map(|latencies| {
+            let adjusted = latencies
+                .into_iter()
+                .map(|(started, elapsed)| pauses.subtract_pauses(started, elapsed));
+            let mut latencies: Vec<Duration> = adjusted.collect();
+            latencies.sort_unstable();
+            [50, 99].map(|q| percentile(&latencies, q))
         });
-        let mut least = None;
-        for (way, [p50, p99]) in ways.iter().zip(quantiles) {
-            let cost = cost(way, processes, work).await?.as_secs_f64() * 1e6;
-            let [least50, least99, cheapest] = *least.get_or_insert([p50, p99, cost]);
+        let mut baseline = None;
+        for (route, [p50, p99]) in routes.iter().zip(quantiles) {
+            let cost = cpu_per_request(route, processes, workload).await?.as_secs_f64() * 1e6;
+            let [baseline_p50, baseline_p99, baseline_cost] = *baseline.get_or_insert([p50, p99, cost]);
             println!(
                 "| {} | {} | {} | {p50:.2} | {p99:.2} | {:.2} | {:.2} | {:.0} |",
-                work.kind.title(),
-                work.workers,
-                way.name,
-                p50 - least50,
-                p99 - least99,
-                cost - cheapest
+                workload.kind.title(),
+                workload.workers,
+                route.name,
+                p50 - baseline_p50,
+                p99 - baseline_p99,
+                cost - baseline_cost
             );
         }
     }
@@ -399,30 +414,30 @@ async fn main() -> Result<()> {
     ensure!(provider.install_default().is_ok(), "a TLS provider is set already");
     let kubeconfig = Kubeconfig::read().context("read the kubeconfig")?;
     let gateway = client(kubeconfig, Some(&context), Headers::new()).await?;
-    let caller = who(&gateway).await?;
+    let caller = whoami(&gateway).await?;
     let as_caller = impersonating(caller.clone())?;
-    let straight = direct(Path::new(&home), &cluster_id(&gateway).await?).await?;
-    let way = |name, client| Way { name, client };
-    let mut processes = Processes::of(&home)?;
-    let mut ways = vec![
-        way("direct", client(straight.clone(), None, as_caller.clone()).await?),
-        way("gateway", gateway),
+    let direct_config = direct_kubeconfig(Path::new(&home), &cluster_id(&gateway).await?).await?;
+    let route = |name, client| Route { name, client };
+    let mut processes = Processes::find(&home)?;
+    let mut routes = vec![
+        route("direct", client(direct_config.clone(), None, as_caller.clone()).await?),
+        route("gateway", gateway),
     ];
-    let taken_for = who(&ways[0].client).await?;
+    let direct_identity = whoami(&routes[0].client).await?;
     ensure!(
-        taken_for == caller,
-        "straight, the caller is {taken_for:?}, not {caller:?}"
+        direct_identity == caller,
+        "on the direct route, the caller is {direct_identity:?}, not {caller:?}"
     );
-    // Runs until the end of all.
-    let mut beside = None;
+    // Keep nginx running until all measurements are done.
+    let mut nginx_guard = None;
     if let Some(program) = args.next() {
-        let (nginx, through) = Nginx::start(&program, &straight)?;
-        ways.push(way("nginx", client(through, None, as_caller).await?));
+        let (nginx, proxied) = Nginx::start(&program, &direct_config)?;
+        routes.push(route("nginx", client(proxied, None, as_caller).await?));
         processes.proxies.push(nginx.child.id());
-        beside = Some(nginx);
+        nginx_guard = Some(nginx);
     }
-    ways.push(way("master", client(straight, None, Headers::new()).await?));
-    let namespaces: Api<Namespace> = Api::all(ways[0].client.clone());
+    routes.push(route("master", client(direct_config, None, Headers::new()).await?));
+    let namespaces: Api<Namespace> = Api::all(routes[0].client.clone());
     let mut namespace = Namespace::default();
     let name = format!("tenant-latency-{}", std::process::id());
     namespace.metadata.name = Some(name.clone());
@@ -430,8 +445,8 @@ async fn main() -> Result<()> {
         .create(&PostParams::default(), &namespace)
         .await
         .context("create a namespace")?;
-    let outcome = tables(&ways, &processes, &name, requests).await;
-    drop(beside);
+    let outcome = tables(&routes, &processes, &name, requests).await;
+    drop(nginx_guard);
     let removed = namespaces.delete(&name, &DeleteParams::background()).await;
     outcome.and(removed.map(|_| ()).context("remove the namespace"))
 }

@@ -1,6 +1,6 @@
-//! An unmodified kube-apiserver on members of a store.
+//! Runs an unmodified kube-apiserver on a store cluster.
 
-use crate::store_cluster::{Cluster, free_ports, local, tail};
+use crate::store_cluster::{StoreCluster, free_ports, loopback, tail};
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs};
@@ -12,34 +12,43 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// For it to serve; generous, because test machines are slow and busy.
-const STARTING: Duration = Duration::from_secs(180);
-const PAUSE: Duration = Duration::from_millis(200);
-/// Of its only user, who may do everything.
+/// Startup timeout. It is generous because test machines are slow and busy.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Bearer token of the only user, who has full access.
 pub const TOKEN: &str = "soak";
 
-/// A running kube-apiserver; it ends with this.
+/// A kube-apiserver process that is killed on drop.
 pub struct ApiServer {
-    /// Of a user who may do everything. It tries nothing twice: a record is of requests, each sent once.
+    /// Client with full access. Retries are disabled, so that each operation in a history is sent exactly once.
     pub client: Client,
-    /// Where it listens.
+    /// Listen address.
     pub address: SocketAddr,
-    /// Certificate of its authority, PEM.
+    /// CA certificate, in PEM format.
     pub ca_pem: String,
     child: Child,
     log: PathBuf,
 }
 
 impl ApiServer {
-    /// Starts one on the members of `cluster`, with `flags` besides the usual ones. It does not serve yet ([`ApiServer::settle`]).
-    pub fn start(program: &Path, cluster: &Cluster, flags: &[String]) -> Result<Self> {
-        Self::start_on(program, &cluster.urls().join(","), cluster.folder(), flags)
+    /// Starts kube-apiserver on `cluster`, with `flags` added to the defaults. Call [`ApiServer::wait_ready`] before
+    /// using it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if its files cannot be written or the process cannot be spawned.
+    pub fn start(program: &Path, cluster: &StoreCluster, flags: &[String]) -> Result<Self> {
+        Self::start_on(program, &cluster.urls().join(","), cluster.dir(), flags)
     }
 
-    /// The same on the store at these URLs; what it needs and says is put into `folder`.
-    pub fn start_on(program: &Path, urls: &str, folder: &Path, flags: &[String]) -> Result<Self> {
+    /// Starts kube-apiserver on the store at `urls`. Its configuration and log are written to `dir`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if its files cannot be written or the process cannot be spawned.
+    pub fn start_on(program: &Path, urls: &str, dir: &Path, flags: &[String]) -> Result<Self> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
-        // Another test of this process may have done it.
+        // Another test in this process may already have installed it.
         let _first = provider.install_default().is_ok();
         let now = SystemClock::shared().wall();
         let ca = Ca::generate("soak", 1, now)?;
@@ -50,17 +59,17 @@ impl ApiServer {
             ..LeafSpec::default()
         };
         let leaf = ca.issue(&spec, now)?;
-        let address = local(*free_ports(1)?.first().context("a free port")?);
-        // Several may be on one cluster.
-        let own = |name: &str| folder.join(format!("kube-apiserver-{}-{name}", address.port()));
+        let address = loopback(*free_ports(1)?.first().context("a free port")?);
+        // Several API servers may share one cluster directory.
+        let path_for = |name: &str| dir.join(format!("kube-apiserver-{}-{name}", address.port()));
         let file = |name: &str, text: &str| {
-            let path = own(name);
+            let path = path_for(name);
             std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
             Ok::<_, anyhow::Error>(path.display().to_string())
         };
         let (cert, key) = (file("tls.crt", &leaf.cert)?, file("tls.key", &leaf.key)?);
         let tokens = file("tokens", &format!("{TOKEN},admin,admin,system:masters\n"))?;
-        let log = own("log");
+        let log = path_for("log");
         let output = File::create(&log).context("open a log")?;
         let mut command = Command::new(program);
         command
@@ -98,9 +107,13 @@ impl ApiServer {
         })
     }
 
-    /// Does `prepare` until that goes well and the server says that it is ready: while it starts it refuses this and that.
-    pub async fn settle(&mut self, prepare: impl AsyncFn(&Client) -> Result<()>) -> Result<()> {
-        let begun = Instant::now();
+    /// Retries `prepare` until it succeeds and `/readyz` passes. The API server rejects some requests while it starts.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process exits or is not ready in time.
+    pub async fn wait_ready(&mut self, prepare: impl AsyncFn(&Client) -> Result<()>) -> Result<()> {
+        let started_at = Instant::now();
         loop {
             let ready = async {
                 prepare(&self.client).await?;
@@ -109,29 +122,33 @@ impl ApiServer {
                 Ok::<_, anyhow::Error>(())
             };
             let Err(error) = ready.await else { return Ok(()) };
-            self.runs()?;
+            self.ensure_running()?;
             ensure!(
-                begun.elapsed() < STARTING,
-                "kube-apiserver does not serve: {error:#}; its log ends: {}",
+                started_at.elapsed() < STARTUP_TIMEOUT,
+                "kube-apiserver is not ready: {error:#}; end of its log: {}",
                 tail(&self.log)
             );
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Fails when it has ended.
-    pub fn runs(&mut self) -> Result<()> {
-        if let Some(status) = self.child.try_wait().context("look after kube-apiserver")? {
+    /// Checks that the process is still running.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error with the end of its log if it has exited.
+    pub fn ensure_running(&mut self) -> Result<()> {
+        if let Some(status) = self.child.try_wait().context("poll kube-apiserver")? {
             bail!(
-                "kube-apiserver ended by itself ({status}); its log ends: {}",
+                "kube-apiserver exited unexpectedly ({status}); end of its log: {}",
                 tail(&self.log)
             );
         }
         Ok(())
     }
 
-    /// The number of its process.
-    pub fn process(&self) -> u32 {
+    /// Returns the process ID.
+    pub fn pid(&self) -> u32 {
         self.child.id()
     }
 }
@@ -144,8 +161,8 @@ impl Drop for ApiServer {
     }
 }
 
-/// The kind that defines kinds.
-pub fn definitions() -> ApiResource {
+/// Returns the CustomResourceDefinition resource.
+pub fn crd_resource() -> ApiResource {
     ApiResource {
         group: "apiextensions.k8s.io".into(),
         version: "v1".into(),
@@ -155,8 +172,12 @@ pub fn definitions() -> ApiResource {
     }
 }
 
-/// Makes something of the whole cluster, unless it is there.
-pub async fn make(client: &Client, resource: &ApiResource, object: &DynamicObject) -> Result<()> {
+/// Creates a cluster-scoped object unless it already exists.
+///
+/// # Errors
+///
+/// Returns any other error from the API server.
+pub async fn create_if_absent(client: &Client, resource: &ApiResource, object: &DynamicObject) -> Result<()> {
     let api: Api<DynamicObject> = Api::all_with(client.clone(), resource);
     match api.create(&PostParams::default(), object).await {
         Ok(_) => Ok(()),

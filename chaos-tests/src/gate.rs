@@ -1,37 +1,43 @@
-//! A way from one server to another that can be cut. What is under way then gets no answer, as when a network drops everything.
+//! TCP proxy that can simulate a network partition between two servers. Once it is cut, it silently drops all traffic.
 
 use anyhow::{Context as _, Result};
 use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// A way that is open until [`Gate::cut`], for as long as the runtime lives.
+/// Proxy that forwards traffic until [`PartitionProxy::cut`] is called. It lives as long as the runtime.
 #[derive(Debug)]
-pub struct Gate(watch::Sender<bool>);
+pub struct PartitionProxy(watch::Sender<bool>);
 
-impl Gate {
-    /// Takes connections at `at`, and hands them on to `target`.
-    pub async fn open(at: SocketAddr, target: SocketAddr) -> Result<Self> {
-        let listener = TcpListener::bind(at).await.with_context(|| format!("listen on {at}"))?;
+impl PartitionProxy {
+    /// Listens on `address` and forwards connections to `target`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `address` cannot be bound.
+    pub async fn open(address: SocketAddr, target: SocketAddr) -> Result<Self> {
+        let listener = TcpListener::bind(address)
+            .await
+            .with_context(|| format!("listen on {address}"))?;
         let cut = watch::Sender::new(false);
-        let seen = cut.subscribe();
+        let cut_rx = cut.subscribe();
         tokio::spawn(async move {
             while let Ok((incoming, _)) = listener.accept().await {
-                tokio::spawn(pass(incoming, target, seen.clone()));
+                tokio::spawn(forward(incoming, target, cut_rx.clone()));
             }
         });
         Ok(Self(cut))
     }
 
-    /// Lets nothing through any more, and tells nobody.
+    /// Stops forwarding, without closing any connection.
     pub fn cut(&self) {
         self.0.send_replace(true);
     }
 }
 
-async fn pass(mut incoming: TcpStream, target: SocketAddr, mut cut: watch::Receiver<bool>) {
-    let carry = async {
-        // Whoever dialled sees the end of its connection when the server is away.
+async fn forward(mut incoming: TcpStream, target: SocketAddr, mut cut: watch::Receiver<bool>) {
+    let copy = async {
+        // If the target is down, the client sees its connection close.
         let Ok(mut outgoing) = TcpStream::connect(target).await else {
             return;
         };
@@ -45,13 +51,13 @@ async fn pass(mut incoming: TcpStream, target: SocketAddr, mut cut: watch::Recei
                 .is_ok();
         }
     };
-    let mut carry = std::pin::pin!(carry);
+    let mut copy = std::pin::pin!(copy);
     tokio::select! {
         biased;
         _cut = cut.wait_for(|cut| *cut) => {}
-        () = &mut carry => return,
+        () = &mut copy => return,
     }
-    // Both connections stay, and are silent.
+    // Keep both connections open without forwarding.
     std::future::pending::<()>().await;
 }
 
@@ -62,20 +68,22 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     #[tokio::test]
-    async fn a_way_that_was_cut_is_silent_and_stays_open() {
+    async fn cut_proxy_drops_traffic_but_keeps_connections_open() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = free.local_addr().unwrap();
+        let address = free.local_addr().unwrap();
         drop(free);
-        let gate = Gate::open(at, server.local_addr().unwrap()).await.unwrap();
-        let mut client = TcpStream::connect(at).await.unwrap();
+        let proxy = PartitionProxy::open(address, server.local_addr().unwrap())
+            .await
+            .unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"a").await.unwrap();
-        let (mut far, _) = server.accept().await.unwrap();
-        assert_eq!(far.read_u8().await.unwrap(), b'a');
-        gate.cut();
-        // The gate's task may not have heard of it yet: bytes that come through are of before.
+        let (mut upstream, _) = server.accept().await.unwrap();
+        assert_eq!(upstream.read_u8().await.unwrap(), b'a');
+        proxy.cut();
+        // The proxy's task may not have seen the cut yet, so these bytes may still get through.
         client.write_all(b"b").await.unwrap();
-        let mut late = TcpStream::connect(at).await.unwrap();
+        let mut late = TcpStream::connect(address).await.unwrap();
         late.write_all(b"c").await.unwrap();
         let silent = tokio::time::timeout(Duration::from_millis(200), server.accept()).await;
         assert!(silent.is_err(), "a new connection went through");

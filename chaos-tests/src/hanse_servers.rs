@@ -1,7 +1,7 @@
-//! `hanse server` processes that form one system, on loopback, with nothing around them: no agents, no front door.
+//! An installation of `hanse server` processes on loopback, without agents or a load balancer.
 
 use crate::processes::stop;
-use crate::store_cluster::{free_ports, local, tail};
+use crate::store_cluster::{free_ports, loopback, tail};
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
@@ -14,12 +14,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// For them to form and serve; generous, because test machines are slow and busy.
-const STARTING: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(50);
-/// Ports of a server: gateway, Raft, tunnel.
-const PORTS: usize = 3;
-/// Access key of the only user, who may do everything.
+/// Startup timeout. It is generous because test machines are slow and busy.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of ports per server: gateway, Raft and tunnel.
+const PORTS_PER_SERVER: usize = 3;
+/// Access key of the only user, who has full access.
 pub const TOKEN: &str = "hak1.bench.0123456789abcdef0123456789abcdef";
 
 /// One server.
@@ -30,40 +30,44 @@ struct Server {
     child: Child,
 }
 
-/// Running servers. Dropped, their processes are killed and their data is removed.
+/// Running servers. Dropping this kills the processes and removes their data.
 #[derive(Debug)]
 pub struct HanseServers {
-    /// Certificate of their authority, PEM.
+    /// CA certificate, in PEM format.
     pub ca_pem: String,
     servers: Vec<Server>,
     _dir: TempDir,
 }
 
 impl HanseServers {
-    /// Starts `count` of them, with their data below `data`. They may not serve yet ([`HanseServers::settle`]).
+    /// Starts `count` servers with their data under `data`. Call [`HanseServers::wait_ready`] before using them.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a configuration cannot be written or a process cannot be spawned.
     pub fn start(program: &Path, data: &Path, count: usize) -> Result<Self> {
         let dir = tempfile::Builder::new()
             .prefix("hanse-servers-")
             .tempdir_in(data)
-            .context("make a folder for the data")?;
+            .context("create the data directory")?;
         let now = SystemClock::shared().wall();
         let ca = Ca::generate("bench", 1, now)?;
-        let ports = free_ports(count * PORTS)?;
-        let folder = dir.path().to_owned();
-        let place = Place {
-            dir: &folder,
+        let ports = free_ports(count * PORTS_PER_SERVER)?;
+        let root = dir.path().to_owned();
+        let shared = SharedConfig {
+            dir: &root,
             ca: &ca,
             members: members(&ports),
-            url: format!("https://{}", local(ports[0])),
+            url: format!("https://{}", loopback(ports[0])),
         };
-        let mut all = Self {
+        let mut servers = Self {
             ca_pem: ca.cert_pem().to_owned(),
             servers: Vec::new(),
             _dir: dir,
         };
-        for (n, ports) in ports.chunks(PORTS).enumerate() {
-            let config = place.config(n, ports)?;
-            let log = folder.join(format!("server-{n}.log"));
+        for (n, ports) in ports.chunks(PORTS_PER_SERVER).enumerate() {
+            let config = shared.write_config(n, ports)?;
+            let log = root.join(format!("server-{n}.log"));
             let output = File::create(&log).context("open a log")?;
             let mut command = Command::new(program);
             command.args(["server", "--config"]).arg(config).stdin(Stdio::null());
@@ -73,37 +77,41 @@ impl HanseServers {
             let child = command
                 .spawn()
                 .with_context(|| format!("start {}", program.display()))?;
-            let gateway = local(ports[0]);
-            // In its place at once: an error from here on ends those that run.
-            all.servers.push(Server { gateway, log, child });
+            let gateway = loopback(ports[0]);
+            // Register the server immediately, so that a later error kills it.
+            servers.servers.push(Server { gateway, log, child });
         }
-        Ok(all)
+        Ok(servers)
     }
 
-    /// Where their gateways listen.
+    /// Returns the addresses of the gateways.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.servers.iter().map(|server| server.gateway).collect()
     }
 
-    /// Numbers of their processes.
-    pub fn processes(&self) -> Vec<u32> {
+    /// Returns the process IDs.
+    pub fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(|server| server.child.id()).collect()
     }
 
-    /// Asks until `ready` says that the server at an address is, for each of them.
-    pub async fn settle(&mut self, ready: impl AsyncFn(SocketAddr) -> Result<()>) -> Result<()> {
-        let begun = Instant::now();
+    /// Polls `ready` with each gateway address until it succeeds.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a server exits or is not ready in time.
+    pub async fn wait_ready(&mut self, ready: impl AsyncFn(SocketAddr) -> Result<()>) -> Result<()> {
+        let started = Instant::now();
         for server in &mut self.servers {
             while let Err(error) = ready(server.gateway).await {
-                let log_end = tail(&server.log);
-                if let Some(status) = server.child.try_wait().context("look after hanse server")? {
-                    bail!("hanse server ended by itself ({status}); its log ends: {log_end}");
+                let log_tail = tail(&server.log);
+                if let Some(status) = server.child.try_wait().context("poll hanse server")? {
+                    bail!("hanse server exited unexpectedly ({status}); end of its log: {log_tail}");
                 }
                 ensure!(
-                    begun.elapsed() < STARTING,
-                    "hanse server does not serve: {error:#}; its log ends: {log_end}"
+                    started.elapsed() < STARTUP_TIMEOUT,
+                    "hanse server is not ready: {error:#}; end of its log: {log_tail}"
                 );
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
@@ -111,7 +119,11 @@ impl HanseServers {
 }
 
 impl HanseServers {
-    /// Stops them as an operator does.
+    /// Stops the servers gracefully with SIGTERM.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a server does not exit in time.
     pub async fn stop(mut self) -> Result<()> {
         stop(self.servers.drain(..).map(|server| server.child).collect()).await
     }
@@ -135,11 +147,11 @@ fn region(n: usize) -> String {
     format!("r{}", n + 1)
 }
 
-/// The list that is the same in all configurations.
+/// Renders the `[[member]]` list, which is the same in all configurations.
 fn members(ports: &[u16]) -> String {
     let mut text = String::new();
-    for (n, ports) in ports.chunks(PORTS).enumerate() {
-        let [gateway, raft, tunnel] = [0, 1, 2].map(|at| local(ports[at]));
+    for (n, ports) in ports.chunks(PORTS_PER_SERVER).enumerate() {
+        let [gateway, raft, tunnel] = [0, 1, 2].map(|index| loopback(ports[index]));
         // Writing to a String cannot fail.
         writeln!(
             text,
@@ -153,19 +165,19 @@ fn members(ports: &[u16]) -> String {
     text
 }
 
-/// What the configurations have in common.
-struct Place<'a> {
+/// Settings shared by all server configurations.
+struct SharedConfig<'a> {
     dir: &'a Path,
     ca: &'a Ca,
     members: String,
     url: String,
 }
 
-impl Place<'_> {
-    /// Keys, certificate and configuration of server `n`; gives the last.
-    fn config(&self, n: usize, ports: &[u16]) -> Result<PathBuf> {
+impl SharedConfig<'_> {
+    /// Writes the keys, certificate and configuration of server `n`, and returns the configuration's path.
+    fn write_config(&self, n: usize, ports: &[u16]) -> Result<PathBuf> {
         let dir = self.dir.join(name(n));
-        fs::create_dir(&dir).context("make a server's folder")?;
+        fs::create_dir(&dir).context("create a server's directory")?;
         let write = |name: &str, text: &str| {
             let path = dir.join(name);
             fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
@@ -201,7 +213,7 @@ impl Place<'_> {
         for (key, file) in files {
             writeln!(text, "{key} = '{}'", file.display()).ok();
         }
-        let [gateway, raft, tunnel] = [0, 1, 2].map(|at| local(ports[at]));
+        let [gateway, raft, tunnel] = [0, 1, 2].map(|index| loopback(ports[index]));
         writeln!(
             text,
             "[gateway]\nlisten = '{gateway}'\nexternal_url = '{}'\n[raft]\nlisten = '{raft}'\n[tunnel]\nlisten = '{tunnel}'",

@@ -1,7 +1,9 @@
-//! client-go's informer as a program of its own (`deploy/kube-tools/kube/informer`), as every controller in Go has it: connected to one
-//! region, and to the next when that is gone. What it asks for and hears is kept.
+//! Runs client-go's informer as a separate process (`deploy/kube-tools/kube/informer`) and records its requests and
+//! events.
+//!
+//! This is the informer that Go controllers use. It connects to one region and fails over to the next.
 
-use crate::World;
+use crate::Installation;
 use crate::programs::client;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -11,89 +13,103 @@ use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Between two looks at what it told.
-const AGAIN: Duration = Duration::from_millis(50);
+/// Interval between checks of the informer's output.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running informer of projects.
 #[derive(Debug)]
 pub struct Informer {
     child: Child,
-    told: Arc<Mutex<Vec<Value>>>,
+    output: Arc<Mutex<Vec<Value>>>,
 }
 
 impl Informer {
-    /// Starts one that goes to the first region as long as that answers, and returns when it knows what there is.
-    pub async fn start(world: &World, context: &str) -> Result<Self> {
-        let mut command = world.program_command(&client("informer")?);
+    /// Starts an informer that uses the first region while it is available, and waits until its cache has synced.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the informer cannot be started or does not sync in time.
+    pub async fn start(installation: &Installation, context: &str) -> Result<Self> {
+        let mut command = installation.program_command(&client("informer")?);
         command.args(["--context", context, "--resource", "projects.v1.management.loft.sh"]);
-        command.args(["--dial", &world.gateways().join(",")]);
+        command.args(["--dial", &installation.gateways().join(",")]);
         let mut child = command.stdout(Stdio::piped()).spawn().context("start the informer")?;
-        let output = BufReader::new(child.stdout.take().context("read the informer")?);
-        let told: Arc<Mutex<Vec<Value>>> = Arc::default();
-        let own = told.clone();
-        // Ends with the program.
+        let stdout = BufReader::new(child.stdout.take().context("read the informer")?);
+        let output: Arc<Mutex<Vec<Value>>> = Arc::default();
+        let sink = output.clone();
+        // The thread ends when the process exits.
         std::thread::spawn(move || {
-            for line in output.lines().map_while(Result::ok) {
+            for line in stdout.lines().map_while(Result::ok) {
                 let line = serde_json::from_str(&line).unwrap_or_default();
-                own.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+                sink.lock().unwrap_or_else(PoisonError::into_inner).push(line);
             }
         });
-        let informer = Self { child, told };
+        let informer = Self { child, output };
         let limit = Duration::from_secs(20);
         informer
-            .until("it knows what there is", limit, |told| {
-                told.iter().any(|line| line["event"] == "synced")
+            .wait_until("cache sync", limit, |output| {
+                output.iter().any(|line| line["event"] == "synced")
             })
             .await?;
         Ok(informer)
     }
 
-    async fn until(&self, what: &str, limit: Duration, holds: impl Fn(&[Value]) -> bool) -> Result<()> {
-        let begun = Instant::now();
+    async fn wait_until(&self, what: &str, limit: Duration, condition: impl Fn(&[Value]) -> bool) -> Result<()> {
+        let started = Instant::now();
         loop {
             {
-                let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-                if holds(&told) {
+                let output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
+                if condition(&output) {
                     return Ok(());
                 }
-                let last = told.iter().rev().take(5).collect::<Vec<_>>();
+                let last = output.iter().rev().take(5).collect::<Vec<_>>();
                 ensure!(
-                    begun.elapsed() < limit,
-                    "the informer: {what}: not within {limit:?}; last: {last:?}"
+                    started.elapsed() < limit,
+                    "informer: timed out after {limit:?} waiting for {what}; last output: {last:?}"
                 );
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until it has heard of all of `names`, each once; and makes sure that it listed once, and since then only went on from
-    /// where it was, at least `breaks` times.
-    pub async fn went_on(&self, names: &[String], breaks: usize, limit: Duration) -> Result<()> {
-        let added = |told: &[Value]| {
-            let mut times: BTreeMap<String, usize> = BTreeMap::new();
-            let added = told.iter().filter(|line| line["event"] == "add");
+    /// Waits until the informer has seen each of `names` exactly once. Checks that it listed only once and resumed its
+    /// watch at least `breaks` times.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if an object is missing after `limit` or any of these checks fails.
+    pub async fn check_resumed(&self, names: &[String], min_resumes: usize, limit: Duration) -> Result<()> {
+        let added = |output: &[Value]| {
+            let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+            let added = output.iter().filter(|line| line["event"] == "add");
             for name in added.filter_map(|line| line["name"].as_str()) {
-                *times.entry(name.to_owned()).or_default() += 1;
+                *counts.entry(name.to_owned()).or_default() += 1;
             }
-            times
+            counts
         };
-        let all = |told: &[Value]| {
-            let times = added(told);
-            names.iter().all(|name| times.contains_key(name))
+        let all = |output: &[Value]| {
+            let counts = added(output);
+            names.iter().all(|name| counts.contains_key(name))
         };
-        self.until("it has heard of everything", limit, all).await?;
-        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let twice: Vec<_> = added(&told).into_iter().filter(|(_, times)| *times > 1).collect();
-        ensure!(twice.is_empty(), "the informer heard of objects twice: {twice:?}");
-        let answered = told.iter().filter(|line| line["status"] == 200);
-        let requests: Vec<&str> = answered.filter_map(|line| line["request"].as_str()).collect();
+        self.wait_until("all objects", limit, all).await?;
+        let output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
+        let duplicates: Vec<_> = added(&output).into_iter().filter(|(_, counts)| *counts > 1).collect();
+        ensure!(
+            duplicates.is_empty(),
+            "the informer saw duplicate objects: {duplicates:?}"
+        );
+        let succeeded = output.iter().filter(|line| line["status"] == 200);
+        let requests: Vec<&str> = succeeded.filter_map(|line| line["request"].as_str()).collect();
         let is_list = |request: &&&str| !request.contains("watch=true") || request.contains("sendInitialEvents=true");
         let lists: Vec<_> = requests.iter().filter(is_list).collect();
         ensure!(lists.len() == 1, "the informer listed again: {lists:?}");
-        let again = requests.len() - 1;
-        ensure!(again >= breaks, "the informer's watch did not break: {requests:?}");
+        let resumes = requests.len() - 1;
+        ensure!(
+            resumes >= min_resumes,
+            "the informer's watch did not break: {requests:?}"
+        );
         println!(
-            "the informer went on over {again} breaks, heard of all {} objects once, and listed once",
+            "the informer resumed its watch {resumes} times, saw all {} objects once, and listed once",
             names.len()
         );
         Ok(())
@@ -103,7 +119,7 @@ impl Informer {
 impl Drop for Informer {
     fn drop(&mut self) {
         if let Err(error) = self.child.kill().and_then(|()| self.child.wait()) {
-            eprintln!("the informer cannot be ended: {error}");
+            eprintln!("failed to stop the informer: {error}");
         }
     }
 }

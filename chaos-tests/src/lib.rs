@@ -1,25 +1,25 @@
-//! The fault harness: whole installations of real processes, clients that keep a record of what was acknowledged, and
-//! faults. The tests are in `tests/`, one installation each.
+//! Fault injection and benchmark harness. It runs complete installations of real processes, records the history of
+//! acknowledged operations, and injects faults. The tests are in `tests/`, and each has its own installation.
 //!
-//! - [`world`]: an installation with an address block and a home of its own.
-//! - [`processes`]: its processes by role and region, and what is left of them.
-//! - [`load`]: clients that write again and again and note each acknowledgement with its time.
-//! - [`writers`]: what they write, and what is there of it.
-//! - [`small_disk`]: a file system without room, for one command.
-//! - [`programs`]: the program under test, and the pinned ones of others.
-//! - [`standstill`]: times at which the machine did nothing at all.
-//! - [`store_cluster`]: members of `hanse store` or etcd, with nothing around them.
-//! - [`relay`]: makes the link between two of those long.
-//! - [`slow_disk`]: makes the disk slow for one of them.
-//! - [`soak`]: kube-apiserver on such members, under load, while they are killed.
-//! - [`api_server`]: kube-apiserver on those.
-//! - [`newcomer`]: servers that join and leave. [`gate`]: cuts the way between two of them.
-//! - [`hanse_servers`]: `hanse server` processes that form one system, without agents.
-//! - [`bench`]: what measurements beside a peer have in common.
-//! - [`api_bench`]: the management API beside kube-apiserver.
-//! - [`linear`]: whether what clients saw of a store fits one order.
-//! - [`watcher`]: a client that follows a collection the way controllers do.
-//! - [`informer`]: such a client that is not ours, of client-go.
+//! - [`world`]: an installation with its own address block and home directory.
+//! - [`processes`]: its processes by role and region, and detection of leftovers.
+//! - [`load`]: clients that write continuously and record each acknowledgement with its time.
+//! - [`writers`]: the write workloads, and reading back their results.
+//! - [`small_disk`]: a small file system that one command can fill.
+//! - [`programs`]: the binary under test and pinned third-party binaries.
+//! - [`store_cluster`]: standalone clusters of `hanse store` or etcd members.
+//! - [`relay`]: adds latency to the link between two members.
+//! - [`slow_disk`]: adds disk latency to one member.
+//! - [`api_server`]: kube-apiserver on a store cluster.
+//! - [`soak`]: soak test of kube-apiserver under load while store members are killed.
+//! - [`newcomer`]: servers that join and leave an installation.
+//! - [`gate`]: partitions the link between two servers.
+//! - [`hanse_servers`]: an installation of `hanse server` processes without agents.
+//! - [`bench`]: shared code for comparative benchmarks.
+//! - [`api_bench`]: benchmark of the management API against kube-apiserver.
+//! - [`linear`]: linearizability checker for store histories.
+//! - [`watcher`]: a client that lists and watches a collection, as controllers do.
+//! - [`informer`]: the same with client-go's informer.
 
 pub mod api_bench;
 pub mod api_server;
@@ -44,7 +44,7 @@ pub mod world;
 pub mod writers;
 
 pub use informer::Informer;
-pub use load::Load;
+pub use load::WriteLoad;
 pub use processes::Process;
 pub use watcher::Watcher;
-pub use world::World;
+pub use world::Installation;

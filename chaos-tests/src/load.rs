@@ -1,5 +1,7 @@
-//! A client that writes one thing after the other and notes each acknowledgement. What was acknowledged must be there
-//! afterwards, and the longest time between two acknowledgements is how long the fault was felt.
+//! Sequential write workload that records each acknowledgement.
+//!
+//! Every acknowledged write must exist afterwards. The longest gap between two acknowledgements is the outage that a
+//! fault caused.
 
 use crate::standstill::Standstills;
 use anyhow::{Result, bail};
@@ -9,71 +11,71 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// A try that takes longer is given up. Well above what the tests allow: a request that hangs must show in the figures.
-const TRY_LIMIT: Duration = Duration::from_secs(10);
-/// Between two writes, so that the clients leave the machine to the servers.
-const PAUSE: Duration = Duration::from_millis(25);
-/// For a recovery, before the test gives up: far above what it asserts.
-const WAIT_LIMIT: Duration = Duration::from_secs(60);
+/// Timeout of one attempt. It is well above the outage that tests allow, so that a hung request shows in the results.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between writes, which leaves CPU time for the servers.
+const WRITE_INTERVAL: Duration = Duration::from_millis(25);
+/// Time to wait for recovery before the test gives up. It is far above the asserted limits.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What came of one try.
+/// Outcome of one write attempt.
 #[derive(Debug)]
-pub enum Outcome {
-    /// Acknowledged.
-    Done,
-    /// It is there already: an earlier try was acknowledged to nobody.
-    Exists,
-    /// Failed, for this reason.
+pub enum WriteOutcome {
+    /// The write was acknowledged.
+    Acknowledged,
+    /// The object already exists, because an earlier attempt succeeded and its response was lost.
+    AlreadyExists,
+    /// The attempt failed for this reason.
     Failed(String),
 }
 
-/// A write of the thing called so.
-pub type Write = Box<dyn Fn(String) -> BoxFuture<'static, Outcome> + Send + Sync>;
+/// Function that writes the object with the given name.
+pub type WriteFn = Box<dyn Fn(String) -> BoxFuture<'static, WriteOutcome> + Send + Sync>;
 
 #[derive(Debug, Default)]
-struct Record {
+struct WriteHistory {
     acknowledged: Vec<(String, Instant)>,
     failures: Vec<(Instant, String)>,
 }
 
-/// A running client.
+/// A running write workload.
 #[derive(Debug)]
-pub struct Load {
+pub struct WriteLoad {
     title: String,
-    record: Arc<Mutex<Record>>,
+    history: Arc<Mutex<WriteHistory>>,
     standstills: Standstills,
     count: watch::Receiver<usize>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
-impl Load {
-    /// Starts to write `prefix-0`, `prefix-1`, ...
-    pub fn start(title: &str, prefix: &str, write: Write) -> Self {
-        let record: Arc<Mutex<Record>> = Arc::default();
-        let (counted, count) = watch::channel(0);
+impl WriteLoad {
+    /// Starts writing `prefix-0`, `prefix-1`, and so on. A failed write is retried under the same name.
+    pub fn start(title: &str, prefix: &str, write: WriteFn) -> Self {
+        let history: Arc<Mutex<WriteHistory>> = Arc::default();
+        let (count_tx, count) = watch::channel(0);
         let (stop, stopped) = watch::channel(false);
-        let (prefix, own) = (prefix.to_owned(), record.clone());
+        let (prefix, task_history) = (prefix.to_owned(), history.clone());
         let task = tokio::spawn(async move {
             let mut number = 0;
             while !*stopped.borrow() {
                 let name = format!("{prefix}-{number}");
-                let outcome = tokio::time::timeout(TRY_LIMIT, write(name.clone())).await;
-                let done = match outcome {
-                    Ok(Outcome::Done | Outcome::Exists) => Ok(name),
-                    Ok(Outcome::Failed(why)) => Err(why),
-                    Err(_) => Err(format!("no answer within {TRY_LIMIT:?}")),
+                let outcome = tokio::time::timeout(ATTEMPT_TIMEOUT, write(name.clone())).await;
+                let result = match outcome {
+                    Ok(WriteOutcome::Acknowledged | WriteOutcome::AlreadyExists) => Ok(name),
+                    Ok(WriteOutcome::Failed(reason)) => Err(reason),
+                    Err(_) => Err(format!("no response within {ATTEMPT_TIMEOUT:?}")),
                 };
-                if note(&own, done) {
+                if record_attempt(&task_history, result) {
                     number += 1;
-                    counted.send_replace(number);
+                    count_tx.send_replace(number);
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(WRITE_INTERVAL).await;
             }
         });
         Self {
             title: title.to_owned(),
-            record,
+            history,
             standstills: Standstills::watch(),
             count,
             stop,
@@ -81,36 +83,44 @@ impl Load {
         }
     }
 
-    fn record(&self) -> std::sync::MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    fn history(&self) -> std::sync::MutexGuard<'_, WriteHistory> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for `more` acknowledgements from now on.
-    pub async fn more(&mut self, more: usize) -> Result<()> {
-        let wanted = *self.count.borrow() + more;
-        let reached = tokio::time::timeout(WAIT_LIMIT, self.count.wait_for(|n| *n >= wanted))
+    /// Waits for `count` more acknowledgements.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error with the last failure if they do not arrive in time.
+    pub async fn wait_for_acks(&mut self, count: usize) -> Result<()> {
+        let target = *self.count.borrow() + count;
+        let reached = tokio::time::timeout(RECOVERY_TIMEOUT, self.count.wait_for(|n| *n >= target))
             .await
             .is_ok_and(|seen| seen.is_ok());
         if reached {
             return Ok(());
         }
-        let record = self.record();
-        let last = record.failures.last().map(|(_, why)| why.as_str()).unwrap_or("none");
+        let history = self.history();
+        let last = history
+            .failures
+            .last()
+            .map(|(_, reason)| reason.as_str())
+            .unwrap_or("none");
         bail!(
-            "{}: no {more} more acknowledgements within {WAIT_LIMIT:?}; last failure: {last}",
+            "{}: did not get {count} more acknowledgements within {RECOVERY_TIMEOUT:?}; last failure: {last}",
             self.title
         )
     }
 
-    /// The longest time without an acknowledgement that had not ended by `fault`.
+    /// Returns the longest gap between acknowledgements that ended after the fault was injected at `fault`.
     pub fn outage(&self, fault: Instant) -> Duration {
         self.longest_gap(fault).0
     }
 
-    /// The same, and when it ended.
+    /// Returns the same gap as [`Self::outage`], and the time at which it ended.
     fn longest_gap(&self, fault: Instant) -> (Duration, Instant) {
-        let record = self.record();
-        let times: Vec<Instant> = record.acknowledged.iter().map(|(_, at)| *at).collect();
+        let history = self.history();
+        let times: Vec<Instant> = history.acknowledged.iter().map(|(_, at)| *at).collect();
         let gaps = times
             .windows(2)
             .filter(|pair| pair[1] > fault)
@@ -118,18 +128,22 @@ impl Load {
         gaps.max().unwrap_or((Duration::ZERO, fault))
     }
 
-    /// Prints how long the fault at `fault` was felt, and fails when that was longer than `limit`, unless the machine stood still then.
-    pub fn judge(&self, what: &str, fault: Instant, limit: Duration) -> Result<()> {
+    /// Prints the outage caused by the fault injected at `fault`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the outage is longer than `limit`.
+    pub fn check_outage(&self, what: &str, fault: Instant, limit: Duration) -> Result<()> {
         let (outage, ended) = self.longest_gap(fault);
-        let record = self.record();
-        let failures: Vec<&str> = record
+        let history = self.history();
+        let failures: Vec<&str> = history
             .failures
             .iter()
             .filter(|(at, _)| *at >= fault)
-            .map(|(_, why)| why.as_str())
+            .map(|(_, reason)| reason.as_str())
             .collect();
         println!(
-            "{what}: {} went on after {outage:.2?}, {} tries failed",
+            "{what}: {} resumed after {outage:.2?}, {} attempts failed",
             self.title,
             failures.len()
         );
@@ -144,18 +158,23 @@ impl Load {
         Ok(())
     }
 
-    /// Why tries failed so far.
+    /// Returns the reasons of all failed attempts so far.
     pub fn failures(&self) -> Vec<String> {
-        self.record().failures.iter().map(|(_, why)| why.clone()).collect()
-    }
-
-    /// The same, without those at times when the machine stood still: no server can do anything about those.
-    pub fn faults(&self) -> Vec<String> {
-        let record = self.record();
-        let (excused, faults): (Vec<_>, Vec<_>) = record
+        self.history()
             .failures
             .iter()
-            .partition(|(at, _)| self.standstills.excuse(*at, TRY_LIMIT));
+            .map(|(_, reason)| reason.clone())
+            .collect()
+    }
+
+    /// Returns the same as [`Self::failures`], except for failures during a stall of the host, which servers cannot
+    /// prevent.
+    pub fn faults(&self) -> Vec<String> {
+        let history = self.history();
+        let (excused, faults): (Vec<_>, Vec<_>) = history
+            .failures
+            .iter()
+            .partition(|(at, _)| self.standstills.excuse(*at, ATTEMPT_TIMEOUT));
         if !excused.is_empty() {
             println!(
                 "{}: the machine stood still; {} tries failed then: {excused:?}",
@@ -163,41 +182,49 @@ impl Load {
                 excused.len()
             );
         }
-        faults.into_iter().map(|(_, why)| why.clone()).collect()
+        faults.into_iter().map(|(_, reason)| reason.clone()).collect()
     }
 
-    /// The names that were acknowledged so far.
+    /// Returns the names that have been acknowledged so far.
     pub fn acknowledged(&self) -> Vec<String> {
-        self.record()
+        self.history()
             .acknowledged
             .iter()
             .map(|(name, _)| name.clone())
             .collect()
     }
 
-    /// Ends it; gives the names that were acknowledged.
+    /// Stops the workload and returns the acknowledged names.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if its task panicked.
     pub async fn stop(self) -> Result<Vec<String>> {
         self.stop.send_replace(true);
         self.task.await?;
-        let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(record.acknowledged.iter().map(|(name, _)| name.clone()).collect())
+        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(history.acknowledged.iter().map(|(name, _)| name.clone()).collect())
     }
 }
 
-/// Notes what came of a try; says whether it was acknowledged.
-fn note(record: &Mutex<Record>, done: std::result::Result<String, String>) -> bool {
-    let mut record = record.lock().unwrap_or_else(PoisonError::into_inner);
+/// Records the outcome of an attempt. Returns true if it was acknowledged.
+fn record_attempt(history: &Mutex<WriteHistory>, result: std::result::Result<String, String>) -> bool {
+    let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
     let now = Instant::now();
-    let well = done.is_ok();
-    match done {
-        Ok(name) => record.acknowledged.push((name, now)),
-        Err(why) => record.failures.push((now, why)),
+    let acknowledged = result.is_ok();
+    match result {
+        Ok(name) => history.acknowledged.push((name, now)),
+        Err(reason) => history.failures.push((now, reason)),
     }
-    well
+    acknowledged
 }
 
-/// Fails when one of `acknowledged` is not among `found`.
-pub fn none_missing(what: &str, acknowledged: &[String], found: &[String]) -> Result<()> {
+/// Checks that every name in `acknowledged` is in `found`.
+///
+/// # Errors
+///
+/// Returns an error that lists the lost writes.
+pub fn check_no_lost_writes(what: &str, acknowledged: &[String], found: &[String]) -> Result<()> {
     let missing: Vec<&String> = acknowledged.iter().filter(|name| !found.contains(name)).collect();
     if !missing.is_empty() {
         bail!(
@@ -206,7 +233,7 @@ pub fn none_missing(what: &str, acknowledged: &[String], found: &[String]) -> Re
             acknowledged.len()
         );
     }
-    println!("{what}: all {} acknowledged writes are there", acknowledged.len());
+    println!("{what}: all {} acknowledged writes are present", acknowledged.len());
     Ok(())
 }
 
@@ -216,34 +243,34 @@ mod tests {
     use futures::FutureExt as _;
 
     #[tokio::test]
-    async fn failures_are_tried_again_under_the_same_name_and_count_as_outage() {
-        let begun = Instant::now();
-        let write: Write = Box::new(move |name| {
+    async fn failed_writes_are_retried_under_the_same_name_and_count_as_outage() {
+        let started = Instant::now();
+        let write: WriteFn = Box::new(move |name| {
             async move {
-                let broken = name == "w-3" && begun.elapsed() < Duration::from_millis(400);
+                let broken = name == "w-3" && started.elapsed() < Duration::from_millis(400);
                 if broken {
-                    Outcome::Failed("broken".into())
+                    WriteOutcome::Failed("broken".into())
                 } else {
-                    Outcome::Done
+                    WriteOutcome::Acknowledged
                 }
             }
             .boxed()
         });
-        let mut load = Load::start("test", "w", write);
-        load.more(6).await.unwrap();
+        let mut load = WriteLoad::start("test", "w", write);
+        load.wait_for_acks(6).await.unwrap();
         load.standstills = Standstills::only(&[]);
         assert!(
-            load.outage(begun) >= Duration::from_millis(200),
+            load.outage(started) >= Duration::from_millis(200),
             "{:?}",
-            load.outage(begun)
+            load.outage(started)
         );
-        assert!(load.judge("test", begun, Duration::from_millis(1)).is_err());
+        assert!(load.check_outage("test", started, Duration::from_millis(1)).is_err());
         assert!(!load.failures().is_empty());
         assert_eq!(load.faults(), load.failures(), "nothing excuses them");
-        load.standstills = Standstills::only(&[begun]);
+        load.standstills = Standstills::only(&[started]);
         assert_eq!(load.faults(), Vec::<String>::new());
         let names = load.stop().await.unwrap();
         assert_eq!(names[..5], ["w-0", "w-1", "w-2", "w-3", "w-4"]);
-        assert!(none_missing("test", &names, &names[1..]).is_err());
+        assert!(check_no_lost_writes("test", &names, &names[1..]).is_err());
     }
 }

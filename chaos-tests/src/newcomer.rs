@@ -1,6 +1,6 @@
-//! Servers that join an installation while a test goes on, as an operator would have them do.
+//! Adds servers to a running installation with the same CLI commands that an administrator uses.
 
-use crate::{Load, World};
+use crate::{Installation, WriteLoad};
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -10,139 +10,185 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
 
-/// For a change, or a server's start or end, on a slow machine.
-const LIMIT: Duration = Duration::from_secs(120);
-/// Acknowledgements before and after.
-const SOME: usize = 20;
+/// Timeout for a membership change or a server's start or stop, on a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Number of acknowledgements to wait for before and after a join.
+const ACKS_PER_PHASE: usize = 20;
 
-/// A path as an argument.
-pub fn text(path: &Path) -> &str {
+/// Converts a path to a command-line argument.
+pub fn path_arg(path: &Path) -> &str {
     path.to_str().unwrap_or_default()
 }
 
-/// A server that a test lets join, in a folder of its own. Dropped, its process is killed.
+/// A server that joins the installation, with its own directory. Dropping it kills its process.
 #[derive(Debug)]
-pub struct Newcomer {
-    /// Its name.
+pub struct JoiningServer {
+    /// Server name.
     pub name: &'static str,
     /// Address block of the installation.
     pub block: u8,
-    /// Its address.
+    /// IP address.
     pub host: String,
-    /// Its folder.
+    /// Directory of its configuration, data and log.
     pub dir: PathBuf,
     child: Option<Child>,
 }
 
-impl Drop for Newcomer {
+impl Drop for JoiningServer {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
-            // It may have ended by itself.
+            // It may already have exited.
             let _ended = child.kill().is_ok() && child.wait().is_ok();
         }
     }
 }
 
-impl Newcomer {
-    /// One that has not joined yet, at `127.<block>.<host>.1`.
-    pub fn new(world: &World, name: &'static str, (block, host): (u8, u8), folder: &str) -> Self {
+impl JoiningServer {
+    /// Describes a server at `127.<block>.<host>.1` that has not joined yet.
+    pub fn new(installation: &Installation, name: &'static str, (block, host): (u8, u8), dir_name: &str) -> Self {
         Self {
             name,
             block,
             host: format!("127.{block}.{host}.1"),
-            dir: world.folder(folder),
+            dir: installation.scratch_path(dir_name),
             child: None,
         }
     }
 
-    /// A file with a token for `region`.
-    pub fn token(&self, world: &World, region: &str) -> Result<PathBuf> {
-        let token = world.hanse(&["server", "token", "create", "--region", region, "--ttl", "30m"])?;
+    /// Creates a join token for `region` and returns the path of the token file.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command fails or the file cannot be written.
+    pub fn token(&self, installation: &Installation, region: &str) -> Result<PathBuf> {
+        let token = installation.hanse(&["server", "token", "create", "--region", region, "--ttl", "30m"])?;
         let file = self.dir.with_extension("token");
         fs::write(&file, token)?;
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?;
         Ok(file)
     }
 
-    /// `hanse server join`, by the token in this file, at the first server.
-    pub fn join(&self, world: &World, token: &Path) -> Result<String> {
-        let pki = world.home().join("pki");
-        let at = format!("127.{}.1.1", self.block);
+    /// Runs `hanse server join` against the first server, with the token in the file `token`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command fails.
+    pub fn join(&self, installation: &Installation, token: &Path) -> Result<String> {
+        let pki = installation.home().join("pki");
+        let endpoint = format!("127.{}.1.1", self.block);
         let (ca_key, seal_key) = (pki.join("ca-key.pem"), pki.join("seal.key"));
-        let args = ["server", "join", &at, "--name", self.name, "--address", &self.host];
-        let files = ["--token-file", text(token), "--dir", text(&self.dir)];
-        let keys = ["--ca-key", text(&ca_key), "--seal-key", text(&seal_key)];
-        world.hanse(&[&args[..], &files, &keys].concat())
+        let args = [
+            "server",
+            "join",
+            &endpoint,
+            "--name",
+            self.name,
+            "--address",
+            &self.host,
+        ];
+        let files = ["--token-file", path_arg(token), "--dir", path_arg(&self.dir)];
+        let keys = ["--ca-key", path_arg(&ca_key), "--seal-key", path_arg(&seal_key)];
+        installation.hanse(&[&args[..], &files, &keys].concat())
     }
 
-    /// Starts it.
-    pub fn start(&mut self, world: &World) -> Result<()> {
+    /// Starts the server.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot be spawned.
+    pub fn start(&mut self, installation: &Installation) -> Result<()> {
         let log = File::create(self.dir.join("log"))?;
-        let mut command = world.hanse_command();
+        let mut command = installation.hanse_command();
         let config = self.dir.join("server.toml");
         command
-            .args(["server", "--config", text(&config)])
+            .args(["server", "--config", path_arg(&config)])
             .stdout(log.try_clone()?);
         self.child = Some(command.stderr(log).spawn().context("start a server")?);
         Ok(())
     }
 
-    /// Stops it as an operator would; it hands over what it leads.
-    pub fn stop(&mut self, world: &World) -> Result<()> {
+    /// Stops the server gracefully with SIGTERM, which makes it transfer its leadership.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if it was never started or does not exit in time.
+    pub fn stop(&mut self, installation: &Installation) -> Result<()> {
         let child = self.child.as_ref().context("it was never started")?;
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        kill_process(pid.context("a process number")?, Signal::TERM)?;
-        world.until(&format!("stop of {}", self.name), LIMIT, || self.ended().map(|_| ()))?;
+        kill_process(pid.context("invalid PID")?, Signal::TERM)?;
+        installation.wait_until(&format!("stop of {}", self.name), TIMEOUT, || {
+            self.exit_log().map(|_| ())
+        })?;
         Ok(())
     }
 
-    /// Whether its process has ended; what it logged, if so.
-    pub fn ended(&mut self) -> Result<String> {
+    /// Returns the server's log once its process has exited.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if it was never started or is still running.
+    pub fn exit_log(&mut self) -> Result<String> {
         let child = self.child.as_mut().context("it was never started")?;
         match child.try_wait()? {
-            None => bail!("{} still runs", self.name),
+            None => bail!("{} is still running", self.name),
             Some(_) => fs::read_to_string(self.dir.join("log")).context("read its log"),
         }
     }
 }
 
-/// The servers, as `hanse server list` has them.
-pub fn servers(world: &World) -> Result<Vec<Value>> {
-    let output = world.hanse(&["server", "list", "-o", "json"])?;
+/// Returns the output of `hanse server list`.
+///
+/// # Errors
+///
+/// Returns an error if the command fails or its output is not JSON.
+pub fn servers(installation: &Installation) -> Result<Vec<Value>> {
+    let output = installation.hanse(&["server", "list", "-o", "json"])?;
     serde_json::from_str(&output).with_context(|| format!("read {output:?}"))
 }
 
-/// Names of the servers that vote and answer.
-pub fn voters(world: &World) -> Result<Vec<String>> {
-    let votes = |server: &&Value| server["status"]["seat"] == "Voter" && server["status"]["online"] == true;
-    let all = servers(world)?;
+/// Returns the names of the voters that are online.
+///
+/// # Errors
+///
+/// Returns an error if the servers cannot be listed.
+pub fn voters(installation: &Installation) -> Result<Vec<String>> {
+    let is_voter = |server: &&Value| server["status"]["seat"] == "Voter" && server["status"]["online"] == true;
+    let all = servers(installation)?;
     let name = |server: &Value| server["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    Ok(all.iter().filter(votes).map(name).collect())
+    Ok(all.iter().filter(is_voter).map(name).collect())
 }
 
-/// Waits until these vote and no others.
-pub fn until_voters(world: &World, expected: &[&str]) -> Result<()> {
-    let took = world.until(&format!("voters {expected:?}"), LIMIT, || {
-        let now = voters(world)?;
-        ensure!(now == expected, "the voters are {now:?}");
+/// Waits until the online voters are exactly `expected`.
+///
+/// # Errors
+///
+/// Returns an error on timeout.
+pub fn wait_for_voters(installation: &Installation, expected: &[&str]) -> Result<()> {
+    let elapsed = installation.wait_until(&format!("voters {expected:?}"), TIMEOUT, || {
+        let current = voters(installation)?;
+        ensure!(current == expected, "the voters are {current:?}");
         Ok(())
     })?;
-    println!("voters {expected:?} after {took:.1?}");
+    println!("voters {expected:?} after {elapsed:.1?}");
     Ok(())
 }
 
-/// Lets `newcomer` join while `load` goes on, until it votes with `expected`.
-pub async fn take_in(
-    world: &World,
-    load: &mut Load,
-    (newcomer, region): (&mut Newcomer, &str),
+/// Joins `server` while `load` runs, and waits until the voters are `expected`.
+///
+/// # Errors
+///
+/// Returns an error if the join fails or the workload stops making progress.
+pub async fn join_under_load(
+    installation: &Installation,
+    load: &mut WriteLoad,
+    (server, region): (&mut JoiningServer, &str),
     expected: &[&str],
 ) -> Result<()> {
-    load.more(SOME).await?;
-    let token = newcomer.token(world, region)?;
-    // The same key and token may ask again.
-    world.until("the place", LIMIT, || newcomer.join(world, &token).map(|_| ()))?;
-    newcomer.start(world)?;
-    until_voters(world, expected)?;
-    load.more(SOME).await
+    load.wait_for_acks(ACKS_PER_PHASE).await?;
+    let token = server.token(installation, region)?;
+    // Joining is idempotent for the same key and token, so it can be retried.
+    installation.wait_until("join", TIMEOUT, || server.join(installation, &token).map(|_| ()))?;
+    server.start(installation)?;
+    wait_for_voters(installation, expected)?;
+    load.wait_for_acks(ACKS_PER_PHASE).await
 }

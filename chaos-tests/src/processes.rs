@@ -1,4 +1,4 @@
-//! Processes of an installation, found by the files that they leave, and by what they carry.
+//! Finds the processes of an installation by their PID files and command lines.
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -9,70 +9,81 @@ use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-/// For a killed process to vanish.
-const GONE_LIMIT: Duration = Duration::from_secs(10);
-/// For a process to end by itself.
-const STOP_LIMIT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(10);
+/// Time for a killed process to exit.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for a process to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A process at one time: its number and when it started, in ticks since the boot.
+/// A process, identified by its PID and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Number.
+    /// Process ID.
     pub pid: i32,
-    /// Start time.
+    /// Start time, in clock ticks since boot.
     pub start: u64,
 }
 
 impl Process {
-    /// Whether it still runs.
+    /// Returns true if the process is still running.
     pub fn is_alive(&self) -> bool {
-        stat(self.pid).is_some_and(|(ended, start)| start == self.start && !ended)
+        stat(self.pid).is_some_and(|(exited, start)| start == self.start && !exited)
     }
 
-    /// `kill -9`, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process had already exited or does not exit in time.
     pub fn kill(&self) -> Result<()> {
         if !self.is_alive() {
-            bail!("process {} is gone already", self.pid);
+            bail!("process {} has already exited", self.pid);
         }
-        let pid = Pid::from_raw(self.pid).ok_or_else(|| anyhow!("no process number"))?;
+        let pid = Pid::from_raw(self.pid).ok_or_else(|| anyhow!("invalid PID"))?;
         kill_process(pid, Signal::KILL).with_context(|| format!("kill -9 {}", self.pid))?;
-        let end = Instant::now() + GONE_LIMIT;
+        let deadline = Instant::now() + KILL_TIMEOUT;
         while self.is_alive() {
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 bail!("process {} is still there after kill -9", self.pid);
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 }
 
-/// Stops processes as an operator does, all at once, and waits until they have ended. One that does not in time is killed, and an error.
+/// Sends SIGTERM to all `children` and waits for them to exit.
+///
+/// # Errors
+///
+/// Returns an error if any of them does not exit in time. Those are killed.
 pub async fn stop(children: Vec<Child>) -> Result<()> {
     for child in &children {
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        kill_process(pid.context("no process number")?, Signal::TERM).context("stop a process")?;
+        kill_process(pid.context("invalid PID")?, Signal::TERM).context("stop a process")?;
     }
-    let end = Instant::now() + STOP_LIMIT;
-    let mut late = Vec::new();
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let mut timed_out = Vec::new();
     for mut child in children {
         while child.try_wait().context("wait for a process")?.is_none() {
-            if Instant::now() > end {
-                late.push(child.id());
+            if Instant::now() > deadline {
+                timed_out.push(child.id());
                 child.kill().context("kill a process")?;
                 child.wait().context("wait for a process")?;
                 break;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    ensure!(late.is_empty(), "processes {late:?} did not end within {STOP_LIMIT:?}");
+    ensure!(
+        timed_out.is_empty(),
+        "processes {timed_out:?} did not end within {STOP_TIMEOUT:?}"
+    );
     Ok(())
 }
 
-/// Whether it has ended, and its start time, by `/proc/PID/stat`, proc(5). A process whose first thread is a zombie keeps
-/// its ports until its last thread has ended.
+/// Reads from `/proc/PID/stat` (proc(5)) whether a process has exited, and its start time. A process whose main thread
+/// is a zombie keeps its ports until its last thread exits.
 fn stat(pid: i32) -> Option<(bool, u64)> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, rest) = text.rsplit_once(')')?;
@@ -82,8 +93,13 @@ fn stat(pid: i32) -> Option<(bool, u64)> {
     Some((matches!(state, 'Z' | 'X') && threads <= 1, fields.nth(1)?.parse().ok()?))
 }
 
-/// The process that the JSON file at `path` names under the keys `pid` and `start`.
-pub fn read(path: &Path, start: &str) -> Result<Process> {
+/// Reads a process from the JSON file at `path`. The PID is under the key `pid`, and `start` is the key of the start
+/// time.
+///
+/// # Errors
+///
+/// Returns an error if the file is unreadable or lacks either key.
+pub fn read_pid_file(path: &Path, start: &str) -> Result<Process> {
     let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     let record: Value = serde_json::from_str(&text).with_context(|| format!("read {}", path.display()))?;
     let pid = record["pid"].as_i64().and_then(|n| i32::try_from(n).ok());
@@ -93,8 +109,12 @@ pub fn read(path: &Path, start: &str) -> Result<Process> {
         .ok_or_else(|| anyhow!("{} names no process: {text}", path.display()))
 }
 
-/// Processes of tenants on the agent with the data folder `agent`, by tenant and name.
-pub fn of_tenants(agent: &Path) -> Result<BTreeMap<String, Process>> {
+/// Returns the running tenant processes of the agent with the data directory `agent`, keyed by `<tenant>/<name>`.
+///
+/// # Errors
+///
+/// Returns an error if a directory entry cannot be read.
+pub fn tenant_processes(agent: &Path) -> Result<BTreeMap<String, Process>> {
     let mut found = BTreeMap::new();
     let Ok(tenants) = fs::read_dir(agent.join("tenants")) else {
         return Ok(found);
@@ -108,7 +128,7 @@ pub fn of_tenants(agent: &Path) -> Result<BTreeMap<String, Process>> {
             let path = record?.path();
             let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
             if path.extension().is_some_and(|e| e == "json")
-                && let Ok(process) = read(&path, "start_ticks")
+                && let Ok(process) = read_pid_file(&path, "start_ticks")
                 && process.is_alive()
             {
                 let id = tenant.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -119,8 +139,8 @@ pub fn of_tenants(agent: &Path) -> Result<BTreeMap<String, Process>> {
     Ok(found)
 }
 
-/// Every process whose command line holds `text`, such as the path of a home, with that line.
-pub fn holding(text: &str) -> Vec<(Process, String)> {
+/// Returns every process whose command line contains `text`, such as a home directory, together with that command line.
+pub fn find_by_cmdline(text: &str) -> Vec<(Process, String)> {
     let mut found = Vec::new();
     let Ok(entries) = fs::read_dir("/proc") else {
         return found;

@@ -1,7 +1,9 @@
-//! A disk that is slow for one process: the kernel's throttle of block devices (cgroup v1, `blkio`), set so that an
-//! fdatasync takes a chosen multiple of what it takes without. It counts what the process itself submits, which a
-//! synced write is; the journal's own writes are the kernel's and are not slowed. The throttle gives out its writes in
-//! slices of up to a tenth of a second: the first of a slice are fast and the others wait, so only means are compared.
+//! Slows down the disk for one process, using the kernel's block I/O throttle (cgroup v1 `blkio`).
+//!
+//! The limit is calibrated so that an fdatasync takes a chosen multiple of its normal time. The throttle applies to I/O
+//! that the process submits itself, which includes synced writes but not the file system's journal writes. It grants
+//! writes in slices of up to 100 ms. The first writes of a slice are fast and the rest wait, so only means are
+//! compared.
 
 use anyhow::{Context as _, Result, ensure};
 use std::fs::{self, File};
@@ -11,66 +13,78 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const CONTROLLER: &str = "/sys/fs/cgroup/blkio";
-const LIMIT: &str = "blkio.throttle.write_iops_device";
-/// Of one measurement: before it counts, and what counts; each several slices of the throttle.
+const IOPS_LIMIT_FILE: &str = "blkio.throttle.write_iops_device";
+/// Warm-up and measurement times. Each covers several throttle slices.
 const WARM_UP: Duration = Duration::from_millis(500);
-const COUNTED: Duration = Duration::from_secs(1);
-/// Measurements until the limit is right.
-const ROUNDS: usize = 5;
-/// Bytes of one write, about an entry of a log.
+const MEASURE_TIME: Duration = Duration::from_secs(1);
+/// Maximum number of calibration rounds.
+const CALIBRATION_ROUNDS: usize = 5;
+/// Payload of one write, about the size of a log entry.
 const ENTRY: [u8; 512] = [7; 512];
 
-/// A group whose disk is slow. Dropped, its processes are free again.
+/// A cgroup with a throttled disk. Dropping it moves its processes back to the root cgroup.
 #[derive(Debug)]
 pub struct SlowDisk {
     group: PathBuf,
-    /// An fdatasync without the limit, and in it, on average.
-    pub syncs: [Duration; 2],
+    /// Mean fdatasync latency without and with the throttle.
+    pub sync_latencies: [Duration; 2],
 }
 
 impl SlowDisk {
-    /// Makes one for the device of `folder`; `None` where the machine has no such throttle for it and this user.
-    pub fn new(folder: &Path, times: f64) -> Result<Option<Self>> {
+    /// Creates a cgroup in which syncs on the device of `dir` take `factor` times as long. Returns `None` if throttling
+    /// is unavailable for this device or user.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a measurement fails or the throttle achieves less than half of `factor`.
+    pub fn new(dir: &Path, factor: f64) -> Result<Option<Self>> {
         let group = Path::new(CONTROLLER).join(format!("hanse-{}", std::process::id()));
-        let device = fs::metadata(folder).context("look at the folder of the data")?.dev();
+        let device = fs::metadata(dir).context("stat the data directory")?.dev();
         let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-        if !Path::new(CONTROLLER).join(LIMIT).exists() || fs::create_dir(&group).is_err() {
+        if !Path::new(CONTROLLER).join(IOPS_LIMIT_FILE).exists() || fs::create_dir(&group).is_err() {
             return Ok(None);
         }
         let mut disk = Self {
             group,
-            syncs: [Duration::ZERO; 2],
+            sync_latencies: [Duration::ZERO; 2],
         };
-        let free = measure(folder, None)?;
-        let wanted = free.as_secs_f64() * times;
-        let mut limit = 1.0 / wanted;
-        for _ in 0..ROUNDS {
+        let baseline = measure(dir, None)?;
+        let target = baseline.as_secs_f64() * factor;
+        let mut limit = 1.0 / target;
+        for _ in 0..CALIBRATION_ROUNDS {
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
                 reason = "small and positive"
             )]
-            let whole = limit.clamp(1.0, 1e6) as u64;
-            // The file system may be on no device of its own that the kernel could throttle.
-            if fs::write(disk.group.join(LIMIT), format!("{device} {whole}")).is_err() {
+            let iops = limit.clamp(1.0, 1e6) as u64;
+            // The file system may not be on a block device that the kernel can throttle.
+            if fs::write(disk.group.join(IOPS_LIMIT_FILE), format!("{device} {iops}")).is_err() {
                 return Ok(None);
             }
-            let slow = measure(folder, Some(&disk.group))?;
-            disk.syncs = [free, slow];
-            let ratio = slow.as_secs_f64() / wanted;
+            let slow = measure(dir, Some(&disk.group))?;
+            disk.sync_latencies = [baseline, slow];
+            let ratio = slow.as_secs_f64() / target;
             if (0.8..1.25).contains(&ratio) {
                 return Ok(Some(disk));
             }
             limit *= ratio;
         }
-        let [free, slow] = disk.syncs;
-        let reached = slow.as_secs_f64() / free.as_secs_f64();
-        ensure!(reached > times / 2.0, "the throttle makes {free:?} only {slow:?}");
+        let [baseline, slow] = disk.sync_latencies;
+        let reached = slow.as_secs_f64() / baseline.as_secs_f64();
+        ensure!(
+            reached > factor / 2.0,
+            "the throttle only raised the sync latency from {baseline:?} to {slow:?}"
+        );
         Ok(Some(disk))
     }
 
-    /// From now on the disk is slow for this process.
-    pub fn take(&self, pid: u32) -> Result<()> {
+    /// Moves process `pid` into the throttled cgroup.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cgroup cannot be written.
+    pub fn add_process(&self, pid: u32) -> Result<()> {
         fs::write(self.group.join("cgroup.procs"), pid.to_string()).context("limit a member's disk")
     }
 }
@@ -79,7 +93,7 @@ impl Drop for SlowDisk {
     fn drop(&mut self) {
         let members = fs::read_to_string(self.group.join("tasks")).unwrap_or_default();
         for task in members.lines() {
-            // It may have ended.
+            // The task may have exited.
             fs::write(Path::new(CONTROLLER).join("tasks"), task).ok();
         }
         if let Err(error) = fs::remove_dir(&self.group) {
@@ -88,33 +102,33 @@ impl Drop for SlowDisk {
     }
 }
 
-/// How long an fdatasync takes on average, by a thread in `group`.
-fn measure(folder: &Path, group: Option<&Path>) -> Result<Duration> {
-    let file = tempfile::NamedTempFile::new_in(folder).context("make a file")?;
+/// Measures the mean fdatasync latency of a thread in `group`.
+fn measure(dir: &Path, group: Option<&Path>) -> Result<Duration> {
+    let file = tempfile::NamedTempFile::new_in(dir).context("make a file")?;
     let thread = std::thread::scope(|scope| {
         let measuring = scope.spawn(|| {
             if let Some(group) = group {
-                let own = fs::read_link("/proc/thread-self").context("find this thread")?;
-                let own = own.file_name().unwrap_or_default().to_string_lossy().into_owned();
-                fs::write(group.join("tasks"), own).context("limit this thread's disk")?;
+                let thread_id = fs::read_link("/proc/thread-self").context("find this thread")?;
+                let thread_id = thread_id.file_name().unwrap_or_default().to_string_lossy().into_owned();
+                fs::write(group.join("tasks"), thread_id).context("limit this thread's disk")?;
             }
-            syncs(file.as_file())
+            mean_sync_latency(file.as_file())
         });
         measuring.join()
     });
     thread.map_err(|_| anyhow::anyhow!("the measuring thread failed"))?
 }
 
-fn syncs(mut file: &File) -> Result<Duration> {
+fn mean_sync_latency(mut file: &File) -> Result<Duration> {
     let mut sync_for = |time: Duration| {
-        let (begun, mut count) = (Instant::now(), 0_u32);
-        while count == 0 || begun.elapsed() < time {
+        let (started, mut count) = (Instant::now(), 0_u32);
+        while count == 0 || started.elapsed() < time {
             file.write_all(&ENTRY).context("write")?;
             file.sync_data().context("sync")?;
             count += 1;
         }
-        anyhow::Ok(begun.elapsed() / count)
+        anyhow::Ok(started.elapsed() / count)
     };
     sync_for(WARM_UP)?;
-    sync_for(COUNTED)
+    sync_for(MEASURE_TIME)
 }

@@ -1,14 +1,15 @@
-//! A small file system for one command, in a mount namespace of its own: nobody else sees it, and it goes with the
-//! command. Needs the right to mount, which root has on most machines.
+//! Runs a command with a small tmpfs in a private mount namespace. The file system is invisible to other processes and
+//! disappears with the command. Requires permission to mount, which root usually has.
 
 use anyhow::{Context as _, Result};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// Seconds for the command, which is to end by itself.
-const COMMAND_LIMIT: &str = "60";
+/// Timeout of the command, in seconds.
+const COMMAND_TIMEOUT_SECONDS: &str = "60";
 
-/// `$1` place, `$2` size, `$3` bytes that are taken, `$4` list of files that are left; then the command.
+/// Arguments: `$1` mount point, `$2` size, `$3` bytes to prefill, `$4` output file for the list of remaining files,
+/// then the command.
 const SCRIPT: &str = r#"
 mount -t tmpfs -o "size=$2" none "$1" || exit 99
 head -c "$3" /dev/zero > "$1/taken" 2>/dev/null
@@ -20,31 +21,37 @@ find "$place" -mindepth 1 ! -name taken > "$list"
 exit $code
 "#;
 
-/// What a command did on a small file system.
+/// Result of running a command on a small file system.
 #[derive(Debug)]
-pub struct Outcome {
-    /// How it ended, and what it said.
+pub struct SmallDiskRun {
+    /// Exit status and output of the command.
     pub output: Output,
-    /// Paths that it left there.
-    pub left: Vec<String>,
+    /// Paths that the command left on the file system.
+    pub leftovers: Vec<String>,
 }
 
-/// Whether this user may mount.
+/// Returns true if the current user may mount file systems.
 pub fn can_mount() -> bool {
-    let tried = Command::new("unshare")
+    let status = Command::new("unshare")
         .args(["--mount", "mount", "-t", "tmpfs", "none", "/tmp"])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status();
-    tried.is_ok_and(|status| status.success())
+    status.is_ok_and(|status| status.success())
 }
 
-/// Runs `command` while `place`, a folder, is a file system of `size` bytes of which `taken` are used already.
-pub fn run_on(place: &Path, size: u64, taken: u64, command: &Command) -> Result<Outcome> {
+/// Runs `command` with a file system of `size` bytes mounted at `mount_point`, of which `used` bytes are already taken.
+///
+/// # Errors
+///
+/// Returns an error if `unshare` cannot be run or the list of remaining files cannot be read.
+pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Result<SmallDiskRun> {
     let list = tempfile::NamedTempFile::new().context("make a file")?;
     let mut shell = Command::new("unshare");
-    shell.args(["--mount", "sh", "-c", SCRIPT, COMMAND_LIMIT]).arg(place);
-    shell.args([size.to_string(), taken.to_string()]).arg(list.path());
+    shell
+        .args(["--mount", "sh", "-c", SCRIPT, COMMAND_TIMEOUT_SECONDS])
+        .arg(mount_point);
+    shell.args([size.to_string(), used.to_string()]).arg(list.path());
     shell.arg(command.get_program()).args(command.get_args());
     for (name, value) in command.get_envs() {
         match value {
@@ -53,7 +60,7 @@ pub fn run_on(place: &Path, size: u64, taken: u64, command: &Command) -> Result<
         };
     }
     let output = shell.stdin(Stdio::null()).output().context("run unshare")?;
-    let left = std::fs::read_to_string(list.path()).context("read what was left")?;
-    let left = left.lines().map(str::to_owned).collect();
-    Ok(Outcome { output, left })
+    let leftovers = std::fs::read_to_string(list.path()).context("read what was left")?;
+    let leftovers = leftovers.lines().map(str::to_owned).collect();
+    Ok(SmallDiskRun { output, leftovers })
 }

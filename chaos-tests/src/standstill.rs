@@ -1,5 +1,5 @@
-//! Times at which the machine gave this process no time, or did not write what it was to keep: no server can do anything
-//! about those.
+//! Times at which the machine gave this process no time, or did not write what it was to keep: no server can do
+//! anything about those.
 
 use std::fs::File;
 use std::io::{Seek as _, Write as _};
@@ -62,7 +62,8 @@ impl Standstills {
     pub fn watch() -> Self {
         let pulses = Arc::new(Mutex::new([Pulse::new(STANDSTILL), Pulse::new(STALL + SYNC_PAUSE)]));
         run(Arc::downgrade(&pulses), 0, || std::thread::sleep(PAUSE));
-        // Homes of tests are on this file system. Where no file can be made there, stalls are not seen, and nothing is excused for them.
+        // Homes of tests are on this file system. Where no file can be made there, stalls are not seen, and nothing is
+        // excused for them.
         if let Ok(mut file) = tempfile::tempfile() {
             run(Arc::downgrade(&pulses), 1, move || {
                 std::thread::sleep(SYNC_PAUSE);
@@ -124,22 +125,22 @@ mod tests {
 
     #[test]
     fn what_fails_in_a_standstill_or_shortly_after_is_excused() {
-        let (begun, second) = (Instant::now(), Duration::from_secs(1));
+        let (started, second) = (Instant::now(), Duration::from_secs(1));
         let mut pulse = Pulse::new(second);
-        pulse.last = begun;
-        pulse.beat(begun + second);
-        assert_eq!(pulse.stills(begun + second).count(), 0);
-        let lasting = pulse.stills(begun + second * 3).next();
+        pulse.last = started;
+        pulse.beat(started + second);
+        assert_eq!(pulse.stills(started + second).count(), 0);
+        let lasting = pulse.stills(started + second * 3).next();
         assert_eq!(
             lasting,
-            Some((begun + second, begun + second * 3)),
+            Some((started + second, started + second * 3)),
             "seen before it has ended"
         );
-        pulse.beat(begun + second * 4);
-        assert_eq!(pulse.stills(begun + second * 4).count(), 1);
+        pulse.beat(started + second * 4);
+        assert_eq!(pulse.stills(started + second * 4).count(), 1);
         let all = Standstills(Arc::new(Mutex::new([pulse, Pulse::new(Duration::MAX)])));
         for (failed, excused) in [(0, false), (1, true), (2, true), (4, true), (14, true), (15, false)] {
-            assert_eq!(all.excuse(begun + second * failed, second), excused, "{failed}");
+            assert_eq!(all.excuse(started + second * failed, second), excused, "{failed}");
         }
     }
 }

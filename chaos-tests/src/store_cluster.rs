@@ -1,8 +1,8 @@
-//! Members of one store, started as processes with the flags that etcd and `hanse store` share. Nothing runs around them.
+//! A standalone store cluster, started as processes with the flags that etcd and `hanse store` share.
 
 use crate::gather;
 use crate::processes::stop;
-use crate::relay::{Links, LongLink, relay};
+use crate::relay::{Links, SlowLink, relay};
 use anyhow::{Context as _, Result, ensure};
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
@@ -16,23 +16,23 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-/// For a cluster to form and answer.
-const FORMING: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(20);
-/// For one question about how a member is.
-const ASK: Duration = Duration::from_secs(1);
+/// Timeout for a cluster to form and accept writes.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Timeout for connecting to a member or requesting its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whose program.
+/// Store implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Peer {
-    /// etcd itself.
+pub enum StoreKind {
+    /// etcd.
     Etcd,
     /// `hanse store`.
     Hanse,
 }
 
-impl Peer {
-    /// What tables call it.
+impl StoreKind {
+    /// Returns the name used in reports.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
@@ -41,83 +41,102 @@ impl Peer {
     }
 }
 
-/// Where the programs are.
+/// Paths of the binaries and of the data directory.
 #[derive(Clone, Debug)]
-pub struct Programs {
-    /// etcd.
+pub struct StorePrograms {
+    /// The etcd binary.
     pub etcd: PathBuf,
-    /// hanse.
+    /// The hanse binary.
     pub hanse: PathBuf,
-    /// Where data goes; the same file system for both.
+    /// Parent of the data directories, so that both stores use the same file system.
     pub data: PathBuf,
 }
 
 #[derive(Debug)]
 struct Member {
     name: String,
-    client: String,
-    /// Where it listens for other members.
-    listen_peer: String,
-    /// Where others reach it: the same, or a relay before it.
-    peer: String,
-    /// Of this member alone: members of two versions can be together.
+    client_url: String,
+    /// URL on which it listens for other members.
+    listen_peer_url: String,
+    /// Advertised peer URL: the listen URL, or that of its relay.
+    peer_url: String,
+    /// Binary of this member. Members can run different versions.
     program: PathBuf,
     child: Option<Child>,
-    /// Clients keep away from it.
-    avoided: bool,
+    /// True if clients should not connect to this member.
+    excluded: bool,
 }
 
-/// A running cluster. Dropped, its processes are killed and its data is removed.
+/// A running cluster. Dropping it kills its processes and removes its data.
 #[derive(Debug)]
-pub struct Cluster {
-    /// Whose program it runs.
-    pub peer: Peer,
+pub struct StoreCluster {
+    /// The store implementation that it runs.
+    pub kind: StoreKind,
     members: Vec<Member>,
-    /// With a relay before each member: what the relays share.
+    /// Shared state of the relays, if the cluster has them.
     links: Option<Arc<Links>>,
     dir: TempDir,
 }
 
-impl Cluster {
-    /// Starts `nodes` members and waits until each takes a write.
-    pub async fn start(peer: Peer, programs: &Programs, nodes: usize) -> Result<Self> {
-        Self::start_with(peer, programs, nodes, None).await
+impl StoreCluster {
+    /// Starts `nodes` members and waits until each accepts a write.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a member cannot be started or is not ready in time.
+    pub async fn start(kind: StoreKind, programs: &StorePrograms, nodes: usize) -> Result<Self> {
+        Self::start_with(kind, programs, nodes, None).await
     }
 
-    /// As [`Cluster::start`], with a relay before each member's peer address, so that each link takes `one_way` and one can be made longer.
-    pub async fn start_with_links(peer: Peer, programs: &Programs, nodes: usize, one_way: Duration) -> Result<Self> {
-        Self::start_with(peer, programs, nodes, Some(Arc::new(Links::new(one_way)))).await
+    /// Starts a cluster like [`StoreCluster::start`], with relays that delay each peer link by `one_way`. One link can
+    /// be slowed further.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a relay or member cannot be started, or a member is not ready in time.
+    pub async fn start_with_links(
+        kind: StoreKind,
+        programs: &StorePrograms,
+        nodes: usize,
+        one_way: Duration,
+    ) -> Result<Self> {
+        Self::start_with(kind, programs, nodes, Some(Arc::new(Links::new(one_way)))).await
     }
 
-    async fn start_with(peer: Peer, programs: &Programs, nodes: usize, links: Option<Arc<Links>>) -> Result<Self> {
+    async fn start_with(
+        kind: StoreKind,
+        programs: &StorePrograms,
+        nodes: usize,
+        links: Option<Arc<Links>>,
+    ) -> Result<Self> {
         let dir = tempfile::Builder::new()
             .prefix("store-bench-")
             .tempdir_in(&programs.data)
-            .context("make a folder for the data")?;
+            .context("create the data directory")?;
         let ports = free_ports(nodes * 3)?;
-        let program = match peer {
-            Peer::Etcd => &programs.etcd,
-            Peer::Hanse => &programs.hanse,
+        let program = match kind {
+            StoreKind::Etcd => &programs.etcd,
+            StoreKind::Hanse => &programs.hanse,
         };
         let mut members = Vec::new();
         for (n, ports) in ports.chunks(3).enumerate() {
-            let mut reached_at = ports[1];
+            let mut advertised_port = ports[1];
             if let Some(links) = &links {
-                reached_at = ports[2];
-                relay(links.clone(), n, local(reached_at), local(ports[1])).await?;
+                advertised_port = ports[2];
+                relay(links.clone(), n, loopback(advertised_port), loopback(ports[1])).await?;
             }
             members.push(Member {
                 name: format!("m{n}"),
-                client: format!("http://{}", local(ports[0])),
-                listen_peer: format!("http://{}", local(ports[1])),
-                peer: format!("http://{}", local(reached_at)),
+                client_url: format!("http://{}", loopback(ports[0])),
+                listen_peer_url: format!("http://{}", loopback(ports[1])),
+                peer_url: format!("http://{}", loopback(advertised_port)),
                 program: program.clone(),
                 child: None,
-                avoided: false,
+                excluded: false,
             });
         }
         let mut cluster = Self {
-            peer,
+            kind,
             members,
             links,
             dir,
@@ -125,24 +144,32 @@ impl Cluster {
         for n in 0..nodes {
             cluster.launch(n)?;
         }
-        cluster.answers().await?;
+        cluster.wait_ready().await?;
         Ok(cluster)
     }
 
-    /// Starts member `n`, anew or again.
+    /// Starts or restarts member `n`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot be spawned.
     pub fn launch(&mut self, n: usize) -> Result<()> {
-        let all: Vec<String> = self.members.iter().map(|m| format!("{}={}", m.name, m.peer)).collect();
+        let all: Vec<String> = self
+            .members
+            .iter()
+            .map(|m| format!("{}={}", m.name, m.peer_url))
+            .collect();
         let member = &self.members[n];
         let mut command = Command::new(&member.program);
-        if self.peer == Peer::Hanse {
+        if self.kind == StoreKind::Hanse {
             command.arg("store");
         }
         let flags = [
             ("--name", member.name.as_str()),
-            ("--listen-client-urls", &member.client),
-            ("--advertise-client-urls", &member.client),
-            ("--listen-peer-urls", &member.listen_peer),
-            ("--initial-advertise-peer-urls", &member.peer),
+            ("--listen-client-urls", &member.client_url),
+            ("--advertise-client-urls", &member.client_url),
+            ("--listen-peer-urls", &member.listen_peer_url),
+            ("--initial-advertise-peer-urls", &member.peer_url),
             ("--initial-cluster", &all.join(",")),
             ("--log-level", "warn"),
         ];
@@ -164,13 +191,17 @@ impl Cluster {
             .spawn()
             .with_context(|| format!("start {}", member.program.display()))?;
         if let Some(links) = &self.links {
-            links.is_process_of(n, child.id());
+            links.set_pid(n, child.id());
         }
         self.members[n].child = Some(child);
         Ok(())
     }
 
-    /// `kill -9` of member `n`.
+    /// Kills member `n` with SIGKILL.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot be killed or reaped.
     pub fn kill(&mut self, n: usize) -> Result<()> {
         if let Some(mut child) = self.members[n].child.take() {
             child.kill().context("kill a member")?;
@@ -179,20 +210,32 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether member `n`, which was started, has ended by itself.
-    pub fn has_ended(&mut self, n: usize) -> Result<bool> {
-        let child = self.members[n].child.as_mut().context("the member does not run")?;
-        Ok(child.try_wait().context("look after a member")?.is_some())
+    /// Returns true if the process of member `n` has exited.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the member was not started.
+    pub fn has_exited(&mut self, n: usize) -> Result<bool> {
+        let child = self.members[n].child.as_mut().context("the member is not running")?;
+        Ok(child.try_wait().context("poll a member")?.is_some())
     }
 
-    /// Stops member `n` as an operator does, and waits until it has ended.
+    /// Stops member `n` with SIGTERM and waits for it to exit.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if it is not running or does not exit in time.
     pub async fn stop(&mut self, n: usize) -> Result<()> {
-        let child = self.members[n].child.take().context("the member does not run")?;
+        let child = self.members[n].child.take().context("the member is not running")?;
         let stopped = stop(vec![child]).await;
-        stopped.with_context(|| format!("member {n}; its log ends: {}", self.log_end(n)))
+        stopped.with_context(|| format!("member {n}; end of its log: {}", self.log_tail(n)))
     }
 
-    /// Stops all members as an operator does.
+    /// Stops all members with SIGTERM.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a member does not exit in time.
     pub async fn stop_all(mut self) -> Result<()> {
         stop(
             self.members
@@ -203,53 +246,77 @@ impl Cluster {
         .await
     }
 
-    /// What member `n` runs from its next start on.
-    pub fn use_program(&mut self, n: usize, program: PathBuf) {
+    /// Sets the binary that member `n` runs from its next start.
+    pub fn set_binary(&mut self, n: usize, program: PathBuf) {
         self.members[n].program = program;
     }
 
-    /// Stops member `n` where it is, for good. Clients are kept away from it.
+    /// Suspends member `n` permanently with SIGSTOP, and excludes it from client connections.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the member is not running or cannot be signalled.
     pub fn pause(&mut self, n: usize) -> Result<()> {
         let member = &mut self.members[n];
         let pid = member
             .child
             .as_ref()
-            .context("the member does not run")?
+            .context("the member is not running")?
             .id()
             .to_string();
         let status = Command::new("kill").args(["-STOP", &pid]).status();
         ensure!(status.context("run kill")?.success(), "the member could not be stopped");
-        member.avoided = true;
+        member.excluded = true;
         Ok(())
     }
 
-    /// Keeps clients away from member `n`, for good.
-    pub fn avoid(&mut self, n: usize) {
-        self.members[n].avoided = true;
+    /// Permanently excludes member `n` from client connections.
+    pub fn exclude(&mut self, n: usize) {
+        self.members[n].excluded = true;
     }
 
-    /// Makes the link between two members long; gives how many connections it has by now.
-    pub fn lengthen(&self, link: LongLink) -> Result<usize> {
+    /// Slows down the link between two members. Returns the number of connections on it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cluster has no relays.
+    pub fn set_slow_link(&self, link: SlowLink) -> Result<usize> {
         let links = self.links.as_ref().context("this cluster has no relays")?;
-        Ok(links.lengthen(link))
+        Ok(links.set_slow_link(link))
     }
 
-    /// The process of member `n`.
-    pub fn process(&self, n: usize) -> Result<u32> {
-        Ok(self.members[n].child.as_ref().context("the member does not run")?.id())
+    /// Returns the PID of member `n`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the member is not running.
+    pub fn pid(&self, n: usize) -> Result<u32> {
+        Ok(self.members[n]
+            .child
+            .as_ref()
+            .context("the member is not running")?
+            .id())
     }
 
-    /// Waits until a write through each member is acknowledged.
-    pub async fn answers(&self) -> Result<()> {
+    /// Waits until each member acknowledges a write.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error on timeout.
+    pub async fn wait_ready(&self) -> Result<()> {
         for n in 0..self.members.len() {
-            self.answers_at(n).await?;
+            self.wait_member_ready(n).await?;
         }
         Ok(())
     }
 
-    /// Waits until a write through member `n` is acknowledged.
-    pub async fn answers_at(&self, n: usize) -> Result<()> {
-        let begun = Instant::now();
+    /// Waits until member `n` acknowledges a write.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error on timeout.
+    pub async fn wait_member_ready(&self, n: usize) -> Result<()> {
+        let started = Instant::now();
         loop {
             let put = pb::PutRequest {
                 key: "ready".into(),
@@ -260,54 +327,66 @@ impl Cluster {
                 return Ok(());
             };
             ensure!(
-                begun.elapsed() < FORMING,
-                "{} member {n} does not answer: {status}; its log ends: {}",
-                self.peer.name(),
-                self.log_end(n)
+                started.elapsed() < FORMATION_TIMEOUT,
+                "{} member {n} is not responding: {status}; end of its log: {}",
+                self.kind.name(),
+                self.log_tail(n)
             );
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The last lines that member `n` wrote.
-    pub fn log_end(&self, n: usize) -> String {
+    /// Returns the last lines of the log of member `n`.
+    pub fn log_tail(&self, n: usize) -> String {
         tail(&self.dir.path().join(format!("{}.log", self.members[n].name)))
     }
 
-    /// A folder beside the members' data, which goes with it.
-    pub fn folder(&self) -> &Path {
+    /// Returns the cluster's temporary directory, which is removed with it.
+    pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Where clients reach the members.
+    /// Returns the client URLs of the members.
     pub fn urls(&self) -> Vec<&str> {
-        self.members.iter().map(|member| member.client.as_str()).collect()
+        self.members.iter().map(|member| member.client_url.as_str()).collect()
     }
 
-    /// How many members it has.
+    /// Returns the number of members.
     pub fn nodes(&self) -> usize {
         self.members.len()
     }
 
-    /// A new connection to member `n`.
+    /// Returns a new channel to member `n`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if its URL is invalid.
     pub fn channel(&self, n: usize) -> Result<Channel> {
-        gather::channel(&self.members[n].client, ASK)
+        gather::channel(&self.members[n].client_url, STATUS_TIMEOUT)
     }
 
-    /// A new connection to one of the members that serve, in turns.
+    /// Returns a new channel to a member that is not excluded, chosen round robin by `n`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if all members are excluded.
     pub fn any_channel(&self, n: usize) -> Result<Channel> {
-        let serving: Vec<usize> = (0..self.members.len()).filter(|n| !self.members[*n].avoided).collect();
+        let serving: Vec<usize> = (0..self.members.len()).filter(|n| !self.members[*n].excluded).collect();
         ensure!(!serving.is_empty(), "no member serves");
         self.channel(serving[n % serving.len()])
     }
 
-    /// The id of member `n`, as itself says.
+    /// Returns the ID that member `n` reports.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the status request fails.
     pub async fn id(&self, n: usize) -> Result<u64> {
         let mut client = MaintenanceClient::new(self.channel(n)?);
         let reply = client
             .status(pb::StatusRequest::default())
             .await
-            .context("ask a member")?;
+            .context("get a member's status")?;
         Ok(reply
             .into_inner()
             .header
@@ -315,33 +394,48 @@ impl Cluster {
             .member_id)
     }
 
-    /// The member that leads, as itself says.
+    /// Returns the member that reports itself as the leader.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no leader in time.
     pub async fn leader(&self) -> Result<usize> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             for n in (0..self.members.len()).filter(|n| self.members[*n].child.is_some()) {
                 let mut client = MaintenanceClient::new(self.channel(n)?);
-                let asked = tokio::time::timeout(ASK, client.status(pb::StatusRequest::default())).await;
-                let Ok(Ok(reply)) = asked else { continue };
+                let result = tokio::time::timeout(STATUS_TIMEOUT, client.status(pb::StatusRequest::default())).await;
+                let Ok(Ok(reply)) = result else { continue };
                 let reply = reply.into_inner();
                 if reply.header.is_some_and(|h| h.member_id == reply.leader) {
                     return Ok(n);
                 }
             }
-            ensure!(begun.elapsed() < FORMING, "{} has no leader", self.peer.name());
-            tokio::time::sleep(PAUSE).await;
+            ensure!(
+                started.elapsed() < FORMATION_TIMEOUT,
+                "{} has no leader",
+                self.kind.name()
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Hashes of all members over what can be read at one revision: equal, or members disagree about what they hold.
+    /// Returns each member's hash of the key space at one revision. Different hashes mean that the members have
+    /// diverged.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the hashes cannot be collected in time.
     pub async fn hashes(&self) -> Result<Vec<u32>> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             match self.try_hashes().await {
                 Ok(hashes) => return Ok(hashes),
-                // A member may be behind that revision, or it is compacted by now.
-                Err(error) if begun.elapsed() > FORMING => return Err(error.context("no hashes of one revision")),
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                // A member may be behind that revision, or the revision may have been compacted.
+                Err(error) if started.elapsed() > FORMATION_TIMEOUT => {
+                    return Err(error.context("no hashes of one revision"));
+                }
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -352,11 +446,7 @@ impl Cluster {
             ..Default::default()
         };
         let reply = KvClient::new(self.channel(0)?).range(range).await.context("read")?;
-        let revision = reply
-            .into_inner()
-            .header
-            .context("an answer without a header")?
-            .revision;
+        let revision = reply.into_inner().header.context("response without a header")?.revision;
         let mut hashes = Vec::new();
         for n in 0..self.members.len() {
             let request = pb::HashKvRequest { revision };
@@ -366,14 +456,14 @@ impl Cluster {
         Ok(hashes)
     }
 
-    /// Numbers of the members' processes.
-    pub fn processes(&self) -> Vec<u32> {
+    /// Returns the PIDs of the running members.
+    pub fn pids(&self) -> Vec<u32> {
         let children = self.members.iter().filter_map(|member| member.child.as_ref());
         children.map(Child::id).collect()
     }
 }
 
-impl Drop for Cluster {
+impl Drop for StoreCluster {
     fn drop(&mut self) {
         for n in 0..self.members.len() {
             if let Err(error) = self.kill(n) {
@@ -383,11 +473,11 @@ impl Drop for Cluster {
     }
 }
 
-pub(crate) fn local(port: u16) -> SocketAddr {
+pub(crate) fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log.
 pub(crate) fn tail(log: &Path) -> String {
     const LINES: usize = 5;
     let text = std::fs::read_to_string(log).unwrap_or_default();
@@ -395,7 +485,8 @@ pub(crate) fn tail(log: &Path) -> String {
     lines[lines.len().saturating_sub(LINES)..].join(" | ")
 }
 
-/// Ports that nobody has. They are free again when this returns, so another program could take one: then a member says so.
+/// Finds unused ports. They are released on return, so another process could take one, in which case the member fails
+/// with a bind error.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
     let listeners: Vec<TcpListener> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0"))

@@ -1,5 +1,5 @@
-//! A client that follows a collection as controllers do: lists once, then watches, and after a break goes on from the
-//! last version that it saw. It must see every object once, and must never be told to list again.
+//! A client that lists a collection once and then watches it, as controllers do. After a disconnect it resumes from the
+//! last resource version. It must see every object exactly once and must never have to relist.
 
 use anyhow::{Result, bail};
 use futures::TryStreamExt as _;
@@ -10,62 +10,74 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// Between two tries to watch again.
-const AGAIN: Duration = Duration::from_millis(50);
-/// Connections that hang are found by the server's end of the watch.
-const WATCH_SECONDS: u32 = 30;
+/// Delay before the watch is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Server-side watch timeout, which bounds how long a hung connection goes unnoticed.
+const WATCH_TIMEOUT_SECONDS: u32 = 30;
 
 #[derive(Debug, Default)]
-struct Seen {
-    /// How often each object was seen for the first time.
+struct WatchHistory {
+    /// Number of `ADDED` events per object.
     added: BTreeMap<String, usize>,
-    breaks: usize,
-    fault: Option<String>,
+    reconnects: usize,
+    error: Option<String>,
 }
 
 /// A running watcher of ConfigMaps.
 #[derive(Debug)]
 pub struct Watcher {
-    seen: Arc<Mutex<Seen>>,
+    history: Arc<Mutex<WatchHistory>>,
     task: JoinHandle<()>,
 }
 
 impl Watcher {
-    /// Starts to follow the ConfigMaps of the namespace `default`.
+    /// Starts watching the ConfigMaps in the `default` namespace.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the initial list fails.
     pub async fn start(client: kube::Client) -> Result<Self> {
         let api: Api<ConfigMap> = Api::namespaced(client, "default");
         let list = api.list(&ListParams::default()).await?;
         let mut version = list.metadata.resource_version.unwrap_or_default();
-        let seen: Arc<Mutex<Seen>> = Arc::default();
-        let own = seen.clone();
+        let history: Arc<Mutex<WatchHistory>> = Arc::default();
+        let task_history = history.clone();
         let task = tokio::spawn(async move {
             loop {
-                let ended = follow(&api, &mut version, &own).await;
-                if ended.is_break() {
+                let flow = watch_once(&api, &mut version, &task_history).await;
+                if flow.is_break() {
                     return;
                 }
-                own.lock().unwrap_or_else(PoisonError::into_inner).breaks += 1;
-                tokio::time::sleep(AGAIN).await;
+                task_history.lock().unwrap_or_else(PoisonError::into_inner).reconnects += 1;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         });
-        Ok(Self { seen, task })
+        Ok(Self { history, task })
     }
 
-    /// Waits until all of `names` were seen, each once.
-    pub async fn saw_each_once(&self, names: &[String], limit: Duration) -> Result<()> {
+    /// Waits until each of `names` has been seen exactly once.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if an object is missing after `limit`, was seen twice, or the watch could not be resumed.
+    pub async fn check_seen_once(&self, names: &[String], limit: Duration) -> Result<()> {
         let check = async {
             loop {
                 let missing: Vec<String> = {
-                    let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-                    if let Some(fault) = &seen.fault {
-                        bail!("the watch could not go on: {fault}");
+                    let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+                    if let Some(error) = &history.error {
+                        bail!("the watch could not be resumed: {error}");
                     }
-                    names.iter().filter(|n| !seen.added.contains_key(*n)).cloned().collect()
+                    names
+                        .iter()
+                        .filter(|n| !history.added.contains_key(*n))
+                        .cloned()
+                        .collect()
                 };
                 if missing.is_empty() {
                     return Ok(missing);
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         if tokio::time::timeout(limit, check)
@@ -73,23 +85,23 @@ impl Watcher {
             .map_or(Ok(vec![String::new()]), |r: Result<_>| r)?
             .is_empty()
         {
-            let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-            let twice: Vec<_> = seen.added.iter().filter(|(_, n)| **n > 1).collect();
-            if !twice.is_empty() {
-                bail!("the watch told objects twice: {twice:?}");
+            let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+            let duplicates: Vec<_> = history.added.iter().filter(|(_, n)| **n > 1).collect();
+            if !duplicates.is_empty() {
+                bail!("the watch delivered duplicate objects: {duplicates:?}");
             }
             println!(
-                "the watch went on over {} breaks and told all {} objects once",
-                seen.breaks,
+                "the watch reconnected {} times and delivered all {} objects once",
+                history.reconnects,
                 names.len()
             );
             return Ok(());
         }
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let missing: Vec<_> = names.iter().filter(|n| !seen.added.contains_key(*n)).collect();
+        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let missing: Vec<_> = names.iter().filter(|n| !history.added.contains_key(*n)).collect();
         bail!(
-            "the watch did not tell within {limit:?}: {missing:?} (after {} breaks)",
-            seen.breaks
+            "objects not delivered within {limit:?}: {missing:?} (after {} reconnects)",
+            history.reconnects
         )
     }
 }
@@ -100,28 +112,35 @@ impl Drop for Watcher {
     }
 }
 
-/// Watches until the stream ends. Breaks when it cannot go on.
-async fn follow(api: &Api<ConfigMap>, version: &mut String, seen: &Mutex<Seen>) -> std::ops::ControlFlow<()> {
+/// Watches until the stream ends. Returns `Break` if the watch cannot be resumed.
+async fn watch_once(
+    api: &Api<ConfigMap>,
+    version: &mut String,
+    history: &Mutex<WatchHistory>,
+) -> std::ops::ControlFlow<()> {
     use std::ops::ControlFlow::{Break, Continue};
-    let params = WatchParams::default().timeout(WATCH_SECONDS);
+    let params = WatchParams::default().timeout(WATCH_TIMEOUT_SECONDS);
     let Ok(stream) = api.watch(&params, version).await else {
         return Continue(());
     };
     let mut stream = std::pin::pin!(stream);
     while let Ok(Some(event)) = stream.try_next().await {
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
         match event {
             WatchEvent::Added(object) => {
                 *version = object.metadata.resource_version.clone().unwrap_or_default();
-                *seen.added.entry(object.metadata.name.unwrap_or_default()).or_default() += 1;
+                *history
+                    .added
+                    .entry(object.metadata.name.unwrap_or_default())
+                    .or_default() += 1;
             }
             WatchEvent::Modified(object) | WatchEvent::Deleted(object) => {
                 *version = object.metadata.resource_version.unwrap_or_default();
             }
-            WatchEvent::Bookmark(mark) => *version = mark.metadata.resource_version,
+            WatchEvent::Bookmark(bookmark) => *version = bookmark.metadata.resource_version,
             WatchEvent::Error(status) => {
                 if status.code == 410 {
-                    seen.fault = Some(format!("{status:?}"));
+                    history.error = Some(format!("{status:?}"));
                     return Break(());
                 }
                 return Continue(());

@@ -1,8 +1,10 @@
-//! An installation of its own: loopback block, home, kubeconfig. It goes without a trace when the test calls
-//! [`World::finish`]; otherwise its files stay for whoever looks into the failure, and only its processes go.
+//! An isolated installation with its own loopback address block, home directory and kubeconfig.
+//!
+//! [`Installation::finish`] removes it completely. If a test fails before that, the processes are stopped and the files
+//! are kept for inspection.
 
 use crate::processes::{self, Process};
-use crate::programs::{binary, checked, tool};
+use crate::programs::{binary, checked_stdout, tool};
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -10,49 +12,65 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// For a leader to be there and to be told, whoever was killed.
-const LEADER_LIMIT: Duration = Duration::from_secs(30);
+/// Timeout for a leader to be elected and reported after any fault.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An installation under test.
 #[derive(Debug)]
-pub struct World {
+pub struct Installation {
     dir: Option<TempDir>,
     binary: PathBuf,
     kubectl: PathBuf,
     block: u8,
-    /// Names of its regions; the usual ones if empty.
+    /// Names of its regions. Empty means the default regions.
     regions: Vec<String>,
 }
 
-impl World {
-    /// Brings one up, without a tenant. `block` must differ from those of all other tests.
+impl Installation {
+    /// Starts an installation without tenants. `block` must be unique among all tests.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `hanse up` fails.
     pub fn up(block: u8) -> Result<Self> {
-        Self::up_with(block, &[])
+        Self::up_with_regions(block, &[])
     }
 
-    /// The same with other regions than the usual ones.
-    pub fn up_with(block: u8, regions: &[&str]) -> Result<Self> {
-        let mut world = Self::new(block)?;
-        world.regions = regions.iter().map(|region| (*region).to_owned()).collect();
-        let took = world.go_on()?;
-        println!("up, cold: {took:.1?}");
-        Ok(world)
+    /// Starts an installation like [`Self::up`], with the given regions.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `hanse up` fails.
+    pub fn up_with_regions(block: u8, regions: &[&str]) -> Result<Self> {
+        let mut installation = Self::new(block)?;
+        installation.regions = regions.iter().map(|region| (*region).to_owned()).collect();
+        let elapsed = installation.ensure_up()?;
+        println!("up, cold: {elapsed:.1?}");
+        Ok(installation)
     }
 
-    /// The place for one, with nothing in it yet.
+    /// Prepares the directory of an installation without starting it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a binary is missing or the directory cannot be created.
     pub fn new(block: u8) -> Result<Self> {
-        Self::of(binary()?, block)
+        Self::with_binary(binary()?, block)
     }
 
-    /// The same for another program than that of this build.
-    pub fn of(binary: PathBuf, block: u8) -> Result<Self> {
+    /// Prepares an installation like [`Self::new`] that runs `binary` instead of the current build.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if kubectl is missing or the directory cannot be created.
+    pub fn with_binary(binary: PathBuf, block: u8) -> Result<Self> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
-        // Another test of this process may have done it.
+        // Another test in this process may already have installed it.
         let _first = provider.install_default().is_ok();
         let dir = tempfile::Builder::new()
             .prefix("hanse-")
             .tempdir()
-            .context("make a folder")?;
+            .context("create a directory")?;
         Ok(Self {
             dir: Some(dir),
             binary,
@@ -62,12 +80,16 @@ impl World {
         })
     }
 
-    /// From now on this is `hanse`: the servers and agents that it starts run it, too.
-    pub fn use_program(&mut self, program: PathBuf) {
+    /// Sets the `hanse` binary for later commands, and for the servers and agents that they start.
+    pub fn set_binary(&mut self, program: PathBuf) {
         self.binary = program;
     }
 
-    /// Starts `hanse up` and kills it after `delay`, wherever it is by then.
+    /// Starts `hanse up` and kills it after `delay`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot be spawned or killed.
     pub fn interrupted_up(&self, delay: Duration) -> Result<()> {
         let block = self.block.to_string();
         let mut command = self.command(&self.binary);
@@ -81,38 +103,42 @@ impl World {
         child.wait().map(|_| ()).context("wait for hanse up")
     }
 
-    /// `hanse up`, again; says how long it took.
-    pub fn go_on(&self) -> Result<Duration> {
-        let begun = Instant::now();
+    /// Runs `hanse up`, which starts whatever is not running, and returns how long it took.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command fails.
+    pub fn ensure_up(&self) -> Result<Duration> {
+        let started = Instant::now();
         let (block, regions) = (self.block.to_string(), self.regions.join(","));
         let mut args = vec!["up", "--no-tenant", "--address-block", &block];
         if !regions.is_empty() {
             args.extend(["--regions", &regions]);
         }
         self.hanse(&args)?;
-        Ok(begun.elapsed())
+        Ok(started.elapsed())
     }
 
     fn dir(&self) -> &Path {
         self.dir.as_ref().map_or(Path::new(""), TempDir::path)
     }
 
-    /// A place beside the installation.
-    pub fn folder(&self, name: &str) -> PathBuf {
+    /// Returns a scratch path next to the installation's home directory.
+    pub fn scratch_path(&self, name: &str) -> PathBuf {
         self.dir().join(name)
     }
 
-    /// Home of the installation.
+    /// Returns the installation's home directory.
     pub fn home(&self) -> PathBuf {
         self.dir().join("h")
     }
 
-    /// What clients use.
+    /// Returns the URL of the load balancer, which clients use.
     pub fn url(&self) -> String {
         format!("https://127.{}.0.1:8443", self.block)
     }
 
-    /// Its kubeconfig.
+    /// Returns the path of the kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.dir().join("kubeconfig")
     }
@@ -129,41 +155,54 @@ impl World {
         command
     }
 
-    /// Another program, to be started, for which this installation is the one.
+    /// Builds a command that runs `program` against this installation.
     pub fn program_command(&self, program: &Path) -> Command {
         self.command(program)
     }
 
-    /// Addresses of the gateways of the usual regions, in their order.
+    /// Returns the gateway addresses of the default regions, in order.
     pub fn gateways(&self) -> [String; 3] {
         [1, 2, 3].map(|region| format!("127.{}.{region}.1:8443", self.block))
     }
 
-    /// `hanse`, to be started.
+    /// Builds a `hanse` command.
     pub fn hanse_command(&self) -> Command {
         self.command(&self.binary)
     }
 
-    /// Runs `hanse`; gives its standard output.
+    /// Runs `hanse` and returns its standard output.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command fails.
     pub fn hanse(&self, args: &[&str]) -> Result<String> {
         let output = self.command(&self.binary).args(args).output().context("run hanse")?;
-        checked(&format!("hanse {}", args.join(" ")), output)
+        checked_stdout(&format!("hanse {}", args.join(" ")), output)
     }
 
-    /// `hanse kubectl` is not a thing: this is the real kubectl, in `context`.
+    /// Runs kubectl in `context` and returns its standard output.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command fails.
     pub fn kubectl(&self, context: &str, args: &[&str]) -> Result<String> {
         let output = self.kubectl_command(context, args).output().context("run kubectl")?;
-        checked(&format!("kubectl {}", args.join(" ")), output)
+        checked_stdout(&format!("kubectl {}", args.join(" ")), output)
     }
 
-    /// kubectl in `context`, to be started.
+    /// Builds a kubectl command for `context`.
     pub fn kubectl_command(&self, context: &str, args: &[&str]) -> Command {
         let mut command = self.command(&self.kubectl);
         command.args(["--context", context, "--request-timeout=5s"]).args(args);
         command
     }
 
-    /// A Kubernetes client that goes through `context`. It tries nothing twice: tests are to see what users would.
+    /// Returns a Kubernetes client for `context`. Retries are disabled, so that tests see every error that a user
+    /// would.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the kubeconfig is unusable.
     pub async fn client(&self, context: &str) -> Result<kube::Client> {
         let file = kube::config::Kubeconfig::read_from(self.kubeconfig()).context("read the kubeconfig")?;
         let options = kube::config::KubeConfigOptions {
@@ -177,62 +216,82 @@ impl World {
         kube::Client::try_from(config).context("make a client")
     }
 
-    /// Creates the tenant cluster `name` in `region` and connects to it; gives its context.
-    pub fn tenant(&self, name: &str, region: &str) -> Result<String> {
-        let begun = Instant::now();
+    /// Creates the tenant cluster `name` in `region`, connects to it, and returns its kubeconfig context.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if either command fails.
+    pub fn create_tenant(&self, name: &str, region: &str) -> Result<String> {
+        let started = Instant::now();
         self.hanse(&["create", name, "--region", region, "--simulated-nodes", "1"])?;
-        println!("tenant {name} in {region} answers after {:.1?}", begun.elapsed());
+        println!("tenant {name} in {region} is ready after {:.1?}", started.elapsed());
         self.hanse(&["connect", name])?;
         Ok(format!("hanse_{name}_default"))
     }
 
-    /// The `server`, `agent` or (with an empty region) `front-door`, which must run.
+    /// Returns the process with `role` (`server` or `agent`) in `region`, or the load balancer if `region` is empty.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process is not running.
     pub fn process(&self, role: &str, region: &str) -> Result<Process> {
         let run = if region.is_empty() {
             self.home().join("run")
         } else {
-            self.region(region).join("run")
+            self.region_dir(region).join("run")
         };
-        let process = processes::read(&run.join(format!("{role}.pid")), "start")?;
+        let process = processes::read_pid_file(&run.join(format!("{role}.pid")), "start")?;
         if process.is_alive() {
             Ok(process)
         } else {
-            bail!("{role} {region} does not run")
+            bail!("{role} {region} is not running")
         }
     }
 
-    /// Folder of a region.
-    pub fn region(&self, region: &str) -> PathBuf {
+    /// Returns the directory of a region.
+    pub fn region_dir(&self, region: &str) -> PathBuf {
         self.home().join("regions").join(region)
     }
 
-    /// Processes of tenants in `region`.
+    /// Returns the tenant processes in `region`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the agent's directory cannot be read.
     pub fn tenant_processes(&self, region: &str) -> Result<std::collections::BTreeMap<String, Process>> {
-        processes::of_tenants(&self.region(region).join("agent"))
+        processes::tenant_processes(&self.region_dir(region).join("agent"))
     }
 
-    /// Where the API servers that run find their stores: `unix://PATH`.
+    /// Returns the store sockets of the running API servers, as `unix://PATH`.
     pub fn store_sockets(&self) -> Vec<String> {
         let processes = self.all_processes();
-        let words = processes.iter().flat_map(|(_, line)| line.split_whitespace());
-        let sockets = words.filter_map(|word| word.strip_prefix("--etcd-servers="));
+        let args = processes.iter().flat_map(|(_, line)| line.split_whitespace());
+        let sockets = args.filter_map(|arg| arg.strip_prefix("--etcd-servers="));
         sockets.map(str::to_owned).collect()
     }
 
-    /// Every process of this installation, with its command line.
+    /// Returns every process of this installation, with its command line.
     pub fn all_processes(&self) -> Vec<(Process, String)> {
-        processes::holding(&self.home().display().to_string())
+        processes::find_by_cmdline(&self.home().display().to_string())
     }
 
-    /// `hanse status -o json`.
+    /// Returns the output of `hanse status -o json`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command fails or its output is not JSON.
     pub fn status(&self) -> Result<Value> {
         serde_json::from_str(&self.hanse(&["status", "-o", "json"])?).context("read the status")
     }
 
-    /// Region of the server that leads the Raft group `group`; for a moment it may be none, or one that is slow to say so.
+    /// Returns the region of the leader of Raft group `group`. Retries while no leader is reported.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no leader in time.
     pub fn leader(&self, group: u64) -> Result<String> {
         let mut found = String::new();
-        self.until("a leader", LEADER_LIMIT, || {
+        self.wait_until("a leader", LEADER_TIMEOUT, || {
             found = self.leader_now(group)?;
             Ok(())
         })?;
@@ -242,7 +301,7 @@ impl World {
     fn leader_now(&self, group: u64) -> Result<String> {
         let status = self.status()?;
         let servers = status["servers"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let leads = |server: &&Value| {
+        let is_leader = |server: &&Value| {
             let groups = server["status"]["groups"]
                 .as_array()
                 .map(Vec::as_slice)
@@ -253,33 +312,46 @@ impl World {
         };
         let leader = servers
             .iter()
-            .find(leads)
+            .find(is_leader)
             .and_then(|server| server["spec"]["region"].as_str());
         leader
             .map(str::to_owned)
             .ok_or_else(|| anyhow!("group {group} has no leader in {servers:?}"))
     }
 
-    /// Waits until `holds`, with the last reason in the failure.
-    pub fn until(&self, what: &str, limit: Duration, mut holds: impl FnMut() -> Result<()>) -> Result<Duration> {
-        let begun = Instant::now();
+    /// Polls `condition` until it succeeds, and returns how long that took.
+    ///
+    /// # Errors
+    ///
+    /// Returns the last error of `condition` once `limit` has passed.
+    pub fn wait_until(
+        &self,
+        what: &str,
+        limit: Duration,
+        mut condition: impl FnMut() -> Result<()>,
+    ) -> Result<Duration> {
+        let started = Instant::now();
         loop {
-            match holds() {
-                Ok(()) => return Ok(begun.elapsed()),
-                Err(why) if begun.elapsed() > limit => {
-                    return Err(why.context(format!("{what}: not within {limit:?}")));
+            match condition() {
+                Ok(()) => return Ok(started.elapsed()),
+                Err(error) if started.elapsed() > limit => {
+                    return Err(error.context(format!("{what}: timed out after {limit:?}")));
                 }
                 Err(_) => std::thread::sleep(Duration::from_millis(100)),
             }
         }
     }
 
-    /// Ends the test well: stops and removes everything, and makes sure that nothing is left.
+    /// Ends a successful test: stops and removes the installation.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if any process or file is left behind.
     pub fn finish(mut self) -> Result<()> {
         self.hanse(&["down", "--delete"])?;
-        let left = self.all_processes();
-        if !left.is_empty() {
-            bail!("processes outlived `down`: {left:?}");
+        let leftovers = self.all_processes();
+        if !leftovers.is_empty() {
+            bail!("processes outlived `down`: {leftovers:?}");
         }
         if self.home().exists() {
             bail!("`down --delete` left {}", self.home().display());
@@ -289,7 +361,7 @@ impl World {
     }
 }
 
-impl Drop for World {
+impl Drop for Installation {
     fn drop(&mut self) {
         let Some(dir) = self.dir.take() else { return };
         let path = dir.keep();
@@ -301,8 +373,8 @@ impl Drop for World {
         if !down.as_ref().is_ok_and(|output| output.status.success()) {
             eprintln!("`hanse down` failed: {down:?}");
         }
-        for (process, line) in processes::holding(&path.display().to_string()) {
-            eprintln!("killing what is left: {line}");
+        for (process, line) in processes::find_by_cmdline(&path.display().to_string()) {
+            eprintln!("killing a leftover process: {line}");
             if let Err(error) = process.kill() {
                 eprintln!("{error:#}");
             }

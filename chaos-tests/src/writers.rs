@@ -1,18 +1,18 @@
-//! What the clients of the tests write: config maps of a tenant, projects of the management API; and what is there of them.
+//! Write workloads: ConfigMaps in a tenant cluster and projects in the management API.
 
-use crate::load::{Load, Outcome};
+use crate::load::{WriteLoad, WriteOutcome};
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ApiResource, DynamicObject, ListParams, PostParams};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 
-/// What came of a request that makes something.
-fn outcome<T>(result: kube::Result<T>) -> Outcome {
+/// Classifies the result of a create request.
+fn outcome<T>(result: kube::Result<T>) -> WriteOutcome {
     match result {
-        Ok(_) => Outcome::Done,
-        Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Outcome::Exists,
-        Err(error) => Outcome::Failed(error.to_string()),
+        Ok(_) => WriteOutcome::Acknowledged,
+        Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => WriteOutcome::AlreadyExists,
+        Err(error) => WriteOutcome::Failed(error.to_string()),
     }
 }
 
@@ -20,8 +20,8 @@ fn config_maps(client: &Client) -> Api<ConfigMap> {
     Api::namespaced(client.clone(), "default")
 }
 
-/// Makes one config map after the other in a tenant, `prefix-0`, `prefix-1`, ...
-pub fn tenant_writes(client: &Client, prefix: &str) -> Load {
+/// Starts a workload that creates the ConfigMaps `prefix-0`, `prefix-1`, and so on in a tenant.
+pub fn tenant_writes(client: &Client, prefix: &str) -> WriteLoad {
     let api = config_maps(client);
     let write = move |name: String| {
         let api = api.clone();
@@ -32,10 +32,14 @@ pub fn tenant_writes(client: &Client, prefix: &str) -> Load {
         }
         .boxed()
     };
-    Load::start("tenant writes", prefix, Box::new(write))
+    WriteLoad::start("tenant writes", prefix, Box::new(write))
 }
 
-/// The config maps of the namespace that [`tenant_writes`] writes to.
+/// Lists the ConfigMaps in the namespace that [`tenant_writes`] writes to.
+///
+/// # Errors
+///
+/// Returns an error if the request fails.
 pub async fn config_map_names(client: &Client) -> kube::Result<Vec<String>> {
     let list = config_maps(client).list(&ListParams::default()).await?;
     Ok(list.items.iter().map(ResourceExt::name_any).collect())
@@ -52,8 +56,8 @@ fn projects(client: &Client) -> (ApiResource, Api<DynamicObject>) {
     (resource.clone(), Api::all_with(client.clone(), &resource))
 }
 
-/// Makes one project after the other, `prefix-0`, `prefix-1`, ...
-pub fn management_writes(client: &Client, prefix: &str) -> Load {
+/// Starts a workload that creates the projects `prefix-0`, `prefix-1`, and so on.
+pub fn management_writes(client: &Client, prefix: &str) -> WriteLoad {
     let (resource, api) = projects(client);
     let write = move |name: String| {
         let (api, resource) = (api.clone(), resource.clone());
@@ -63,10 +67,14 @@ pub fn management_writes(client: &Client, prefix: &str) -> Load {
         }
         .boxed()
     };
-    Load::start("management writes", prefix, Box::new(write))
+    WriteLoad::start("management writes", prefix, Box::new(write))
 }
 
-/// The projects there are.
+/// Lists the names of all projects.
+///
+/// # Errors
+///
+/// Returns an error if the request fails.
 pub async fn project_names(client: &Client) -> kube::Result<Vec<String>> {
     let (_, api) = projects(client);
     let list = api.list(&ListParams::default()).await?;

@@ -1,4 +1,5 @@
-//! The load of `cargo xtask bench api` on the real programs, small: whether it measures anything, never how fast.
+//! Smoke test of `cargo xtask bench api` with the real binaries and a small plan. It checks that results are produced,
+//! not how good they are.
 
 #![allow(missing_docs, reason = "test code")]
 
@@ -7,12 +8,12 @@ use hanse_chaos_tests::api_bench::{Plan, Programs, run};
 use hanse_chaos_tests::programs::{binary, tool};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_sides_answer_everything_that_is_measured() -> Result<()> {
+async fn both_systems_complete_every_workload() -> Result<()> {
     let plan = Plan {
         runs: 1,
         seconds: 0.5,
         clients: 4,
-        // More than a part of a list.
+        // More than one page of a paginated list.
         objects: 510,
         watchers: 20,
         ..Plan::default()
@@ -34,10 +35,10 @@ async fn both_sides_answer_everything_that_is_measured() -> Result<()> {
         "server-side apply",
         "create",
     ] {
-        let client = |line: &&hanse_chaos_tests::bench::Line| line.title == format!("{title}, 4 clients");
+        let has_title = |line: &&hanse_chaos_tests::bench::Comparison| line.title == format!("{title}, 4 clients");
         ensure!(
-            report.lines.iter().find(client).is_some(),
-            "there is no line of {title}"
+            report.lines.iter().find(has_title).is_some(),
+            "there is no row for {title}"
         );
     }
     ensure!(
@@ -45,11 +46,11 @@ async fn both_sides_answer_everything_that_is_measured() -> Result<()> {
         "lines are missing"
     );
     for line in &report.lines {
-        for side in [&line.peer, &line.hanse] {
-            let all_well = side.len() == 1 && side.iter().all(|run| run.errors == 0 && run.per_second > 0.0);
-            ensure!(all_well, "{}: {side:?}", line.title);
+        for runs in [&line.peer, &line.hanse] {
+            let succeeded = runs.len() == 1 && runs.iter().all(|run| run.errors == 0 && run.per_second > 0.0);
+            ensure!(succeeded, "{}: {runs:?}", line.title);
             ensure!(
-                side.iter().all(|run| run.memory_mib > 0),
+                runs.iter().all(|run| run.memory_mib > 0),
                 "{} has no memory",
                 line.title
             );

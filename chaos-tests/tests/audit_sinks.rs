@@ -1,5 +1,5 @@
-//! Sinks of the audit trail while everything goes wrong: the webhook refuses, loses its answers and goes away, the server that
-//! feeds it is killed meanwhile and comes back. Every event arrives, and none before its turn.
+//! Tests audit log sinks under faults. The webhook rejects requests, loses responses and goes down, and the server that
+//! feeds it is killed and restarted. Every event must arrive, in order.
 
 #![allow(missing_docs, reason = "test code")]
 #![allow(
@@ -13,7 +13,7 @@ mod receiver;
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_api::audit::import;
-use hanse_chaos_tests::World;
+use hanse_chaos_tests::Installation;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
 use receiver::{Receiver, TOKEN};
@@ -25,10 +25,10 @@ use std::path::Path;
 use std::time::Duration;
 
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
-/// For a sink to catch up, on a slow machine.
-const LIMIT: Duration = Duration::from_secs(180);
+/// Timeout for a sink to catch up on a slow machine.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A webhook with a certificate of an authority of its own, whose certificate is in `dir`.
+/// Starts a webhook with its own CA, and writes the CA certificate and the token to `dir`.
 async fn webhook(dir: &Path) -> Result<Receiver> {
     let now = SystemClock::new().wall();
     let ca = Ca::generate("tests", 1, now)?;
@@ -49,10 +49,10 @@ async fn webhook(dir: &Path) -> Result<Receiver> {
     Ok(Receiver::start(tls).await)
 }
 
-/// Gives every server the sinks, and starts them all again.
-fn configure(world: &World, dir: &Path, url: &str) -> Result<()> {
+/// Adds the sinks to every server's configuration and restarts the servers.
+fn configure(installation: &Installation, dir: &Path, url: &str) -> Result<()> {
     for region in REGIONS {
-        let (home, dir) = (world.region(region), dir.display());
+        let (home, dir) = (installation.region_dir(region), dir.display());
         let path = home.join("server.toml");
         let file = home.join("audit.log");
         let sinks = format!(
@@ -62,42 +62,46 @@ fn configure(world: &World, dir: &Path, url: &str) -> Result<()> {
         );
         let config = fs::read_to_string(&path)?;
         fs::write(&path, config + &sinks)?;
-        world.process("server", region)?.kill()?;
+        installation.process("server", region)?.kill()?;
     }
-    world.go_on().map(|_| ())
+    installation.ensure_up().map(|_| ())
 }
 
-/// Number of the last event of the trail, which holds.
-fn last(world: &World) -> Result<u64> {
-    let checked = world.hanse(&["audit", "verify", "-o", "json"])?;
+/// Verifies the audit log and returns the sequence number of its last event.
+fn last_sequence(installation: &Installation) -> Result<u64> {
+    let checked = installation.hanse(&["audit", "verify", "-o", "json"])?;
     let checked: Value = serde_json::from_str(&checked)?;
     checked["last"]
         .as_u64()
         .with_context(|| format!("no number in {checked}"))
 }
 
-fn users(world: &World, prefix: &str) -> Result<()> {
-    (0..3).try_for_each(|n| world.hanse(&["user", "create", &format!("{prefix}{n}")]).map(|_| ()))
+fn create_users(installation: &Installation, prefix: &str) -> Result<()> {
+    (0..3).try_for_each(|n| {
+        installation
+            .hanse(&["user", "create", &format!("{prefix}{n}")])
+            .map(|_| ())
+    })
 }
 
-/// Waits until the webhook has the whole trail.
-fn caught_up(world: &World, receiver: &Receiver, when: &str) -> Result<()> {
-    let took = world.until(when, LIMIT, || {
-        let end = last(world)?;
+/// Waits until the webhook has received the whole audit log.
+fn wait_caught_up(installation: &Installation, receiver: &Receiver, when: &str) -> Result<()> {
+    let elapsed = installation.wait_until(when, CATCH_UP_TIMEOUT, || {
+        let end = last_sequence(installation)?;
         let got = receiver.state().in_order().map_err(anyhow::Error::msg)?;
         ensure!(got == end, "the webhook has {got} of {end}");
         Ok(())
     })?;
-    println!("{when}: the webhook has everything after {took:.1?}");
+    println!("{when}: the webhook has everything after {elapsed:.1?}");
     Ok(())
 }
 
-/// The files of all servers together hold the whole trail, each in order.
-fn files_hold_it(world: &World) -> Result<()> {
+/// Checks that the servers' files together contain the whole audit log.
+fn check_files_complete(installation: &Installation) -> Result<()> {
     let mut all = BTreeSet::new();
     for region in REGIONS {
-        let Ok(text) = fs::read_to_string(world.region(region).join("audit.log")) else {
-            // It never led.
+        let Ok(text) = fs::read_to_string(installation.region_dir(region).join("audit.log")) else {
+            // This server was never the leader.
             continue;
         };
         for line in text.lines() {
@@ -105,17 +109,17 @@ fn files_hold_it(world: &World) -> Result<()> {
             all.insert(event.with_context(|| format!("{region}: {line}"))?.0.sequence);
         }
     }
-    let (end, whole) = (last(world)?, all.len() as u64);
+    let (end, total) = (last_sequence(installation)?, all.len() as u64);
     ensure!(
-        whole == end && all.last() == Some(&end),
-        "the files hold {whole} of {end}: {all:?}"
+        total == end && all.last() == Some(&end),
+        "the files contain {total} of {end} events: {all:?}"
     );
     Ok(())
 }
 
-fn no_token_in_logs(world: &World) -> Result<()> {
+fn check_no_token_in_logs(installation: &Installation) -> Result<()> {
     for region in REGIONS {
-        for entry in fs::read_dir(world.region(region).join("log"))? {
+        for entry in fs::read_dir(installation.region_dir(region).join("log"))? {
             let path = entry?.path();
             let text = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
             ensure!(!text.contains(TOKEN), "the token is in {}", path.display());
@@ -125,32 +129,32 @@ fn no_token_in_logs(world: &World) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn every_event_arrives_in_order_whoever_fails() -> Result<()> {
+async fn every_event_arrives_in_order_despite_webhook_and_server_failures() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let world = World::up(41)?;
+    let installation = Installation::up(41)?;
     let mut receiver = webhook(dir.path()).await?;
-    (receiver.state().refuse, receiver.state().swallow) = (2, 1);
-    configure(&world, dir.path(), &receiver.url())?;
-    users(&world, "refused")?;
-    caught_up(&world, &receiver, "after refusals")?;
+    (receiver.state().reject, receiver.state().drop_ack) = (2, 1);
+    configure(&installation, dir.path(), &receiver.url())?;
+    create_users(&installation, "refused")?;
+    wait_caught_up(&installation, &receiver, "after refusals")?;
     receiver.stop().await;
-    users(&world, "away")?;
-    let leader = world.leader(0)?;
-    world.process("server", &leader)?.kill()?;
-    users(&world, "headless")?;
-    receiver.start_again().await;
-    receiver.state().swallow = 1;
-    users(&world, "back")?;
-    caught_up(&world, &receiver, "without its server, and after it went away")?;
-    let leader = world.leader(0)?;
-    world.go_on()?;
-    users(&world, "third")?;
-    world.process("server", &leader)?.kill()?;
-    world.go_on()?;
-    users(&world, "fourth")?;
-    caught_up(&world, &receiver, "after another server died")?;
-    world.until("files", LIMIT, || files_hold_it(&world))?;
-    no_token_in_logs(&world)?;
+    create_users(&installation, "away")?;
+    let leader = installation.leader(0)?;
+    installation.process("server", &leader)?.kill()?;
+    create_users(&installation, "headless")?;
+    receiver.restart().await;
+    receiver.state().drop_ack = 1;
+    create_users(&installation, "back")?;
+    wait_caught_up(&installation, &receiver, "without its server, and after it went away")?;
+    let leader = installation.leader(0)?;
+    installation.ensure_up()?;
+    create_users(&installation, "third")?;
+    installation.process("server", &leader)?.kill()?;
+    installation.ensure_up()?;
+    create_users(&installation, "fourth")?;
+    wait_caught_up(&installation, &receiver, "after another server died")?;
+    installation.wait_until("files", CATCH_UP_TIMEOUT, || check_files_complete(&installation))?;
+    check_no_token_in_logs(&installation)?;
     drop(receiver);
-    world.finish()
+    installation.finish()
 }

@@ -1,11 +1,11 @@
-//! A backup that is taken while clients write, and the loss of everything: the system that is restored from it holds what was
-//! acknowledged before the backup began, tenants included, and damaged files make no system at all.
+//! Takes a backup while clients write, and then destroys all servers. The restored installation must contain every
+//! write that was acknowledged before the backup began, including tenant data. Corrupt backup files must be rejected.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::World;
-use hanse_chaos_tests::load::none_missing;
+use hanse_chaos_tests::Installation;
+use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use serde_json::Value;
 use std::fs;
@@ -17,64 +17,70 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
-/// Acknowledgements before the backup begins, and again before the system is lost.
-const SOME: usize = 20;
-/// For tenants to be back after a restore, on a slow machine.
-const LIMIT: Duration = Duration::from_secs(180);
+/// Number of acknowledgements to wait for in each phase.
+const ACKS_PER_PHASE: usize = 20;
+/// Timeout for tenants to recover after a restore on a slow machine.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Paths of a test as arguments.
-fn text(path: &Path) -> &str {
+/// Converts a path to a command-line argument.
+fn path_arg(path: &Path) -> &str {
     path.to_str().unwrap_or_default()
 }
 
-struct Files {
+struct BackupFiles {
     plain: PathBuf,
     sealed: PathBuf,
-    phrase: PathBuf,
+    passphrase: PathBuf,
 }
 
-impl Files {
+impl BackupFiles {
     fn in_dir(dir: &Path) -> Result<Self> {
-        let phrase = dir.join("phrase");
-        fs::write(&phrase, "correct horse battery staple\n")?;
-        fs::set_permissions(&phrase, fs::Permissions::from_mode(0o600))?;
+        let passphrase = dir.join("phrase");
+        fs::write(&passphrase, "correct horse battery staple\n")?;
+        fs::set_permissions(&passphrase, fs::Permissions::from_mode(0o600))?;
         Ok(Self {
             plain: dir.join("plain.backup"),
             sealed: dir.join("sealed.backup"),
-            phrase,
+            passphrase,
         })
     }
 }
 
-fn hanse_json(world: &World, args: &[&str]) -> Result<Value> {
-    let output = world.hanse(&[args, &["-o", "json"]].concat())?;
+fn hanse_json(installation: &Installation, args: &[&str]) -> Result<Value> {
+    let output = installation.hanse(&[args, &["-o", "json"]].concat())?;
     serde_json::from_str(&output).with_context(|| format!("read {output:?}"))
 }
 
-/// What `hanse restore` says when it must refuse; nothing may be left in the data directory.
-fn refused(world: &World, file: &Path, phrase: Option<&Path>, says: &str) -> Result<()> {
-    let config = world.region("eu").join("server.toml");
-    let mut args = vec!["restore", text(file), "--config", text(&config)];
-    if let Some(phrase) = phrase {
-        args.extend(["--passphrase-file", text(phrase)]);
+/// Checks that `hanse restore` fails with `expected` and leaves nothing in the data directory.
+fn check_restore_rejected(
+    installation: &Installation,
+    file: &Path,
+    passphrase: Option<&Path>,
+    expected: &str,
+) -> Result<()> {
+    let config = installation.region_dir("eu").join("server.toml");
+    let mut args = vec!["restore", path_arg(file), "--config", path_arg(&config)];
+    if let Some(passphrase) = passphrase {
+        args.extend(["--passphrase-file", path_arg(passphrase)]);
     }
-    let fault = match world.hanse(&args) {
-        Ok(said) => bail!("{} was restored: {said}", file.display()),
-        Err(fault) => format!("{fault:#}"),
+    let error = match installation.hanse(&args) {
+        Ok(message) => bail!("{} was restored: {message}", file.display()),
+        Err(error) => format!("{error:#}"),
     };
-    ensure!(fault.contains(says), "{says:?} is not in {fault:?}");
-    let left: Vec<_> = fs::read_dir(world.region("eu").join("server"))?.collect::<std::io::Result<_>>()?;
-    let left: Vec<_> = left
+    ensure!(error.contains(expected), "{expected:?} is not in {error:?}");
+    let leftovers: Vec<_> =
+        fs::read_dir(installation.region_dir("eu").join("server"))?.collect::<std::io::Result<_>>()?;
+    let leftovers: Vec<_> = leftovers
         .iter()
         .map(|e| e.file_name())
         .filter(|name| name != "lock")
         .collect();
-    ensure!(left.is_empty(), "the refused restore left {left:?}");
+    ensure!(leftovers.is_empty(), "the refused restore left {leftovers:?}");
     Ok(())
 }
 
-/// A copy of `file` in which `change` was done.
-fn changed(file: &Path, name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result<PathBuf> {
+/// Writes a copy of `file` with `change` applied.
+fn modified_copy(file: &Path, name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result<PathBuf> {
     let mut bytes = fs::read(file)?;
     change(&mut bytes);
     let path = file.with_file_name(name);
@@ -82,71 +88,92 @@ fn changed(file: &Path, name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result
     Ok(path)
 }
 
-fn damaged_files_make_no_system(world: &World, files: &Files) -> Result<()> {
+fn check_corrupt_backups_rejected(installation: &Installation, files: &BackupFiles) -> Result<()> {
     let flip = |bytes: &mut Vec<u8>| {
         let middle = bytes.len() / 2;
         bytes[middle] ^= 4;
     };
     let cut = |bytes: &mut Vec<u8>| bytes.truncate(bytes.len() * 2 / 3);
-    refused(world, &changed(&files.plain, "flipped", flip)?, None, "damaged")?;
-    refused(world, &changed(&files.plain, "cut", cut)?, None, "cut short")?;
-    let phrase = Some(files.phrase.as_path());
-    refused(
-        world,
-        &changed(&files.sealed, "flipped-sealed", flip)?,
-        phrase,
+    check_restore_rejected(
+        installation,
+        &modified_copy(&files.plain, "flipped", flip)?,
+        None,
         "damaged",
     )?;
-    refused(world, &changed(&files.sealed, "cut-sealed", cut)?, phrase, "cut short")?;
-    let wrong = files.phrase.with_file_name("wrong");
+    check_restore_rejected(
+        installation,
+        &modified_copy(&files.plain, "cut", cut)?,
+        None,
+        "truncated",
+    )?;
+    let passphrase = Some(files.passphrase.as_path());
+    check_restore_rejected(
+        installation,
+        &modified_copy(&files.sealed, "flipped-sealed", flip)?,
+        passphrase,
+        "damaged",
+    )?;
+    check_restore_rejected(
+        installation,
+        &modified_copy(&files.sealed, "cut-sealed", cut)?,
+        passphrase,
+        "cut short",
+    )?;
+    let wrong = files.passphrase.with_file_name("wrong");
     fs::write(&wrong, "another horse altogether\n")?;
     fs::set_permissions(&wrong, fs::Permissions::from_mode(0o600))?;
-    refused(world, &files.sealed, Some(&wrong), "passphrase is not the one")
+    check_restore_rejected(installation, &files.sealed, Some(&wrong), "passphrase is not the one")
 }
 
-/// Loses all servers with their data, while agents and tenants go on, and restores the backup on each.
-fn lose_and_restore(world: &World, files: &Files, expected: &Value) -> Result<()> {
+/// Destroys all servers and their data while agents and tenants keep running, and restores the backup on each server.
+fn lose_and_restore(installation: &Installation, files: &BackupFiles, expected: &Value) -> Result<()> {
     for region in REGIONS {
-        world.process("server", region)?.kill()?;
-        fs::remove_dir_all(world.region(region).join("server"))?;
-        fs::create_dir(world.region(region).join("server"))?;
+        installation.process("server", region)?.kill()?;
+        fs::remove_dir_all(installation.region_dir(region).join("server"))?;
+        fs::create_dir(installation.region_dir(region).join("server"))?;
     }
-    damaged_files_make_no_system(world, files)?;
+    check_corrupt_backups_rejected(installation, files)?;
     for region in REGIONS {
-        let config = world.region(region).join("server.toml");
-        let args = ["restore", text(&files.sealed), "--config", text(&config)];
-        let phrase = ["--passphrase-file", text(&files.phrase)];
-        let restored = hanse_json(world, &[args.as_slice(), &phrase].concat())?;
+        let config = installation.region_dir(region).join("server.toml");
+        let args = ["restore", path_arg(&files.sealed), "--config", path_arg(&config)];
+        let passphrase = ["--passphrase-file", path_arg(&files.passphrase)];
+        let restored = hanse_json(installation, &[args.as_slice(), &passphrase].concat())?;
         ensure!(restored["hash"] == expected["hash"], "{restored} is not {expected}");
     }
-    let config = world.region("eu").join("server.toml");
-    let again = world.hanse(&["restore", text(&files.plain), "--config", text(&config)]);
-    let fault = again.err().context("a full directory was filled again")?;
-    ensure!(format!("{fault:#}").contains("holds data"), "{fault:#}");
-    world.go_on().map(|_| ())
+    let config = installation.region_dir("eu").join("server.toml");
+    let again = installation.hanse(&["restore", path_arg(&files.plain), "--config", path_arg(&config)]);
+    let error = again.err().context("a restore overwrote a non-empty data directory")?;
+    ensure!(format!("{error:#}").contains("holds data"), "{error:#}");
+    installation.ensure_up().map(|_| ())
 }
 
-/// A backup of one tenant names it; a tenant that is not there, or a folder that is not, is told with the remedy.
-fn one_tenant(world: &World, dir: &Path) -> Result<()> {
-    let part = hanse_json(world, &["backup", text(&dir.join("work")), "--tenant", "work"])?;
+/// Checks that a tenant backup contains only that tenant, and that errors for a missing tenant or directory include the
+/// remedy.
+fn check_tenant_backup(installation: &Installation, dir: &Path) -> Result<()> {
+    let part = hanse_json(
+        installation,
+        &["backup", path_arg(&dir.join("work")), "--tenant", "work"],
+    )?;
     let spaces = part["spaces"].as_array().context("spaces")?;
     ensure!(spaces.len() == 1 && spaces[0]["tenant"] == "default/work", "{part}");
     let refusals = [
-        (dir.join("none"), "nope", "there are: work"),
-        (dir.join("no/such/folder"), "work", "make the folder first"),
+        (dir.join("none"), "nope", "the tenant clusters are: work"),
+        (dir.join("no/such/folder"), "work", "create the directory first"),
     ];
-    for (file, tenant, says) in refusals {
-        let fault = world.hanse(&["backup", text(&file), "--tenant", tenant]).err();
-        let fault = format!("{:#}", fault.context("it was taken")?);
-        ensure!(fault.contains(says), "{says:?} is not in {fault:?}");
+    for (file, tenant, expected) in refusals {
+        let error = installation
+            .hanse(&["backup", path_arg(&file), "--tenant", tenant])
+            .err();
+        let error = format!("{:#}", error.context("the backup succeeded")?);
+        ensure!(error.contains(expected), "{expected:?} is not in {error:?}");
     }
     Ok(())
 }
 
-/// A user who is no administrator gets no backup, and no file.
-fn only_administrators(world: &World, dir: &Path) -> Result<()> {
-    world.hanse(&["user", "create", "ann"])?;
-    world.hanse(&[
+/// Checks that a non-administrator cannot take a backup and is left with no file.
+fn check_admin_only(installation: &Installation, dir: &Path) -> Result<()> {
+    installation.hanse(&["user", "create", "ann"])?;
+    installation.hanse(&[
         "members",
         "add",
         "--user",
@@ -156,100 +183,110 @@ fn only_administrators(world: &World, dir: &Path) -> Result<()> {
         "--project",
         "default",
     ])?;
-    let made = hanse_json(world, &["key", "create", "laptop", "--user", "ann"])?;
-    let key = made.pointer("/spec/key").and_then(Value::as_str).context("a key")?;
+    let created = hanse_json(installation, &["key", "create", "laptop", "--user", "ann"])?;
+    let key = created.pointer("/spec/key").and_then(Value::as_str).context("a key")?;
     let file = dir.join("ann.backup");
     let key_file = dir.join("ann.key");
     fs::write(&key_file, key)?;
-    let mut command = world.hanse_command();
+    let mut command = installation.hanse_command();
     command.env("HANSE_CONFIG", dir.join("ann-login.toml"));
-    let ca = world.home().join("pki/ca.pem");
-    let url = world.url();
+    let ca = installation.home().join("pki/ca.pem");
+    let url = installation.url();
     let args = [
         "login",
         &url,
         "--ca-file",
-        text(&ca),
+        path_arg(&ca),
         "--access-key-file",
-        text(&key_file),
+        path_arg(&key_file),
     ];
     ensure!(command.args(args).output()?.status.success(), "ann cannot log in");
-    let mut command = world.hanse_command();
+    let mut command = installation.hanse_command();
     command.env("HANSE_CONFIG", dir.join("ann-login.toml"));
-    let output = command.args(["backup", text(&file)]).output()?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let output = command.args(["backup", path_arg(&file)]).output()?;
+    let message = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(
-        output.status.code() == Some(4) && said.contains("cannot get path"),
-        "{said}"
+        output.status.code() == Some(4) && message.contains("cannot get path"),
+        "{message}"
     );
-    let left = fs::read_dir(dir)?
+    let leftovers = fs::read_dir(dir)?
         .flatten()
         .filter(|e| e.file_name().to_string_lossy().contains("ann.backup"));
-    ensure!(left.count() == 0, "a refused backup left a file");
+    ensure!(leftovers.count() == 0, "a refused backup left a file");
     Ok(())
 }
 
-/// Config maps as the tenant's API has them once it holds those of `wanted` and not `unwanted`: its API server lived through
-/// the loss and must not go on with what it remembers.
-async fn list_restored(world: &World, context: &str, wanted: &str, unwanted: &str) -> Result<Vec<String>> {
-    let client = world.client(context).await?;
-    let begun = Instant::now();
+/// Lists the tenant's ConfigMaps once they include `wanted` and exclude `unwanted`. The API server survived the loss
+/// and must not keep serving its cached state.
+async fn list_restored(
+    installation: &Installation,
+    context: &str,
+    wanted: &str,
+    unwanted: &str,
+) -> Result<Vec<String>> {
+    let client = installation.client(context).await?;
+    let started = Instant::now();
     loop {
-        let why = match config_map_names(&client).await {
+        let reason = match config_map_names(&client).await {
             Ok(names) => {
                 let has = |name: &str| names.iter().any(|n| n == name);
                 if has(wanted) && !has(unwanted) {
-                    println!("the tenant shows the restored state after {:.1?}", begun.elapsed());
+                    println!("the tenant shows the restored state after {:.1?}", started.elapsed());
                     return Ok(names);
                 }
                 format!("{wanted}: {}, {unwanted}: {}", has(wanted), has(unwanted))
             }
             Err(error) => error.to_string(),
         };
-        ensure!(begun.elapsed() < LIMIT, "the tenant is not what was restored: {why}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-}
-
-/// The audit trail holds, and goes on from a place that was known; answers the new one.
-async fn audit_holds(world: &World, known: Option<&str>) -> Result<String> {
-    let mut args = vec!["audit", "verify"];
-    args.extend(known.iter().flat_map(|known| ["--known", known]));
-    let checked = hanse_json(world, &args)?;
-    let (last, hash) = (checked["last"].as_u64(), checked["hash"].as_str());
-    let place = format!("{}:{}", last.context("a number")?, hash.context("a hash")?);
-    ensure!(last > Some(0), "nothing was audited: {checked}");
-    let begun = Instant::now();
-    loop {
-        // Denials come after their answer.
-        let denied = hanse_json(world, &["audit", "list", "--user", "ann", "--denied"])?;
-        if denied.to_string().contains("/backup") {
-            return Ok(place);
-        }
         ensure!(
-            begun.elapsed() < LIMIT,
-            "ann's denied backup is not in the trail: {denied}"
+            started.elapsed() < RECOVERY_TIMEOUT,
+            "the tenant is not what was restored: {reason}"
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-/// What was exported verifies without the system, and does not any more when a letter of it was changed.
-fn exported_events_are_checked(world: &World, dir: &Path) -> Result<()> {
+/// Verifies the audit log, starting from the checkpoint `known` if it is given. Returns the new checkpoint.
+async fn verify_audit_log(installation: &Installation, known: Option<&str>) -> Result<String> {
+    let mut args = vec!["audit", "verify"];
+    args.extend(known.iter().flat_map(|known| ["--known", known]));
+    let checked = hanse_json(installation, &args)?;
+    let (last, hash) = (checked["last"].as_u64(), checked["hash"].as_str());
+    let checkpoint = format!("{}:{}", last.context("a number")?, hash.context("a hash")?);
+    ensure!(last > Some(0), "nothing was audited: {checked}");
+    let started = Instant::now();
+    loop {
+        // Denials are recorded after the response is sent.
+        let denied = hanse_json(installation, &["audit", "list", "--user", "ann", "--denied"])?;
+        if denied.to_string().contains("/backup") {
+            return Ok(checkpoint);
+        }
+        ensure!(
+            started.elapsed() < RECOVERY_TIMEOUT,
+            "ann's denied backup is not in the audit log: {denied}"
+        );
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// Checks that an export verifies offline, and fails to verify after it is modified.
+fn check_audit_export(installation: &Installation, dir: &Path) -> Result<()> {
     let file = dir.join("trail.jsonl");
-    world.hanse(&["audit", "export", text(&file)])?;
-    let checked = hanse_json(world, &["audit", "verify", "--file", text(&file)])?;
+    installation.hanse(&["audit", "export", path_arg(&file)])?;
+    let checked = hanse_json(installation, &["audit", "verify", "--file", path_arg(&file)])?;
     ensure!(checked["holds"] == true, "{checked}");
     let forged = fs::read_to_string(&file)?.replacen("\"create\"", "\"delete\"", 1);
     fs::write(&file, forged)?;
-    let fault = world.hanse(&["audit", "verify", "--file", text(&file)]).err();
-    let fault = format!("{:#}", fault.context("a forged export verifies")?);
-    ensure!(fault.contains("does not hold"), "{fault}");
+    let error = installation
+        .hanse(&["audit", "verify", "--file", path_arg(&file)])
+        .err();
+    let error = format!("{:#}", error.context("a forged export verifies")?);
+    ensure!(error.contains("audit log verification failed"), "{error}");
     Ok(())
 }
 
-/// `audit follow` shows what happens after it began.
-fn events_are_followed(world: &World) -> Result<()> {
+/// Checks that `audit follow` shows events that occur after it starts.
+fn check_audit_follow(installation: &Installation) -> Result<()> {
     let args = [
         "audit",
         "follow",
@@ -260,7 +297,7 @@ fn events_are_followed(world: &World) -> Result<()> {
         "-o",
         "json",
     ];
-    let mut follow = world.hanse_command().args(args).stdout(Stdio::piped()).spawn()?;
+    let mut follow = installation.hanse_command().args(args).stdout(Stdio::piped()).spawn()?;
     let (sender, seen) = std::sync::mpsc::channel();
     let out = follow.stdout.take().context("its output")?;
     let reader = std::thread::spawn(move || {
@@ -268,20 +305,20 @@ fn events_are_followed(world: &World) -> Result<()> {
         let read = BufReader::new(out).read_line(&mut line).map(|_| line);
         sender.send(read).is_ok()
     });
-    let begun = Instant::now();
-    let mut made = 0;
+    let started = Instant::now();
+    let mut created = 0;
     let line = loop {
-        world.hanse(&["user", "create", &format!("u{made}")])?;
-        made += 1;
+        installation.hanse(&["user", "create", &format!("u{created}")])?;
+        created += 1;
         match seen.recv_timeout(Duration::from_millis(500)) {
             Ok(line) => break line?,
-            Err(_) if begun.elapsed() < LIMIT => {}
-            Err(error) => bail!("{made} users were made and `audit follow` showed none: {error}"),
+            Err(_) if started.elapsed() < RECOVERY_TIMEOUT => {}
+            Err(error) => bail!("{created} users were made and `audit follow` showed none: {error}"),
         }
     };
     follow.kill()?;
     follow.wait()?;
-    ensure!(reader.join().is_ok(), "the reader fell over");
+    ensure!(reader.join().is_ok(), "the reader thread panicked");
     let event: Value = serde_json::from_str(&line).with_context(|| format!("read {line:?}"))?;
     let name = event.pointer("/status/objectRef/name").and_then(Value::as_str);
     ensure!(name.is_some_and(|name| name.starts_with('u')), "{event}");
@@ -289,42 +326,49 @@ fn events_are_followed(world: &World) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_system_comes_back_from_a_backup_taken_under_load() -> Result<()> {
-    let world = Arc::new(World::up(32)?);
-    let context = world.tenant("work", "us")?;
+async fn lost_installation_is_restored_from_a_backup_taken_under_load() -> Result<()> {
+    let installation = Arc::new(Installation::up(32)?);
+    let context = installation.create_tenant("work", "us")?;
     let dir = tempfile::tempdir()?;
-    let files = Files::in_dir(dir.path())?;
-    only_administrators(&world, dir.path())?;
-    let known = audit_holds(&world, None).await?;
-    let mut writes = tenant_writes(&world.client(&context).await?, "w");
-    writes.more(SOME).await?;
+    let files = BackupFiles::in_dir(dir.path())?;
+    check_admin_only(&installation, dir.path())?;
+    let known = verify_audit_log(&installation, None).await?;
+    let mut writes = tenant_writes(&installation.client(&context).await?, "w");
+    writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let before = writes.acknowledged();
-    let place = Arc::clone(&world);
-    let (sealed, phrase) = (files.sealed.clone(), files.phrase.clone());
-    let taken = tokio::task::spawn_blocking(move || {
-        hanse_json(&place, &["backup", text(&sealed), "--passphrase-file", text(&phrase)])
+    let shared = Arc::clone(&installation);
+    let (sealed, passphrase) = (files.sealed.clone(), files.passphrase.clone());
+    let backup = tokio::task::spawn_blocking(move || {
+        hanse_json(
+            &shared,
+            &["backup", path_arg(&sealed), "--passphrase-file", path_arg(&passphrase)],
+        )
     });
-    let taken = taken.await??;
-    writes.more(SOME).await?;
+    let backup = backup.await??;
+    writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let all = writes.stop().await?;
-    world.hanse(&["backup", text(&files.plain)])?;
-    let again = world.hanse(&["backup", text(&files.plain)]);
-    ensure!(again.is_err(), "a backup took the place of another");
-    one_tenant(&world, dir.path())?;
-    lose_and_restore(&world, &files, &taken)?;
+    installation.hanse(&["backup", path_arg(&files.plain)])?;
+    let again = installation.hanse(&["backup", path_arg(&files.plain)]);
+    ensure!(again.is_err(), "a backup overwrote an existing file");
+    check_tenant_backup(&installation, dir.path())?;
+    lose_and_restore(&installation, &files, &backup)?;
     let (first, last) = (before.first().context("a write")?, all.last().context("a write")?);
-    let found = list_restored(&world, &context, first, last).await?;
-    none_missing("writes acknowledged before the backup", &before, &found)?;
-    audit_holds(&world, Some(&known)).await?;
-    world.hanse(&["user", "create", "bert"])?;
+    let found = list_restored(&installation, &context, first, last).await?;
+    check_no_lost_writes("writes acknowledged before the backup", &before, &found)?;
+    verify_audit_log(&installation, Some(&known)).await?;
+    installation.hanse(&["user", "create", "bert"])?;
     ensure!(
-        audit_holds(&world, Some(&known)).await? != known,
-        "the restored trail did not grow"
+        verify_audit_log(&installation, Some(&known)).await? != known,
+        "the restored audit log did not grow"
     );
-    exported_events_are_checked(&world, dir.path())?;
-    events_are_followed(&world)?;
-    let mut more = tenant_writes(&world.client(&context).await?, "after");
-    more.more(SOME).await.context("the restored system takes writes")?;
+    check_audit_export(&installation, dir.path())?;
+    check_audit_follow(&installation)?;
+    let mut more = tenant_writes(&installation.client(&context).await?, "after");
+    more.wait_for_acks(ACKS_PER_PHASE)
+        .await
+        .context("the restored system takes writes")?;
     more.stop().await?;
-    Arc::into_inner(world).context("the world is still in use")?.finish()
+    Arc::into_inner(installation)
+        .context("the installation is still in use")?
+        .finish()
 }

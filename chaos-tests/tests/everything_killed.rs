@@ -1,18 +1,18 @@
-//! `kill -9` of every process at once, then `up`: everything is back with all data.
+//! Kills every process at once with `kill -9`. `hanse up` must then bring everything back with all data.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Result, ensure};
-use hanse_chaos_tests::World;
+use hanse_chaos_tests::Installation;
 use std::time::{Duration, Instant};
 
 #[test]
-fn up_after_the_death_of_everything_brings_all_data_back() -> Result<()> {
-    let world = World::up(22)?;
-    let context = world.tenant("work", "us")?;
-    world.hanse(&["connect", "--management", "--no-switch"])?;
+fn up_restores_all_data_after_every_process_is_killed() -> Result<()> {
+    let installation = Installation::up(22)?;
+    let context = installation.create_tenant("work", "us")?;
+    installation.hanse(&["connect", "--management", "--no-switch"])?;
     for n in 0..10 {
-        world.kubectl(
+        installation.kubectl(
             &context,
             &[
                 "create",
@@ -22,31 +22,35 @@ fn up_after_the_death_of_everything_brings_all_data_back() -> Result<()> {
             ],
         )?;
     }
-    world.kubectl("hanse_management", &["annotate", "projects", "default", "test=kept"])?;
-    let all = world.all_processes();
+    installation.kubectl("hanse_management", &["annotate", "projects", "default", "test=kept"])?;
+    let all = installation.all_processes();
     ensure!(
         all.len() >= 10,
-        "three servers, three agents, a front door and a tenant's processes: {all:?}"
+        "expected three servers, three agents, a load balancer and a tenant's processes: {all:?}"
     );
     for (process, _) in &all {
-        // The tenant's processes may notice each other's end.
+        // A tenant process may already have exited because another one was killed.
         if process.is_alive() {
             process.kill()?;
         }
     }
-    ensure!(world.all_processes().is_empty(), "left: {:?}", world.all_processes());
-    let refused = world.hanse(&["list"]).unwrap_err().to_string();
     ensure!(
-        refused.contains("connection refused") && refused.contains("hanse up"),
-        "{refused}"
+        installation.all_processes().is_empty(),
+        "left: {:?}",
+        installation.all_processes()
     );
-    let took = world.go_on()?;
-    println!("up after the death of everything: {took:.1?}");
-    let values = world.kubectl(&context, &["get", "configmaps", "-o", "name"])?;
+    let error = installation.hanse(&["list"]).unwrap_err().to_string();
+    ensure!(
+        error.contains("connection refused") && error.contains("hanse up"),
+        "{error}"
+    );
+    let elapsed = installation.ensure_up()?;
+    println!("up after the death of everything: {elapsed:.1?}");
+    let values = installation.kubectl(&context, &["get", "configmaps", "-o", "name"])?;
     for n in 0..10 {
         ensure!(values.contains(&format!("configmap/kept-{n}\n")), "{values}");
     }
-    let project = world.kubectl(
+    let project = installation.kubectl(
         "hanse_management",
         &[
             "get",
@@ -57,32 +61,34 @@ fn up_after_the_death_of_everything_brings_all_data_back() -> Result<()> {
         ],
     )?;
     ensure!(project == "kept", "{project}");
-    world.kubectl(&context, &["create", "configmap", "new"])?;
-    world.finish()
+    installation.kubectl(&context, &["create", "configmap", "new"])?;
+    installation.finish()
 }
 
 #[test]
-fn up_twice_down_and_up_again() -> Result<()> {
-    let world = World::up(24)?;
-    let before = world.all_processes();
-    let again = world.go_on()?;
+fn up_is_idempotent_and_data_survives_down() -> Result<()> {
+    let installation = Installation::up(24)?;
+    let before = installation.all_processes();
+    let again = installation.ensure_up()?;
     println!("up when all runs already: {again:.1?}");
-    let mut same = world.all_processes();
-    same.retain(|(process, _)| !before.iter().any(|(p, _)| p == process));
-    ensure!(same.is_empty(), "the second up started something: {same:?}");
-    let context = world.tenant("work", "eu")?;
-    world.kubectl(&context, &["create", "configmap", "kept"])?;
-    let begun = Instant::now();
-    world.hanse(&["down"])?;
-    println!("down: {:.1?}", begun.elapsed());
+    let mut started = installation.all_processes();
+    started.retain(|(process, _)| !before.iter().any(|(p, _)| p == process));
+    ensure!(started.is_empty(), "the second up started something: {started:?}");
+    let context = installation.create_tenant("work", "eu")?;
+    installation.kubectl(&context, &["create", "configmap", "kept"])?;
+    let started = Instant::now();
+    installation.hanse(&["down"])?;
+    println!("down: {:.1?}", started.elapsed());
     ensure!(
-        world.all_processes().is_empty(),
+        installation.all_processes().is_empty(),
         "down left: {:?}",
-        world.all_processes()
+        installation.all_processes()
     );
-    println!("up, warm: {:.1?}", world.go_on()?);
-    world.until("the tenant's data", Duration::from_secs(30), || {
-        world.kubectl(&context, &["get", "configmap", "kept"]).map(|_| ())
+    println!("up, warm: {:.1?}", installation.ensure_up()?);
+    installation.wait_until("the tenant's data", Duration::from_secs(30), || {
+        installation
+            .kubectl(&context, &["get", "configmap", "kept"])
+            .map(|_| ())
     })?;
-    world.finish()
+    installation.finish()
 }

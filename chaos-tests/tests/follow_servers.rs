@@ -1,13 +1,14 @@
-//! Agents and the front door follow who the servers are: an installation goes from one server to three and on to one of the new ones while
-//! a tenant is written to, and its agent and front door find their way after a restart, when nothing is left of what their configurations
-//! name.
+//! Tests that agents and the load balancer follow membership changes.
+//!
+//! Under tenant writes, an installation grows from one server to three and then shrinks to one of the new servers. The
+//! agent and the load balancer must reconnect after a restart, although none of their configured servers is left.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::World;
-use hanse_chaos_tests::load::none_missing;
-use hanse_chaos_tests::newcomer::{Newcomer, servers, take_in, text, until_voters};
+use hanse_chaos_tests::Installation;
+use hanse_chaos_tests::load::check_no_lost_writes;
+use hanse_chaos_tests::newcomer::{JoiningServer, join_under_load, path_arg, servers, wait_for_voters};
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use std::fs::File;
 use std::path::Path;
@@ -15,31 +16,33 @@ use std::process::Child;
 use std::time::Duration;
 
 const BLOCK: u8 = 61;
-const SOME: usize = 20;
-const LIMIT: Duration = Duration::from_secs(60);
+const ACKS_PER_PHASE: usize = 20;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A process of the installation that the test has started itself.
-struct Own(Child);
+/// A process of the installation that the test started itself. It is killed on drop.
+struct ChildGuard(Child);
 
-impl Own {
-    fn start(world: &World, role: &str, config: &Path) -> Result<Self> {
-        let log = File::create(world.folder(&format!("{role}.log")))?;
-        let mut command = world.hanse_command();
-        command.args([role, "--config", text(config)]).stdout(log.try_clone()?);
+impl ChildGuard {
+    fn start(installation: &Installation, role: &str, config: &Path) -> Result<Self> {
+        let log = File::create(installation.scratch_path(&format!("{role}.log")))?;
+        let mut command = installation.hanse_command();
+        command
+            .args([role, "--config", path_arg(config)])
+            .stdout(log.try_clone()?);
         command.stderr(log).spawn().map(Self).context("start a process")
     }
 }
 
-impl Drop for Own {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ended = self.0.kill().is_ok() && self.0.wait().is_ok();
     }
 }
 
-/// Waits until the agent has sessions with these servers and no others.
-fn until_agent_at(world: &World, expected: &[&str]) -> Result<()> {
-    let took = world.until(&format!("sessions with {expected:?}"), LIMIT, || {
-        let all = servers(world)?;
+/// Waits until the agent has sessions with exactly these servers.
+fn wait_for_agent_sessions(installation: &Installation, expected: &[&str]) -> Result<()> {
+    let elapsed = installation.wait_until(&format!("sessions with {expected:?}"), TIMEOUT, || {
+        let all = servers(installation)?;
         let has = |server: &&serde_json::Value| server["status"]["agents"][0] == "eu";
         let names: Vec<&str> = all
             .iter()
@@ -49,38 +52,46 @@ fn until_agent_at(world: &World, expected: &[&str]) -> Result<()> {
         ensure!(names == expected, "they are with {names:?}");
         Ok(())
     })?;
-    println!("the agent is at {expected:?} after {took:.1?}");
+    println!("the agent is at {expected:?} after {elapsed:.1?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agents_and_the_front_door_follow_the_servers_also_over_a_restart() -> Result<()> {
-    let world = World::up_with(BLOCK, &["eu"])?;
-    let context = world.tenant("work", "eu")?;
-    let client = world.client(&context).await?;
+async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() -> Result<()> {
+    let installation = Installation::up_with_regions(BLOCK, &["eu"])?;
+    let context = installation.create_tenant("work", "eu")?;
+    let client = installation.client(&context).await?;
     let mut load = tenant_writes(&client, "w");
-    let mut us = Newcomer::new(&world, "us-1", (BLOCK, 2), "us");
-    take_in(&world, &mut load, (&mut us, "us"), &["eu-1", "us-1"]).await?;
-    let mut ap = Newcomer::new(&world, "ap-1", (BLOCK, 3), "ap");
-    take_in(&world, &mut load, (&mut ap, "ap"), &["ap-1", "eu-1", "us-1"]).await?;
-    until_agent_at(&world, &["ap-1", "eu-1", "us-1"])?;
-    for (gone, left) in [("eu-1", &["ap-1", "us-1"][..]), ("us-1", &["ap-1"])] {
-        world.hanse(&["server", "remove", gone, "--wait"])?;
-        until_voters(&world, left)?;
-        load.more(SOME).await?;
+    let mut us = JoiningServer::new(&installation, "us-1", (BLOCK, 2), "us");
+    join_under_load(&installation, &mut load, (&mut us, "us"), &["eu-1", "us-1"]).await?;
+    let mut ap = JoiningServer::new(&installation, "ap-1", (BLOCK, 3), "ap");
+    join_under_load(&installation, &mut load, (&mut ap, "ap"), &["ap-1", "eu-1", "us-1"]).await?;
+    wait_for_agent_sessions(&installation, &["ap-1", "eu-1", "us-1"])?;
+    for (removed, remaining) in [("eu-1", &["ap-1", "us-1"][..]), ("us-1", &["ap-1"])] {
+        installation.hanse(&["server", "remove", removed, "--wait"])?;
+        wait_for_voters(&installation, remaining)?;
+        load.wait_for_acks(ACKS_PER_PHASE).await?;
     }
-    until_agent_at(&world, &["ap-1"])?;
+    wait_for_agent_sessions(&installation, &["ap-1"])?;
     println!("tries that failed meanwhile: {:?}", load.faults());
     for (role, region) in [("agent", "eu"), ("front-door", "")] {
-        world.process(role, region)?.kill()?;
+        installation.process(role, region)?.kill()?;
     }
-    let _door = Own::start(&world, "front-door", &world.home().join("front-door.toml"))?;
-    let _agent = Own::start(&world, "agent", &world.region("eu").join("agent.toml"))?;
-    until_agent_at(&world, &["ap-1"])?;
-    load.more(SOME).await?;
+    let _load_balancer = ChildGuard::start(
+        &installation,
+        "front-door",
+        &installation.home().join("front-door.toml"),
+    )?;
+    let _agent = ChildGuard::start(
+        &installation,
+        "agent",
+        &installation.region_dir("eu").join("agent.toml"),
+    )?;
+    wait_for_agent_sessions(&installation, &["ap-1"])?;
+    load.wait_for_acks(ACKS_PER_PHASE).await?;
     let written = load.stop().await?;
-    none_missing("tenant writes", &written, &config_map_names(&client).await?)?;
-    drop((_door, _agent));
-    ap.stop(&world)?;
-    world.finish()
+    check_no_lost_writes("tenant writes", &written, &config_map_names(&client).await?)?;
+    drop((_load_balancer, _agent));
+    ap.stop(&installation)?;
+    installation.finish()
 }

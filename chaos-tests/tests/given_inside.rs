@@ -1,72 +1,76 @@
-//! What people are given by the platform is there inside tenant clusters, by itself, and is no more than that: real kube-apiservers
-//! decide, real clients ask.
+//! Tests that roles and secrets granted by the platform take effect inside tenant clusters automatically, and grant
+//! nothing more. It uses real kube-apiservers and real clients.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::World;
+use hanse_chaos_tests::Installation;
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;
 
 const BLOCK: u8 = 51;
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const MANAGEMENT: &str = "hanse_management";
 const TENANT: &str = "vci/inner";
 
-/// Makes or changes an object.
-fn apply(world: &World, context: &str, object: &Value) -> Result<()> {
-    let path = world.folder("object.json");
+/// Creates or updates an object.
+fn apply(installation: &Installation, context: &str, object: &Value) -> Result<()> {
+    let path = installation.scratch_path("object.json");
     std::fs::write(&path, object.to_string())?;
     let path = path.display().to_string();
-    world.kubectl(context, &["apply", "-f", &path]).map(|_| ())
+    installation.kubectl(context, &["apply", "-f", &path]).map(|_| ())
 }
 
-/// Somebody with nothing but his key, inside a cluster.
-struct Person<'a> {
-    world: &'a World,
+/// A user who accesses one cluster with only an access key.
+struct TestUser<'a> {
+    world: &'a Installation,
     key: String,
     /// Path of the cluster's API.
-    place: &'a str,
+    api_path: &'a str,
 }
 
 const INNER: &str = "/kubernetes/project/default/virtualcluster/inner";
 
-impl<'a> Person<'a> {
-    fn new(world: &'a World, name: &str, place: &'a str) -> Result<Self> {
-        world.hanse(&["user", "create", name])?;
-        let key = world.hanse(&["key", "create", &format!("of-{name}"), "--user", name])?;
+impl<'a> TestUser<'a> {
+    fn new(installation: &'a Installation, name: &str, api_path: &'a str) -> Result<Self> {
+        installation.hanse(&["user", "create", name])?;
+        let key = installation.hanse(&["key", "create", &format!("of-{name}"), "--user", name])?;
         let key = key.split_whitespace().find(|word| word.starts_with("hak1."));
         let key = key.context("a key")?.to_owned();
-        Ok(Self { world, key, place })
+        Ok(Self {
+            world: installation,
+            key,
+            api_path,
+        })
     }
 
     fn kubectl(&self, args: &[&str]) -> Command {
         let mut command = self.world.kubectl_command("", &[]);
-        let server = format!("{}{}", self.world.url().trim_end_matches('/'), self.place);
+        let server = format!("{}{}", self.world.url().trim_end_matches('/'), self.api_path);
         command
-            .env("KUBECONFIG", self.world.folder("none"))
+            .env("KUBECONFIG", self.world.scratch_path("none"))
             .args(["--server", &server, "--token", &self.key, "--certificate-authority"])
             .arg(self.world.home().join("pki/ca.pem"))
             .args(args);
         command
     }
 
-    /// Whether he may do something, asked for as `verb resource`.
-    fn may(&self, what: &str) -> Result<bool> {
-        let args: Vec<&str> = ["auth", "can-i"].into_iter().chain(what.split(' ')).collect();
+    /// Returns true if the user may perform `action`, given as `verb resource`.
+    fn can_i(&self, action: &str) -> Result<bool> {
+        let args: Vec<&str> = ["auth", "can-i"].into_iter().chain(action.split(' ')).collect();
         let output = self.kubectl(&args).output()?;
-        // A reason may follow.
+        // A reason may follow the verdict.
         match String::from_utf8_lossy(&output.stdout).split_whitespace().next() {
             Some("yes") => Ok(true),
             Some("no") => Ok(false),
-            _ => anyhow::bail!("{what}: {}", String::from_utf8_lossy(&output.stderr)),
+            _ => anyhow::bail!("{action}: {}", String::from_utf8_lossy(&output.stderr)),
         }
     }
 
-    fn will(&self, what: &str, may: bool) -> Result<()> {
-        self.world.until(what, LIMIT, || {
-            ensure!(self.may(what)? == may, "{what}: not {may}");
+    fn wait_for_permission(&self, action: &str, allowed: bool) -> Result<()> {
+        self.world.wait_until(action, TIMEOUT, || {
+            ensure!(self.can_i(action)? == allowed, "{action}: not {allowed}");
             Ok(())
         })?;
         Ok(())
@@ -81,29 +85,35 @@ fn role(name: &str, verbs: &[&str], resources: &[&str]) -> Value {
     })
 }
 
-fn share(world: &World, rules: &Value) -> Result<()> {
+fn share(installation: &Installation, rules: &Value) -> Result<()> {
     let patch = json!({ "spec": { "extraAccessRules": rules } }).to_string();
     let args = ["patch", TENANT, "-n", "p-default", "--type=merge", "-p", &patch];
-    world.kubectl(MANAGEMENT, &args).map(|_| ())
+    installation.kubectl(MANAGEMENT, &args).map(|_| ())
 }
 
-/// A role that an administrator of the platform defines once, and one of the tenant's own.
-fn roles(world: &World, context: &str) -> Result<()> {
-    let (ann, bob) = (Person::new(world, "ann", INNER)?, Person::new(world, "bob", INNER)?);
+/// Tests a role that a platform administrator defines, and a role that belongs to the tenant.
+fn check_roles(installation: &Installation, context: &str) -> Result<()> {
+    let (ann, bob) = (
+        TestUser::new(installation, "ann", INNER)?,
+        TestUser::new(installation, "bob", INNER)?,
+    );
     apply(
-        world,
+        installation,
         MANAGEMENT,
         &role("deployer", &["get", "list"], &["pods", "pods/log"]),
     )?;
-    // The tenant has this one already: the platform does not make more of it.
+    // The tenant already has this role, so the platform's definition must not widen it.
     let own = ["create", "clusterrole", "own", "--verb=get", "--resource=services"];
-    world.kubectl(context, &own)?;
-    apply(world, MANAGEMENT, &role("own", &["*"], &["*"]))?;
-    let of_bob = json!({ "users": ["bob"], "clusterRole": "own" });
-    share(world, &json!([{ "users": ["ann"], "clusterRole": "deployer" }, of_bob]))?;
-    ann.will("list pods", true)?;
-    bob.will("get services", true)?;
-    for (who, what, may) in [
+    installation.kubectl(context, &own)?;
+    apply(installation, MANAGEMENT, &role("own", &["*"], &["*"]))?;
+    let bob_rule = json!({ "users": ["bob"], "clusterRole": "own" });
+    share(
+        installation,
+        &json!([{ "users": ["ann"], "clusterRole": "deployer" }, bob_rule]),
+    )?;
+    ann.wait_for_permission("list pods", true)?;
+    bob.wait_for_permission("get services", true)?;
+    for (user, what, allowed) in [
         (&ann, "get pods", true),
         (&ann, "get pods --subresource=log", true),
         (&ann, "get pods -n kube-system", true),
@@ -116,15 +126,15 @@ fn roles(world: &World, context: &str) -> Result<()> {
         (&bob, "list services", false),
         (&bob, "get pods", false),
     ] {
-        ensure!(who.may(what)? == may, "{what}: not {may}");
+        ensure!(user.can_i(what)? == allowed, "{what}: not {allowed}");
     }
     ensure!(
         ann.kubectl(&["get", "pods"]).status()?.success(),
-        "she may not after all"
+        "ann cannot list pods"
     );
     ensure!(
         !ann.kubectl(&["get", "secrets"]).status()?.success(),
-        "she sees secrets"
+        "ann can list secrets"
     );
     let label = [
         "get",
@@ -133,36 +143,39 @@ fn roles(world: &World, context: &str) -> Result<()> {
         "-o",
         "jsonpath={.metadata.labels.team}",
     ];
-    ensure!(world.kubectl(context, &label)? == "web", "its labels are missing");
+    ensure!(
+        installation.kubectl(context, &label)? == "web",
+        "its labels are missing"
+    );
 
-    // Whoever rules a cluster asks there what others may, as anywhere.
+    // A cluster administrator can check other users' permissions, as in any cluster.
     let binding = "create rolebinding reads --clusterrole=view --serviceaccount=default:reader";
-    world.kubectl(context, &binding.split(' ').collect::<Vec<_>>())?;
-    for (who, what, may) in [
+    installation.kubectl(context, &binding.split(' ').collect::<Vec<_>>())?;
+    for (user, what, allowed) in [
         ("system:serviceaccount:default:reader", "list pods", true),
         ("system:serviceaccount:default:reader", "create pods", false),
         ("ann", "list pods", true),
         ("ann", "list secrets", false),
         ("eve", "list pods", false),
     ] {
-        let args: Vec<&str> = ["auth", "can-i", "--as", who]
+        let args: Vec<&str> = ["auth", "can-i", "--as", user]
             .into_iter()
             .chain(what.split(' '))
             .collect();
-        let said = world.kubectl(context, &args);
-        ensure!(said.is_ok() == may, "{who}, {what}: not {may}: {said:?}");
+        let message = installation.kubectl(context, &args);
+        ensure!(message.is_ok() == allowed, "{user}, {what}: not {allowed}: {message:?}");
     }
 
-    // What it holds changes everywhere at once.
-    apply(world, MANAGEMENT, &role("deployer", &["list"], &["configmaps"]))?;
-    ann.will("list configmaps", true)?;
-    ann.will("list pods", false)?;
+    // A change of the definition propagates to the tenant.
+    apply(installation, MANAGEMENT, &role("deployer", &["list"], &["configmaps"]))?;
+    ann.wait_for_permission("list configmaps", true)?;
+    ann.wait_for_permission("list pods", false)?;
 
-    // No rule names it any more: nothing of it is left, and what is the tenant's stays.
-    share(world, &json!([of_bob]))?;
+    // Once no rule refers to a role, its objects are removed. The tenant's own role stays.
+    share(installation, &json!([bob_rule]))?;
     let all = ["get", "clusterroles,clusterrolebindings", "-o", "name"];
-    world.until("the role goes", LIMIT, || {
-        let left = world.kubectl(context, &all)?;
+    installation.wait_until("the role goes", TIMEOUT, || {
+        let left = installation.kubectl(context, &all)?;
         ensure!(!left.contains("deployer"), "{left}");
         ensure!(
             left.contains("clusterrolebinding.rbac.authorization.k8s.io/hanse:tenant-role:own"),
@@ -170,9 +183,9 @@ fn roles(world: &World, context: &str) -> Result<()> {
         );
         Ok(())
     })?;
-    share(world, &json!([]))?;
-    world.until("the tenant's own stays", LIMIT, || {
-        let left = world.kubectl(context, &all)?;
+    share(installation, &json!([]))?;
+    installation.wait_until("the tenant's own stays", TIMEOUT, || {
+        let left = installation.kubectl(context, &all)?;
         ensure!(!left.contains("hanse:tenant-role:own"), "{left}");
         ensure!(left.contains("clusterrole.rbac.authorization.k8s.io/own"), "{left}");
         Ok(())
@@ -187,45 +200,49 @@ fn project_secret(values: &Value) -> Value {
     })
 }
 
-/// A Secret inside asks for the values of the project's.
-fn secrets(world: &World, context: &str) -> Result<()> {
-    apply(world, MANAGEMENT, &project_secret(&json!({ "password": "b25l" })))?;
-    let asks = json!({
+/// Tests a Secret in the tenant that requests the values of a project secret.
+fn check_secrets(installation: &Installation, context: &str) -> Result<()> {
+    apply(
+        installation,
+        MANAGEMENT,
+        &project_secret(&json!({ "password": "b25l" })),
+    )?;
+    let synced_secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "Opaque",
         "metadata": { "name": "smtp", "namespace": "default", "labels": { "loft.sh/project-secret-name": "mail" } },
     });
-    apply(world, context, &asks)?;
-    let holds = |what: &str, data: &Value, faulty: bool| {
-        world.until(what, LIMIT, || {
-            let secret = world.kubectl(context, &["get", "secret", "smtp", "-n", "default", "-o", "json"])?;
+    apply(installation, context, &synced_secret)?;
+    let wait_for_secret = |what: &str, data: &Value, has_error: bool| {
+        installation.wait_until(what, TIMEOUT, || {
+            let secret = installation.kubectl(context, &["get", "secret", "smtp", "-n", "default", "-o", "json"])?;
             let secret: Value = serde_json::from_str(&secret)?;
-            let fault = &secret["metadata"]["annotations"]["hanse.dev/project-secret-fault"];
+            let error = &secret["metadata"]["annotations"]["hanse.dev/project-secret-fault"];
             ensure!(
-                secret["data"] == *data && fault.is_string() == faulty,
-                "{} {fault}",
+                secret["data"] == *data && error.is_string() == has_error,
+                "{} {error}",
                 secret["data"]
             );
             Ok(())
         })
     };
-    holds("the values arrive", &json!({ "password": "b25l" }), false)?;
+    wait_for_secret("the values arrive", &json!({ "password": "b25l" }), false)?;
     let two = json!({ "password": "dHdv", "user": "YW5u" });
-    apply(world, MANAGEMENT, &project_secret(&two))?;
-    holds("they follow", &two, false)?;
+    apply(installation, MANAGEMENT, &project_secret(&two))?;
+    wait_for_secret("they follow", &two, false)?;
 
-    // Who rules the tenant cluster reads all that is in it: it gets no more than he may.
+    // The owner can read everything in the tenant cluster, so it receives only the secrets that the owner may use.
     let owner = |user: &str| {
         let patch = json!({ "spec": { "owner": { "user": user } } }).to_string();
-        world.kubectl(
+        installation.kubectl(
             MANAGEMENT,
             &["patch", TENANT, "-n", "p-default", "--type=merge", "-p", &patch],
         )
     };
     owner("bob")?;
-    holds("the new owner is told that he may not", &two, true)?;
+    wait_for_secret("the Secret reports that the new owner has no access", &two, true)?;
     let three = json!({ "password": "dGhyZWU=" });
-    apply(world, MANAGEMENT, &project_secret(&three))?;
-    world.hanse(&[
+    apply(installation, MANAGEMENT, &project_secret(&three))?;
+    installation.hanse(&[
         "members",
         "add",
         "--user",
@@ -235,24 +252,27 @@ fn secrets(world: &World, context: &str) -> Result<()> {
         "--project",
         "default",
     ])?;
-    holds("a member may", &three, false)?;
-    world.kubectl(MANAGEMENT, &["delete", "projectsecret", "mail", "-n", "p-default"])?;
-    holds("programs go on when the source is gone", &three, true)?;
+    wait_for_secret("a member may", &three, false)?;
+    installation.kubectl(MANAGEMENT, &["delete", "projectsecret", "mail", "-n", "p-default"])?;
+    wait_for_secret("programs go on when the source is gone", &three, true)?;
     Ok(())
 }
 
-/// Who rules a tenant cluster reads what its control plane writes; who may use it does not.
-fn logs(world: &World) -> Result<()> {
-    let last = world.hanse(&["logs", "inner", "--tail", "3", "--part", "kube-scheduler"])?;
+/// Checks that a tenant cluster's owner can read its control plane logs, and that its other users cannot.
+fn check_logs(installation: &Installation) -> Result<()> {
+    let last = installation.hanse(&["logs", "inner", "--tail", "3", "--part", "kube-scheduler"])?;
     ensure!(last.lines().count() == 3, "{last}");
     let log = "/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/inner/log?tailLines=2";
-    let raw = world.kubectl(MANAGEMENT, &["get", "--raw", log])?;
+    let raw = installation.kubectl(MANAGEMENT, &["get", "--raw", log])?;
     ensure!(raw.lines().count() == 2, "{raw}");
-    let why = world.kubectl(MANAGEMENT, &["get", "--raw", &format!("{log}&previous=true")]);
-    let why = why.err().context("an option that there is not")?.to_string();
-    ensure!(why.contains("previous: there is no such option"), "{why}");
-    share(world, &json!([{ "users": ["ann"], "clusterRole": "cluster-admin" }]))?;
-    let question = [
+    let error = installation.kubectl(MANAGEMENT, &["get", "--raw", &format!("{log}&previous=true")]);
+    let error = error.err().context("an unknown option was accepted")?.to_string();
+    ensure!(error.contains("previous: unknown option"), "{error}");
+    share(
+        installation,
+        &json!([{ "users": ["ann"], "clusterRole": "cluster-admin" }]),
+    )?;
+    let auth_args = [
         "auth",
         "why",
         "get",
@@ -261,11 +281,11 @@ fn logs(world: &World) -> Result<()> {
         "log",
         "--user",
     ];
-    for (user, may) in [("ann", false), ("bob", true)] {
-        let args: Vec<&str> = question.into_iter().chain([user, "--project", "default"]).collect();
-        let output = world.hanse_command().args(args).output()?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        ensure!(said.starts_with("yes") == may, "{user}: {said}");
+    for (user, allowed) in [("ann", false), ("bob", true)] {
+        let args: Vec<&str> = auth_args.into_iter().chain([user, "--project", "default"]).collect();
+        let output = installation.hanse_command().args(args).output()?;
+        let message = String::from_utf8_lossy(&output.stdout).into_owned();
+        ensure!(message.starts_with("yes") == allowed, "{user}: {message}");
     }
     Ok(())
 }
@@ -278,91 +298,93 @@ fn cluster_access(role: &str) -> Value {
     })
 }
 
-/// A connected cluster that has a Kubernetes API itself is entered by the roles that ClusterAccesses give there.
-fn connected(world: &World) -> Result<()> {
-    let none = world.hanse(&["connect", "--cluster", "eu", "--no-switch"]);
-    let why = none.err().context("a plain host has a Kubernetes API")?.to_string();
-    ensure!(why.contains("no Kubernetes API of its own"), "{why}");
-    // Any API server will do for that of the cluster: here one that the same agent runs, and which outlives it.
-    let tenants = world.region("eu").join("agent/tenants");
+/// Tests access to a connected cluster's own Kubernetes API with the roles that ClusterAccess objects grant.
+fn check_connected_cluster(installation: &Installation) -> Result<()> {
+    let none = installation.hanse(&["connect", "--cluster", "eu", "--no-switch"]);
+    let error = none.err().context("a plain host has a Kubernetes API")?.to_string();
+    ensure!(error.contains("no Kubernetes API of its own"), "{error}");
+    // Any API server can stand in for the cluster's. This one is run by the same agent and outlives it.
+    let tenants = installation.region_dir("eu").join("agent/tenants");
     let tenant = std::fs::read_dir(&tenants)?.next().context("a tenant")??.path();
-    let file = world.region("eu").join("agent.toml");
+    let file = installation.region_dir("eu").join("agent.toml");
     let config = std::fs::read_to_string(&file)?;
     let kubeconfig = tenant.join("later.kubeconfig");
     std::fs::write(&file, format!("{config}\n[kubernetes]\nkubeconfig = {kubeconfig:?}\n"))?;
-    world.process("agent", "eu")?.kill()?;
-    world.hanse(&["start", "eu"])?;
-    world.until("the agent runs without the file, and says so", LIMIT, || {
-        let none = world.hanse(&["connect", "--cluster", "eu", "--no-switch"]);
-        let why = none.err().context("there is no kubeconfig")?.to_string();
-        ensure!(why.contains("later.kubeconfig"), "{why}");
+    installation.process("agent", "eu")?.kill()?;
+    installation.hanse(&["start", "eu"])?;
+    installation.wait_until("the agent runs without the file, and says so", TIMEOUT, || {
+        let none = installation.hanse(&["connect", "--cluster", "eu", "--no-switch"]);
+        let error = none.err().context("there is no kubeconfig")?.to_string();
+        ensure!(error.contains("later.kubeconfig"), "{error}");
         Ok(())
     })?;
     std::fs::copy(tenant.join("conf/kwok.kubeconfig"), &kubeconfig)?;
 
-    world.until("the agent finds the file", LIMIT, || {
-        world.hanse(&["connect", "--cluster", "eu", "--no-switch"]).map(|_| ())
+    installation.wait_until("the agent finds the file", TIMEOUT, || {
+        installation
+            .hanse(&["connect", "--cluster", "eu", "--no-switch"])
+            .map(|_| ())
     })?;
-    world.until("the administrator is one there too", LIMIT, || {
-        world.kubectl("hanse__eu", &["get", "secrets", "-A"]).map(|_| ())
+    installation.wait_until("the administrator is one there too", TIMEOUT, || {
+        installation.kubectl("hanse__eu", &["get", "secrets", "-A"]).map(|_| ())
     })?;
-    let cat = Person::new(world, "cat", "/kubernetes/cluster/eu")?;
-    let stays_out = || -> Result<()> {
+    let cat = TestUser::new(installation, "cat", "/kubernetes/cluster/eu")?;
+    let check_denied = || -> Result<()> {
         let output = cat.kubectl(&["get", "pods"]).output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(said.contains("cannot"), "she is in: {said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        ensure!(message.contains("cannot"), "the user has access: {message}");
         Ok(())
     };
-    stays_out()?;
-    apply(world, MANAGEMENT, &cluster_access("view"))?;
-    cat.will("list pods", true)?;
+    check_denied()?;
+    apply(installation, MANAGEMENT, &cluster_access("view"))?;
+    cat.wait_for_permission("list pods", true)?;
     for what in ["create pods", "list secrets"] {
-        ensure!(!cat.may(what)?, "{what}");
+        ensure!(!cat.can_i(what)?, "{what}");
     }
-    apply(world, MANAGEMENT, &role("planner", &["create"], &["configmaps"]))?;
-    apply(world, MANAGEMENT, &cluster_access("planner"))?;
-    cat.will("create configmaps", true)?;
-    cat.will("list pods", false)?;
-    world.kubectl(MANAGEMENT, &["delete", "clusteraccess", "cats"])?;
-    world.until("she has to leave", LIMIT, stays_out)?;
-    world.until("nothing of it is left", LIMIT, || {
-        let left = world.kubectl("hanse__eu", &["get", "clusterroles,clusterrolebindings", "-o", "name"])?;
+    apply(installation, MANAGEMENT, &role("planner", &["create"], &["configmaps"]))?;
+    apply(installation, MANAGEMENT, &cluster_access("planner"))?;
+    cat.wait_for_permission("create configmaps", true)?;
+    cat.wait_for_permission("list pods", false)?;
+    installation.kubectl(MANAGEMENT, &["delete", "clusteraccess", "cats"])?;
+    installation.wait_until("access is revoked", TIMEOUT, check_denied)?;
+    installation.wait_until("nothing of it is left", TIMEOUT, || {
+        let left = installation.kubectl("hanse__eu", &["get", "clusterroles,clusterrolebindings", "-o", "name"])?;
         ensure!(!left.contains("planner"), "{left}");
         Ok(())
     })?;
     Ok(())
 }
 
-/// What tools of Kubernetes look at to know how far something is, and people when it is not.
-fn its_life_is_told(world: &World) -> Result<()> {
+/// Checks the conditions and events that Kubernetes tools and users rely on to follow a tenant's progress.
+fn check_status_and_events(installation: &Installation) -> Result<()> {
     let management = |args: &str| {
         let args: Vec<&str> = args.split(' ').collect();
-        world.kubectl(MANAGEMENT, &args)
+        installation.kubectl(MANAGEMENT, &args)
     };
     management("wait vci/inner -n p-default --for=condition=Ready --timeout=30s")?;
     let all = management("get all -n p-default -o name")?;
     ensure!(all.contains("virtualclusterinstance.management.loft.sh/inner"), "{all}");
-    let told = management("events --for vci/inner -n p-default")?;
+    let events_output = management("events --for vci/inner -n p-default")?;
     ensure!(
-        told.contains("placed on cluster eu") && told.contains("Reachable"),
-        "{told}"
+        events_output.contains("placed on cluster eu") && events_output.contains("Reachable"),
+        "{events_output}"
     );
-    // No key is in the kubeconfig: kubectl asks the program for a token.
-    let file = world.folder("keyless").display().to_string();
-    world.hanse(&["connect", "inner", "--no-key", "--kubeconfig", &file])?;
+    // The kubeconfig contains no key. kubectl gets a token from the exec plugin.
+    let file = installation.scratch_path("keyless").display().to_string();
+    installation.hanse(&["connect", "inner", "--no-key", "--kubeconfig", &file])?;
     let text = std::fs::read_to_string(&file)?;
     ensure!(text.contains("ExecCredential") || text.contains("exec:"), "{text}");
     ensure!(!text.contains("hak1."), "a key is in the kubeconfig");
-    let mut keyless = world.kubectl_command("", &[]);
+    let mut keyless = installation.kubectl_command("", &[]);
     let output = keyless
         .env("KUBECONFIG", &file)
         .args(["get", "namespaces", "-o", "name"])
         .output()?;
-    let (said, fault) = (
+    let (message, error) = (
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr),
     );
-    ensure!(said.contains("namespace/default"), "{said}{fault}");
+    ensure!(message.contains("namespace/default"), "{message}{error}");
     let described = management("describe vci inner -n p-default")?;
     let (_, events) = described.split_once("Events:").context("no events")?;
     ensure!(events.contains("ClusterChosen"), "{events}");
@@ -370,14 +392,14 @@ fn its_life_is_told(world: &World) -> Result<()> {
 }
 
 #[test]
-fn what_is_given_reaches_into_tenant_clusters() -> Result<()> {
-    let world = World::up_with(BLOCK, &["eu"])?;
-    world.hanse(&["connect", "--management", "--no-switch"])?;
-    let context = world.tenant("inner", "eu")?;
-    its_life_is_told(&world)?;
-    roles(&world, &context)?;
-    secrets(&world, &context)?;
-    logs(&world)?;
-    connected(&world)?;
-    world.finish()
+fn platform_grants_take_effect_inside_tenant_clusters() -> Result<()> {
+    let installation = Installation::up_with_regions(BLOCK, &["eu"])?;
+    installation.hanse(&["connect", "--management", "--no-switch"])?;
+    let context = installation.create_tenant("inner", "eu")?;
+    check_status_and_events(&installation)?;
+    check_roles(&installation, &context)?;
+    check_secrets(&installation, &context)?;
+    check_logs(&installation)?;
+    check_connected_cluster(&installation)?;
+    installation.finish()
 }

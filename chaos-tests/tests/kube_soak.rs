@@ -1,20 +1,21 @@
-//! kube-apiserver on `hanse store` while members are killed, for a minute; `cargo xtask soak` does it for longer.
+//! A one-minute soak test of kube-apiserver on `hanse store` while members are killed. `cargo xtask soak` runs longer
+//! ones.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::programs::{binary, tool};
-use hanse_chaos_tests::soak::{Plan, Tools, run};
+use hanse_chaos_tests::soak::{Plan, SoakPrograms, run};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kube_apiserver_goes_on_over_killed_members() -> Result<()> {
+async fn kube_apiserver_survives_killed_members() -> Result<()> {
     let plan = Plan {
         duration: Duration::from_secs(45),
-        between: Duration::from_secs(12),
+        kill_interval: Duration::from_secs(12),
         seed: 1,
     };
-    let tools = Tools {
+    let tools = SoakPrograms {
         hanse: binary()?,
         api_server: tool("kube-apiserver")?,
         data: std::env::temp_dir(),
@@ -23,9 +24,12 @@ async fn kube_apiserver_goes_on_over_killed_members() -> Result<()> {
     println!("{}", report.table());
     ensure!(report.kills >= 2, "only {} members were killed", report.kills);
     for verb in ["create", "update", "delete", "get", "list"] {
-        let done = report.lines.iter().any(|line| line.verb == verb && line.count > 0);
+        let done = report.latencies.iter().any(|line| line.verb == verb && line.count > 0);
         ensure!(done, "no {verb} was acknowledged");
     }
-    ensure!(report.events > 0 && report.told > 0, "nothing was told or expired");
+    ensure!(
+        report.events > 0 && report.watch_events > 0,
+        "no watch event was delivered, or no object expired"
+    );
     Ok(())
 }

@@ -1,50 +1,51 @@
-//! What several clients see of three members of `hanse store`, two of which are killed, fits one order of all that they did.
+//! Checks that the history of several clients of three `hanse store` members is linearizable while the leader is killed
+//! twice.
 //!
-//! `HANSE_SEED` chooses other clients. With `HANSE_STALE_READS` they ask each member for what itself knows: then the test must fail, and
-//! shows how it would find a store whose reads are broken so.
+//! `HANSE_SEED` selects a different workload. With `HANSE_STALE_READS`, the clients use serializable reads. The test
+//! must then fail, which shows that the checker detects a broken read path.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::linear::{Call, Clients, History, Operation, Verdict, check};
+use hanse_chaos_tests::linear::{CheckResult, History, HistoryClients, OpInput, Operation, check};
 use hanse_chaos_tests::programs::binary;
-use hanse_chaos_tests::store_cluster::{Cluster, Peer, Programs};
+use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 3;
 const CLIENTS: usize = 6;
-/// Answers between two faults: some seconds.
-const BETWEEN: usize = 500;
-/// For those to come.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Number of completed operations between two faults. They take a few seconds.
+const OPERATIONS_BETWEEN_FAULTS: usize = 500;
+/// Timeout for those operations.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until clients have heard so many answers more.
-async fn more(clients: &Clients, count: usize) -> Result<()> {
-    let (begun, enough) = (Instant::now(), clients.answered() + count);
-    while clients.answered() < enough {
+/// Waits until `count` more operations have completed.
+async fn wait_for_operations(clients: &HistoryClients, count: usize) -> Result<()> {
+    let (started, target) = (Instant::now(), clients.completed() + count);
+    while clients.completed() < target {
         ensure!(
-            begun.elapsed() < PATIENCE,
-            "{} answers are missing after {PATIENCE:?}",
-            enough - clients.answered()
+            started.elapsed() < PROGRESS_TIMEOUT,
+            "{} operations are still outstanding after {PROGRESS_TIMEOUT:?}",
+            target - clients.completed()
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())
 }
 
-/// What each member says in the end.
-async fn last_words(clients: &Clients) -> Result<Vec<Operation>> {
+/// Performs a final read on each member.
+async fn final_reads(clients: &HistoryClients) -> Result<Vec<Operation>> {
     let mut all = Vec::new();
     for member in 0..MEMBERS {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            let read = clients.ask(CLIENTS, member, Call::List).await;
-            if let Some(read) = read.filter(|read| read.ended.is_some()) {
+            let read = clients.invoke(CLIENTS, member, OpInput::List).await;
+            if let Some(read) = read.filter(|read| read.completion.is_some()) {
                 all.push(read);
                 break;
             }
-            ensure!(begun.elapsed() < PATIENCE, "member {member} does not answer");
+            ensure!(started.elapsed() < PROGRESS_TIMEOUT, "member {member} does not answer");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -52,8 +53,8 @@ async fn last_words(clients: &Clients) -> Result<Vec<Operation>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_clients_see_while_members_are_killed_fits_one_order() -> Result<()> {
-    let programs = Programs {
+async fn history_is_linearizable_while_members_are_killed() -> Result<()> {
+    let programs = StorePrograms {
         etcd: PathBuf::new(),
         hanse: binary()?,
         data: std::env::temp_dir(),
@@ -61,46 +62,55 @@ async fn what_clients_see_while_members_are_killed_fits_one_order() -> Result<()
     let seed = std::env::var("HANSE_SEED")
         .ok()
         .map_or(Ok(1), |seed| seed.parse::<u64>())?;
-    let mut cluster = Cluster::start(Peer::Hanse, &programs, MEMBERS).await?;
+    let mut cluster = StoreCluster::start(StoreKind::Hanse, &programs, MEMBERS).await?;
     let stale = std::env::var_os("HANSE_STALE_READS").is_some();
-    let clients = Clients::new((0..MEMBERS).map(|n| cluster.channel(n)).collect::<Result<_>>()?, stale);
-    let start = clients.start().await?;
+    let clients = HistoryClients::new((0..MEMBERS).map(|n| cluster.channel(n)).collect::<Result<_>>()?, stale);
+    let initial_state = clients.initial_state().await?;
     let running: Vec<_> = (0..CLIENTS)
         .map(|client| tokio::spawn(clients.clone().run(client, seed * 1000 + client as u64)))
         .collect();
-    // The leader, then whoever leads next.
+    // Kill the leader, and then its successor.
     for _ in 0..2 {
-        more(&clients, BETWEEN).await?;
+        wait_for_operations(&clients, OPERATIONS_BETWEEN_FAULTS).await?;
         let leader = cluster.leader().await?;
         cluster.kill(leader)?;
-        more(&clients, BETWEEN).await?;
+        wait_for_operations(&clients, OPERATIONS_BETWEEN_FAULTS).await?;
         cluster.launch(leader)?;
     }
-    more(&clients, BETWEEN).await?;
+    wait_for_operations(&clients, OPERATIONS_BETWEEN_FAULTS).await?;
     clients.stop();
     let mut operations = Vec::new();
     for client in running {
         operations.extend(client.await.context("a client panicked")?);
     }
-    operations.extend(last_words(&clients).await?);
-    let unknown = operations.iter().filter(|operation| operation.ended.is_none()).count();
+    operations.extend(final_reads(&clients).await?);
+    let indeterminate = operations
+        .iter()
+        .filter(|operation| operation.completion.is_none())
+        .count();
     let swapped = |operation: &&Operation| {
-        let done = operation.ended.as_ref().is_some_and(|(_, answer)| answer.changed);
-        done && matches!(operation.call, Call::Swap { .. })
+        let done = operation.completion.as_ref().is_some_and(|(_, output)| output.changed);
+        done && matches!(operation.input, OpInput::Swap { .. })
     };
     let swaps = operations.iter().filter(swapped).count();
     println!(
-        "seed {seed}: {} operations, {swaps} swaps among them, {unknown} of unknown outcome",
+        "seed {seed}: {} operations, {swaps} swaps among them, {indeterminate} of unknown outcome",
         operations.len()
     );
-    ensure!(swaps > BETWEEN / 10, "clients hardly met: {swaps} swaps");
-    let begun = Instant::now();
-    match check(&History { start, operations }) {
-        Verdict::Fits => println!("one order found in {:.1?}", begun.elapsed()),
-        Verdict::Broken(text) => bail!("seed {seed}: {text}"),
-        Verdict::Undecided => bail!(
-            "seed {seed}: no order found and none ruled out in {:.1?}",
-            begun.elapsed()
+    ensure!(
+        swaps > OPERATIONS_BETWEEN_FAULTS / 10,
+        "too little contention: only {swaps} swaps succeeded"
+    );
+    let started = Instant::now();
+    match check(&History {
+        initial_state,
+        operations,
+    }) {
+        CheckResult::Linearizable => println!("linearization found in {:.1?}", started.elapsed()),
+        CheckResult::Violation(text) => bail!("seed {seed}: {text}"),
+        CheckResult::Unknown => bail!(
+            "seed {seed}: the checker was inconclusive after {:.1?}",
+            started.elapsed()
         ),
     }
     Ok(())

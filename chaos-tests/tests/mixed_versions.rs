@@ -1,18 +1,20 @@
-//! Programs of two versions in one system: replaced one by one under load, no put through the others fails, and in the end
-//! each member has every key whose put was acknowledged. The feature level rises when the last old one is gone: what needs it says so before,
-//! and works afterwards.
+//! Rolling upgrade tests.
 //!
-//! `HANSE_OLD_BINARY` names the older program, for the second test one of an earlier feature level; without it there is nothing to compare with, and the tests say so. What a server does
-//! beside one that answers as an older program is in `consensus/tests/cluster/levels.rs`.
+//! Members are replaced one by one under load. No put through the other members may fail, and in the end every member
+//! must have every acknowledged key. The feature level rises once the last old member is gone. A feature that needs the
+//! new level is rejected with a reason until then, and works afterwards.
+//!
+//! `HANSE_OLD_BINARY` is the older binary, which must have an earlier feature level for the second test. Without it,
+//! the tests are skipped. `consensus/tests/cluster/levels.rs` tests a server next to a simulated older one.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::World;
+use hanse_chaos_tests::Installation;
 use hanse_chaos_tests::programs::binary;
 use hanse_chaos_tests::standstill::Standstills;
-use hanse_chaos_tests::store_cluster::{Cluster, Peer, Programs};
-use hanse_state::machine::level::LEVEL;
+use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_state::machine::level::MAX_LEVEL;
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
 use std::collections::HashSet;
@@ -25,74 +27,74 @@ use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
 const MEMBERS: usize = 3;
-const LANES: usize = 6;
-/// Nobody is away.
-const NOBODY: usize = MEMBERS;
-/// Addresses of the installation.
+const WRITERS: usize = 6;
+/// Value of `excluded` when all members are available.
+const NO_MEMBER: usize = MEMBERS;
+/// Loopback address block of the installation.
 const BLOCK: u8 = 68;
-/// For a region to come back with another program.
-const UPGRADE: Duration = Duration::from_secs(180);
-/// For a put; more would be a hang.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for a region to restart with another binary.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(180);
+/// Timeout of a put.
+const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 struct Shared {
-    /// The member that clients keep away from.
-    away: AtomicUsize,
+    /// The member that clients must avoid.
+    excluded: AtomicUsize,
     stop: AtomicBool,
-    done: [AtomicUsize; LANES],
+    done: [AtomicUsize; WRITERS],
 }
 
-fn folder(lane: usize) -> String {
-    format!("/mixed/{lane}/")
+fn key_prefix(writer: usize) -> String {
+    format!("/mixed/{writer}/")
 }
 
-/// Puts one key after the other through the members that serve; gives the keys, or the first failure.
-async fn lane(lane: usize, channels: Vec<Channel>, shared: Arc<Shared>) -> Result<Vec<String>> {
+/// Puts keys sequentially through the available members. Returns the keys, or the first failure.
+async fn run_writer(writer: usize, channels: Vec<Channel>, shared: Arc<Shared>) -> Result<Vec<String>> {
     let standstills = Standstills::watch();
     let (mut number, mut keys) = (0, Vec::new());
     while !shared.stop.load(Ordering::SeqCst) {
-        let member = (number + lane) % MEMBERS;
-        if member != shared.away.load(Ordering::SeqCst) {
-            let key = format!("{}{number}", folder(lane));
+        let member = (number + writer) % MEMBERS;
+        if member != shared.excluded.load(Ordering::SeqCst) {
+            let key = format!("{}{number}", key_prefix(writer));
             let put = pb::PutRequest {
                 key: key.clone().into(),
                 value: "x".into(),
                 ..Default::default()
             };
-            let asked = tokio::time::timeout(PATIENCE, KvClient::new(channels[member].clone()).put(put)).await;
-            match asked {
+            let result = tokio::time::timeout(PUT_TIMEOUT, KvClient::new(channels[member].clone()).put(put)).await;
+            match result {
                 Ok(Ok(_)) => keys.push(key),
-                // Sent again: what was acknowledged is read in the end.
-                _ if standstills.excuse(Instant::now(), PATIENCE) => continue,
-                failed => anyhow::bail!("put {number} of lane {lane} through member {member}: {failed:?}"),
+                // Retry the put. Acknowledged keys are verified at the end.
+                _ if standstills.excuse(Instant::now(), PUT_TIMEOUT) => continue,
+                failed => anyhow::bail!("put {number} of writer {writer} through member {member}: {failed:?}"),
             }
         }
         number += 1;
-        shared.done[lane].fetch_add(1, Ordering::SeqCst);
+        shared.done[writer].fetch_add(1, Ordering::SeqCst);
     }
     Ok(keys)
 }
 
-/// Waits until each lane has finished what it began before.
-async fn all_on(shared: &Shared) -> Result<()> {
-    let begun = Instant::now();
+/// Waits until each writer has completed the put that it had in flight.
+async fn wait_for_progress(shared: &Shared) -> Result<()> {
+    let started = Instant::now();
     for done in &shared.done {
         let before = done.load(Ordering::SeqCst);
         while done.load(Ordering::SeqCst) < before + 2 {
-            ensure!(begun.elapsed() < PATIENCE * 4, "the load does not go on");
+            ensure!(started.elapsed() < PUT_TIMEOUT * 4, "the load is not making progress");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
     Ok(())
 }
 
-/// Reads what a lane put, from what one member holds itself.
-async fn read_back(cluster: &Cluster, member: usize, lane: usize, keys: &[String]) -> Result<()> {
-    let mut range_end = folder(lane).into_bytes();
-    *range_end.last_mut().context("no folder")? += 1;
+/// Checks with a serializable read that `member` has all of a writer's keys.
+async fn check_keys_present(cluster: &StoreCluster, member: usize, writer: usize, keys: &[String]) -> Result<()> {
+    let mut range_end = key_prefix(writer).into_bytes();
+    *range_end.last_mut().context("empty prefix")? += 1;
     let range = pb::RangeRequest {
-        key: folder(lane).into(),
+        key: key_prefix(writer).into(),
         range_end: range_end.into(),
         keys_only: true,
         serializable: true,
@@ -102,13 +104,13 @@ async fn read_back(cluster: &Cluster, member: usize, lane: usize, keys: &[String
     let reply = reply
         .with_context(|| format!("read from member {member}"))?
         .into_inner();
-    let there: HashSet<&[u8]> = reply.kvs.iter().map(|kv| kv.key.as_ref()).collect();
-    let lost: Vec<&String> = keys.iter().filter(|key| !there.contains(key.as_bytes())).collect();
+    let present: HashSet<&[u8]> = reply.kvs.iter().map(|kv| kv.key.as_ref()).collect();
+    let lost: Vec<&String> = keys.iter().filter(|key| !present.contains(key.as_bytes())).collect();
     ensure!(lost.is_empty(), "acknowledged, but not on member {member}: {lost:?}");
     Ok(())
 }
 
-fn old_program() -> Option<PathBuf> {
+fn old_binary() -> Option<PathBuf> {
     let old = std::env::var_os("HANSE_OLD_BINARY").filter(|path| !path.is_empty());
     if old.is_none() {
         println!("skipped: HANSE_OLD_BINARY names no older program");
@@ -116,8 +118,8 @@ fn old_program() -> Option<PathBuf> {
     old.map(Into::into)
 }
 
-/// The feature level that a member of the newer build says it is at, in either group.
-fn level(url: &str) -> Result<u32> {
+/// Returns the feature level from the metrics of a member that runs the newer build.
+fn feature_level(url: &str) -> Result<u32> {
     let address = url.strip_prefix("http://").context("no http URL")?;
     let mut stream = TcpStream::connect(address).context("reach a member")?;
     write!(stream, "GET /metrics HTTP/1.0\r\n\r\n")?;
@@ -134,49 +136,49 @@ fn level(url: &str) -> Result<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_replaced_by_a_newer_build_without_a_failed_put() -> Result<()> {
-    let Some(old) = old_program() else { return Ok(()) };
+async fn rolling_upgrade_completes_without_a_failed_put() -> Result<()> {
+    let Some(old) = old_binary() else { return Ok(()) };
     let new = binary()?;
-    let programs = Programs {
+    let programs = StorePrograms {
         etcd: PathBuf::new(),
         hanse: old,
         data: std::env::temp_dir(),
     };
-    let mut cluster = Cluster::start(Peer::Hanse, &programs, MEMBERS).await?;
+    let mut cluster = StoreCluster::start(StoreKind::Hanse, &programs, MEMBERS).await?;
     let channels: Vec<Channel> = (0..MEMBERS).map(|n| cluster.channel(n)).collect::<Result<_>>()?;
     let shared = Arc::new(Shared::default());
-    shared.away.store(NOBODY, Ordering::SeqCst);
-    let lanes: Vec<_> = (0..LANES)
-        .map(|n| tokio::spawn(lane(n, channels.clone(), shared.clone())))
+    shared.excluded.store(NO_MEMBER, Ordering::SeqCst);
+    let writers: Vec<_> = (0..WRITERS)
+        .map(|n| tokio::spawn(run_writer(n, channels.clone(), shared.clone())))
         .collect();
     let first = cluster.leader().await?;
     let mut levels = Vec::new();
-    // The leader last: until then it speaks with newer followers.
+    // Upgrade the leader last, so that it first replicates to newer followers.
     for n in [(first + 1) % MEMBERS, (first + 2) % MEMBERS, first] {
-        shared.away.store(n, Ordering::SeqCst);
-        all_on(&shared).await?;
+        shared.excluded.store(n, Ordering::SeqCst);
+        wait_for_progress(&shared).await?;
         cluster.stop(n).await?;
-        cluster.use_program(n, new.clone());
+        cluster.set_binary(n, new.clone());
         cluster.launch(n)?;
-        cluster.answers_at(n).await?;
-        shared.away.store(NOBODY, Ordering::SeqCst);
-        all_on(&shared).await?;
+        cluster.wait_member_ready(n).await?;
+        shared.excluded.store(NO_MEMBER, Ordering::SeqCst);
+        wait_for_progress(&shared).await?;
         let hashes = cluster.hashes().await?;
         ensure!(
             hashes.windows(2).all(|pair| pair[0] == pair[1]),
             "contents differ: {hashes:?}"
         );
-        levels.push(level(cluster.urls()[n])?);
+        levels.push(feature_level(cluster.urls()[n])?);
         println!(
             "member {n} runs the newer build; content hash {:08x} on all, feature level {:?}",
             hashes[0],
             levels.last()
         );
     }
-    let begun = Instant::now();
-    // An older program of the same level has nothing to wait for.
-    while levels[1] < LEVEL && level(cluster.urls()[first])? <= levels[1] {
-        ensure!(begun.elapsed() < PATIENCE, "the level stays at {}", levels[1]);
+    let started = Instant::now();
+    // If the older binary has the same feature level, there is nothing to wait for.
+    while levels[1] < MAX_LEVEL && feature_level(cluster.urls()[first])? <= levels[1] {
+        ensure!(started.elapsed() < PUT_TIMEOUT, "the level stays at {}", levels[1]);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     ensure!(
@@ -185,68 +187,73 @@ async fn members_are_replaced_by_a_newer_build_without_a_failed_put() -> Result<
     );
     println!(
         "all run the newer build, and the level is {}",
-        level(cluster.urls()[first])?
+        feature_level(cluster.urls()[first])?
     );
     shared.stop.store(true, Ordering::SeqCst);
-    let lanes = futures::future::try_join_all(lanes).await?;
-    // Each member answers once for what was put last: then it has all before it.
+    let writers = futures::future::try_join_all(writers).await?;
+    // This waits until every member has applied the last put, and so all earlier ones.
     cluster.hashes().await?;
-    for (number, keys) in lanes.into_iter().enumerate() {
+    for (number, keys) in writers.into_iter().enumerate() {
         let keys = keys.context("a put failed")?;
-        ensure!(!keys.is_empty(), "lane {number} put nothing");
+        ensure!(!keys.is_empty(), "writer {number} put nothing");
         for member in 0..MEMBERS {
-            read_back(&cluster, member, number, &keys).await?;
+            check_keys_present(&cluster, member, number, &keys).await?;
         }
         println!("{} puts of one client: none failed, all are on each member", keys.len());
     }
     Ok(())
 }
 
-/// A tenant is put back from a backup, which the older program does not know.
-fn put_back(world: &World, file: &str) -> std::result::Result<(), String> {
-    let done = world.hanse(&["restore", file, "--tenant", "t"]);
+/// Restores a tenant from a backup, which the older binary does not support.
+fn restore_tenant(installation: &Installation, file: &str) -> std::result::Result<(), String> {
+    let done = installation.hanse(&["restore", file, "--tenant", "t"]);
     done.map(drop).map_err(|error| format!("{error:#}"))
 }
 
 #[test]
-fn what_an_old_server_does_not_know_waits_for_the_last_of_them() -> Result<()> {
-    let Some(old) = old_program() else { return Ok(()) };
+fn new_feature_is_rejected_until_all_servers_are_upgraded() -> Result<()> {
+    let Some(old) = old_binary() else { return Ok(()) };
     let new = binary()?;
-    let mut world = World::new(BLOCK)?;
-    world.use_program(old);
-    world.go_on()?;
-    let context = world.tenant("t", "eu")?;
-    world.kubectl(&context, &["create", "configmap", "kept", "--from-literal=v=1"])?;
-    let file = world.folder("all.backup").display().to_string();
-    world.hanse(&["backup", &file])?;
-    world.kubectl(&context, &["delete", "configmap", "kept"])?;
-    world.use_program(new);
+    let mut installation = Installation::new(BLOCK)?;
+    installation.set_binary(old);
+    installation.ensure_up()?;
+    let context = installation.create_tenant("t", "eu")?;
+    installation.kubectl(&context, &["create", "configmap", "kept", "--from-literal=v=1"])?;
+    let file = installation.scratch_path("all.backup").display().to_string();
+    installation.hanse(&["backup", &file])?;
+    installation.kubectl(&context, &["delete", "configmap", "kept"])?;
+    installation.set_binary(new);
     for (region, others) in [("eu", 2), ("us", 1), ("ap", 0)] {
-        world.hanse(&["kill", region])?;
-        world.until("the start", UPGRADE, || world.hanse(&["start", region]).map(drop))?;
+        installation.hanse(&["kill", region])?;
+        installation.wait_until("the start", UPGRADE_TIMEOUT, || {
+            installation.hanse(&["start", region]).map(drop)
+        })?;
         if others == 0 {
             break;
         }
-        // The older servers do not know the question, and either kind may get it.
-        let mut said = String::new();
-        world.until("a refusal with its reason", UPGRADE, || {
-            said = put_back(&world, &file)
+        // The request may reach an old or a new server, and the old ones do not know it.
+        let mut message = String::new();
+        installation.wait_until("a refusal with its reason", UPGRADE_TIMEOUT, || {
+            message = restore_tenant(&installation, &file)
                 .err()
                 .context("it was done beside an old server")?;
-            ensure!(said.contains("all servers must run a version that has it"), "{said}");
+            ensure!(
+                message.contains("upgrade all servers to a version that supports it"),
+                "{message}"
+            );
             Ok(())
         })?;
         println!(
             "{region} runs the newer build, {others} do not: {}",
-            said.lines().last().unwrap_or_default()
+            message.lines().last().unwrap_or_default()
         );
     }
-    let took = world.until("the restore", UPGRADE, || {
-        put_back(&world, &file).map_err(anyhow::Error::msg)
+    let elapsed = installation.wait_until("the restore", UPGRADE_TIMEOUT, || {
+        restore_tenant(&installation, &file).map_err(anyhow::Error::msg)
     })?;
-    println!("all run the newer build: the tenant was put back after {took:.1?}");
-    world.until("what was restored", UPGRADE, || {
-        world.kubectl(&context, &["get", "configmap", "kept"]).map(drop)
+    println!("all run the newer build: the tenant was put back after {elapsed:.1?}");
+    installation.wait_until("what was restored", UPGRADE_TIMEOUT, || {
+        installation.kubectl(&context, &["get", "configmap", "kept"]).map(drop)
     })?;
-    world.finish()
+    installation.finish()
 }

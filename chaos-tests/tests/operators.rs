@@ -1,10 +1,11 @@
-//! What operators do. On their port real etcdctl sees and mends the store of one tenant cluster, past its API server, and nothing of another one; and they say in which region the
-//! leaders are.
+//! Tests administrator tasks. On the admin etcd port, the real etcdctl can inspect and repair the store of one tenant
+//! cluster, bypassing its API server, and cannot see any other. Administrators can also choose the region of the Raft
+//! leaders.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::World;
+use hanse_chaos_tests::Installation;
 use hanse_chaos_tests::programs::tool;
 use serde_json::Value;
 use std::path::Path;
@@ -12,20 +13,20 @@ use std::process::Command;
 use std::time::Duration;
 
 const BLOCK: u8 = 71;
-/// For leaders to move, on a slow machine.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Timeout for leadership to move on a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a shell would have after `eval "$(hanse server store-pass ...)"`.
-struct Operator(Vec<(String, String)>);
+/// The environment of a shell after `eval "$(hanse server etcd-cert ...)"`.
+struct EtcdctlEnv(Vec<(String, String)>);
 
-impl Operator {
-    fn of(world: &World, tenant: &str) -> Result<Self> {
+impl EtcdctlEnv {
+    fn for_tenant(installation: &Installation, tenant: &str) -> Result<Self> {
         let (config, dir) = (
-            world.region("us").join("server.toml"),
-            world.folder(&format!("pass-{tenant}")),
+            installation.region_dir("us").join("server.toml"),
+            installation.scratch_path(&format!("pass-{tenant}")),
         );
         let text = |path: &Path| path.display().to_string();
-        let told = world.hanse(&[
+        let exports = installation.hanse(&[
             "server",
             "store-pass",
             tenant,
@@ -38,66 +39,67 @@ impl Operator {
             let (name, value) = line.strip_prefix("export ")?.split_once('=')?;
             Some((name.to_owned(), value.trim_matches('\'').to_owned()))
         };
-        Ok(Self(told.lines().filter_map(variable).collect()))
+        Ok(Self(exports.lines().filter_map(variable).collect()))
     }
 
     fn etcdctl(&self, args: &[&str]) -> Result<String> {
         let mut command = Command::new(tool("etcdctl")?);
         let output = command.envs(self.0.iter().cloned()).args(args).output()?;
-        let told = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "etcdctl {args:?}: {told}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "etcdctl {args:?}: {stderr}");
         Ok(String::from_utf8(output.stdout)?)
     }
 }
 
 #[test]
-fn operators_see_to_stores_and_choose_who_leads() -> Result<()> {
-    let world = World::up(BLOCK)?;
-    etcdctl_sees_to_the_store_of_one_tenant_cluster(&world)?;
-    refusals_of_the_store_come_through_agent_and_tunnel(&world)?;
-    leaders_go_where_they_are_wanted(&world)?;
-    a_store_is_read_without_a_quorum(&world)?;
-    world.finish()
+fn administrators_can_access_tenant_stores_and_place_leaders() -> Result<()> {
+    let installation = Installation::up(BLOCK)?;
+    check_etcdctl_access(&installation)?;
+    check_store_errors_are_forwarded(&installation)?;
+    check_leader_preference(&installation)?;
+    check_read_without_quorum(&installation)?;
+    installation.finish()
 }
 
-/// Go's gRPC is stricter than Rust's about how a call ends, and API servers tell errors apart by their words.
-fn refusals_of_the_store_come_through_agent_and_tunnel(world: &World) -> Result<()> {
-    let socket = world.store_sockets().pop().context("no API server runs")?;
-    let inside = Operator(vec![("ETCDCTL_ENDPOINTS".to_owned(), socket)]);
-    let says = |outcome: Result<String>, words: &str| {
-        let told = outcome.err().map(|error| format!("{error:#}")).unwrap_or_default();
-        ensure!(told.contains(words), "not `{words}`, but: {told}");
+/// Checks store errors with a Go client. Go's gRPC is stricter than Rust's about how a call ends, and API servers
+/// distinguish errors by their text.
+fn check_store_errors_are_forwarded(installation: &Installation) -> Result<()> {
+    let socket = installation.store_sockets().pop().context("no API server runs")?;
+    let inside = EtcdctlEnv(vec![("ETCDCTL_ENDPOINTS".to_owned(), socket)]);
+    let expect_error = |outcome: Result<String>, expected: &str| {
+        let message = outcome.err().map(|error| format!("{error:#}")).unwrap_or_default();
+        ensure!(message.contains(expected), "not `{expected}`, but: {message}");
         Ok(())
     };
-    says(inside.etcdctl(&["get", "k", "--rev=99999999"]), "is a future revision")?;
-    says(
+    expect_error(inside.etcdctl(&["get", "k", "--rev=99999999"]), "is a future revision")?;
+    expect_error(
         inside.etcdctl(&["put", "k", "v", "--lease=1"]),
         "requested lease not found",
     )?;
     inside.etcdctl(&["compaction", "20"])?;
-    says(inside.etcdctl(&["get", "k", "--rev=10"]), "has been compacted")?;
-    // What an operator's limit looks like from inside.
-    world.hanse(&["connect", "--management"])?;
+    expect_error(inside.etcdctl(&["get", "k", "--rev=10"]), "has been compacted")?;
+    // A quota set by an administrator shows up inside the tenant as etcd's usual error.
+    installation.hanse(&["connect", "--management"])?;
     let limit = "hanse.dev/store-bytes=16777216";
     let annotate = ["-n", "p-default", "annotate", "virtualclusterinstance", "one", limit];
-    world.kubectl("hanse_management", &annotate)?;
-    let file = world.folder("large");
+    installation.kubectl("hanse_management", &annotate)?;
+    let file = installation.scratch_path("large");
     std::fs::write(&file, "v".repeat(1_000_000))?;
-    let (from, mut made) = (format!("--from-file={}", file.display()), 0);
-    world.until("a full store", LIMIT, || {
-        made += 1;
-        let name = format!("more-{made}");
-        let created = world.kubectl("hanse_one_default", &["create", "configmap", &name, &from]);
-        says(created, "database space exceeded")
+    let (from, mut created) = (format!("--from-file={}", file.display()), 0);
+    installation.wait_until("a full store", TIMEOUT, || {
+        created += 1;
+        let name = format!("more-{created}");
+        let created = installation.kubectl("hanse_one_default", &["create", "configmap", &name, &from]);
+        expect_error(created, "database space exceeded")
     })?;
     Ok(())
 }
 
-/// In an emergency: two of three servers are gone.
-fn a_store_is_read_without_a_quorum(world: &World) -> Result<()> {
-    let one = Operator::of(world, "one")?;
+/// Checks that a store can be read in an emergency, with two of three servers down.
+fn check_read_without_quorum(installation: &Installation) -> Result<()> {
+    let one = EtcdctlEnv::for_tenant(installation, "one")?;
     for region in ["eu", "ap"] {
-        world.hanse(&["kill", region])?;
+        installation.hanse(&["kill", region])?;
     }
     let args = [
         "get",
@@ -111,51 +113,57 @@ fn a_store_is_read_without_a_quorum(world: &World) -> Result<()> {
     Ok(())
 }
 
-fn leaders_go_where_they_are_wanted(world: &World) -> Result<()> {
-    let led_from = |council: &str, tenants: &str| {
-        let what = format!("leaders in {council} and {tenants}");
-        world.until(&what, LIMIT, || {
-            let now = (world.leader(0)?, world.leader(1)?);
-            ensure!(now == (council.to_owned(), tenants.to_owned()), "they are in {now:?}");
+fn check_leader_preference(installation: &Installation) -> Result<()> {
+    let wait_for_leaders = |management: &str, tenants: &str| {
+        let what = format!("leaders in {management} and {tenants}");
+        installation.wait_until(&what, TIMEOUT, || {
+            let now = (installation.leader(0)?, installation.leader(1)?);
+            ensure!(
+                now == (management.to_owned(), tenants.to_owned()),
+                "they are in {now:?}"
+            );
             Ok(())
         })
     };
     for region in ["us", "ap"] {
-        world.hanse(&["server", "lead", region])?;
-        led_from(region, region)?;
+        installation.hanse(&["server", "lead", region])?;
+        wait_for_leaders(region, region)?;
     }
-    world.hanse(&["server", "lead", "eu", "--group", "tenants"])?;
-    led_from("ap", "eu")?;
-    let unknown = world.hanse(&["server", "lead", "mars"]);
+    installation.hanse(&["server", "lead", "eu", "--group", "tenants"])?;
+    wait_for_leaders("ap", "eu")?;
+    let unknown = installation.hanse(&["server", "lead", "mars"]);
     ensure!(unknown.is_err_and(|error| format!("{error:#}").contains("ap, eu, us")));
-    world.hanse(&["server", "lead", "--anywhere"]).map(|_| ())
+    installation.hanse(&["server", "lead", "--anywhere"]).map(|_| ())
 }
 
-fn etcdctl_sees_to_the_store_of_one_tenant_cluster(world: &World) -> Result<()> {
-    let context = world.tenant("one", "eu")?;
-    world.kubectl(&context, &["create", "configmap", "kept", "--from-literal=v=1"])?;
-    let one = Operator::of(world, "one")?;
+fn check_etcdctl_access(installation: &Installation) -> Result<()> {
+    let context = installation.create_tenant("one", "eu")?;
+    installation.kubectl(&context, &["create", "configmap", "kept", "--from-literal=v=1"])?;
+    let one = EtcdctlEnv::for_tenant(installation, "one")?;
     let key = "/registry/configmaps/default/kept";
     ensure!(one.etcdctl(&["get", key, "--keys-only"])?.trim() == key);
-    // What an API server cannot read any more, an operator takes away.
+    // An administrator can delete an object that the API server can no longer read.
     one.etcdctl(&["del", key])?;
-    let gone = world.kubectl(&context, &["get", "configmap", "kept"]);
+    let gone = installation.kubectl(&context, &["get", "configmap", "kept"]);
     ensure!(gone.is_err(), "{gone:?}");
     let health: Value = serde_json::from_str(&one.etcdctl(&["endpoint", "health", "-w", "json"])?)?;
     ensure!(health[0]["health"] == true, "{health}");
-    // It leaves as etcd's own database.
-    let file = world.folder("one.db").display().to_string();
+    // A snapshot is in etcd's own database format.
+    let file = installation.scratch_path("one.db").display().to_string();
     one.etcdctl(&["snapshot", "save", &file])?;
     let size = std::fs::metadata(&file).context("the snapshot")?.len();
     ensure!(size > 100_000, "{size} bytes are no tenant");
-    // Of what there is not, nothing is seen, and members are not his business.
-    let none = Operator::of(world, "none")?.etcdctl(&["get", "", "--prefix"]);
-    let told = none.err().map(|error| format!("{error:#}")).unwrap_or_default();
-    ensure!(told.contains("tenant cluster default/none has no store"), "{told}");
+    // A tenant that does not exist has no store, and the certificate does not allow membership changes.
+    let none = EtcdctlEnv::for_tenant(installation, "none")?.etcdctl(&["get", "", "--prefix"]);
+    let message = none.err().map(|error| format!("{error:#}")).unwrap_or_default();
+    ensure!(
+        message.contains("tenant cluster default/none has no store"),
+        "{message}"
+    );
     ensure!(one.etcdctl(&["member", "remove", "1"]).is_err());
-    // Whoever has another certificate of the system is no operator.
-    let pki = world.home().join("pki");
-    let mut server = Operator(one.0.clone());
+    // Other certificates of the installation are not accepted.
+    let pki = installation.home().join("pki");
+    let mut server = EtcdctlEnv(one.0.clone());
     for (name, value) in &mut server.0 {
         match name.as_str() {
             "ETCDCTL_CERT" => *value = pki.join("eu-1.pem").display().to_string(),

@@ -1,15 +1,15 @@
-//! What was acknowledged in one region is there for whoever asks in another, at once: at the start of an installation,
-//! and right after the leader has died.
+//! Tests that a write acknowledged in one region is immediately visible in every other, both on a new installation and
+//! right after the leader dies.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, bail};
-use hanse_chaos_tests::World;
+use hanse_chaos_tests::Installation;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Writes per pass over all pairs of regions.
+/// Number of passes over all pairs of regions.
 const PASSES: usize = 12;
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
@@ -23,11 +23,11 @@ fn resource() -> ApiResource {
     }
 }
 
-/// A project is created in one region and read in another, for all pairs in `regions`.
-async fn all_pairs(world: &World, prefix: &str, regions: &[&str]) -> Result<usize> {
+/// Creates a project in one region and reads it in another, for all pairs of `regions`.
+async fn check_all_pairs(installation: &Installation, prefix: &str, regions: &[&str]) -> Result<usize> {
     let mut clients = Vec::new();
     for region in regions {
-        let client = world.client(&format!("hanse_management_{region}")).await?;
+        let client = installation.client(&format!("hanse_management_{region}")).await?;
         clients.push((region, Api::<DynamicObject>::all_with(client, &resource())));
     }
     let mut checked = 0;
@@ -51,20 +51,22 @@ async fn all_pairs(world: &World, prefix: &str, regions: &[&str]) -> Result<usiz
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_acknowledged_write_is_there_in_every_region_at_once() -> Result<()> {
-    let world = World::up(27)?;
-    world.hanse(&["connect", "--management"])?;
-    let begun = Instant::now();
-    let checked = all_pairs(&world, "first", &REGIONS).await?;
-    println!("{checked} writes read at once elsewhere in {:.1?}", begun.elapsed());
-    let leader = world.leader(0)?;
-    world.process("server", &leader)?.kill()?;
-    let left: Vec<&str> = REGIONS.into_iter().filter(|r| *r != leader).collect();
-    world.until("a new leader", Duration::from_secs(20), || world.leader(0).map(|_| ()))?;
-    let checked = all_pairs(&world, "second", &left).await?;
+async fn acknowledged_write_is_immediately_visible_in_every_region() -> Result<()> {
+    let installation = Installation::up(27)?;
+    installation.hanse(&["connect", "--management"])?;
+    let started = Instant::now();
+    let checked = check_all_pairs(&installation, "first", &REGIONS).await?;
+    println!("{checked} writes read at once elsewhere in {:.1?}", started.elapsed());
+    let leader = installation.leader(0)?;
+    installation.process("server", &leader)?.kill()?;
+    let survivors: Vec<&str> = REGIONS.into_iter().filter(|r| *r != leader).collect();
+    installation.wait_until("a new leader", Duration::from_secs(20), || {
+        installation.leader(0).map(|_| ())
+    })?;
+    let checked = check_all_pairs(&installation, "second", &survivors).await?;
     println!("{checked} more after the leader's death");
-    world.hanse(&["start", &leader])?;
-    let checked = all_pairs(&world, "third", &REGIONS).await?;
+    installation.hanse(&["start", &leader])?;
+    let checked = check_all_pairs(&installation, "third", &REGIONS).await?;
     println!("{checked} more after its return");
-    world.finish()
+    installation.finish()
 }

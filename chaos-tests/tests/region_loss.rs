@@ -1,105 +1,117 @@
-//! `kill -9` of servers while clients write and watch: a tenant hosted in `us` and the management API go on within three
-//! seconds through the front door, and nothing that was acknowledged is missing. An informer of client-go that was connected to the
-//! first one goes on at another from where it was.
+//! Kills servers with `kill -9` while clients write and watch through the load balancer.
+//!
+//! A tenant hosted in `us` and the management API must recover within three seconds, without losing an acknowledged
+//! write. A client-go informer that was connected to the first server must resume on another without relisting.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result};
 use futures::FutureExt as _;
-use hanse_chaos_tests::load::{Outcome, none_missing};
+use hanse_chaos_tests::load::{WriteOutcome, check_no_lost_writes};
 use hanse_chaos_tests::writers::{config_map_names, management_writes, project_names, tenant_writes};
-use hanse_chaos_tests::{Informer, Load, Watcher, World};
+use hanse_chaos_tests::{Informer, Installation, Watcher, WriteLoad};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What the issue asks for.
-const RECOVERY: Duration = Duration::from_secs(3);
-/// Acknowledgements before and after each fault: of clients with a kept connection, and of kubectl, which is slower.
-const SOME: usize = 30;
-const FEW: usize = 4;
+/// Required recovery time.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(3);
+/// Number of acknowledgements before and after each fault, for clients with a persistent connection and for the slower
+/// kubectl.
+const CLIENT_ACKS: usize = 30;
+const KUBECTL_ACKS: usize = 4;
 const MANAGEMENT: &str = "hanse_management";
 
-/// Each try is a kubectl of its own: a new connection, discovery, a write.
-fn kubectl_writes(world: &Arc<World>, context: &str) -> Load {
-    let (world, context) = (world.clone(), context.to_owned());
+/// Starts a workload in which each attempt is a new kubectl process: a new connection, discovery, and a write.
+fn kubectl_writes(installation: &Arc<Installation>, context: &str) -> WriteLoad {
+    let (installation, context) = (installation.clone(), context.to_owned());
     let write = move |name: String| {
-        let command = world.kubectl_command(&context, &["create", "configmap", &name]);
+        let command = installation.kubectl_command(&context, &["create", "configmap", &name]);
         async move {
             let output = tokio::process::Command::from(command).kill_on_drop(true).output().await;
             let output = match output {
                 Ok(output) => output,
-                Err(error) => return Outcome::Failed(error.to_string()),
+                Err(error) => return WriteOutcome::Failed(error.to_string()),
             };
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
             match output.status.success() {
-                true => Outcome::Done,
-                false if said.contains("already exists") => Outcome::Exists,
-                false => Outcome::Failed(said),
+                true => WriteOutcome::Acknowledged,
+                false if stderr.contains("already exists") => WriteOutcome::AlreadyExists,
+                false => WriteOutcome::Failed(stderr),
             }
         }
         .boxed()
     };
-    Load::start("kubectl", "k", Box::new(write))
+    WriteLoad::start("kubectl", "k", Box::new(write))
 }
 
-/// Kills the server of `region`, sees everything go on, and brings it back.
-async fn lose(world: &World, what: &str, region: &str, loads: &mut [(&mut Load, usize)]) -> Result<()> {
+/// Kills the server of `region`, checks that all workloads recover in time, and restarts it.
+async fn kill_and_restart(
+    installation: &Installation,
+    what: &str,
+    region: &str,
+    loads: &mut [(&mut WriteLoad, usize)],
+) -> Result<()> {
     for (load, count) in loads.iter_mut() {
-        load.more(*count).await?;
+        load.wait_for_acks(*count).await?;
     }
-    let server = world.process("server", region)?;
-    let fault = Instant::now();
+    let server = installation.process("server", region)?;
+    let killed_at = Instant::now();
     server.kill()?;
     for (load, count) in loads.iter_mut() {
-        load.more(*count).await?;
-        load.judge(what, fault, RECOVERY)?;
+        load.wait_for_acks(*count).await?;
+        load.check_outage(what, killed_at, RECOVERY_LIMIT)?;
     }
-    let begun = Instant::now();
-    world.hanse(&["start", region])?;
-    println!("{what}: {region} is back after {:.1?}", begun.elapsed());
+    let started = Instant::now();
+    installation.hanse(&["start", region])?;
+    println!("{what}: {region} is back after {:.1?}", started.elapsed());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_go_on_when_a_server_dies() -> Result<()> {
-    let world = Arc::new(World::up(21)?);
-    let context = world.tenant("work", "us")?;
-    world.hanse(&["connect", "--management"])?;
-    let (tenant, management) = (world.client(&context).await?, world.client(MANAGEMENT).await?);
+async fn clients_recover_when_a_server_is_killed() -> Result<()> {
+    let installation = Arc::new(Installation::up(21)?);
+    let context = installation.create_tenant("work", "us")?;
+    installation.hanse(&["connect", "--management"])?;
+    let (tenant, management) = (
+        installation.client(&context).await?,
+        installation.client(MANAGEMENT).await?,
+    );
     let watcher = Watcher::start(tenant.clone()).await?;
-    let informer = Informer::start(&world, MANAGEMENT).await?;
+    let informer = Informer::start(&installation, MANAGEMENT).await?;
     let (mut w, mut m) = (tenant_writes(&tenant, "w"), management_writes(&management, "m"));
-    let mut k = kubectl_writes(&world, &context);
-    lose(
-        &world,
+    let mut k = kubectl_writes(&installation, &context);
+    kill_and_restart(
+        &installation,
         "server eu killed",
         "eu",
-        &mut [(&mut w, SOME), (&mut m, SOME), (&mut k, FEW)],
+        &mut [(&mut w, CLIENT_ACKS), (&mut m, CLIENT_ACKS), (&mut k, KUBECTL_ACKS)],
     )
     .await?;
-    for (group, name) in [(0, "council"), (1, "tenant store")] {
-        let leader = world.leader(group)?;
+    for (group, name) in [(0, "management group"), (1, "tenant store")] {
+        let leader = installation.leader(group)?;
         let what = format!("leader of the {name} ({leader}) killed");
-        lose(
-            &world,
+        kill_and_restart(
+            &installation,
             &what,
             &leader,
-            &mut [(&mut w, SOME), (&mut m, SOME), (&mut k, FEW)],
+            &mut [(&mut w, CLIENT_ACKS), (&mut m, CLIENT_ACKS), (&mut k, KUBECTL_ACKS)],
         )
         .await?;
     }
     let (w, m, k) = (w.stop().await?, m.stop().await?, k.stop().await?);
     watcher
-        .saw_each_once(&[w.clone(), k.clone()].concat(), Duration::from_secs(20))
+        .check_seen_once(&[w.clone(), k.clone()].concat(), Duration::from_secs(20))
         .await?;
-    informer.went_on(&m, 1, Duration::from_secs(20)).await?;
+    informer.check_resumed(&m, 1, Duration::from_secs(20)).await?;
     for region in ["eu", "us", "ap"] {
-        let found = config_map_names(&world.client(&format!("{context}_{region}")).await?).await?;
-        none_missing(&format!("tenant writes through {region}"), &w, &found)?;
-        none_missing(&format!("kubectl writes through {region}"), &k, &found)?;
-        let found = project_names(&world.client(&format!("{MANAGEMENT}_{region}")).await?).await?;
-        none_missing(&format!("management writes through {region}"), &m, &found)?;
+        let found = config_map_names(&installation.client(&format!("{context}_{region}")).await?).await?;
+        check_no_lost_writes(&format!("tenant writes through {region}"), &w, &found)?;
+        check_no_lost_writes(&format!("kubectl writes through {region}"), &k, &found)?;
+        let found = project_names(&installation.client(&format!("{MANAGEMENT}_{region}")).await?).await?;
+        check_no_lost_writes(&format!("management writes through {region}"), &m, &found)?;
     }
     drop((watcher, informer));
-    Arc::into_inner(world).context("the world is still in use")?.finish()
+    Arc::into_inner(installation)
+        .context("the installation is still in use")?
+        .finish()
 }

@@ -1,11 +1,11 @@
-//! One tenant is put back from a backup while another one writes: kubectl sees the objects again, the API server lived through
-//! it and shows nothing of what was, and the other tenant lost nothing.
+//! Restores one tenant from a backup while another tenant writes. kubectl must see the restored objects, the API server
+//! must survive and serve no stale state, and the other tenant must lose nothing.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::World;
-use hanse_chaos_tests::load::none_missing;
+use hanse_chaos_tests::Installation;
+use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use serde_json::Value;
 use std::fs;
@@ -14,33 +14,33 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Acknowledgements of the other tenant before and after the restore.
-const SOME: usize = 20;
-/// For a tenant to show what was restored, on a slow machine.
-const LIMIT: Duration = Duration::from_secs(180);
-/// Objects that are deleted, enough for several pieces.
+/// Number of acknowledgements of the other tenant before and after the restore.
+const ACKS_PER_PHASE: usize = 20;
+/// Timeout for a tenant to show the restored state on a slow machine.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(180);
+/// Number of objects that are deleted. It is enough for the restore to need several chunks.
 const OBJECTS: usize = 12;
 
-fn text(path: &Path) -> &str {
+fn path_arg(path: &Path) -> &str {
     path.to_str().unwrap_or_default()
 }
 
-fn hanse_json(world: &World, args: &[&str]) -> Result<Value> {
-    let output = world.hanse(&[args, &["-o", "json"]].concat())?;
+fn hanse_json(installation: &Installation, args: &[&str]) -> Result<Value> {
+    let output = installation.hanse(&[args, &["-o", "json"]].concat())?;
     serde_json::from_str(&output).with_context(|| format!("read {output:?}"))
 }
 
-struct Files {
+struct BackupFiles {
     backup: PathBuf,
     phrase: PathBuf,
     wrong: PathBuf,
 }
 
-impl Files {
+impl BackupFiles {
     fn in_dir(dir: &Path) -> Result<Self> {
-        let phrase = |name: &str, text: &str| -> Result<PathBuf> {
+        let phrase = |name: &str, contents: &str| -> Result<PathBuf> {
             let path = dir.join(name);
-            fs::write(&path, text)?;
+            fs::write(&path, contents)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
             Ok(path)
         };
@@ -52,17 +52,17 @@ impl Files {
     }
 }
 
-/// Config maps of 100 kB, and one that will be changed.
-fn fill(world: &World, context: &str, dir: &Path) -> Result<()> {
+/// Creates ConfigMaps of 100 kB, and objects that are later changed or deleted.
+fn create_objects(installation: &Installation, context: &str, dir: &Path) -> Result<()> {
     let value = dir.join("value");
     fs::write(&value, "x".repeat(100_000))?;
     for n in 0..OBJECTS {
-        let file = format!("--from-file=v={}", text(&value));
-        world.kubectl(context, &["create", "configmap", &format!("big-{n}"), &file])?;
+        let file = format!("--from-file=v={}", path_arg(&value));
+        installation.kubectl(context, &["create", "configmap", &format!("big-{n}"), &file])?;
     }
-    world.kubectl(context, &["create", "configmap", "changed", "--from-literal=v=before"])?;
-    world.kubectl(context, &["create", "namespace", "kept"])?;
-    world.kubectl(
+    installation.kubectl(context, &["create", "configmap", "changed", "--from-literal=v=before"])?;
+    installation.kubectl(context, &["create", "namespace", "kept"])?;
+    installation.kubectl(
         context,
         &[
             "-n",
@@ -77,46 +77,56 @@ fn fill(world: &World, context: &str, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn damage(world: &World, context: &str) -> Result<()> {
+fn damage(installation: &Installation, context: &str) -> Result<()> {
     let names: Vec<String> = (0..OBJECTS).map(|n| format!("big-{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    world.kubectl(
+    installation.kubectl(
         context,
         &[&["delete", "configmap", "--wait=false"], names.as_slice()].concat(),
     )?;
     let patch = r#"{"data":{"v":"after"}}"#;
-    world.kubectl(context, &["patch", "configmap", "changed", "-p", patch])?;
-    world.kubectl(context, &["delete", "-n", "kept", "secret", "s"])?;
-    world.kubectl(context, &["create", "configmap", "too-late", "--from-literal=v=1"])?;
+    installation.kubectl(context, &["patch", "configmap", "changed", "-p", patch])?;
+    installation.kubectl(context, &["delete", "-n", "kept", "secret", "s"])?;
+    installation.kubectl(context, &["create", "configmap", "too-late", "--from-literal=v=1"])?;
     Ok(())
 }
 
-/// What is wrong is told with its reason, and the tenant keeps what it has.
-fn refusals(world: &World, context: &str, files: &Files) -> Result<()> {
+/// Checks that invalid restores fail with a reason and leave the tenant unchanged.
+fn check_invalid_restores_rejected(installation: &Installation, context: &str, files: &BackupFiles) -> Result<()> {
     let flipped = files.backup.with_file_name("flipped");
     let mut bytes = fs::read(&files.backup)?;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;
     fs::write(&flipped, bytes)?;
-    let (good, wrong) = (text(&files.phrase), text(&files.wrong));
+    let (good, wrong) = (path_arg(&files.phrase), path_arg(&files.wrong));
     let cases = [
-        (text(&files.backup), "hurt", wrong, "passphrase is not the one"),
-        (text(&flipped), "hurt", good, "damaged"),
-        (text(&files.backup), "nope", good, "no tenant cluster"),
-        (text(&files.backup), "younger", good, "does not hold the key space"),
+        (path_arg(&files.backup), "hurt", wrong, "passphrase is not the one"),
+        (path_arg(&flipped), "hurt", good, "damaged"),
+        (path_arg(&files.backup), "nope", good, "no tenant cluster"),
+        (
+            path_arg(&files.backup),
+            "younger",
+            good,
+            "does not contain the key space",
+        ),
     ];
-    for (file, tenant, phrase, says) in cases {
+    for (file, tenant, phrase, expected) in cases {
         let args = ["restore", file, "--tenant", tenant, "--passphrase-file", phrase];
-        let fault = world.hanse(&args).err().with_context(|| format!("{args:?} was done"))?;
-        let fault = format!("{fault:#}");
-        ensure!(fault.contains(says), "{says:?} is not in {fault:?}");
+        let error = installation
+            .hanse(&args)
+            .err()
+            .with_context(|| format!("{args:?} was done"))?;
+        let error = format!("{error:#}");
+        ensure!(error.contains(expected), "{expected:?} is not in {error:?}");
     }
-    world.kubectl(context, &["get", "configmap", "too-late"]).map(|_| ())
+    installation
+        .kubectl(context, &["get", "configmap", "too-late"])
+        .map(|_| ())
 }
 
-/// Whether kubectl sees what was backed up, through the API server that lived through it.
-fn is_restored(world: &World, context: &str) -> Result<()> {
-    let listed = world.kubectl(context, &["get", "configmap", "-o", "name"])?;
+/// Checks that kubectl sees the backed-up state through the API server that survived the restore.
+fn check_restored(installation: &Installation, context: &str) -> Result<()> {
+    let listed = installation.kubectl(context, &["get", "configmap", "-o", "name"])?;
     for n in 0..OBJECTS {
         ensure!(
             listed.lines().any(|line| line == format!("configmap/big-{n}")),
@@ -124,63 +134,70 @@ fn is_restored(world: &World, context: &str) -> Result<()> {
         );
     }
     ensure!(!listed.contains("too-late"), "{listed}");
-    let value = world.kubectl(context, &["get", "configmap", "changed", "-o", "jsonpath={.data.v}"])?;
+    let value = installation.kubectl(context, &["get", "configmap", "changed", "-o", "jsonpath={.data.v}"])?;
     ensure!(value == "before", "{value:?}");
-    let secret = world.kubectl(
+    let secret = installation.kubectl(
         context,
         &["-n", "kept", "get", "secret", "s", "-o", "jsonpath={.data.v}"],
     )?;
     ensure!(secret == "c2VjcmV0", "{secret:?}");
-    let value = world.kubectl(context, &["get", "configmap", "big-7", "-o", "jsonpath={.data.v}"])?;
+    let value = installation.kubectl(context, &["get", "configmap", "big-7", "-o", "jsonpath={.data.v}"])?;
     ensure!(value.len() == 100_000, "{} bytes", value.len());
     Ok(())
 }
 
-/// The trail has who began it and how it ended.
-fn is_audited(world: &World) -> Result<()> {
-    let listed = hanse_json(world, &["audit", "list", "--verb", "restore"])?.to_string();
-    let (begun, ended) = (listed.contains("RequestReceived"), listed.contains("ResponseComplete"));
-    ensure!(begun && ended && listed.contains("hurt"), "{listed}");
+/// Checks that the audit log records the start and the end of the restore.
+fn check_audited(installation: &Installation) -> Result<()> {
+    let listed = hanse_json(installation, &["audit", "list", "--verb", "restore"])?.to_string();
+    let (started, ended) = (listed.contains("RequestReceived"), listed.contains("ResponseComplete"));
+    ensure!(started && ended && listed.contains("hurt"), "{listed}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_tenant_comes_back_while_another_one_writes() -> Result<()> {
-    let world = Arc::new(World::up(33)?);
-    let (hurt, well) = (world.tenant("hurt", "us")?, world.tenant("well", "eu")?);
+async fn one_tenant_is_restored_while_another_writes() -> Result<()> {
+    let installation = Arc::new(Installation::up(33)?);
+    let (damaged, healthy) = (
+        installation.create_tenant("hurt", "us")?,
+        installation.create_tenant("well", "eu")?,
+    );
     let dir = tempfile::tempdir()?;
-    let files = Files::in_dir(dir.path())?;
-    fill(&world, &hurt, dir.path())?;
-    let (backup, phrase) = (text(&files.backup), text(&files.phrase));
-    hanse_json(&world, &["backup", backup, "--passphrase-file", phrase])?;
-    damage(&world, &hurt)?;
-    world.hanse(&["create", "younger", "--region", "eu"])?;
-    refusals(&world, &hurt, &files)?;
-    let client = world.client(&well).await?;
+    let files = BackupFiles::in_dir(dir.path())?;
+    create_objects(&installation, &damaged, dir.path())?;
+    let (backup, phrase) = (path_arg(&files.backup), path_arg(&files.phrase));
+    hanse_json(&installation, &["backup", backup, "--passphrase-file", phrase])?;
+    damage(&installation, &damaged)?;
+    installation.hanse(&["create", "younger", "--region", "eu"])?;
+    check_invalid_restores_rejected(&installation, &damaged, &files)?;
+    let client = installation.client(&healthy).await?;
     let mut writes = tenant_writes(&client, "w");
-    writes.more(SOME).await?;
-    let place = Arc::clone(&world);
+    writes.wait_for_acks(ACKS_PER_PHASE).await?;
+    let shared = Arc::clone(&installation);
     let args = ["restore", backup, "--tenant", "hurt", "--passphrase-file", phrase].map(str::to_owned);
-    let restored = tokio::task::spawn_blocking(move || hanse_json(&place, &args.each_ref().map(String::as_str)));
+    let restored = tokio::task::spawn_blocking(move || hanse_json(&shared, &args.each_ref().map(String::as_str)));
     let restored = restored.await??;
     println!("restored: {restored}");
     ensure!(restored["keys"].as_u64() > Some(20), "{restored}");
-    let took = world.until("the tenant shows what was restored", LIMIT, || {
-        is_restored(&world, &hurt)
+    let elapsed = installation.wait_until("the tenant shows what was restored", RESTORE_TIMEOUT, || {
+        check_restored(&installation, &damaged)
     })?;
-    println!("kubectl sees it after {took:.1?}");
+    println!("kubectl sees it after {elapsed:.1?}");
     let after = ["create", "configmap", "after", "--from-literal=v=1"];
-    world.until("the restored tenant takes writes", LIMIT, || {
-        world.kubectl(&hurt, &after).map(|_| ())
+    installation.wait_until("the restored tenant takes writes", RESTORE_TIMEOUT, || {
+        installation.kubectl(&damaged, &after).map(|_| ())
     })?;
-    is_restored(&world, &hurt).context("and keeps what was restored")?;
-    writes.more(SOME).await?;
+    check_restored(&installation, &damaged).context("and keeps what was restored")?;
+    writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let acknowledged = writes.stop().await?;
-    none_missing(
+    check_no_lost_writes(
         "the other tenant's writes",
         &acknowledged,
         &config_map_names(&client).await?,
     )?;
-    world.until("the restore is in the trail", LIMIT, || is_audited(&world))?;
-    Arc::into_inner(world).context("the world is still in use")?.finish()
+    installation.wait_until("the restore is in the audit log", RESTORE_TIMEOUT, || {
+        check_audited(&installation)
+    })?;
+    Arc::into_inner(installation)
+        .context("the installation is still in use")?
+        .finish()
 }

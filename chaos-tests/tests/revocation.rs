@@ -1,11 +1,13 @@
-//! What was given is taken back in all regions within two seconds of the acknowledgement: keys, users, memberships with all that was opened
-//! by them, by real clients through every door; and agents, which say so wherever a person looks.
+//! Tests that revocation takes effect in all regions within two seconds of its acknowledgement.
+//!
+//! Revoking a key, user or membership must end all sessions that depend on it, for real clients on every endpoint.
+//! Revoking an agent must end its tunnels, and the CLI and the agent's log must report it.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::World;
-use hanse_chaos_tests::newcomer::{servers, text};
+use hanse_chaos_tests::Installation;
+use hanse_chaos_tests::newcomer::{path_arg, servers};
 use hanse_chaos_tests::standstill::Standstills;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
@@ -16,18 +18,18 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 const BLOCK: u8 = 63;
-/// What the issue asks for.
-const PROMISED: Duration = Duration::from_secs(2);
-const LIMIT: Duration = Duration::from_secs(60);
+/// Required revocation latency.
+const MAX_REVOCATION_DELAY: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MANAGEMENT: &str = "hanse_management";
 const TENANTS: &str = "virtualclusterinstances.management.loft.sh";
-/// The front door and the gateways of the regions, by the third byte of their addresses.
-const DOORS: [(&str, u8); 4] = [("front door", 0), ("eu", 1), ("us", 2), ("ap", 3)];
-/// Whose rights end how, and a bystander.
-const PEOPLE: [&str; 6] = ["ann", "bob", "cat", "dan", "eve", "fay"];
+/// The load balancer and the regional gateways, with the third byte of their addresses.
+const ENDPOINTS: [(&str, u8); 4] = [("load balancer", 0), ("eu", 1), ("us", 2), ("ap", 3)];
+/// Users whose access is revoked in different ways, followed by a bystander.
+const USERS: [&str; 6] = ["ann", "bob", "cat", "dan", "eve", "fay"];
 const BYSTANDER: usize = 5;
 
-/// A kind of the management API.
+/// Returns the API for a kind of the management API.
 fn kind(client: &kube::Client, group: &str, kind: &str, plural: &str) -> Api<DynamicObject> {
     let resource = ApiResource {
         group: group.into(),
@@ -39,7 +41,7 @@ fn kind(client: &kube::Client, group: &str, kind: &str, plural: &str) -> Api<Dyn
     Api::all_with(client.clone(), &resource)
 }
 
-struct Rights {
+struct AccessApis {
     users: Api<DynamicObject>,
     teams: Api<DynamicObject>,
     projects: Api<DynamicObject>,
@@ -51,7 +53,7 @@ async fn merge(api: &Api<DynamicObject>, name: &str, patch: Value) -> Result<()>
     done.map(|_| ()).with_context(|| format!("patch {name}"))
 }
 
-impl Rights {
+impl AccessApis {
     fn new(client: &kube::Client) -> Self {
         let loft = |name: &str, plural: &str| kind(client, "management.loft.sh", name, plural);
         Self {
@@ -62,39 +64,39 @@ impl Rights {
         }
     }
 
-    /// Members of the project who are in it themselves; `dan` is in it by his team.
+    /// Builds the project's member list, omitting `without`. `dan` is a member only through a team.
     fn members(without: &str) -> Value {
-        let own = PEOPLE.iter().filter(|name| !["dan", without].contains(*name));
+        let own = USERS.iter().filter(|name| !["dan", without].contains(*name));
         let member = |kind: &str, name: &str| json!({ "kind": kind, "name": name, "clusterRole": "loft-management-project-admin" });
         let members = own.map(|name| member("User", name)).chain([member("Team", "ops")]);
         json!({ "spec": { "members": members.collect::<Vec<_>>() } })
     }
 
-    async fn make(&self, api: &Api<DynamicObject>, name: &str, spec: Value) -> Result<DynamicObject> {
+    async fn create(&self, api: &Api<DynamicObject>, name: &str, spec: Value) -> Result<DynamicObject> {
         let object: DynamicObject = serde_json::from_value(json!({ "metadata": { "name": name }, "spec": spec }))?;
         api.create(&PostParams::default(), &object)
             .await
             .with_context(|| format!("make {name}"))
     }
 
-    /// Makes everybody; gives their keys.
-    async fn give(&self) -> Result<Vec<String>> {
+    /// Creates all users and returns their keys.
+    async fn grant_all(&self) -> Result<Vec<String>> {
         let mut keys = Vec::new();
-        for name in PEOPLE {
-            self.make(&self.users, name, json!({ "username": name })).await?;
-            let made = self
-                .make(&self.keys, &format!("of-{name}"), json!({ "user": name }))
+        for name in USERS {
+            self.create(&self.users, name, json!({ "username": name })).await?;
+            let created = self
+                .create(&self.keys, &format!("of-{name}"), json!({ "user": name }))
                 .await?;
-            keys.push(made.data["spec"]["key"].as_str().context("a key")?.to_owned());
+            keys.push(created.data["spec"]["key"].as_str().context("a key")?.to_owned());
         }
-        self.make(&self.teams, "ops", json!({ "users": ["dan"] })).await?;
+        self.create(&self.teams, "ops", json!({ "users": ["dan"] })).await?;
         merge(&self.projects, "default", Self::members("")).await?;
         Ok(keys)
     }
 
-    /// Takes back what `PEOPLE[person]` has; says what that was.
-    async fn take_back(&self, person: usize) -> Result<&'static str> {
-        match person {
+    /// Revokes the access of `USERS[user]` and returns a description of how.
+    async fn revoke(&self, user: usize) -> Result<&'static str> {
+        match user {
             0 => merge(&self.keys, "of-ann", json!({ "spec": { "disabled": true } })).await?,
             1 => self.keys.delete("of-bob", &DeleteParams::default()).await.map(|_| ())?,
             2 => merge(&self.users, "cat", json!({ "spec": { "disabled": true } })).await?,
@@ -108,15 +110,15 @@ impl Rights {
             "out of the team",
             "out of the project",
         ];
-        Ok(what[person.min(4)])
+        Ok(what[user.min(4)])
     }
 }
 
-/// A client that has been let in, and stays.
+/// A long-running kubectl session.
 struct Session {
     what: String,
     child: Child,
-    /// Kept open, or the command in the pod ends.
+    /// Kept open, because the command in the pod ends when its input closes.
     stdin: Option<ChildStdin>,
     lines: mpsc::Receiver<String>,
 }
@@ -152,9 +154,9 @@ impl Session {
         })
     }
 
-    /// Waits for a line with `word`.
-    fn says(&self, word: &str) -> Result<()> {
-        let end = Instant::now() + LIMIT;
+    /// Waits for a line that contains `word`.
+    fn wait_for_line(&self, word: &str) -> Result<()> {
+        let end = Instant::now() + TIMEOUT;
         loop {
             match self.lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
                 Ok(line) if line.contains(word) => return Ok(()),
@@ -164,19 +166,19 @@ impl Session {
         }
     }
 
-    /// A line to `cat` in a pod, and back.
-    fn echoes(&mut self, word: &str) -> Result<()> {
+    /// Sends a line to `cat` in the pod and waits for the echo.
+    fn check_echo(&mut self, word: &str) -> Result<()> {
         let stdin = self.stdin.as_mut().context("its input")?;
         writeln!(stdin, "{word}").with_context(|| format!("write to {}", self.what))?;
-        self.says(word)
+        self.wait_for_line(word)
     }
 
-    fn has_ended(&mut self) -> Result<bool> {
+    fn has_exited(&mut self) -> Result<bool> {
         Ok(self.child.try_wait()?.is_some())
     }
 }
 
-/// The sessions of one person, each through another door than that of the person before.
+/// The sessions of one user. Each user's sessions are spread over the endpoints differently.
 struct Sessions {
     watches: [Session; 2],
     shells: [Session; 2],
@@ -184,31 +186,38 @@ struct Sessions {
 }
 
 impl Sessions {
-    fn open(world: &World, person: usize, key: &str, pod: &str) -> Result<Self> {
-        let ca = world.home().join("pki/ca.pem");
-        let begin = |place: usize, title: &str, path: &str| {
-            let (door, host) = DOORS[(person + place) % DOORS.len()];
-            let mut command = world.kubectl_command("", &[]);
-            // The context of the installation's administrator must not come into it.
-            command.env("KUBECONFIG", world.folder("none"));
+    fn open(installation: &Installation, user: usize, key: &str, pod: &str) -> Result<Self> {
+        let ca = installation.home().join("pki/ca.pem");
+        let kubectl_for = |offset: usize, title: &str, path: &str| {
+            let (endpoint, host) = ENDPOINTS[(user + offset) % ENDPOINTS.len()];
+            let mut command = installation.kubectl_command("", &[]);
+            // Keep the administrator's kubeconfig out of this session.
+            command.env("KUBECONFIG", installation.scratch_path("none"));
             let url = format!("https://127.{BLOCK}.{host}.1:8443/kubernetes{path}");
-            command.args(["--server", &url, "--token", key, "--certificate-authority", text(&ca)]);
-            (format!("{title} through {door}"), command)
+            command.args([
+                "--server",
+                &url,
+                "--token",
+                key,
+                "--certificate-authority",
+                path_arg(&ca),
+            ]);
+            (format!("{title} through {endpoint}"), command)
         };
         let tenant = "/project/default/virtualcluster/work";
-        let watch = |place, title: &str, path: &str, (namespace, what): (&str, &str)| {
-            let (title, mut command) = begin(place, title, path);
+        let watch = |offset, title: &str, path: &str, (namespace, what): (&str, &str)| {
+            let (title, mut command) = kubectl_for(offset, title, path);
             command.args(["get", what, "-n", namespace, "--watch-only", "--request-timeout=0"]);
             command.args(["-o", "name"]);
             Session::start(title, command)
         };
-        let shell = |place, title: &str, websocket: &str| {
-            let (title, mut command) = begin(place, title, tenant);
+        let shell = |offset, title: &str, websocket: &str| {
+            let (title, mut command) = kubectl_for(offset, title, tenant);
             command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websocket);
             command.args(["exec", "--request-timeout=0", "-i", pod, "--", "cat"]);
             Session::start(title, command)
         };
-        let (title, mut forward) = begin(4, "port-forward", tenant);
+        let (title, mut forward) = kubectl_for(4, "port-forward", tenant);
         forward.args(["port-forward", "--request-timeout=0", pod, ":80"]);
         Ok(Self {
             watches: [
@@ -223,33 +232,33 @@ impl Sessions {
         })
     }
 
-    fn each(&mut self) -> impl Iterator<Item = &mut Session> {
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut Session> {
         self.watches
             .iter_mut()
             .chain(&mut self.shells)
             .chain([&mut self.forward])
     }
 
-    /// Says how long after `acknowledged` each of them ended.
-    fn end(&mut self, acknowledged: Instant) -> Result<Vec<(String, Duration)>> {
+    /// Waits for all sessions to end, and returns how long after `acknowledged` each one did.
+    fn wait_for_exit(&mut self, acknowledged: Instant) -> Result<Vec<(String, Duration)>> {
         let mut ended: Vec<(String, Duration)> = Vec::new();
         while ended.len() < 5 {
-            for session in self.each() {
-                if !ended.iter().any(|(what, _)| *what == session.what) && session.has_ended()? {
+            for session in self.iter_mut() {
+                if !ended.iter().any(|(what, _)| *what == session.what) && session.has_exited()? {
                     ended.push((session.what.clone(), acknowledged.elapsed()));
                 }
             }
-            ensure!(acknowledged.elapsed() < LIMIT, "only these ended: {ended:?}");
+            ensure!(acknowledged.elapsed() < TIMEOUT, "only these ended: {ended:?}");
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(ended)
     }
 }
 
-/// Opens everybody's sessions, and makes sure that each of them is alive.
-async fn everybody(world: &World, rights: &Rights, context: &str) -> Result<Vec<Sessions>> {
-    let keys = rights.give().await?;
-    world.kubectl(context, &["create", "deployment", "web", "--image=nginx"])?;
+/// Opens the sessions of all users and checks that each one is live.
+async fn open_all_sessions(installation: &Installation, apis: &AccessApis, context: &str) -> Result<Vec<Sessions>> {
+    let keys = apis.grant_all().await?;
+    installation.kubectl(context, &["create", "deployment", "web", "--image=nginx"])?;
     let pod = [
         "get",
         "pods",
@@ -257,30 +266,30 @@ async fn everybody(world: &World, rights: &Rights, context: &str) -> Result<Vec<
         "jsonpath={.items[?(@.status.phase=='Running')].metadata.name}",
     ];
     let mut name = String::new();
-    world.until("a running pod", LIMIT, || {
-        name = world.kubectl(context, &pod)?;
+    installation.wait_until("a running pod", TIMEOUT, || {
+        name = installation.kubectl(context, &pod)?;
         ensure!(!name.is_empty(), "no pod runs");
         Ok(())
     })?;
     let mut all = Vec::new();
-    for (person, key) in keys.iter().enumerate() {
-        all.push(Sessions::open(world, person, key, &name)?);
+    for (user, key) in keys.iter().enumerate() {
+        all.push(Sessions::open(installation, user, key, &name)?);
     }
     for sessions in &mut all {
         for shell in &mut sessions.shells {
-            shell.echoes("hello")?;
+            shell.check_echo("hello")?;
         }
-        sessions.forward.says("Forwarding from")?;
+        sessions.forward.wait_for_line("Forwarding from")?;
     }
-    // Watches say nothing when they begin: what they are to see is changed until they do.
+    // Watches print nothing when they start, so modify the watched objects until they do.
     let mut number = 0;
     for watch in all.iter().flat_map(|sessions| &sessions.watches) {
-        world.until(&watch.what, LIMIT, || {
+        installation.wait_until(&watch.what, TIMEOUT, || {
             number += 1;
             let label = format!("n={number}");
             let tenant = ["label", "--overwrite", "-n", "p-default", TENANTS, "work", &label];
-            world.kubectl(MANAGEMENT, &tenant)?;
-            world.kubectl(
+            installation.kubectl(MANAGEMENT, &tenant)?;
+            installation.kubectl(
                 context,
                 &["label", "--overwrite", "configmaps", "kube-root-ca.crt", &label],
             )?;
@@ -294,36 +303,36 @@ async fn everybody(world: &World, rights: &Rights, context: &str) -> Result<Vec<
     Ok(all)
 }
 
-async fn sessions_end(world: &World) -> Result<()> {
-    let context = world.tenant("work", "us")?;
-    let rights = Rights::new(&world.client(MANAGEMENT).await?);
-    let mut all = everybody(world, &rights, &context).await?;
+async fn check_user_revocation(installation: &Installation) -> Result<()> {
+    let context = installation.create_tenant("work", "us")?;
+    let apis = AccessApis::new(&installation.client(MANAGEMENT).await?);
+    let mut all = open_all_sessions(installation, &apis, &context).await?;
     let standstills = Standstills::watch();
-    for (person, sessions) in all.iter_mut().enumerate().take(BYSTANDER) {
-        let what = rights.take_back(person).await?;
+    for (user, sessions) in all.iter_mut().enumerate().take(BYSTANDER) {
+        let what = apis.revoke(user).await?;
         let acknowledged = Instant::now();
-        let ended = sessions.end(acknowledged)?;
+        let ended = sessions.wait_for_exit(acknowledged)?;
         println!("{what}:");
         for (session, after) in &ended {
             println!("  {session}: {} ms", after.as_millis());
         }
         let longest = ended.iter().map(|(_, after)| *after).max().unwrap_or_default();
         let excused = standstills.excuse(acknowledged + longest, longest);
-        ensure!(longest < PROMISED || excused, "{what}: {ended:?}");
+        ensure!(longest < MAX_REVOCATION_DELAY || excused, "{what}: {ended:?}");
     }
     let bystander = &mut all[BYSTANDER];
     for shell in &mut bystander.shells {
-        shell.echoes("still here")?;
+        shell.check_echo("still here")?;
     }
-    for session in bystander.each() {
-        ensure!(!session.has_ended()?, "{} of a bystander ended", session.what);
+    for session in bystander.iter_mut() {
+        ensure!(!session.has_exited()?, "{} of a bystander ended", session.what);
     }
     Ok(())
 }
 
-/// Clusters whose agents have sessions anywhere.
-fn connected(world: &World) -> Result<Vec<String>> {
-    let all = servers(world)?;
+/// Returns the cluster name of every agent session on every server.
+fn agent_sessions(installation: &Installation) -> Result<Vec<String>> {
+    let all = servers(installation)?;
     let agents = all
         .iter()
         .filter_map(|server| server["status"]["agents"].as_array())
@@ -333,83 +342,90 @@ fn connected(world: &World) -> Result<Vec<String>> {
     Ok(names)
 }
 
-fn refused(what: &str, words: &[&str], outcome: Result<String>) -> Result<()> {
-    let why = match outcome {
-        Ok(said) => bail!("{what} went well: {said}"),
-        Err(why) => format!("{why:#}"),
+fn check_rejected(what: &str, expected: &[&str], outcome: Result<String>) -> Result<()> {
+    let error = match outcome {
+        Ok(message) => bail!("{what} succeeded: {message}"),
+        Err(error) => format!("{error:#}"),
     };
-    for word in words {
-        ensure!(why.contains(word), "{word:?} is not in what {what} says: {why}");
+    for word in expected {
+        ensure!(error.contains(word), "{word:?} is not in what {what} says: {error}");
     }
     Ok(())
 }
 
-fn agents_end(world: &World) -> Result<()> {
+fn check_agent_revocation(installation: &Installation) -> Result<()> {
     let everywhere = ["ap", "ap", "ap", "eu", "eu", "eu", "us", "us", "us"];
-    ensure!(connected(world)? == everywhere, "{:?}", connected(world)?);
-    world.hanse(&["agent", "revoke", "ap"])?;
-    let took = world.until("end of its sessions in all regions", PROMISED, || {
-        let left = connected(world)?;
-        ensure!(left == everywhere[3..], "{left:?}");
+    ensure!(
+        agent_sessions(installation)? == everywhere,
+        "{:?}",
+        agent_sessions(installation)?
+    );
+    installation.hanse(&["agent", "revoke", "ap"])?;
+    let elapsed = installation.wait_until("end of its sessions in all regions", MAX_REVOCATION_DELAY, || {
+        let remaining = agent_sessions(installation)?;
+        ensure!(remaining == everywhere[3..], "{remaining:?}");
         Ok(())
     })?;
     println!(
         "the agent of ap was revoked: no session of it in any region after {} ms",
-        took.as_millis()
+        elapsed.as_millis()
     );
     let remedy = "hanse agent token create --cluster ap";
-    world.until("word of it in `hanse status`", LIMIT, || {
-        let said = world.hanse(&["status"])?;
-        ensure!(said.contains(remedy) && said.contains("Revoked"), "{said}");
+    installation.wait_until("the revocation in `hanse status`", TIMEOUT, || {
+        let message = installation.hanse(&["status"])?;
+        ensure!(message.contains(remedy) && message.contains("Revoked"), "{message}");
         Ok(())
     })?;
-    let begun = Instant::now();
-    refused(
+    let started = Instant::now();
+    check_rejected(
         "create",
         &["its agent was revoked"],
-        world.hanse(&["create", "late", "--region", "ap"]),
+        installation.hanse(&["create", "late", "--region", "ap"]),
     )?;
-    refused("start", &["was revoked", remedy], world.hanse(&["start", "ap"]))?;
-    println!("`hanse create` and `hanse start` said so after {:.1?}", begun.elapsed());
-    world.hanse(&["delete", "late", "--wait"])?;
-    world.until("word of it in the agent's log", LIMIT, || {
-        let log = fs::read_to_string(world.region("ap").join("log/agent.log"))?;
+    check_rejected("start", &["was revoked", remedy], installation.hanse(&["start", "ap"]))?;
+    println!(
+        "`hanse create` and `hanse start` said so after {:.1?}",
+        started.elapsed()
+    );
+    installation.hanse(&["delete", "late", "--wait"])?;
+    installation.wait_until("the revocation in the agent's log", TIMEOUT, || {
+        let log = fs::read_to_string(installation.region_dir("ap").join("log/agent.log"))?;
         ensure!(log.contains(remedy), "the log does not have it");
         Ok(())
     })?;
-    let token = world.hanse(&["agent", "token", "create", "--cluster", "ap"])?;
-    fs::write(world.region("ap").join("run/enrolment.token"), token)?;
-    let took = world.until("its return", LIMIT, || {
-        let now = connected(world)?;
+    let token = installation.hanse(&["agent", "token", "create", "--cluster", "ap"])?;
+    fs::write(installation.region_dir("ap").join("run/enrolment.token"), token)?;
+    let elapsed = installation.wait_until("its return", TIMEOUT, || {
+        let now = agent_sessions(installation)?;
         ensure!(now == everywhere, "{now:?}");
         Ok(())
     })?;
-    println!("with a new token it is back after {took:.1?}");
-    world.hanse(&["start", "ap"])?;
-    world.kubectl(MANAGEMENT, &["delete", "clusters.management.loft.sh", "ap"])?;
-    let took = world.until("end of its sessions", PROMISED, || {
-        let left = connected(world)?;
-        ensure!(left == everywhere[3..], "{left:?}");
+    println!("with a new token it is back after {elapsed:.1?}");
+    installation.hanse(&["start", "ap"])?;
+    installation.kubectl(MANAGEMENT, &["delete", "clusters.management.loft.sh", "ap"])?;
+    let elapsed = installation.wait_until("end of its sessions", MAX_REVOCATION_DELAY, || {
+        let remaining = agent_sessions(installation)?;
+        ensure!(remaining == everywhere[3..], "{remaining:?}");
         Ok(())
     })?;
     println!(
         "its cluster was deleted: no session of it in any region after {} ms",
-        took.as_millis()
+        elapsed.as_millis()
     );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_taken_back_ends_in_all_regions_within_two_seconds() -> Result<()> {
-    let world = World::up(BLOCK)?;
-    world.hanse(&["connect", "--management"])?;
-    sessions_end(&world).await?;
-    agents_end(&world)?;
-    let unknown = world.hanse(&["key", "create", "--user", "zoe"]);
-    refused(
+async fn revocation_takes_effect_in_all_regions_within_two_seconds() -> Result<()> {
+    let installation = Installation::up(BLOCK)?;
+    installation.hanse(&["connect", "--management"])?;
+    check_user_revocation(&installation).await?;
+    check_agent_revocation(&installation)?;
+    let unknown = installation.hanse(&["key", "create", "--user", "zoe"]);
+    check_rejected(
         "key create",
         &["no user \"zoe\"", "the users are: admin", "hanse user create zoe"],
         unknown,
     )?;
-    world.finish()
+    installation.finish()
 }

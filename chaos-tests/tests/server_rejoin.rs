@@ -1,12 +1,13 @@
-//! A server that finds log entries missing after `kill -9`, or its store damaged, comes back as a new member by itself, by the same command line, while a client
-//! writes through another server and no request of it fails. Its old id is spent, and a second loss stops it.
+//! Tests automatic rejoin. A server that finds log entries missing after `kill -9`, or finds its store corrupt, rejoins
+//! as a new member with the same command line. A client writes through another server meanwhile, without a failed
+//! request. The old ID cannot be reused, and a second loss stops the server.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::load::none_missing;
+use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{management_writes, project_names};
-use hanse_chaos_tests::{Load, World};
+use hanse_chaos_tests::{Installation, WriteLoad};
 use hanse_state::Access;
 use hanse_state::engine::{RocksEngine, RocksOptions};
 use hanse_state::keys::GroupId;
@@ -20,36 +21,36 @@ use std::time::Duration;
 const BLOCK: u8 = 58;
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 const MANAGEMENT: &str = "hanse_management";
-/// Acknowledgements between two steps.
-const SOME: usize = 20;
-/// For a change, or a server's start or end, on a slow machine.
-const LIMIT: Duration = Duration::from_secs(120);
+/// Number of acknowledgements between two steps.
+const ACKS_PER_PHASE: usize = 20;
+/// Timeout for a membership change or a server's start or stop, on a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn server_named(world: &World, name: &str) -> Result<Value> {
-    let output = world.hanse(&["server", "list", "-o", "json"])?;
+fn server_named(installation: &Installation, name: &str) -> Result<Value> {
+    let output = installation.hanse(&["server", "list", "-o", "json"])?;
     let servers: Vec<Value> = serde_json::from_str(&output).with_context(|| format!("read {output:?}"))?;
     let found = servers.into_iter().find(|server| server["metadata"]["name"] == name);
     found.with_context(|| format!("no server {name}"))
 }
 
-/// Waits until the server votes under this id.
-fn until_it_votes(world: &World, name: &str, id: u64) -> Result<()> {
-    let took = world.until(&format!("{name} votes as {id}"), LIMIT, || {
-        let server = server_named(world, name)?;
+/// Waits until the server is an online voter with this ID.
+fn wait_for_voter(installation: &Installation, name: &str, id: u64) -> Result<()> {
+    let elapsed = installation.wait_until(&format!("{name} votes as {id}"), TIMEOUT, || {
+        let server = server_named(installation, name)?;
         let status = &server["status"];
-        let well = server["spec"]["id"] == id && status["seat"] == "Voter" && status["online"] == true;
-        ensure!(well, "it is {server}");
+        let is_voter = server["spec"]["id"] == id && status["seat"] == "Voter" && status["online"] == true;
+        ensure!(is_voter, "it is {server}");
         Ok(())
     })?;
-    println!("{name} votes under the id {id} after {took:.1?}");
+    println!("{name} votes under the id {id} after {elapsed:.1?}");
     Ok(())
 }
 
-/// A region whose server leads nothing, and one whose server leads the council.
-fn cast(world: &World) -> Result<(&'static str, String)> {
+/// Returns a region whose server leads no group, and the region of the management group's leader.
+fn pick_regions(installation: &Installation) -> Result<(&'static str, String)> {
     let mut found = None;
-    world.until("leaders", LIMIT, || {
-        let leaders = [world.leader(0)?, world.leader(1)?];
+    installation.wait_until("leaders", TIMEOUT, || {
+        let leaders = [installation.leader(0)?, installation.leader(1)?];
         let idle = REGIONS
             .into_iter()
             .find(|region| leaders.iter().all(|leader| leader != region));
@@ -59,23 +60,25 @@ fn cast(world: &World) -> Result<(&'static str, String)> {
     found.context("no leaders")
 }
 
-/// Starts the server of a region, as soon as what was killed has let go of its ports.
-fn start(world: &World, region: &str) -> Result<()> {
-    world.until("the start", LIMIT, || world.hanse(&["start", region]).map(drop))?;
+/// Starts the server of a region, retrying until the killed process has released its ports.
+fn start(installation: &Installation, region: &str) -> Result<()> {
+    installation.wait_until("the start", TIMEOUT, || {
+        installation.hanse(&["start", region]).map(drop)
+    })?;
     Ok(())
 }
 
-/// The log seems to end long before what the server had acknowledged.
+/// Raises the log watermark, so that the log appears to have lost acknowledged entries.
 fn lose_entries(data: &Path) -> Result<()> {
     fs::write(data.join("raft/log-council.mark"), "hanse log mark 1\n1000000\n").context("damage the log")
 }
 
-/// Starts the server of a region by hand; it must end by itself. Gives what it logged.
-fn ends(world: &World, region: &str) -> Result<String> {
+/// Starts the server of a region directly, waits for it to exit by itself, and returns its log.
+fn run_until_exit(installation: &Installation, region: &str) -> Result<String> {
     let mut log = String::new();
-    world.until("an end of its own", LIMIT, || {
-        log = run_to_its_end(world, region)?;
-        // The threads of a killed process may hold its files and ports for a moment more.
+    installation.wait_until("an end of its own", TIMEOUT, || {
+        log = run_once(installation, region)?;
+        // The threads of a killed process may briefly keep its files and ports.
         let early = log.contains("is in use by another server") || log.contains("cannot listen on");
         ensure!(!early, "{log}");
         Ok(())
@@ -83,18 +86,18 @@ fn ends(world: &World, region: &str) -> Result<String> {
     Ok(log)
 }
 
-fn run_to_its_end(world: &World, region: &str) -> Result<String> {
-    let log = world.folder("ended.log");
+fn run_once(installation: &Installation, region: &str) -> Result<String> {
+    let log = installation.scratch_path("ended.log");
     let file = File::create(&log)?;
-    let config = world.region(region).join("server.toml");
-    let mut command = world.hanse_command();
+    let config = installation.region_dir(region).join("server.toml");
+    let mut command = installation.hanse_command();
     command.args(["server", "--config"]).arg(config);
     let mut child = command
         .stdout(file.try_clone()?)
         .stderr(file)
         .spawn()
         .context("start a server")?;
-    let ended = world.until("its end", LIMIT, || {
+    let ended = installation.wait_until("its end", TIMEOUT, || {
         ensure!(child.try_wait()?.is_some(), "it still runs");
         Ok(())
     });
@@ -107,13 +110,13 @@ fn run_to_its_end(world: &World, region: &str) -> Result<String> {
     Ok(text)
 }
 
-/// A second loss stops the server, and says why; its data stays as it is.
-fn stops_when_it_happens_again(world: &World, region: &str, data: &Path) -> Result<()> {
-    world.process("server", region)?.kill()?;
+/// Checks that a second loss stops the server with an explanation and leaves its data untouched.
+fn check_second_loss_stops(installation: &Installation, region: &str, data: &Path) -> Result<()> {
+    installation.process("server", region)?.kill()?;
     let mark = data.join("raft/log-council.mark");
     let good = fs::read(&mark).ok();
     lose_entries(data)?;
-    let log = ends(world, region)?;
+    let log = run_until_exit(installation, region)?;
     ensure!(log.contains("move that directory away"), "{log}");
     match good {
         Some(bytes) => fs::write(&mark, bytes)?,
@@ -122,22 +125,22 @@ fn stops_when_it_happens_again(world: &World, region: &str, data: &Path) -> Resu
     Ok(())
 }
 
-/// With the old data, damaged or not, there is no way back.
-fn the_old_id_is_spent(world: &World, region: &str, data: &Path) -> Result<()> {
-    let (aside, new) = (data.join("lost-data"), data.join("new"));
+/// Checks that the server cannot start from its old data, with or without the watermark.
+fn check_old_id_rejected(installation: &Installation, region: &str, data: &Path) -> Result<()> {
+    let (lost_data, new) = (data.join("lost-data"), data.join("new"));
     fs::create_dir(&new)?;
     for part in ["store", "raft", "rejoined.json"] {
         fs::rename(data.join(part), new.join(part))?;
     }
     for part in ["store", "raft"] {
-        fs::rename(aside.join(part), data.join(part))?;
+        fs::rename(lost_data.join(part), data.join(part))?;
     }
-    fs::remove_dir(&aside)?;
-    let log = ends(world, region)?;
-    ensure!(log.contains("has come back under another id already"), "{log}");
+    fs::remove_dir(&lost_data)?;
+    let log = run_until_exit(installation, region)?;
+    ensure!(log.contains("has already rejoined under another id"), "{log}");
     fs::rename(data.join("raft/log-council.mark"), new.join("mark"))?;
-    let log = ends(world, region)?;
-    ensure!(log.contains("was removed from the cluster for good"), "{log}");
+    let log = run_until_exit(installation, region)?;
+    ensure!(log.contains("was removed from the cluster permanently"), "{log}");
     for part in ["store", "raft"] {
         fs::remove_dir_all(data.join(part))?;
     }
@@ -147,33 +150,33 @@ fn the_old_id_is_spent(world: &World, region: &str, data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A store that cannot be opened is as good as none.
-async fn comes_back_from_damage(
-    world: &World,
-    load: &mut Load,
+/// Checks that a store that cannot be opened is treated as lost.
+async fn check_rejoin_after_corruption(
+    installation: &Installation,
+    load: &mut WriteLoad,
     (region, name): (&str, &str),
     data: &Path,
 ) -> Result<()> {
-    world.process("server", region)?.kill()?;
-    // A killed store may have an older manifest as well.
+    installation.process("server", region)?.kill()?;
+    // After a kill, an older manifest may also exist.
     let current = fs::read_to_string(data.join("store/CURRENT"))?;
     let manifest = data.join("store").join(current.trim());
     let mut bytes = fs::read(&manifest)?;
     *bytes.get_mut(20).context("an empty manifest")? ^= 1;
     fs::write(manifest, bytes)?;
-    start(world, region)?;
-    until_it_votes(world, name, 5)?;
+    start(installation, region)?;
+    wait_for_voter(installation, name, 5)?;
     ensure!(data.join("lost-data/store").is_dir(), "the damaged store is not there");
-    load.more(SOME).await
+    load.wait_for_acks(ACKS_PER_PHASE).await
 }
 
-/// The registry, as each server has it, at the newest revision that all have.
-fn hashes_are_equal(world: &World) -> Result<()> {
+/// Checks that the management store has the same hash on all servers, at the newest revision that they all have.
+fn check_hashes_equal(installation: &Installation) -> Result<()> {
     let mut machines = Vec::new();
     for region in REGIONS {
-        let store = world.region(region).join("server/store");
+        let store = installation.region_dir(region).join("server/store");
         let engine = RocksEngine::open(&store, &RocksOptions::default())?;
-        machines.push(Machine::open(GroupId::COUNCIL, Arc::new(engine))?);
+        machines.push(Machine::open(GroupId::MANAGEMENT, Arc::new(engine))?);
     }
     let newest = machines.iter().map(Machine::revision).min().context("no server")?;
     let hashes: Result<Vec<u64>, _> = machines
@@ -186,47 +189,52 @@ fn hashes_are_equal(world: &World) -> Result<()> {
     Ok(())
 }
 
-async fn comes_back(world: &World, load: &mut Load, (region, name): (&str, &str), data: &Path) -> Result<()> {
-    load.more(SOME).await?;
-    world.process("server", region)?.kill()?;
+async fn check_rejoin_after_log_loss(
+    installation: &Installation,
+    load: &mut WriteLoad,
+    (region, name): (&str, &str),
+    data: &Path,
+) -> Result<()> {
+    load.wait_for_acks(ACKS_PER_PHASE).await?;
+    installation.process("server", region)?.kill()?;
     lose_entries(data)?;
-    load.more(SOME).await?;
-    start(world, region)?;
-    until_it_votes(world, name, 4)?;
-    load.more(SOME).await?;
+    load.wait_for_acks(ACKS_PER_PHASE).await?;
+    start(installation, region)?;
+    wait_for_voter(installation, name, 4)?;
+    load.wait_for_acks(ACKS_PER_PHASE).await?;
     ensure!(fs::read_to_string(data.join("lost-data/raft/server-id"))?.starts_with("hanse server id"));
     ensure!(data.join("lost-data/store").is_dir(), "the damaged store is not there");
-    // It goes on like that, by the same command line.
-    world.process("server", region)?.kill()?;
-    start(world, region)?;
-    until_it_votes(world, name, 4)?;
-    load.more(SOME).await
+    // The new ID survives a restart with the same command line.
+    installation.process("server", region)?.kill()?;
+    start(installation, region)?;
+    wait_for_voter(installation, name, 4)?;
+    load.wait_for_acks(ACKS_PER_PHASE).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn a_server_that_lost_entries_comes_back_by_itself_without_a_failed_request() -> Result<()> {
-    let world = World::up(BLOCK)?;
-    world.hanse(&["connect", "--management"])?;
-    let (region, leader) = cast(&world)?;
-    let (name, data): (String, PathBuf) = (format!("{region}-1"), world.region(region).join("server"));
-    let mut load = management_writes(&world.client(&format!("{MANAGEMENT}_{leader}")).await?, "m");
-    comes_back(&world, &mut load, (region, &name), &data).await?;
-    stops_when_it_happens_again(&world, region, &data)?;
-    the_old_id_is_spent(&world, region, &data)?;
-    start(&world, region)?;
-    until_it_votes(&world, &name, 4)?;
-    load.more(SOME).await?;
-    comes_back_from_damage(&world, &mut load, (region, &name), &data).await?;
+async fn server_that_lost_entries_rejoins_without_a_failed_request() -> Result<()> {
+    let installation = Installation::up(BLOCK)?;
+    installation.hanse(&["connect", "--management"])?;
+    let (region, leader) = pick_regions(&installation)?;
+    let (name, data): (String, PathBuf) = (format!("{region}-1"), installation.region_dir(region).join("server"));
+    let mut load = management_writes(&installation.client(&format!("{MANAGEMENT}_{leader}")).await?, "m");
+    check_rejoin_after_log_loss(&installation, &mut load, (region, &name), &data).await?;
+    check_second_loss_stops(&installation, region, &data)?;
+    check_old_id_rejected(&installation, region, &data)?;
+    start(&installation, region)?;
+    wait_for_voter(&installation, &name, 4)?;
+    load.wait_for_acks(ACKS_PER_PHASE).await?;
+    check_rejoin_after_corruption(&installation, &mut load, (region, &name), &data).await?;
     let failures = load.faults();
     ensure!(failures.is_empty(), "{} requests failed: {failures:?}", failures.len());
     let written = load.stop().await?;
-    let client = world.client(&format!("{MANAGEMENT}_{region}")).await?;
-    none_missing(
+    let client = installation.client(&format!("{MANAGEMENT}_{region}")).await?;
+    check_no_lost_writes(
         "writes, through the server that came back",
         &written,
         &project_names(&client).await?,
     )?;
-    world.hanse(&["down"])?;
-    hashes_are_equal(&world)?;
-    world.finish()
+    installation.hanse(&["down"])?;
+    check_hashes_equal(&installation)?;
+    installation.finish()
 }

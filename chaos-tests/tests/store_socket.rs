@@ -1,4 +1,4 @@
-//! An unmodified kube-apiserver reaches `hanse store` by a unix socket, as it reaches an etcd, and by nothing else.
+//! Tests an unmodified kube-apiserver that connects to `hanse store` only through a Unix socket, as it can with etcd.
 
 #![allow(missing_docs, reason = "test code")]
 
@@ -11,10 +11,10 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
-/// Ends with its test.
-struct Store(Child);
+/// A store process that is killed on drop.
+struct StoreProcess(Child);
 
-impl Drop for Store {
+impl Drop for StoreProcess {
     fn drop(&mut self) {
         if let Err(error) = self.0.kill().and_then(|()| self.0.wait().map(|_| ())) {
             eprintln!("the store: {error}");
@@ -23,7 +23,7 @@ impl Drop for Store {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kube_apiserver_reaches_a_store_by_its_socket() -> Result<()> {
+async fn kube_apiserver_connects_to_the_store_over_a_unix_socket() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let url = format!("unix://{}", dir.path().join("store.sock").display());
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
@@ -40,9 +40,9 @@ async fn kube_apiserver_reaches_a_store_by_its_socket() -> Result<()> {
         .stderr(log)
         .spawn()
         .context("start a store")?;
-    let _store = Store(child);
+    let _store = StoreProcess(child);
     let mut server = ApiServer::start_on(&tool("kube-apiserver")?, &url, dir.path(), &[])?;
-    let made = async |client: &kube::Client| {
+    let create = async |client: &kube::Client| {
         let api: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
         let mut object = ConfigMap::default();
         object.metadata.name = Some("by-socket".to_owned());
@@ -52,12 +52,12 @@ async fn kube_apiserver_reaches_a_store_by_its_socket() -> Result<()> {
             Err(error) => Err(error.into()),
         }
     };
-    server.settle(made).await?;
+    server.wait_ready(create).await?;
     let api: Api<ConfigMap> = Api::namespaced(server.client.clone(), "default");
-    let there = api.get("by-socket").await?;
+    let stored = api.get("by-socket").await?;
     ensure!(
-        there.metadata.resource_version.is_some(),
-        "it has no revision: {there:?}"
+        stored.metadata.resource_version.is_some(),
+        "it has no revision: {stored:?}"
     );
     Ok(())
 }

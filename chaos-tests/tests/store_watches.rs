@@ -1,23 +1,23 @@
-//! Watches that ask for a leader, as kube-apiserver's do, while `hanse store` elects one.
+//! Tests watches that require a leader, as kube-apiserver's do, during a `hanse store` election.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
 use hanse_chaos_tests::programs::binary;
-use hanse_chaos_tests::store_cluster::{Cluster, Peer, Programs};
+use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::pb::{self, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
 const MEMBERS: usize = 3;
-/// So an election takes long enough for many watches to begin in it.
-const ONE_WAY: Duration = Duration::from_millis(25);
-/// For another leader.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Link delay that makes an election long enough for many watches to start during it.
+const LINK_DELAY: Duration = Duration::from_millis(25);
+/// Timeout for a new leader to be elected.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Begins a watch and ends it; says in which term it began.
+/// Opens and closes a watch, and returns the Raft term in which it was created.
 async fn watch(channel: Channel) -> Result<u64> {
     let create = pb::WatchCreateRequest {
         key: "k".into(),
@@ -28,36 +28,45 @@ async fn watch(channel: Channel) -> Result<u64> {
     };
     let mut request = tonic::Request::new(futures::stream::iter([create]).chain(futures::stream::pending()));
     request.metadata_mut().insert("hasleader", "true".parse()?);
-    let mut answers = WatchClient::new(channel).watch(request).await?.into_inner();
-    let created = answers.message().await?.context("the stream ended without a word")?;
+    let mut responses = WatchClient::new(channel).watch(request).await?.into_inner();
+    let created = responses
+        .message()
+        .await?
+        .context("the stream ended without a response")?;
     Ok(created.header.context("no header")?.raft_term)
 }
 
-/// Begins one watch after the other, until one is in a term after `term`.
-async fn watch_beyond(channel: Channel, term: u64) -> Result<()> {
-    let begun = Instant::now();
+/// Opens watches one after another until one is created in a term after `term`.
+async fn watch_until_new_term(channel: Channel, term: u64) -> Result<()> {
+    let started = Instant::now();
     while watch(channel.clone()).await.context("begin a watch")? <= term {
-        ensure!(begun.elapsed() < PATIENCE, "no election within {PATIENCE:?}");
+        ensure!(
+            started.elapsed() < ELECTION_TIMEOUT,
+            "no election within {ELECTION_TIMEOUT:?}"
+        );
     }
     Ok(())
 }
 
-/// The watches of a killed member move to the others at once. kube-apiserver answers a refusal by filling its cache anew, which ends
-/// the watches of all its own clients.
+/// The watches of a killed member move to the others immediately. If one were rejected, kube-apiserver would
+/// reinitialize its cache, which ends the watches of all its clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_moves_during_an_election_is_not_refused() -> Result<()> {
-    let programs = Programs {
+async fn watch_created_during_an_election_is_not_rejected() -> Result<()> {
+    let programs = StorePrograms {
         etcd: PathBuf::new(),
         hanse: binary()?,
         data: std::env::temp_dir(),
     };
-    let mut cluster = Cluster::start_with_links(Peer::Hanse, &programs, MEMBERS, ONE_WAY).await?;
+    let mut cluster = StoreCluster::start_with_links(StoreKind::Hanse, &programs, MEMBERS, LINK_DELAY).await?;
     let leader = cluster.leader().await?;
     let term = watch(cluster.channel(leader)?).await?;
     let [first, second] = [1, 2].map(|step| cluster.channel((leader + step) % MEMBERS));
     let (first, second) = (first?, second?);
     cluster.kill(leader)?;
-    tokio::try_join!(watch_beyond(first.clone(), term), watch_beyond(second, term))?;
+    tokio::try_join!(
+        watch_until_new_term(first.clone(), term),
+        watch_until_new_term(second, term)
+    )?;
     let put = pb::PutRequest {
         key: "k".into(),
         ..Default::default()

@@ -1,10 +1,10 @@
-//! The unmodified `vcluster` CLI against an installation: what its users do, as administrator and as a member of a project.
+//! Tests the unmodified `vcluster` CLI against an installation, as an administrator and as a project member.
 
 #![allow(missing_docs, reason = "test code")]
 
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
-use hanse_chaos_tests::World;
+use hanse_chaos_tests::Installation;
 use hanse_chaos_tests::programs::client;
 use kube::api::{Api, ApiResource, DynamicObject, WatchParams};
 use serde_json::Value;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const MANAGEMENT: &str = "hanse_management";
-/// What kubectl is asked for the address that a context leads to.
+/// kubectl arguments that print the server URL of the current context.
 const SERVER_OF_CONTEXT: [&str; 5] = [
     "config",
     "view",
@@ -23,16 +23,16 @@ const SERVER_OF_CONTEXT: [&str; 5] = [
     "-o",
     "jsonpath={.clusters[0].cluster.server}",
 ];
-/// What the issue asks for, in every region.
-const REVOCATION: Duration = Duration::from_secs(2);
+/// Required revocation latency, in every region.
+const REVOCATION_DEADLINE: Duration = Duration::from_secs(2);
 
-/// A person with a home of its own, who runs `vcluster`.
-struct User {
+/// A `vcluster` user with a separate home directory.
+struct CliUser {
     home: TempDir,
     program: PathBuf,
 }
 
-impl User {
+impl CliUser {
     fn new() -> Result<Self> {
         Ok(Self {
             home: tempfile::tempdir().context("make a home")?,
@@ -60,26 +60,26 @@ impl User {
         self.command(args).output().context("run vcluster")
     }
 
-    /// Standard output and error, which the program mixes as it likes.
+    /// Runs `vcluster` and returns its combined output, because the CLI uses both streams inconsistently.
     fn vcluster(&self, args: &[&str]) -> Result<String> {
         let output = self.attempt(args)?;
-        let text = said(&output);
-        ensure!(output.status.success(), "`vcluster {}`: {text}", shown(args));
-        let words: Vec<&str> = text.split(' ').collect();
-        println!("--- vcluster {}\n{}", shown(args), shown(&words));
+        let text = combined_output(&output);
+        ensure!(output.status.success(), "`vcluster {}`: {text}", redact_args(args));
+        let tokens: Vec<&str> = text.split(' ').collect();
+        println!("--- vcluster {}\n{}", redact_args(args), redact_args(&tokens));
         Ok(text)
     }
 
-    /// Runs what must fail; gives what it said.
-    fn refused(&self, args: &[&str]) -> Result<String> {
+    /// Runs a command that must fail, and returns its output.
+    fn expect_failure(&self, args: &[&str]) -> Result<String> {
         let output = self.attempt(args)?;
         ensure!(
             !output.status.success(),
-            "`vcluster {}` went well: {}",
-            shown(args),
-            said(&output)
+            "`vcluster {}` succeeded: {}",
+            redact_args(args),
+            combined_output(&output)
         );
-        Ok(said(&output))
+        Ok(combined_output(&output))
     }
 
     fn log_in(&self, host: &str, key: &str) -> Result<String> {
@@ -95,10 +95,10 @@ impl User {
         ])
     }
 
-    /// `vcluster list` as documents.
+    /// Returns the output of `vcluster list` as JSON values.
     fn list(&self) -> Result<Vec<Value>> {
         let output = self.attempt(&["list", "--driver", "platform", "--output", "json"])?;
-        let text = said(&output);
+        let text = combined_output(&output);
         ensure!(output.status.success(), "`vcluster list`: {text}");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let value: Value = serde_json::from_str(&text).with_context(|| format!("`vcluster list` printed {text:?}"))?;
@@ -106,21 +106,21 @@ impl User {
     }
 }
 
-fn shown(args: &[&str]) -> String {
-    let shown: Vec<&str> = args
+fn redact_args(args: &[&str]) -> String {
+    let redacted: Vec<&str> = args
         .iter()
         .map(|a| if a.starts_with("hak1.") { "KEY" } else { *a })
         .collect();
-    shown.join(" ")
+    redacted.join(" ")
 }
 
-fn said(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     String::from_utf8_lossy(&[output.stdout.clone(), output.stderr.clone()].concat()).into_owned()
 }
 
-/// Address of the front door, from the context that `hanse connect --management` wrote.
-fn host(world: &World) -> Result<String> {
-    let text = world.kubectl(MANAGEMENT, &SERVER_OF_CONTEXT)?;
+/// Returns the load balancer's URL, from the context that `hanse connect --management` wrote.
+fn load_balancer_url(installation: &Installation) -> Result<String> {
+    let text = installation.kubectl(MANAGEMENT, &SERVER_OF_CONTEXT)?;
     let host = text
         .trim()
         .trim_end_matches('/')
@@ -129,27 +129,32 @@ fn host(world: &World) -> Result<String> {
     Ok(host.to_owned())
 }
 
-fn admin_key(world: &World) -> Result<String> {
-    let path = world.home().join("pki/admin.key");
+fn admin_key(installation: &Installation) -> Result<String> {
+    let path = installation.home().join("pki/admin.key");
     let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     Ok(text.trim().to_owned())
 }
 
 /// Runs the real kubectl with a kubeconfig that the CLI printed.
-fn kubectl(world: &World, kubeconfig: &Path, args: &[&str]) -> Result<String> {
-    let mut command = world.kubectl_command("", &[]);
-    // The context of the file itself.
+fn kubectl(installation: &Installation, kubeconfig: &Path, args: &[&str]) -> Result<String> {
+    let mut command = installation.kubectl_command("", &[]);
+    // Use the file's own current context.
     let program = command.get_program().to_owned();
     command = Command::new(program);
     command.env("KUBECONFIG", kubeconfig).args(args);
     let output = command.output().context("run kubectl")?;
-    ensure!(output.status.success(), "kubectl {}: {}", args.join(" "), said(&output));
-    Ok(said(&output))
+    ensure!(
+        output.status.success(),
+        "kubectl {}: {}",
+        args.join(" "),
+        combined_output(&output)
+    );
+    Ok(combined_output(&output))
 }
 
-fn as_administrator(world: &World, host: &str, admin: &User) -> Result<()> {
-    let said = admin.log_in(host, &admin_key(world)?)?;
-    ensure!(said.contains("Successfully logged into"), "{said}");
+fn check_as_administrator(installation: &Installation, host: &str, admin: &CliUser) -> Result<()> {
+    let text = admin.log_in(host, &admin_key(installation)?)?;
+    ensure!(text.contains("Successfully logged into"), "{text}");
     let me = admin.vcluster(&["platform", "get", "current-user"])?;
     ensure!(me.contains("admin"), "{me}");
     ensure!(admin.list()?.is_empty());
@@ -173,7 +178,7 @@ fn as_administrator(world: &World, host: &str, admin: &User) -> Result<()> {
         all[0]["Version"] == "0.36.1" && all[0]["Project"] == "default",
         "{all:?}"
     );
-    let again = admin.refused(&[
+    let again = admin.expect_failure(&[
         "create",
         "demo",
         "--driver",
@@ -185,42 +190,51 @@ fn as_administrator(world: &World, host: &str, admin: &User) -> Result<()> {
     ensure!(again.contains("already exists"), "{again}");
     admin.vcluster(&["platform", "list", "vclusters"])?;
     admin.vcluster(&["describe", "demo", "--driver", "platform"])?;
-    let printed = printed(admin, "demo")?;
-    kubectl(world, &printed, &["create", "configmap", "made", "--from-literal=a=b"])?;
+    let printed = print_kubeconfig(admin, "demo")?;
+    kubectl(
+        installation,
+        &printed,
+        &["create", "configmap", "made", "--from-literal=a=b"],
+    )?;
     let got = kubectl(
-        world,
+        installation,
         &printed,
         &["get", "configmap", "made", "-o", "jsonpath={.data.a}"],
     )?;
     ensure!(got == "b", "{got}");
-    world.hanse(&["team", "create", "ops", "--users", "admin"])?;
-    for (what, wanted) in [("projects", "default"), ("clusters", "eu"), ("teams", "ops")] {
-        let said = admin.vcluster(&["platform", "list", what])?;
-        ensure!(said.contains(wanted), "{said}");
+    installation.hanse(&["team", "create", "ops", "--users", "admin"])?;
+    for (what, expected) in [("projects", "default"), ("clusters", "eu"), ("teams", "ops")] {
+        let text = admin.vcluster(&["platform", "list", what])?;
+        ensure!(text.contains(expected), "{text}");
     }
-    let at = |path: &str| -> Result<()> {
-        let server = kubectl(world, &admin.path("kubeconfig"), &SERVER_OF_CONTEXT)?;
+    let check_server_path = |path: &str| -> Result<()> {
+        let server = kubectl(installation, &admin.path("kubeconfig"), &SERVER_OF_CONTEXT)?;
         ensure!(server == format!("{host}{path}"), "{server}");
         Ok(())
     };
     admin.vcluster(&["platform", "connect", "cluster", "eu"])?;
-    at("/kubernetes/cluster/eu")?;
+    check_server_path("/kubernetes/cluster/eu")?;
     admin.vcluster(&["platform", "connect", "management"])?;
-    at("/kubernetes/management")?;
-    let regions = kubectl(world, &admin.path("kubeconfig"), &["get", "regions", "-o", "name"])?;
+    check_server_path("/kubernetes/management")?;
+    let regions = kubectl(
+        installation,
+        &admin.path("kubeconfig"),
+        &["get", "regions", "-o", "name"],
+    )?;
     ensure!(regions.contains("region.hanse.dev/eu"), "{regions}");
-    // From there into a tenant cluster, and back.
+    // Connect from there to a tenant cluster, and back.
     admin.vcluster(&["connect", "demo", "--driver", "platform", "--project", "default"])?;
-    at("/kubernetes/project/default/virtualcluster/demo")?;
-    kubectl(world, &admin.path("kubeconfig"), &["get", "namespaces"])?;
+    check_server_path("/kubernetes/project/default/virtualcluster/demo")?;
+    kubectl(installation, &admin.path("kubeconfig"), &["get", "namespaces"])?;
     admin.vcluster(&["disconnect"])?;
-    at("/kubernetes/management")?;
-    changed(world, admin)
+    check_server_path("/kubernetes/management")?;
+    check_upgrade(installation, admin)
 }
 
-/// What was made by either program is changed by `create --upgrade`; what is not there yet is said to be so.
-fn changed(world: &World, admin: &User) -> Result<()> {
-    world.hanse(&["create", "ours", "--project", "default"])?;
+/// Checks that `create --upgrade` updates tenants created by either CLI, and that an unsupported feature reports an
+/// error.
+fn check_upgrade(installation: &Installation, admin: &CliUser) -> Result<()> {
+    installation.hanse(&["create", "ours", "--project", "default"])?;
     for name in ["demo", "ours"] {
         admin.vcluster(&[
             "create",
@@ -237,16 +251,16 @@ fn changed(world: &World, admin: &User) -> Result<()> {
             "changed",
         ])?;
         let path = "jsonpath={.spec.description} {.spec.template.helmRelease.chart.version} {.status.phase}";
-        let now = world.kubectl(MANAGEMENT, &["get", "vci", name, "-n", "p-default", "-o", path])?;
+        let now = installation.kubectl(MANAGEMENT, &["get", "vci", name, "-n", "p-default", "-o", path])?;
         ensure!(now == "changed 0.36.0 Ready", "{name}: {now}");
     }
-    let refused = admin.refused(&["pause", "ours", "--driver", "platform", "--project", "default"])?;
+    let refused = admin.expect_failure(&["pause", "ours", "--driver", "platform", "--project", "default"])?;
     ensure!(refused.contains("cannot be put to sleep"), "{refused}");
-    world.hanse(&["delete", "ours", "--wait"]).map(|_| ())
+    installation.hanse(&["delete", "ours", "--wait"]).map(|_| ())
 }
 
-/// A kubeconfig of its own, as `connect --print` gives it.
-fn printed(user: &User, name: &str) -> Result<PathBuf> {
+/// Writes the kubeconfig that `connect --print` outputs, and returns its path.
+fn print_kubeconfig(user: &CliUser, name: &str) -> Result<PathBuf> {
     let args = [
         "connect",
         name,
@@ -258,16 +272,16 @@ fn printed(user: &User, name: &str) -> Result<PathBuf> {
         "--silent",
     ];
     let output = user.attempt(&args)?;
-    ensure!(output.status.success(), "{}", said(&output));
+    ensure!(output.status.success(), "{}", combined_output(&output));
     let file = user.path("printed");
     fs::write(&file, &output.stdout).context("write the kubeconfig")?;
     Ok(file)
 }
 
-/// Secrets of the project: set, changed, listed and read, by an administrator and by a member.
-fn secrets(admin: &User, bob: &User) -> Result<()> {
+/// Sets, updates, lists and reads project secrets, as an administrator and as a member.
+fn check_secrets(admin: &CliUser, bob: &CliUser) -> Result<()> {
     let platform =
-        |user: &User, args: &[&str]| user.vcluster(&[&["platform"], args, &["--project", "default"]].concat());
+        |user: &CliUser, args: &[&str]| user.vcluster(&[&["platform"], args, &["--project", "default"]].concat());
     platform(admin, &["set", "secret", "registry.token", "canary-1"])?;
     platform(admin, &["set", "secret", "registry.token", "canary-2"])?;
     platform(admin, &["set", "secret", "registry.user", "ci"])?;
@@ -277,7 +291,7 @@ fn secrets(admin: &User, bob: &User) -> Result<()> {
         let got = platform(user, &["get", "secret", "registry.token", "--output", "value"])?;
         ensure!(got.contains("canary-2"), "{got}");
     }
-    let refused = bob.refused(&[
+    let refused = bob.expect_failure(&[
         "platform",
         "set",
         "secret",
@@ -290,52 +304,55 @@ fn secrets(admin: &User, bob: &User) -> Result<()> {
     Ok(())
 }
 
-fn delete(admin: &User) -> Result<()> {
+fn check_delete_and_logout(admin: &CliUser) -> Result<()> {
     admin.vcluster(&["delete", "demo", "--driver", "platform", "--project", "default"])?;
     ensure!(admin.list()?.is_empty(), "it is gone when the command ends");
     admin.vcluster(&["platform", "logout"])?;
-    let said = admin.refused(&["platform", "get", "current-user"])?;
-    ensure!(said.contains("log"), "{said}");
+    let text = admin.expect_failure(&["platform", "get", "current-user"])?;
+    ensure!(text.contains("log"), "{text}");
     Ok(())
 }
 
-/// What `hanse` alone can do: people, and keys for them.
-fn make_bob(world: &World) -> Result<String> {
-    world.hanse(&["user", "create", "bob", "--email", "bob@example.com"])?;
-    world.hanse(&["team", "create", "devs", "--users", "bob"])?;
-    world.hanse(&["members", "add", "--team", "devs", "--role", "user"])?;
+/// Creates a user, a team and a key, which only `hanse` can do. Returns the key.
+fn create_bob(installation: &Installation) -> Result<String> {
+    installation.hanse(&["user", "create", "bob", "--email", "bob@example.com"])?;
+    installation.hanse(&["team", "create", "devs", "--users", "bob"])?;
+    installation.hanse(&["members", "add", "--team", "devs", "--role", "user"])?;
     let free = r#"{"spec":{"requireTemplate":{"disabled":true}}}"#;
-    world.kubectl(MANAGEMENT, &["patch", "project", "default", "--type=merge", "-p", free])?;
-    let members = world.hanse(&["members", "list"])?;
+    installation.kubectl(MANAGEMENT, &["patch", "project", "default", "--type=merge", "-p", free])?;
+    let members = installation.hanse(&["members", "list"])?;
     ensure!(
         members.contains("Team") && members.contains("devs") && members.contains("user"),
         "{members}"
     );
-    let users = world.hanse(&["user", "list"])?;
+    let users = installation.hanse(&["user", "list"])?;
     ensure!(users.contains("bob@example.com") && users.contains("devs"), "{users}");
-    let key = world.hanse(&["key", "create", "laptop", "--user", "bob", "--ttl", "1d"])?;
+    let key = installation.hanse(&["key", "create", "laptop", "--user", "bob", "--ttl", "1d"])?;
     let key = key.trim().to_owned();
     ensure!(
         key.starts_with("hak1.laptop.") && !key.contains('\n'),
         "nothing but the key is printed"
     );
-    let who = world.hanse(&["auth", "who-can", "create", "tenants"])?;
+    let who = installation.hanse(&["auth", "who-can", "create", "tenants"])?;
     ensure!(
         who.contains("bob") && who.contains("devs") && who.contains("admin"),
         "{who}"
     );
-    let why = world.hanse(&["auth", "why", "delete", "tenant/demo", "--user", "bob"])?;
-    ensure!(why.starts_with("no: no role of user"), "{why}");
+    let reason = installation.hanse(&["auth", "why", "delete", "tenant/demo", "--user", "bob"])?;
+    ensure!(reason.starts_with("no: no role of user"), "{reason}");
     Ok(key)
 }
 
-fn as_member(world: &World, host: &str, admin: &User, bob: &User, key: &str) -> Result<()> {
+fn check_as_member(installation: &Installation, host: &str, admin: &CliUser, bob: &CliUser, key: &str) -> Result<()> {
     bob.log_in(host, key)?;
     let me = bob.vcluster(&["platform", "get", "current-user"])?;
     ensure!(me.contains("bob@example.com"), "{me}");
-    ensure!(bob.list()?.is_empty(), "what is not shared with him is not listed");
-    bob.refused(&["delete", "demo", "--driver", "platform", "--project", "default"])?;
-    bob.refused(&[
+    ensure!(
+        bob.list()?.is_empty(),
+        "tenants that are not shared with bob must not be listed"
+    );
+    bob.expect_failure(&["delete", "demo", "--driver", "platform", "--project", "default"])?;
+    bob.expect_failure(&[
         "connect",
         "demo",
         "--driver",
@@ -358,7 +375,11 @@ fn as_member(world: &World, host: &str, admin: &User, bob: &User, key: &str) -> 
         all.len() == 1 && all[0]["Name"] == "his" && all[0]["Status"] == "Ready",
         "{all:?}"
     );
-    kubectl(world, &printed(bob, "his")?, &["create", "configmap", "his"])?;
+    kubectl(
+        installation,
+        &print_kubeconfig(bob, "his")?,
+        &["create", "configmap", "his"],
+    )?;
     admin.vcluster(&[
         "platform",
         "share",
@@ -371,18 +392,21 @@ fn as_member(world: &World, host: &str, admin: &User, bob: &User, key: &str) -> 
         "--cluster-role",
         "view",
     ])?;
-    ensure!(bob.list()?.len() == 2, "what is shared with him is listed");
-    let shared = printed(bob, "demo")?;
-    kubectl(world, &shared, &["get", "configmap", "made"])?;
-    let refused = kubectl(world, &shared, &["create", "configmap", "more"])
+    ensure!(
+        bob.list()?.len() == 2,
+        "tenants that are shared with bob must be listed"
+    );
+    let shared = print_kubeconfig(bob, "demo")?;
+    kubectl(installation, &shared, &["get", "configmap", "made"])?;
+    let refused = kubectl(installation, &shared, &["create", "configmap", "more"])
         .err()
         .map(|e| format!("{e:#}"));
     ensure!(
         refused.as_ref().is_some_and(|e| e.contains("orbidden")),
         "a viewer wrote: {refused:?}"
     );
-    let made = bob.vcluster(&["platform", "create", "accesskey", "k1"])?;
-    let own = made
+    let created = bob.vcluster(&["platform", "create", "accesskey", "k1"])?;
+    let own = created
         .split_whitespace()
         .find(|w| w.starts_with("hak1.k1."))
         .context("no key was printed")?;
@@ -391,8 +415,8 @@ fn as_member(world: &World, host: &str, admin: &User, bob: &User, key: &str) -> 
     Ok(())
 }
 
-/// Watches of bob in every region end when his key does, and so do those inside a tenant cluster.
-async fn revoked_everywhere(world: &World, key: &str) -> Result<()> {
+/// Checks that revoking bob's key ends that key's watches in every region, including those inside a tenant cluster.
+async fn check_revocation(installation: &Installation, key: &str) -> Result<()> {
     let resource = ApiResource {
         group: "management.loft.sh".into(),
         version: "v1".into(),
@@ -403,7 +427,7 @@ async fn revoked_everywhere(world: &World, key: &str) -> Result<()> {
     let mut watches = Vec::new();
     for region in ["eu", "us", "ap"] {
         let context = format!("{MANAGEMENT}_{region}");
-        let server = world.kubectl(&context, &SERVER_OF_CONTEXT)?;
+        let server = installation.kubectl(&context, &SERVER_OF_CONTEXT)?;
         for path in ["", "/../project/default/virtualcluster/demo"] {
             let url = format!("{}{path}", server.trim()).replace("/management/..", "");
             let mut config = kube::Config::new(url.parse().context("an address")?);
@@ -426,7 +450,7 @@ async fn revoked_everywhere(world: &World, key: &str) -> Result<()> {
                     .right_stream()
             };
             let mut stream = stream.boxed();
-            // It is open when it has shown something.
+            // The first event shows that the watch is established.
             stream
                 .try_next()
                 .await
@@ -435,33 +459,33 @@ async fn revoked_everywhere(world: &World, key: &str) -> Result<()> {
             watches.push((url, stream));
         }
     }
-    let begun = Instant::now();
-    world.hanse(&["key", "revoke", "laptop"])?;
+    let started = Instant::now();
+    installation.hanse(&["key", "revoke", "laptop"])?;
     for (url, mut stream) in watches {
         let ended = async { while let Ok(Some(())) = stream.try_next().await {} };
-        let left = REVOCATION.saturating_sub(begun.elapsed());
-        tokio::time::timeout(left, ended)
+        let remaining = REVOCATION_DEADLINE.saturating_sub(started.elapsed());
+        tokio::time::timeout(remaining, ended)
             .await
-            .with_context(|| format!("{url} still sends after {REVOCATION:?}"))?;
+            .with_context(|| format!("{url} still sends after {REVOCATION_DEADLINE:?}"))?;
     }
     println!(
         "six watches in three regions ended {:.1?} after the command to revoke began",
-        begun.elapsed()
+        started.elapsed()
     );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_vcluster_cli_works_unmodified() -> Result<()> {
-    let world = World::up(31)?;
-    world.hanse(&["connect", "--management"])?;
-    let host = host(&world)?;
-    let (admin, bob) = (User::new()?, User::new()?);
-    as_administrator(&world, &host, &admin)?;
-    let key = make_bob(&world)?;
-    as_member(&world, &host, &admin, &bob, &key)?;
-    secrets(&admin, &bob)?;
-    revoked_everywhere(&world, &key).await?;
-    delete(&admin)?;
-    world.finish()
+async fn vcluster_cli_works_unmodified() -> Result<()> {
+    let installation = Installation::up(31)?;
+    installation.hanse(&["connect", "--management"])?;
+    let host = load_balancer_url(&installation)?;
+    let (admin, bob) = (CliUser::new()?, CliUser::new()?);
+    check_as_administrator(&installation, &host, &admin)?;
+    let key = create_bob(&installation)?;
+    check_as_member(&installation, &host, &admin, &bob, &key)?;
+    check_secrets(&admin, &bob)?;
+    check_revocation(&installation, &key).await?;
+    check_delete_and_logout(&admin)?;
+    installation.finish()
 }

@@ -1,12 +1,12 @@
-//! The command line of `agent`: the process itself, and the verbs about agents.
+//! Command-line definitions of `agent`: the agent process and the subcommands that manage agents.
 
-use crate::access_args::parse_life;
+use crate::access_args::parse_ttl;
 use crate::args::OutputArgs;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// `agent`, which is a process with `--config`.
+/// Options of `agent`. With `--config` and no subcommand, it runs the agent process.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct AgentArgs {
@@ -15,37 +15,37 @@ pub(crate) struct AgentArgs {
     /// Configuration file
     #[arg(long, value_name = "FILE", required = true)]
     pub(crate) config: Option<PathBuf>,
-    /// Detach, and say in this file who the process is
+    /// Run detached and record the process identity in this file
     #[arg(long, value_name = "FILE", hide = true)]
     pub(crate) pid_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AgentCommand {
-    /// List the connected clusters and how their agents are
+    /// List connected clusters and the status of their agents
     #[command(visible_alias = "ls")]
     List(OutputArgs),
-    /// Make tokens with which agents enrol
+    /// Manage agent enrolment tokens
     Token {
         #[command(subcommand)]
         command: AgentTokenCommand,
     },
-    /// Refuse the agent of a cluster, at once and everywhere, until one enrols with a new token
+    /// Revoke the agent of a connected cluster immediately (a new token is required to enrol again)
     Revoke {
-        /// Connected cluster
+        /// Name of the connected cluster
         cluster: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AgentTokenCommand {
-    /// Make a token with which one agent enrols, in the place of the one that there is; it is printed once and never shown again
+    /// Create and print a one-time enrolment token (the new agent replaces the cluster's current one)
     Create {
-        /// Connected cluster that the agent is for
+        /// Connected cluster that the agent will manage
         #[arg(long, value_name = "NAME")]
         cluster: String,
-        /// How long it holds, such as 30m or 2h [default: 1h]
-        #[arg(long, value_name = "TIME", value_parser = parse_life)]
+        /// Lifetime of the token, such as 30m or 2h [default: 1h]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
         ttl: Option<Duration>,
         #[command(flatten)]
         output: OutputArgs,

@@ -1,7 +1,7 @@
-//! What every verb gets: clock, randomness, output, and where this user's things are.
+//! Context shared by all commands: clock, random number generator, output and global flags.
 
-use crate::client::{BaseUrl, Http, Management};
-use crate::error::{Error, Kind, Result};
+use crate::client::{BaseUrl, HttpClient, ManagementClient};
+use crate::error::{Error, ErrorClass, Result};
 use crate::local::layout::Layout;
 use crate::logins::{Login, Logins};
 use crate::output::Output;
@@ -9,19 +9,19 @@ use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use std::path::PathBuf;
 
-/// The surroundings of one command.
+/// Context of one command invocation.
 pub(crate) struct App {
     pub(crate) clock: SharedClock,
     pub(crate) rng: SharedRng,
     pub(crate) output: Output,
-    /// `--home`.
+    /// Value of `--home`.
     pub(crate) home: Option<PathBuf>,
-    /// `--server`.
+    /// Value of `--server`.
     pub(crate) server: Option<String>,
 }
 
 impl App {
-    /// By this process' environment.
+    /// Creates the context from the global flags and the process environment.
     pub(crate) fn new(home: Option<PathBuf>, server: Option<String>) -> Self {
         Self {
             clock: SystemClock::shared(),
@@ -32,36 +32,36 @@ impl App {
         }
     }
 
-    /// The installation's paths.
+    /// Returns the paths of the local installation.
     pub(crate) fn layout(&self) -> Result<Layout> {
         Layout::find(self.home.as_deref())
     }
 
-    /// Whom the user is logged in as, by `--server` or the last login.
+    /// Returns the login for `--server`, or the most recent login if the flag is not set.
     pub(crate) fn login(&self) -> Result<Login> {
         let logins = Logins::load()?;
-        let wanted = self
+        let requested_server = self
             .server
             .as_deref()
             .map(BaseUrl::parse)
             .transpose()?
             .map(|url| url.to_string());
-        let hint = "log in with `hanse login URL`; `hanse up` starts an installation on this machine and logs in";
-        match wanted {
+        let hint = "log in with `hanse login URL`, or run `hanse up` to start a local installation and log in to it";
+        match requested_server {
             Some(server) => logins
                 .find(&server)
                 .cloned()
-                .ok_or_else(|| Error::new(Kind::Denied, format!("you are not logged in at {server}")).hint(hint)),
+                .ok_or_else(|| Error::new(ErrorClass::Denied, format!("you are not logged in to {server}")).hint(hint)),
             None => logins
                 .current()
                 .cloned()
-                .ok_or_else(|| Error::new(Kind::Denied, "you are not logged in").hint(hint)),
+                .ok_or_else(|| Error::new(ErrorClass::Denied, "you are not logged in").hint(hint)),
         }
     }
 
-    /// A client by `login`.
-    pub(crate) fn http(&self, login: &Login) -> Result<Http> {
-        Http::new(
+    /// Returns an HTTP client that uses the server and credentials of `login`.
+    pub(crate) fn http(&self, login: &Login) -> Result<HttpClient> {
+        HttpClient::new(
             BaseUrl::parse(&login.server)?,
             &login.trust(),
             Some(&login.access_key),
@@ -69,8 +69,8 @@ impl App {
         )
     }
 
-    /// The management API by the current login.
-    pub(crate) fn management(&self) -> Result<Management> {
-        Ok(Management::new(self.http(&self.login()?)?))
+    /// Returns a management API client for the current login.
+    pub(crate) fn management(&self) -> Result<ManagementClient> {
+        Ok(ManagementClient::new(self.http(&self.login()?)?))
     }
 }

@@ -1,4 +1,4 @@
-//! The command line.
+//! Top-level command-line definitions.
 
 use crate::access_args::{AuthCommand, KeyCommand, MembersCommand, ProjectCommand, TeamCommand, UserCommand};
 use crate::agent_args::AgentArgs;
@@ -12,14 +12,14 @@ use clap_complete::Shell;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A control plane for fleets of tenant Kubernetes clusters, spread over regions
+/// A multi-region control plane for fleets of tenant Kubernetes clusters
 #[derive(Debug, Parser)]
 #[command(name = "hanse", version, disable_help_subcommand = true, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
-    /// Folder of the installation on this machine [default: ~/.local/share/hanse]
+    /// Directory of the local installation [default: ~/.local/share/hanse]
     #[arg(long, global = true, env = "HANSE_HOME", value_name = "DIR", hide_env_values = true)]
     pub(crate) home: Option<PathBuf>,
-    /// Installation to talk to, one that you are logged in at [default: that of the last login]
+    /// URL of an installation that you are logged in to [default: the most recent login]
     #[arg(
         long,
         global = true,
@@ -32,15 +32,15 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// How results are shown.
+/// The `--output` flag.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct OutputArgs {
-    /// How the result is shown
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(crate) output: Format,
 }
 
-/// Which project.
+/// The `--project` flag.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProjectArgs {
     /// Project of the tenant cluster
@@ -48,29 +48,29 @@ pub(crate) struct ProjectArgs {
     pub(crate) project: String,
 }
 
-/// Which kubeconfig.
+/// The `--kubeconfig` flag.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct KubeconfigArgs {
-    /// Kubeconfig file [default: $KUBECONFIG, else ~/.kube/config]
+    /// Path to the kubeconfig file [default: $KUBECONFIG, or ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
 }
 
-/// How long to wait.
+/// The `--timeout` flag.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct TimeoutArgs {
-    /// How long to wait, such as 90s or 5m
+    /// Maximum time to wait, such as 90s or 5m
     #[arg(long, default_value = "5m", value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
 }
 
-/// Configuration of a process.
+/// Options of a long-running process.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProcessArgs {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Detach, and say in this file who the process is
+    /// Run detached and record the process identity in this file
     #[arg(long, value_name = "FILE", hide = true)]
     pub(crate) pid_file: Option<PathBuf>,
 }
@@ -78,13 +78,13 @@ pub(crate) struct ProcessArgs {
 /// Options of `up`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Names of the regions of a new installation, separated by commas [default: eu,us,ap]
+    /// Comma-separated region names for a new installation [default: eu,us,ap]
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub(crate) regions: Option<Vec<String>>,
-    /// Addresses of a new installation: 127.<B>.0.1 and up [default: 0]
+    /// Loopback address block for a new installation: addresses start at 127.<B>.0.1 [default: 0]
     #[arg(long, value_name = "B")]
     pub(crate) address_block: Option<u8>,
-    /// Make no first tenant cluster
+    /// Do not create an initial tenant cluster
     #[arg(long)]
     pub(crate) no_tenant: bool,
 }
@@ -92,38 +92,38 @@ pub(crate) struct UpArgs {
 /// Options of `login`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LoginArgs {
-    /// Address, such as https://hanse.example.com
+    /// URL of the installation, such as https://hanse.example.com
     pub(crate) url: String,
-    /// File with the access key; - is standard input
+    /// File with the access key, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) access_key_file: Option<PathBuf>,
-    /// File with the certificate of the installation's authority [default: the system's authorities]
+    /// File with the installation's CA certificate [default: the system trust store]
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// Do not check the server's certificate
+    /// Skip verification of the server's certificate
     #[arg(long, conflicts_with = "ca_file")]
     pub(crate) insecure: bool,
-    /// Log in by password, as the user with this name or address
+    /// Log in with a password, as the user with this name or email address
     #[arg(long, value_name = "NAME", conflicts_with = "access_key_file")]
     pub(crate) user: Option<String>,
-    /// File with the password, closed to others; - is standard input [default: it is asked for]
+    /// File with the password (mode 0600), or - for standard input [default: prompt]
     #[arg(long, value_name = "FILE", requires = "user")]
     pub(crate) password_file: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) way: WayArgs,
+    pub(crate) way: LoginFlowArgs,
 }
 
-/// Where the person is who logs in by an identity provider.
+/// Flags that select the flow for logging in through an identity provider.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false, conflicts_with_all = ["access_key_file", "user"])]
-pub(crate) struct WayArgs {
-    /// Log in by an identity provider, in the browser of this machine
+pub(crate) struct LoginFlowArgs {
+    /// Log in through an identity provider, using the browser on this machine
     #[arg(long)]
     pub(crate) browser: bool,
-    /// The same in any browser, which shows a code to paste here
+    /// Log in through an identity provider, using any browser, and paste the resulting code here
     #[arg(long)]
     pub(crate) headless: bool,
-    /// The same in any browser, where you let this device in by the code that it shows
+    /// Log in through an identity provider, by approving a device code in any browser
     #[arg(long)]
     pub(crate) device: bool,
 }
@@ -135,37 +135,37 @@ pub(crate) struct CreateArgs {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
-    /// Region to place it in [default: any]
+    /// Region to place the tenant cluster in [default: any]
     #[arg(long, value_name = "NAME", conflicts_with = "cluster")]
     pub(crate) region: Option<String>,
-    /// Connected cluster to place it on [default: any]
+    /// Connected cluster to place the tenant cluster on [default: any]
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// How many simulated nodes it gets [default: 3]
+    /// Number of simulated nodes [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) simulated_nodes: Option<u32>,
-    /// GPUs per simulated node [default: 0]
+    /// Number of GPUs per simulated node [default: 0]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64))]
     pub(crate) gpus: Option<u32>,
     #[command(flatten)]
-    pub(crate) limits: StoreArgs,
-    /// Return at once
+    pub(crate) limits: StoreLimitArgs,
+    /// Do not wait for the tenant cluster to become ready
     #[arg(long)]
     pub(crate) no_wait: bool,
     #[command(flatten)]
     pub(crate) timeout: TimeoutArgs,
 }
 
-/// What a tenant cluster may hold in the store; the server says what makes sense.
+/// Store limits of a tenant cluster. The server validates them.
 #[derive(Clone, Debug, Default, Args)]
-pub(crate) struct StoreArgs {
-    /// Bytes that its objects may take in the store, from 16777216 [default: no limit]
+pub(crate) struct StoreLimitArgs {
+    /// Storage quota in bytes (minimum 16777216) [default: no limit]
     #[arg(long, value_name = "N")]
     pub(crate) store_bytes: Option<u64>,
-    /// Objects that it may have in the store, from 1000 [default: no limit]
+    /// Maximum number of stored objects (minimum 1000) [default: no limit]
     #[arg(long, value_name = "N")]
     pub(crate) store_keys: Option<u64>,
-    /// Writes to the store that a server takes from it in a second, from 20 [default: no limit]
+    /// Maximum store writes per second on each server (minimum 20) [default: no limit]
     #[arg(long, value_name = "N")]
     pub(crate) store_writes_per_second: Option<u32>,
 }
@@ -178,19 +178,20 @@ pub(crate) struct ConnectArgs {
     pub(crate) name: Option<String>,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
-    /// A context for the management API instead
+    /// Add a context for the management API instead
     #[arg(long, conflicts_with = "name")]
     pub(crate) management: bool,
-    /// A context for this connected cluster itself instead, where its agent has a kubeconfig for it
+    /// Add a context for this connected cluster instead (its agent must have a kubeconfig for it)
     #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "management", "project"])]
     pub(crate) cluster: Option<String>,
-    /// Do not make it the current context
+    /// Do not switch the current context
     #[arg(long)]
     pub(crate) no_switch: bool,
-    /// Keep your access key out of the kubeconfig, for all contexts of this installation: kubectl runs `hanse token` for one that lasts an hour
+    /// Keep your access key out of the kubeconfig: all contexts of this installation run `hanse token` to get a
+    /// one-hour token
     #[arg(long)]
     pub(crate) no_key: bool,
-    /// Print a kubeconfig instead of changing yours
+    /// Print a kubeconfig instead of modifying the kubeconfig file
     #[arg(long, conflicts_with_all = ["no_switch", "kubeconfig"])]
     pub(crate) print: bool,
     #[command(flatten)]
@@ -206,7 +207,7 @@ pub(crate) struct DeleteArgs {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
-    /// Wait until it is gone
+    /// Wait until the tenant cluster is deleted
     #[arg(long)]
     pub(crate) wait: bool,
     #[command(flatten)]
@@ -218,11 +219,11 @@ pub(crate) struct DeleteArgs {
 /// Options of `token`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TokenArgs {
-    /// Name of the tenant cluster [default: what kubectl asks for]
+    /// Name of the tenant cluster [default: the cluster requested by kubectl]
     pub(crate) name: Option<String>,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
-    /// For this connected cluster instead
+    /// Print a token for this connected cluster instead
     #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "project"])]
     pub(crate) cluster: Option<String>,
 }
@@ -234,54 +235,54 @@ pub(crate) struct LogsArgs {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
-    /// Which process of its control plane
+    /// Control plane component to show logs for
     #[arg(long, value_name = "NAME", default_value = "kube-apiserver")]
     #[arg(value_parser = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"])]
     pub(crate) part: String,
-    /// How many of the last lines
+    /// Number of recent lines to show
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) tail: u64,
-    /// Go on with what is written from now on
+    /// Stream new log lines
     #[arg(short, long)]
     pub(crate) follow: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Bring up an installation on this machine: three regions, each with a server and an agent, and a first tenant cluster
+    /// Start a local installation: three regions with one server and one agent each, and an initial tenant cluster
     Up(UpArgs),
-    /// Stop the installation on this machine; `up` goes on with all data
+    /// Stop the local installation (`up` restarts it with its data)
     Down {
-        /// Remove all its data as well
+        /// Also delete all data
         #[arg(long)]
         delete: bool,
         #[command(flatten)]
         kubeconfig: KubeconfigArgs,
     },
-    /// Kill -9 everything in a region of this machine's installation
+    /// Kill all processes of a local region with SIGKILL
     Kill {
-        /// Region
+        /// Name of the region
         region: String,
     },
-    /// Start a region of this machine's installation again
+    /// Restart a region of the local installation
     Start {
-        /// Region
+        /// Name of the region
         region: String,
     },
-    /// Log in at an installation: by an identity provider, or with an access key from a file, the terminal or standard input
+    /// Log in to an installation with an identity provider, an access key or a password
     Login(LoginArgs),
-    /// Forget the login, and take its contexts out of the kubeconfig
+    /// Log out and remove the installation's contexts from the kubeconfig
     Logout {
         #[command(flatten)]
         kubeconfig: KubeconfigArgs,
     },
-    /// Create a tenant cluster and wait until its API answers
+    /// Create a tenant cluster and wait until its API server is ready
     Create(CreateArgs),
-    /// Add a context for a tenant cluster to the kubeconfig and switch to it
+    /// Add a kubeconfig context for a tenant cluster and switch to it
     Connect(ConnectArgs),
-    /// Print a token for one cluster that lasts an hour: for scripts, and for kubectl after `connect --no-key`
+    /// Print a one-hour token for a cluster (for scripts, and for kubectl after `connect --no-key`)
     Token(TokenArgs),
-    /// Go back to the context that was current before connect
+    /// Switch back to the context that was current before `connect`
     Disconnect {
         #[command(flatten)]
         kubeconfig: KubeconfigArgs,
@@ -289,13 +290,13 @@ pub(crate) enum Command {
     /// List tenant clusters
     #[command(visible_alias = "ls")]
     List {
-        /// Only of this project
+        /// Only list tenant clusters in this project
         #[arg(short, long, value_name = "NAME")]
         project: Option<String>,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Show one tenant cluster with its conditions
+    /// Show a tenant cluster and its conditions
     Get {
         /// Name of the tenant cluster
         name: String,
@@ -304,119 +305,119 @@ pub(crate) enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Show what the control plane of a tenant cluster writes
+    /// Print the control plane logs of a tenant cluster
     Logs(LogsArgs),
-    /// Delete a tenant cluster with all its data
+    /// Delete a tenant cluster and all its data
     Delete(DeleteArgs),
-    /// Explain what you or somebody else may do
+    /// Inspect authorization and test identity providers
     Auth {
         #[command(subcommand)]
         command: AuthCommand,
     },
-    /// Make, list, rotate, disable and revoke access keys
+    /// Manage access keys
     Key {
         #[command(subcommand)]
         command: KeyCommand,
     },
-    /// Make, list, lock and delete users; passwords, and the end of logins
+    /// Manage users, passwords and sessions
     User {
         #[command(subcommand)]
         command: UserCommand,
     },
-    /// Make, list and change teams
+    /// Manage teams
     Team {
         #[command(subcommand)]
         command: TeamCommand,
     },
-    /// Make, list and delete projects
+    /// Manage projects
     Project {
         #[command(subcommand)]
         command: ProjectCommand,
     },
-    /// List and change the members of a project
+    /// Manage the members of a project
     Members {
         #[command(subcommand)]
         command: MembersCommand,
     },
-    /// Show, check and export the trail of who did what; for administrators
+    /// List, verify and export the audit log (administrators only)
     Audit {
         #[command(subcommand)]
         command: AuditCommand,
     },
-    /// Write everything that the system holds, or one tenant's key space, into a file, while it serves; for administrators
+    /// Write an online backup of the installation or of one tenant cluster (administrators only)
     Backup(BackupArgs),
-    /// Fill the empty data directory of a server from a backup, or put one tenant's key space back while the system serves
+    /// Restore a server's data directory offline, or one tenant cluster online, from a backup
     Restore(RestoreArgs),
-    /// Show regions, servers, agents and tenants
+    /// Show the status of regions, servers, agents and tenant clusters
     Status {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Show the versions of this program and of the server
+    /// Print the client and server versions
     Version {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Print the completion script of a shell
+    /// Print a shell completion script
     Completion {
-        /// Shell
+        /// Shell to generate the script for
         shell: Shell,
     },
-    /// Check the configuration of a server, agent or front door, or show it with all defaults
+    /// Validate or print the configuration of a server, agent or load balancer
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Run a server; or list servers, and let them come and go
+    /// Run a server, or manage servers
     Server(ServerArgs),
-    /// Run the agent of a connected cluster; or list agents, and let them come and go
+    /// Run the agent of a connected cluster, or manage agents
     Agent(AgentArgs),
-    /// Run the replicated store alone, in the place of etcd: with etcd's flags and ETCD_* variables
+    /// Run the replicated store as a drop-in replacement for etcd, with etcd's flags and ETCD_* variables
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Store {
-        /// etcd's flags; --help lists those that are known
+        /// Flags in etcd's syntax (--help lists the supported ones)
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAGS")]
         flags: Vec<String>,
     },
-    /// Pass connections on to the gateways of this machine
+    /// Run the TCP load balancer for the local gateways
     #[command(hide = true)]
     FrontDoor(ProcessArgs),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Report every fault of a file
+    /// Validate a configuration file and report all errors
     Check {
-        /// File
+        /// Configuration file
         file: PathBuf,
     },
-    /// Print a file with all defaults filled in
+    /// Print a configuration file with all defaults filled in
     Dump {
-        /// File
+        /// Configuration file
         file: PathBuf,
     },
 }
 
-/// Longest time that can be asked for.
-const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Maximum value of `--timeout`.
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// `90`, `90s`, `5m` or `2h`.
+/// Parses a duration such as `90`, `90s`, `5m` or `2h`.
 fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let number: u64 = digits
         .parse()
-        .map_err(|_| "must be a whole number with s, m or h, such as 90s or 5m".to_owned())?;
+        .map_err(|_| "must be a whole number followed by s, m or h, such as 90s or 5m".to_owned())?;
     let unit = match &text[digits.len()..] {
         "" | "s" => 1,
         "m" => 60,
         "h" => 3600,
-        other => return Err(format!("the unit {other:?} is not s, m or h")),
+        other => return Err(format!("unknown unit {other:?}: use s, m or h")),
     };
-    let span = Duration::from_secs(number.saturating_mul(unit));
-    if span > WAIT_MAX {
+    let duration = Duration::from_secs(number.saturating_mul(unit));
+    if duration > MAX_TIMEOUT {
         Err("must be at most 24h".to_owned())
     } else {
-        Ok(span)
+        Ok(duration)
     }
 }
 
@@ -426,12 +427,12 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn durations() {
+    fn parses_durations() {
         assert_eq!(parse_duration("90"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
         for bad in ["", "m", "-1s", "1.5m", "5 m", "5d", "25h", "99999999999999999999h"] {

@@ -1,75 +1,75 @@
-//! The command line of `audit`.
+//! Command-line definitions of `audit`.
 
-use crate::access_args::parse_life;
+use crate::access_args::parse_ttl;
 use crate::args::OutputArgs;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Which events.
+/// Filters for audit events.
 #[derive(Clone, Debug, Default, Args)]
-pub(crate) struct EventsArgs {
-    /// Only those of so long ago at most, such as 30m, 12h or 7d
-    #[arg(long, value_name = "TIME", value_parser = parse_life)]
+pub(crate) struct EventFilterArgs {
+    /// Only show events newer than this, such as 30m, 12h or 7d
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub(crate) since: Option<Duration>,
-    /// Only of this user, also where somebody else ran as him
+    /// Only show events of this user, including requests that impersonated the user
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Only with this verb, such as create or delete
+    /// Only show events with this verb, such as create or delete
     #[arg(long, value_name = "VERB")]
     pub(crate) verb: Option<String>,
-    /// Only about this kind, such as projects or pods/exec
+    /// Only show events for this resource, such as projects or pods/exec
     #[arg(long, value_name = "PLURAL")]
     pub(crate) resource: Option<String>,
-    /// Only denials
+    /// Only show denied requests
     #[arg(long)]
     pub(crate) denied: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// List who did what, the newest last
+    /// List audit events, oldest first
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        events: EventsArgs,
-        /// Only so many of the newest
+        events: EventFilterArgs,
+        /// Maximum number of recent events to show
         #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
         limit: u32,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Print events as they happen, until it is interrupted
+    /// Stream new audit events until interrupted
     Follow {
         #[command(flatten)]
-        events: EventsArgs,
+        events: EventFilterArgs,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Check that no event was changed or taken out; a trail that does not hold ends with exit code 1
+    /// Verify that no event was modified or removed (exit code 1 if verification fails)
     Verify {
-        /// Check what `audit export` wrote instead
+        /// Verify a file written by `audit export` instead of the server's log
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
-        /// What an earlier `verify` said: the trail must go on from there, so that not even a whole new one goes unnoticed
-        #[arg(long, value_name = "NUMBER:HASH", value_parser = parse_place)]
+        /// Checkpoint printed by an earlier `verify`; the log must contain it, which detects a complete rewrite
+        #[arg(long, value_name = "NUMBER:HASH", value_parser = parse_checkpoint)]
         known: Option<(u64, String)>,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Write all events as JSON lines in the shape of audit.k8s.io/v1, with their hashes
+    /// Export all events with their hashes, as JSON lines in audit.k8s.io/v1 format
     Export {
-        /// File, which must not exist [default: standard output]
+        /// Output file, which must not exist [default: standard output]
         file: Option<PathBuf>,
     },
 }
 
-fn parse_place(text: &str) -> Result<(u64, String), String> {
+fn parse_checkpoint(text: &str) -> Result<(u64, String), String> {
     let parts = text.split_once(':').and_then(|(number, hash)| {
         let hex = hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit());
         Some((number.parse().ok()?, hash.to_ascii_lowercase())).filter(|_| hex)
     });
-    parts.ok_or_else(|| "must be what `hanse audit verify` printed, such as 1234:9f86...".to_owned())
+    parts.ok_or_else(|| "must be a checkpoint printed by `hanse audit verify`, such as 1234:9f86...".to_owned())
 }
 
 #[cfg(test)]
@@ -77,9 +77,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places() {
+    fn parses_checkpoints() {
         let hash = "ab".repeat(32);
-        assert_eq!(parse_place(&format!("17:{hash}")), Ok((17, hash.clone())));
+        assert_eq!(parse_checkpoint(&format!("17:{hash}")), Ok((17, hash.clone())));
         for bad in [
             String::new(),
             "17".into(),
@@ -87,7 +87,7 @@ mod tests {
             format!("x:{hash}"),
             format!("1:{}", "zz".repeat(32)),
         ] {
-            assert!(parse_place(&bad).is_err(), "{bad}");
+            assert!(parse_checkpoint(&bad).is_err(), "{bad}");
         }
     }
 }

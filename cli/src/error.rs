@@ -1,29 +1,29 @@
-//! What a command may fail with: one sentence of what failed and where, one of what to do, and an exit code.
+//! Command errors. Each has a message that says what failed, an optional hint, and an exit code.
 
 use std::fmt;
 use std::process::ExitCode;
 
-/// Class of a failure. Fixes the exit code, which scripts may rely on.
+/// Error category. It determines the exit code, which scripts can rely on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Something else went wrong.
+pub(crate) enum ErrorClass {
+    /// Any error that has no more specific category.
     Failed,
-    /// The command line or an input was wrong.
+    /// The command line or an input is invalid.
     Usage,
-    /// A named thing does not exist.
+    /// The named object does not exist.
     NotFound,
-    /// Not logged in, or not allowed.
+    /// The user is not logged in or not authorized.
     Denied,
-    /// The thing exists already or changed meanwhile.
+    /// The object already exists or was modified concurrently.
     Conflict,
-    /// Nothing answers at the address.
+    /// The server is unreachable or unavailable.
     Unreachable,
-    /// It did not happen in the time given.
+    /// The operation did not complete within the timeout.
     TimedOut,
 }
 
-impl Kind {
-    /// The process' exit code.
+impl ErrorClass {
+    /// Returns the process exit code.
     pub(crate) const fn exit_code(self) -> u8 {
         match self {
             Self::Failed => 1,
@@ -36,7 +36,7 @@ impl Kind {
         }
     }
 
-    /// Whether the same command may succeed later without a change.
+    /// Returns true if retrying the same command later may succeed.
     pub(crate) const fn retryable(self) -> bool {
         match self {
             Self::Unreachable | Self::TimedOut => true,
@@ -45,24 +45,24 @@ impl Kind {
     }
 }
 
-/// The exit codes, for `--help`.
-pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done, 1 failure, 2 wrong usage or input, 3 not found, 4 not logged in \
-or not allowed, 5 exists already or changed meanwhile, 6 nothing answers, 124 timed out";
+/// Summary of the exit codes, shown by `--help`.
+pub(crate) const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 not found, 4 not logged in or forbidden, 5 \
+     conflict, 6 server unreachable, 124 timed out";
 
-/// A failure of a command.
+/// Error of a command.
 #[derive(Debug)]
 pub(crate) struct Error {
-    kind: Kind,
+    kind: ErrorClass,
     message: String,
     hint: Option<String>,
 }
 
-/// What the functions of this crate return.
+/// Result type of this crate.
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// A failure of class `kind`: what failed, where, and why.
-    pub(crate) fn new(kind: Kind, message: impl Into<String>) -> Self {
+    /// Creates an error. `message` should say what failed, where and why.
+    pub(crate) fn new(kind: ErrorClass, message: impl Into<String>) -> Self {
         Self {
             kind,
             message: message.into(),
@@ -70,55 +70,55 @@ impl Error {
         }
     }
 
-    /// A failure without a class of its own.
+    /// Creates a general error.
     pub(crate) fn failed(message: impl Into<String>) -> Self {
-        Self::new(Kind::Failed, message)
+        Self::new(ErrorClass::Failed, message)
     }
 
-    /// Wrong input.
+    /// Creates an invalid-usage error.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, message)
+        Self::new(ErrorClass::Usage, message)
     }
 
-    /// A thing that does not exist.
+    /// Creates a not-found error.
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
-        Self::new(Kind::NotFound, message)
+        Self::new(ErrorClass::NotFound, message)
     }
 
-    /// A file operation that failed; the usual reasons get their remedy.
-    pub(crate) fn io(doing: &str, path: &std::path::Path, error: &std::io::Error) -> Self {
-        let new = Self::failed(format!("cannot {doing} {}: {error}", path.display()));
+    /// Creates an error for a failed file operation, with a hint for common causes.
+    pub(crate) fn io(operation: &str, path: &std::path::Path, error: &std::io::Error) -> Self {
+        let base = Self::failed(format!("cannot {operation} {}: {error}", path.display()));
         match error.kind() {
-            std::io::ErrorKind::StorageFull => new.hint("free some space on that file system"),
-            std::io::ErrorKind::PermissionDenied => new.hint("check the owner and mode of the path"),
-            std::io::ErrorKind::ReadOnlyFilesystem => new.hint("choose a writable folder with --home"),
-            _ => new,
+            std::io::ErrorKind::StorageFull => base.hint("free some space on that file system"),
+            std::io::ErrorKind::PermissionDenied => base.hint("check the owner and mode of the path"),
+            std::io::ErrorKind::ReadOnlyFilesystem => base.hint("choose a writable directory with --home"),
+            _ => base,
         }
     }
 
-    /// The same with what to do about it.
+    /// Adds a hint that tells the user how to fix the error.
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The same with more of where it happened in front.
-    pub(crate) fn within(mut self, place: &str) -> Self {
-        self.message = format!("{place}: {}", self.message);
+    /// Prefixes the message with `context`.
+    pub(crate) fn context(mut self, context: &str) -> Self {
+        self.message = format!("{context}: {}", self.message);
         self
     }
 
-    /// Its class.
-    pub(crate) const fn kind(&self) -> Kind {
+    /// Returns the error category.
+    pub(crate) const fn kind(&self) -> ErrorClass {
         self.kind
     }
 
-    /// What to do about it.
+    /// Returns the hint, if any.
     pub(crate) fn remedy(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
-    /// The process' exit code.
+    /// Returns the process exit code.
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.kind.exit_code())
     }
@@ -137,26 +137,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exit_codes_differ_and_match_the_help_text() {
+    fn exit_codes_are_unique_and_match_help_text() {
         let kinds = [
-            Kind::Failed,
-            Kind::Usage,
-            Kind::NotFound,
-            Kind::Denied,
-            Kind::Conflict,
-            Kind::Unreachable,
-            Kind::TimedOut,
+            ErrorClass::Failed,
+            ErrorClass::Usage,
+            ErrorClass::NotFound,
+            ErrorClass::Denied,
+            ErrorClass::Conflict,
+            ErrorClass::Unreachable,
+            ErrorClass::TimedOut,
         ];
         for kind in kinds {
             let code = kind.exit_code().to_string();
             assert!(EXIT_CODES.contains(&format!(" {code} ")), "{kind:?}");
             assert_eq!(kinds.iter().filter(|k| k.exit_code() == kind.exit_code()).count(), 1);
         }
-        assert!(Kind::Unreachable.retryable() && !Kind::Denied.retryable());
+        assert!(ErrorClass::Unreachable.retryable() && !ErrorClass::Denied.retryable());
     }
 
     #[test]
-    fn a_full_disk_names_the_path_and_the_remedy() {
+    fn full_disk_error_has_path_and_hint() {
         let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
         let error = Error::io("write", std::path::Path::new("/x/y"), &full);
         assert!(error.to_string().contains("/x/y"));

@@ -1,4 +1,4 @@
-//! Files that are there whole or not at all.
+//! File helpers: atomic writes, and reads and removals that report errors with their path.
 
 use crate::error::{Error, Result};
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -6,42 +6,42 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-/// Only the owner may read and write.
+/// File mode that gives only the owner read and write access.
 pub(crate) const PRIVATE: u32 = 0o600;
-/// Everybody may read.
+/// File mode that also gives all users read access.
 pub(crate) const PUBLIC: u32 = 0o644;
 
-/// How the name of a file ends that is being written; before it comes the writer's process id.
-const FRESH: &str = ".tmp";
+/// Suffix of a temporary file. It follows the process ID of the writer.
+const TEMP_SUFFIX: &str = ".tmp";
 
-/// Replaces the file at `path` by `content` in one step; a crash leaves the old or the new one.
+/// Atomically replaces the file at `path` with `content`. After a crash, either the old or the new file exists.
 pub(crate) fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
-    name.push(format!(".{}{FRESH}", std::process::id()));
-    let fresh = path.with_file_name(name);
-    let written = write_fresh(&fresh, content, mode).and_then(|()| fs::rename(&fresh, path));
+    name.push(format!(".{}{TEMP_SUFFIX}", std::process::id()));
+    let temp_path = path.with_file_name(name);
+    let written = write_temp(&temp_path, content, mode).and_then(|()| fs::rename(&temp_path, path));
     if let Err(error) = written {
-        // What is left of it is worth nothing; the write's own fault is the one to tell.
-        let _gone = fs::remove_file(&fresh).is_ok();
+        // Cleanup is best effort: the write error is the one to report.
+        let _removed = fs::remove_file(&temp_path).is_ok();
         return Err(Error::io("write", path, &error));
     }
     sync_dir(path)
 }
 
-fn write_fresh(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
+fn write_temp(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
     let mut file = OpenOptions::new()
         .create(true)
         .truncate(true)
         .write(true)
         .mode(mode)
         .open(path)?;
-    // `mode` above passes through the umask and does not change a file that was there.
+    // The `mode` option above is masked by the umask and has no effect on an existing file.
     file.set_permissions(Permissions::from_mode(mode))?;
     file.write_all(content)?;
     file.sync_all()
 }
 
-/// Makes the folder of `path` durable, and with it the names in it.
+/// Syncs the parent directory of `path`, which makes its entries durable.
 pub(crate) fn sync_dir(path: &Path) -> Result<()> {
     let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) else {
         return Ok(());
@@ -51,7 +51,7 @@ pub(crate) fn sync_dir(path: &Path) -> Result<()> {
         .map_err(|e| Error::io("sync", dir, &e))
 }
 
-/// The text of the file at `path`, or `None` when there is no such file.
+/// Reads the file at `path`. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
@@ -60,21 +60,22 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// The text of a file that must be there.
+/// Reads a file that must exist.
 pub(crate) fn read_required(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(|e| Error::io("read", path, &e))
 }
 
-/// Makes the folder `path` and those above it; `private` ones are closed to others.
+/// Creates the directory `path` and its parents. If `private` is set, only the owner can access it.
 pub(crate) fn create_dir(path: &Path, private: bool) -> Result<()> {
     fs::create_dir_all(path).map_err(|e| Error::io("create", path, &e))?;
     if private {
-        fs::set_permissions(path, Permissions::from_mode(0o700)).map_err(|e| Error::io("close", path, &e))?;
+        fs::set_permissions(path, Permissions::from_mode(0o700))
+            .map_err(|e| Error::io("set permissions on", path, &e))?;
     }
     Ok(())
 }
 
-/// Removes the file at `path` if it is there.
+/// Removes the file at `path` if it exists.
 pub(crate) fn remove(path: &Path) -> Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, &error)),
@@ -82,14 +83,14 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
     }
 }
 
-/// The same, and what writes of it left that were cut off.
+/// Removes the file at `path` and any temporary files left by interrupted writes to it.
 pub(crate) fn remove_with_leftovers(path: &Path) -> Result<()> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
         return remove(path);
     };
-    let ours = |file: &str| {
+    let is_temp_file = |file: &str| {
         let writer = file.strip_prefix(name).and_then(|rest| rest.strip_prefix('.'));
-        let writer = writer.and_then(|rest| rest.strip_suffix(FRESH));
+        let writer = writer.and_then(|rest| rest.strip_suffix(TEMP_SUFFIX));
         writer.is_some_and(|id| !id.is_empty() && id.bytes().all(|b| b.is_ascii_digit()))
     };
     let entries = match fs::read_dir(dir) {
@@ -99,14 +100,14 @@ pub(crate) fn remove_with_leftovers(path: &Path) -> Result<()> {
     };
     for entry in entries {
         let entry = entry.map_err(|error| Error::io("read", dir, &error))?;
-        if entry.file_name().to_str().is_some_and(ours) {
+        if entry.file_name().to_str().is_some_and(is_temp_file) {
             remove(&entry.path())?;
         }
     }
     remove(path)
 }
 
-/// Removes the folder at `path` with all in it, if it is there.
+/// Recursively removes the directory at `path` if it exists.
 pub(crate) fn remove_dir(path: &Path) -> Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, &error)),
@@ -114,7 +115,7 @@ pub(crate) fn remove_dir(path: &Path) -> Result<()> {
     }
 }
 
-/// The last `count` lines of the file at `path`, at most `TAIL_BYTES` of it.
+/// Returns the last `count` lines of the file at `path`, reading at most `TAIL_BYTES`.
 pub(crate) fn tail(path: &Path, count: usize) -> String {
     /// Enough for a handful of log lines.
     const TAIL_BYTES: u64 = 16 * 1024;
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_written_file_has_its_mode_and_leaves_nothing_beside_it() {
+    fn write_sets_mode_and_leaves_no_temp_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         fs::write(&path, "old").unwrap();
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_leaves_the_old_file() {
+    fn failed_write_keeps_old_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("taken");
         fs::create_dir(&path).unwrap();
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn tail_gives_the_last_lines() {
+    fn tail_returns_last_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         fs::write(&path, "a\nb\nc\n").unwrap();

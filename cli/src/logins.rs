@@ -1,4 +1,4 @@
-//! Where this user is logged in: `config.toml` in the user's configuration folder, mode 0600.
+//! Stored logins: `config.toml` in the user's configuration directory, with mode 0600.
 
 use crate::client::tls::Trust;
 use crate::error::{Error, Result};
@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::PathBuf;
 
-/// Names the file instead.
-pub(crate) const VARIABLE: &str = "HANSE_CONFIG";
+/// Environment variable that overrides the path of the file.
+pub(crate) const CONFIG_ENV_VAR: &str = "HANSE_CONFIG";
 
-/// One login.
+/// Credentials and TLS settings for one server.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Login {
-    /// `https://host[:port]`.
+    /// Server URL, as `https://host[:port]`.
     pub(crate) server: String,
     /// The access key.
     pub(crate) access_key: String,
-    /// No check of the server's certificate.
+    /// Skips verification of the server's certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) insecure: bool,
-    /// Authority of the server, PEM; the system's when absent.
+    /// CA certificate of the server, in PEM. If absent, the system trust store is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca: Option<String>,
 }
@@ -35,24 +35,24 @@ impl fmt::Debug for Login {
 }
 
 impl Login {
-    /// Whom to trust.
+    /// Returns the trust settings for the server's certificate.
     pub(crate) fn trust(&self) -> Trust {
         match (&self.ca, self.insecure) {
-            (_, true) => Trust::Anybody,
+            (_, true) => Trust::Insecure,
             (Some(pem), false) => Trust::Pinned(pem.clone()),
             (None, false) => Trust::System,
         }
     }
 }
 
-/// The file's content.
+/// Contents of the logins file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Content {
-    /// Server of the login that verbs use.
+struct LoginsFile {
+    /// Server URL of the login that commands use by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<String>,
-    /// One per server.
+    /// Logins, at most one per server.
     #[serde(rename = "login", skip_serializing_if = "Vec::is_empty")]
     logins: Vec<Login>,
 }
@@ -61,40 +61,40 @@ struct Content {
 #[derive(Clone, Debug)]
 pub(crate) struct Logins {
     path: PathBuf,
-    content: Content,
+    content: LoginsFile,
 }
 
 impl Logins {
-    /// Reads the file; without one there are no logins.
+    /// Loads the file. A missing file means that there are no logins.
     pub(crate) fn load() -> Result<Self> {
         let path = path()?;
         let text = files::read(&path)?.unwrap_or_default();
-        // The parser's excerpt could show a key, so only its message is told.
+        // Report only the parser's message: its source excerpt could reveal an access key.
         let content = toml::from_str(&text).map_err(|e| {
-            Error::failed(format!("{} is damaged: {}", path.display(), e.message()))
-                .hint("correct it, or remove it and log in again")
+            Error::failed(format!("cannot parse {}: {}", path.display(), e.message()))
+                .hint("fix the file, or remove it and log in again")
         })?;
         Ok(Self { path, content })
     }
 
-    /// The login that verbs use.
+    /// Returns the login that commands use by default.
     pub(crate) fn current(&self) -> Option<&Login> {
         self.find(self.content.current.as_deref()?)
     }
 
-    /// The login at `server`.
+    /// Returns the login for `server`.
     pub(crate) fn find(&self, server: &str) -> Option<&Login> {
         self.content.logins.iter().find(|l| l.server == server)
     }
 
-    /// Adds or replaces a login and makes it the one that verbs use.
+    /// Adds or replaces a login and makes it the current one.
     pub(crate) fn set(&mut self, login: Login) {
         self.content.current = Some(login.server.clone());
         self.content.logins.retain(|l| l.server != login.server);
         self.content.logins.push(login);
     }
 
-    /// Drops the login at `server`.
+    /// Removes the login for `server`.
     pub(crate) fn remove(&mut self, server: &str) {
         self.content.logins.retain(|l| l.server != server);
         if self.content.current.as_deref() == Some(server) {
@@ -114,14 +114,15 @@ impl Logins {
 
 fn path() -> Result<PathBuf> {
     let variable = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
-    if let Some(path) = variable(VARIABLE) {
+    if let Some(path) = variable(CONFIG_ENV_VAR) {
         return Ok(path);
     }
     if let Some(config) = variable("XDG_CONFIG_HOME").filter(|p| p.is_absolute()) {
         return Ok(config.join("hanse/config.toml"));
     }
-    let home = variable("HOME")
-        .ok_or_else(|| Error::failed("HOME is not set").hint(format!("name a file with {VARIABLE}")))?;
+    let home = variable("HOME").ok_or_else(|| {
+        Error::failed("HOME is not set").hint(format!("set {CONFIG_ENV_VAR} to the path of the configuration file"))
+    })?;
     Ok(home.join(".config/hanse/config.toml"))
 }
 
@@ -139,10 +140,10 @@ mod tests {
     }
 
     #[test]
-    fn the_last_login_counts_and_leaving_it_goes_back() {
+    fn latest_login_is_current_and_removal_falls_back() {
         let mut logins = Logins {
             path: "unused".into(),
-            content: Content::default(),
+            content: LoginsFile::default(),
         };
         logins.set(login("https://a"));
         logins.set(login("https://b"));
@@ -156,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_kept_and_never_shown() {
+    fn login_round_trips_and_debug_hides_key() {
         let mut logins = Logins {
             path: "unused".into(),
-            content: Content::default(),
+            content: LoginsFile::default(),
         };
         logins.set(login("https://a"));
         let text = toml::to_string(&logins.content).unwrap();
-        assert_eq!(toml::from_str::<Content>(&text).unwrap(), logins.content);
+        assert_eq!(toml::from_str::<LoginsFile>(&text).unwrap(), logins.content);
         assert!(!format!("{logins:?}").contains("secret"));
     }
 }

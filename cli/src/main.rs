@@ -1,11 +1,17 @@
-//! `hanse`: the roles (server, agent, front door), the installation of one machine, and the verbs of its users.
+//! The `hanse` binary: the server, agent and load balancer processes, the local installation, and the user commands.
 //!
-//! - [`args`], [`access_args`], [`agent_args`], [`audit_args`], [`backup_args`], [`server_args`]: the command line. [`error`]: failures and exit codes.
-//!   [`output`]: tables, documents, progress.
-//! - [`client`]: HTTPS and the management API. [`logins`]: where the user is logged in. [`kubeconfig`]: contexts.
-//! - [`local`]: `up`, `down`, `kill`, `start`. [`front_door`]: the pass-through before the gateways of one machine.
-//! - [`verbs`]: the rest of what users do. [`role`]: the processes that this program can be; [`store`]: one of them, in
-//!   etcd's clothes.
+//! - [`args`], [`access_args`], [`agent_args`], [`audit_args`], [`backup_args`], [`server_args`]: command-line
+//!   definitions.
+//! - [`error`]: errors and exit codes.
+//! - [`output`]: tables, JSON and YAML documents, and progress messages.
+//! - [`client`]: the HTTPS client and the management API client.
+//! - [`logins`]: stored credentials.
+//! - [`kubeconfig`]: kubeconfig contexts.
+//! - [`local`]: the `up`, `down`, `kill` and `start` commands for a local installation.
+//! - [`front_door`]: the TCP load balancer in front of the local gateways.
+//! - [`verbs`]: all other user commands.
+//! - [`role`]: entry points of the long-running processes.
+//! - [`store`]: the standalone store with an etcd-compatible command line.
 
 mod access_args;
 mod agent_args;
@@ -29,19 +35,19 @@ mod verbs;
 
 use agent_args::AgentArgs;
 use app::App;
-use args::{Cli, Command, ConnectArgs, CreateArgs, DeleteArgs, LoginArgs, ProcessArgs, UpArgs, WayArgs};
+use args::{Cli, Command, ConnectArgs, CreateArgs, DeleteArgs, LoginArgs, LoginFlowArgs, ProcessArgs, UpArgs};
 use clap::{CommandFactory as _, Parser as _};
 use error::{Error, Result};
-use kubeconfig::Names;
+use kubeconfig::ContextTarget;
 use local::{down, region, up};
 use server_args::ServerArgs;
 use std::process::ExitCode;
-use verbs::sso::Way;
+use verbs::sso::LoginFlow;
 use verbs::{
     audit, auth, backup, connect, create, key, list, login, logs, people, project, restore, status, token, version,
 };
 
-// A fifth of a busy store's time went into the C library's allocator. RocksDB's allocations come here as well.
+// With the libc allocator, a busy store spent a fifth of its time allocating. RocksDB uses this allocator too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -51,7 +57,7 @@ fn main() -> ExitCode {
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            output.fault(&error);
+            output.print_error(&error);
             error.exit_code()
         }
     }
@@ -60,22 +66,22 @@ fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<()> {
     let app = App::new(cli.home, cli.server);
     match cli.command {
-        Command::FrontDoor(process) => role::front_door(&process),
+        Command::FrontDoor(process) => role::load_balancer(&process),
         Command::Config { command } => role::config(&command, &app.output),
         Command::Completion { shell } => completion(&app, shell),
         Command::Agent(args) => agent(&app, args),
         Command::Server(args) => server(&app, args),
         Command::Store { flags } => store::run(&flags, &app.output),
-        command => runtime()?.block_on(verb(&app, command)),
+        command => runtime()?.block_on(run_client_command(&app, command)),
     }
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|e| Error::failed(format!("cannot start: {e}")))
+    runtime.map_err(|e| Error::failed(format!("cannot start the async runtime: {e}")))
 }
 
-/// A verb about servers, or the process of one.
+/// Runs a `server` subcommand, or the server process itself.
 fn server(app: &App, args: ServerArgs) -> Result<()> {
     let config = match &args.command {
         Some(command) => runtime()?.block_on(verbs::server::server(app, command))?,
@@ -85,7 +91,7 @@ fn server(app: &App, args: ServerArgs) -> Result<()> {
     config.map_or(Ok(()), |config| role::server(&ProcessArgs { config, pid_file }))
 }
 
-/// A verb about agents, or the process of one.
+/// Runs an `agent` subcommand, or the agent process itself.
 fn agent(app: &App, args: AgentArgs) -> Result<()> {
     let AgentArgs {
         command,
@@ -95,17 +101,17 @@ fn agent(app: &App, args: AgentArgs) -> Result<()> {
     match (command, config) {
         (Some(command), _) => runtime()?.block_on(verbs::agent::agent(app, &command)),
         (None, Some(config)) => role::agent(&ProcessArgs { config, pid_file }),
-        (None, None) => Err(Error::usage("a configuration is needed: --config FILE")),
+        (None, None) => Err(Error::usage("a configuration file is required: use --config FILE")),
     }
 }
 
 fn completion(app: &App, shell: clap_complete::Shell) -> Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "hanse", &mut script);
-    app.output.pass(&script)
+    app.output.write_bytes(&script)
 }
 
-async fn verb(app: &App, command: Command) -> Result<()> {
+async fn run_client_command(app: &App, command: Command) -> Result<()> {
     match command {
         Command::Up(args) => up(app, args).await,
         Command::Down { delete, kubeconfig } => down::down(app, delete, kubeconfig.kubeconfig.as_deref()).await,
@@ -116,7 +122,9 @@ async fn verb(app: &App, command: Command) -> Result<()> {
         Command::Create(args) => create(app, args).await,
         Command::Delete(args) => delete(app, args).await,
         Command::Connect(args) => connect(app, args).await,
-        Command::Token(args) => token::token(app, names(args.name, args.cluster, args.project.project)).await,
+        Command::Token(args) => {
+            token::token(app, selected_cluster(args.name, args.cluster, args.project.project)).await
+        }
         Command::Disconnect { kubeconfig } => connect::disconnect(app, kubeconfig.kubeconfig.as_deref()).await,
         Command::List { project, output } => list::list(app, project.as_deref(), output.output).await,
         Command::Get { name, project, output } => list::get(app, &name, &project.project, output.output).await,
@@ -137,12 +145,14 @@ async fn verb(app: &App, command: Command) -> Result<()> {
         | Command::Server(_)
         | Command::Store { .. }
         | Command::Agent(_)
-        | Command::FrontDoor(_) => Err(Error::failed("this command is no verb")),
+        | Command::FrontDoor(_) => Err(Error::failed(
+            "internal error: this command cannot run as a client command",
+        )),
     }
 }
 
 async fn up(app: &App, args: UpArgs) -> Result<()> {
-    let options = up::Options {
+    let options = up::UpOptions {
         regions: args.regions,
         address_block: args.address_block,
         tenant: !args.no_tenant,
@@ -151,27 +161,27 @@ async fn up(app: &App, args: UpArgs) -> Result<()> {
 }
 
 async fn login(app: &App, args: LoginArgs) -> Result<()> {
-    let options = login::Options {
+    let options = login::LoginOptions {
         access_key_file: args.access_key_file.as_deref(),
         ca_file: args.ca_file.as_deref(),
         insecure: args.insecure,
         password: args.user.as_deref().map(|user| (user, args.password_file.as_deref())),
-        way: way(args.way),
+        flow: login_flow(args.way),
     };
     login::login(app, &args.url, options).await
 }
 
-const fn way(args: WayArgs) -> Option<Way> {
+const fn login_flow(args: LoginFlowArgs) -> Option<LoginFlow> {
     match args {
-        WayArgs { browser: true, .. } => Some(Way::Browser),
-        WayArgs { headless: true, .. } => Some(Way::Headless),
-        WayArgs { device: true, .. } => Some(Way::Device),
-        WayArgs { .. } => None,
+        LoginFlowArgs { browser: true, .. } => Some(LoginFlow::Browser),
+        LoginFlowArgs { headless: true, .. } => Some(LoginFlow::Headless),
+        LoginFlowArgs { device: true, .. } => Some(LoginFlow::Device),
+        LoginFlowArgs { .. } => None,
     }
 }
 
 async fn create(app: &App, args: CreateArgs) -> Result<()> {
-    let wanted = create::Wanted {
+    let options = create::NewTenant {
         name: args.name,
         project: args.project.project,
         region: args.region,
@@ -180,7 +190,7 @@ async fn create(app: &App, args: CreateArgs) -> Result<()> {
         gpus: args.gpus,
         limits: args.limits,
     };
-    create::create(app, &wanted, !args.no_wait, args.timeout.timeout).await
+    create::create(app, &options, !args.no_wait, args.timeout.timeout).await
 }
 
 async fn delete(app: &App, args: DeleteArgs) -> Result<()> {
@@ -189,20 +199,20 @@ async fn delete(app: &App, args: DeleteArgs) -> Result<()> {
     create::delete(app, &args.name, &args.project.project, limit, kubeconfig).await
 }
 
-/// The cluster that is named, if one is.
-fn names(tenant: Option<String>, cluster: Option<String>, project: String) -> Option<Names> {
-    let tenant = tenant.map(|name| Names::Tenant { project, name });
-    tenant.or_else(|| cluster.map(|name| Names::Cluster { name }))
+/// Returns the tenant cluster or connected cluster selected by the arguments, if any.
+fn selected_cluster(tenant: Option<String>, cluster: Option<String>, project: String) -> Option<ContextTarget> {
+    let tenant = tenant.map(|name| ContextTarget::Tenant { project, name });
+    tenant.or_else(|| cluster.map(|name| ContextTarget::Cluster { name }))
 }
 
 async fn connect(app: &App, args: ConnectArgs) -> Result<()> {
-    let names = names(args.name, args.cluster, args.project.project).unwrap_or(Names::Management);
-    let options = connect::Options {
+    let names = selected_cluster(args.name, args.cluster, args.project.project).unwrap_or(ContextTarget::Management);
+    let options = connect::ConnectOptions {
         kubeconfig: args.kubeconfig.kubeconfig.as_deref(),
         switch: !args.no_switch,
         print: args.print,
-        key: !args.no_key,
-        limit: args.timeout.timeout,
+        embed_key: !args.no_key,
+        timeout: args.timeout.timeout,
     };
     connect::connect(app, &names, options).await
 }

@@ -1,23 +1,23 @@
-//! What a name that does not exist may have been meant for.
+//! "Did you mean" suggestions for misspelled names.
 
-/// How like a name must be, from 0 to 1.
-const LIKE: f64 = 0.6;
-/// Most names that are offered.
-const MOST: usize = 3;
+/// Minimum similarity of a suggestion, from 0 to 1.
+const MIN_SIMILARITY: f64 = 0.6;
+/// Maximum number of suggestions.
+const MAX_SUGGESTIONS: usize = 3;
 
-/// Known names that look like `wrong`, the most alike first.
-fn near<'a>(wrong: &str, known: &[&'a str]) -> Vec<&'a str> {
-    let wrong = wrong.to_lowercase();
-    let likeness = |name: &str| strsim::normalized_damerau_levenshtein(&wrong, &name.to_lowercase());
-    let mut found: Vec<(f64, &str)> = known.iter().map(|name| (likeness(name), *name)).collect();
-    found.retain(|(like, _)| *like >= LIKE);
-    found.sort_by(|a, b| b.0.total_cmp(&a.0));
-    found.into_iter().take(MOST).map(|(_, name)| name).collect()
+/// Returns the candidates that are similar to `input`, best match first.
+fn similar_names<'a>(input: &str, candidates: &[&'a str]) -> Vec<&'a str> {
+    let input = input.to_lowercase();
+    let similarity = |name: &str| strsim::normalized_damerau_levenshtein(&input, &name.to_lowercase());
+    let mut scored: Vec<(f64, &str)> = candidates.iter().map(|name| (similarity(name), *name)).collect();
+    scored.retain(|(score, _)| *score >= MIN_SIMILARITY);
+    scored.sort_by(|a, b| b.0.total_cmp(&a.0));
+    scored.into_iter().take(MAX_SUGGESTIONS).map(|(_, name)| name).collect()
 }
 
-/// Asks whether one of the names that look like `wrong` was meant; nothing if none does.
-pub(crate) fn question(wrong: &str, known: &[&str]) -> Option<String> {
-    match near(wrong, known).as_slice() {
+/// Returns a "did you mean" hint for `input`, or `None` if no candidate is similar.
+pub(crate) fn did_you_mean(input: &str, candidates: &[&str]) -> Option<String> {
+    match similar_names(input, candidates).as_slice() {
         [] => None,
         names => Some(format!("did you mean {}?", names.join(" or "))),
     }
@@ -28,18 +28,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_of_the_finger_are_understood_and_other_words_are_not() {
+    fn suggests_names_for_typos_only() {
         let verbs = ["get", "list", "watch", "create", "update", "delete", "deletecollection"];
-        for (wrong, want) in [
+        for (input, want) in [
             ("gte", "get"),
             ("craete", "create"),
             ("LIST", "list"),
             ("deleet", "delete"),
         ] {
-            assert_eq!(near(wrong, &verbs).first(), Some(&want), "{wrong}");
+            assert_eq!(similar_names(input, &verbs).first(), Some(&want), "{input}");
         }
-        assert_eq!(question("frobnicate", &verbs), None);
-        assert_eq!(question("x", &[]), None);
-        assert_eq!(question("updat", &verbs).unwrap(), "did you mean update?");
+        assert_eq!(did_you_mean("frobnicate", &verbs), None);
+        assert_eq!(did_you_mean("x", &[]), None);
+        assert_eq!(did_you_mean("updat", &verbs).unwrap(), "did you mean update?");
     }
 }

@@ -1,10 +1,10 @@
-//! The processes that this program can be, and the check of their configurations.
+//! Entry points of the long-running processes, and the `config` commands that validate their configuration.
 
 use crate::args::{ConfigCommand, ProcessArgs};
 use crate::error::{Error, Result};
 use crate::files;
-use crate::front_door::{self, config::FrontDoorConfig};
-use crate::local::service::enter;
+use crate::front_door::{self, config::LoadBalancerConfig};
+use crate::local::service::register_process;
 use crate::output::Output;
 use crate::verbs::version;
 use hanse_agent::{Agent, AgentConfig, Deps};
@@ -12,7 +12,7 @@ use hanse_runtime::clock::SystemClock;
 use hanse_runtime::config::{Validate, load};
 use hanse_runtime::lanes::EVENT_INTERVAL;
 use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::{Supervisor, chain};
+use hanse_runtime::supervisor::{Supervisor, error_chain};
 use hanse_runtime::telemetry::{self, Format};
 use hanse_server::ServerConfig;
 use serde::Serialize;
@@ -23,29 +23,29 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// For each phase of an agent's end.
-const PHASE_LIMIT: Duration = Duration::from_secs(3);
-/// An agent has a thread for each so many processors.
-const AGENT_PART: usize = 4;
+/// Timeout for each phase of the agent's shutdown.
+const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of CPUs per worker thread of the agent.
+const CPUS_PER_AGENT_THREAD: usize = 4;
 
-/// Runs `hanse front-door`.
-pub(crate) fn front_door(args: &ProcessArgs) -> Result<()> {
-    let _entered = args.pid_file.as_deref().map(enter).transpose()?;
+/// Runs `hanse load-balancer`.
+pub(crate) fn load_balancer(args: &ProcessArgs) -> Result<()> {
+    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     telemetry::init(Format::Json);
     runtime()?.block_on(front_door::run(&args.config, SystemClock::shared()))
 }
 
 /// Runs `hanse server`.
 pub(crate) fn server(args: &ProcessArgs) -> Result<()> {
-    let _entered = args.pid_file.as_deref().map(enter).transpose()?;
+    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     let outcome = runtime()?.block_on(hanse_server::run(&args.config));
-    outcome.map_err(|e| Error::failed(chain(&e)))
+    outcome.map_err(|e| Error::failed(error_chain(&e)))
 }
 
 /// Runs `hanse agent`.
 pub(crate) fn agent(args: &ProcessArgs) -> Result<()> {
     let config: AgentConfig = load(&args.config).map_err(|e| Error::usage(e.to_string()))?;
-    let _entered = args.pid_file.as_deref().map(enter).transpose()?;
+    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     telemetry::init(config.log_format);
     agent_runtime()?.block_on(async {
         let supervisor = Supervisor::default();
@@ -53,26 +53,26 @@ pub(crate) fn agent(args: &ProcessArgs) -> Result<()> {
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
             supervisor: supervisor.clone(),
-            version: version::OWN.to_owned(),
+            version: version::CLIENT_VERSION.to_owned(),
         };
         let outcome = tokio::select! {
-            outcome = Agent::run(config, deps) => outcome.map_err(|e| Error::failed(chain(&e))),
-            asked = asked_to_end() => asked,
+            outcome = Agent::run(config, deps) => outcome.map_err(|e| Error::failed(error_chain(&e))),
+            signalled = shutdown_signal() => signalled,
         };
         if let Err(error) = &outcome {
-            tracing::error!(%error, "the agent stops");
+            tracing::error!(%error, "agent is stopping after an error");
         }
-        supervisor.shut_down(PHASE_LIMIT).await;
+        supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
         outcome?;
-        supervisor.failure().map_or(Ok(()), |why| Err(Error::failed(why)))
+        supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
     })
 }
 
-/// Completes when the process is asked to end: SIGTERM or SIGINT.
-pub(crate) async fn asked_to_end() -> Result<()> {
-    let fault = |e: std::io::Error| Error::failed(format!("cannot wait for signals: {e}"));
-    let mut terminate = signal(SignalKind::terminate()).map_err(fault)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(fault)?;
+/// Completes when the process receives SIGTERM or SIGINT.
+pub(crate) async fn shutdown_signal() -> Result<()> {
+    let to_error = |e: std::io::Error| Error::failed(format!("cannot install signal handlers: {e}"));
+    let mut terminate = signal(SignalKind::terminate()).map_err(to_error)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(to_error)?;
     tokio::select! {
         _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
         _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
@@ -80,54 +80,56 @@ pub(crate) async fn asked_to_end() -> Result<()> {
     Ok(())
 }
 
-/// Threads for a process that serves.
+/// Builds the runtime for a server process.
 pub(crate) fn runtime() -> Result<Runtime> {
-    threads(&mut Builder::new_multi_thread())
+    build_runtime(&mut Builder::new_multi_thread())
 }
 
-/// Threads for an agent. It passes on what control planes on the same machine work for much longer, and whatever comes on one thread
-/// need not wake another one.
+/// Builds the runtime for an agent, with few worker threads.
+///
+/// The agent only forwards requests, which cost the control planes on the same machine far more to process. With fewer
+/// threads, there are also fewer cross-thread wake-ups.
 fn agent_runtime() -> Result<Runtime> {
     let processors = available_parallelism().map_or(1, usize::from);
-    threads(Builder::new_multi_thread().worker_threads(processors.div_ceil(AGENT_PART)))
+    build_runtime(Builder::new_multi_thread().worker_threads(processors.div_ceil(CPUS_PER_AGENT_THREAD)))
 }
 
-fn threads(builder: &mut Builder) -> Result<Runtime> {
+fn build_runtime(builder: &mut Builder) -> Result<Runtime> {
     builder
         .enable_all()
         .event_interval(EVENT_INTERVAL)
         .build()
-        .map_err(|e| Error::failed(format!("cannot start threads: {e}")))
+        .map_err(|e| Error::failed(format!("cannot start the async runtime: {e}")))
 }
 
-/// `config check` and `config dump`.
+/// Runs `config check` or `config dump`.
 pub(crate) fn config(command: &ConfigCommand, output: &Output) -> Result<()> {
     let (file, dump) = match command {
         ConfigCommand::Check { file } => (file, false),
         ConfigCommand::Dump { file } => (file, true),
     };
     let text = files::read_required(file)?;
-    let (kind, dumped) = match kind(&text) {
-        Kind::Server => ("server", taken::<ServerConfig>(file)?),
-        Kind::Agent => ("agent", taken::<AgentConfig>(file)?),
-        Kind::FrontDoor => ("front door", taken::<FrontDoorConfig>(file)?),
+    let (kind, dumped) = match detect_kind(&text) {
+        ConfigKind::Server => ("server", load_and_dump::<ServerConfig>(file)?),
+        ConfigKind::Agent => ("agent", load_and_dump::<AgentConfig>(file)?),
+        ConfigKind::LoadBalancer => ("load balancer", load_and_dump::<LoadBalancerConfig>(file)?),
     };
     if dump {
         output.print(&dumped)
     } else {
-        output.line(&format!("{}: a good configuration of a {kind}", file.display()))
+        output.line(&format!("{}: valid {kind} configuration", file.display()))
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ConfigKind {
     Server,
     Agent,
-    FrontDoor,
+    LoadBalancer,
 }
 
-/// What a text configures, by keys that only one of them has; a text that is none is judged as a server's.
-fn kind(text: &str) -> Kind {
+/// Detects the type of a configuration by its distinguishing keys. Defaults to a server configuration.
+fn detect_kind(text: &str) -> ConfigKind {
     let has = |key: &str| {
         text.lines().map(str::trim).any(|line| match key.strip_prefix('[') {
             Some(_) => line.starts_with(key),
@@ -137,17 +139,17 @@ fn kind(text: &str) -> Kind {
         })
     };
     if has("[[backend]]") || has("listen") && !has("[gateway]") && !has("[raft]") {
-        Kind::FrontDoor
+        ConfigKind::LoadBalancer
     } else if has("cluster") || has("[[server]]") {
-        Kind::Agent
+        ConfigKind::Agent
     } else {
-        Kind::Server
+        ConfigKind::Server
     }
 }
 
-fn taken<T: DeserializeOwned + Serialize + Validate>(file: &Path) -> Result<String> {
+fn load_and_dump<T: DeserializeOwned + Serialize + Validate>(file: &Path) -> Result<String> {
     let config: T = load(file).map_err(|e| Error::usage(e.to_string()))?;
-    toml::to_string(&config).map_err(|e| Error::failed(format!("cannot write the configuration: {e}")))
+    toml::to_string(&config).map_err(|e| Error::failed(format!("cannot serialize the configuration: {e}")))
 }
 
 #[cfg(test)]
@@ -155,16 +157,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configurations_are_told_apart_by_their_keys() {
+    fn config_kind_is_detected_by_keys() {
         for (text, expected) in [
-            ("name = \"a\"\n[gateway]\nlisten = \"x\"\n", Kind::Server),
-            ("", Kind::Server),
-            ("cluster = \"eu\"\ndata_dir = \"x\"\n", Kind::Agent),
-            ("data_dir = \"x\"\n[[server]]\nname = \"a\"\n", Kind::Agent),
-            ("listen = \"x\"\n", Kind::FrontDoor),
-            ("[[backend]]\n", Kind::FrontDoor),
+            ("name = \"a\"\n[gateway]\nlisten = \"x\"\n", ConfigKind::Server),
+            ("", ConfigKind::Server),
+            ("cluster = \"eu\"\ndata_dir = \"x\"\n", ConfigKind::Agent),
+            ("data_dir = \"x\"\n[[server]]\nname = \"a\"\n", ConfigKind::Agent),
+            ("listen = \"x\"\n", ConfigKind::LoadBalancer),
+            ("[[backend]]\n", ConfigKind::LoadBalancer),
         ] {
-            assert_eq!(kind(text), expected, "{text}");
+            assert_eq!(detect_kind(text), expected, "{text}");
         }
     }
 }

@@ -1,13 +1,13 @@
-//! The command line of `server`: the process itself, and the verbs about servers.
+//! Command-line definitions of `server`: the server process and the subcommands that manage servers.
 
-use crate::access_args::parse_life;
+use crate::access_args::parse_ttl;
 use crate::args::{OutputArgs, TimeoutArgs};
 use clap::{Args, Subcommand};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// `server`, which is a process with `--config`.
+/// Options of `server`. With `--config` and no subcommand, it runs the server process.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct ServerArgs {
@@ -16,74 +16,74 @@ pub(crate) struct ServerArgs {
     /// Configuration file
     #[arg(long, value_name = "FILE", required = true)]
     pub(crate) config: Option<PathBuf>,
-    /// Detach, and say in this file who the process is
+    /// Run detached and record the process identity in this file
     #[arg(long, value_name = "FILE", hide = true)]
     pub(crate) pid_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServerCommand {
-    /// List the servers and how they are
+    /// List servers and their status
     #[command(visible_alias = "ls")]
     List(OutputArgs),
-    /// Make tokens by which new servers join
+    /// Manage server join tokens
     Token {
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// On the host of a server: make a key of the first administrator, or a new one when nobody comes in any more
+    /// Create the initial administrator's access key, or replace it to recover access (run on a server's host)
     AdminKey {
-        /// Configuration of the server, which gets the key's hash; start the server again afterwards
+        /// Server configuration to write the key's hash to (restart the server afterwards)
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
-    /// On the host of a server: let etcdctl see to the store of a tenant cluster, for a day
-    StorePass(StorePassArgs),
-    /// On a new machine: get a place among the servers, and write this server's key, certificate and configuration
+    /// Issue a one-day client certificate for etcdctl access to a tenant cluster's store (run on a server's host)
+    StorePass(EtcdCertArgs),
+    /// Join an installation as a new server, and write its key, certificate and configuration (run on the new host)
     Join(JoinArgs),
-    /// Let the servers reach one of them at another address; its configuration has to say the same
+    /// Change the peer address of a server (update its configuration to match)
     Move {
-        /// Name or id of the server
+        /// Name or ID of the server
         #[arg(value_name = "NAME|ID")]
         which: String,
-        /// Where the others reach its Raft port from now on
+        /// New address at which other servers reach its Raft port
         #[arg(long, value_name = "HOST:PORT")]
         raft: String,
     },
-    /// Choose the region of the leaders: writes wait least near them
-    Lead(LeadArgs),
-    /// Take a server out for good; refused when too few would be left
+    /// Set the preferred region for Raft leaders (write latency is lowest near the leader)
+    Lead(LeaderPreferenceArgs),
+    /// Permanently remove a server (rejected if too few servers would remain)
     Remove(RemoveArgs),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token by which one server joins; it is printed once and never shown again
+    /// Create a one-time join token and print it (it cannot be shown again)
     Create {
-        /// Region of the new server, which may be a new one
+        /// Region of the new server (an existing or a new region)
         #[arg(long, value_name = "NAME")]
         region: String,
-        /// How long it holds, such as 30m or 2h [default: 1h]
-        #[arg(long, value_name = "TIME", value_parser = parse_life)]
+        /// Lifetime of the token, such as 30m or 2h [default: 1h]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
         ttl: Option<Duration>,
         #[command(flatten)]
         output: OutputArgs,
     },
 }
 
-/// Options of `server store-pass`.
+/// Options of `server etcd-cert`.
 #[derive(Debug, Args)]
-pub(crate) struct StorePassArgs {
+pub(crate) struct EtcdCertArgs {
     /// Name of the tenant cluster
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// Its project
+    /// Project of the tenant cluster
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub(crate) project: String,
-    /// Configuration of the server
+    /// Configuration file of the server
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Folder for certificate and key
+    /// Directory to write the certificate and key to
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
 }
@@ -91,53 +91,53 @@ pub(crate) struct StorePassArgs {
 /// Options of `server join`.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// Where a running server takes agents and servers in: HOST or HOST:PORT of its tunnel endpoint (UDP, 8445)
+    /// Tunnel endpoint of a running server, as HOST or HOST:PORT (UDP, default port 8445)
     pub(crate) at: String,
-    /// Name of the new server, unique among all
+    /// Unique name of the new server
     #[arg(long, value_name = "NAME")]
     pub(crate) name: String,
-    /// File with the token, closed to others (mode 0600); - is standard input
+    /// File with the join token (mode 0600), or - for standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: PathBuf,
-    /// Host name or address by which clients, servers and agents reach the new server
+    /// Host name or IP address at which clients, servers and agents reach the new server
     #[arg(long, value_name = "HOST")]
     pub(crate) address: String,
-    /// Address to listen on [default: that of --address, or every one of this machine if that is a name]
+    /// IP address to listen on [default: --address, or all interfaces if that is a host name]
     #[arg(long, value_name = "IP")]
     pub(crate) listen: Option<IpAddr>,
-    /// TCP port for clients
+    /// TCP port of the gateway, for clients
     #[arg(long, value_name = "PORT", default_value_t = 8443)]
     pub(crate) gateway_port: u16,
-    /// TCP port for servers
+    /// TCP port for Raft traffic between servers
     #[arg(long, value_name = "PORT", default_value_t = 8444)]
     pub(crate) raft_port: u16,
-    /// UDP port for agents
+    /// UDP port for agent tunnels
     #[arg(long, value_name = "PORT", default_value_t = 8445)]
     pub(crate) tunnel_port: u16,
-    /// Folder for configuration, key, certificate and data of the new server
+    /// Directory for the new server's configuration, key, certificate and data
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// The system's CA key, which you have brought from a running server (tls.ca_key there)
+    /// File with the installation's CA key, copied from a running server (tls.ca_key in its configuration)
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_key: PathBuf,
-    /// The system's seal key, which you have brought from a running server (tls.seal_key there)
+    /// File with the installation's seal key, copied from a running server (tls.seal_key in its configuration)
     #[arg(long, value_name = "FILE")]
     pub(crate) seal_key: PathBuf,
-    /// Go on as the server, in the foreground
+    /// Start the server in the foreground after joining
     #[arg(long)]
     pub(crate) start: bool,
 }
 
-/// Options of `server lead`.
+/// Options of `server leader-preference`.
 #[derive(Debug, Args)]
-pub(crate) struct LeadArgs {
-    /// Region whose servers shall lead, as long as one can
+pub(crate) struct LeaderPreferenceArgs {
+    /// Region whose servers should lead whenever one of them is able to
     #[arg(value_name = "REGION", required_unless_present = "anywhere")]
     pub(crate) region: Option<String>,
-    /// Take the choice back: whoever leads goes on
+    /// Clear the preference and keep the current leaders
     #[arg(long, conflicts_with = "region")]
     pub(crate) anywhere: bool,
-    /// Only this group: council keeps the management API's objects, tenants those of all tenant clusters
+    /// Apply to one Raft group only: management (management API objects) or tenants (tenant cluster data)
     #[arg(long, value_name = "GROUP", value_parser = ["council", "tenants"])]
     pub(crate) group: Option<String>,
 }
@@ -145,10 +145,10 @@ pub(crate) struct LeadArgs {
 /// Options of `server remove`.
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Name or id of the server
+    /// Name or ID of the server
     #[arg(value_name = "NAME|ID")]
     pub(crate) which: String,
-    /// Go on trying until it has left
+    /// Keep retrying until the server is removed
     #[arg(long)]
     pub(crate) wait: bool,
     #[command(flatten)]

@@ -1,13 +1,14 @@
-//! `hanse store`: etcd's flags and environment, read into what the store runs with. What is not supported is refused by name:
-//! a flag that is silently ignored is a setting that silently does not hold.
+//! `hanse store`: translates etcd's flags and environment variables into a store configuration.
+//!
+//! Unsupported flags are rejected by name. Ignoring them would leave the user relying on a setting that has no effect.
 
 mod flags;
 
-use self::flags::{FLAGS, Form, read, refused};
+use self::flags::{FLAGS, FlagKind, read_flags, usage_error};
 use crate::error::{Error, Result};
 use crate::output::Output;
 use crate::role::runtime;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_runtime::telemetry::{self, Format};
 use hanse_server::store_config::{
     Address, ClientListen, ClientTls, Compaction, PeerTls, StoreConfig, StorePeer, TlsFiles,
@@ -18,13 +19,13 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What the log filter is read from.
+/// Environment variable that holds the log filter.
 const LOG_FILTER: &str = "HANSE_LOG";
 
-/// Quota where none is given; etcd's.
+/// Default storage quota, the same as etcd's.
 const DEFAULT_QUOTA: u64 = 2 << 30;
 
-/// A URL of etcd's: only scheme, host and port.
+/// A URL in etcd's flags: scheme, host and port only.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Url {
     tls: bool,
@@ -37,35 +38,35 @@ fn url(flag: &str, text: &str) -> Result<Url> {
             address: Address::Port(address),
             tls,
         } => Ok(Url { tls, address }),
-        _ => Err(refused(format!(
-            "--{flag}: {text:?} is a socket, and only clients can use one"
+        _ => Err(usage_error(format!(
+            "--{flag}: {text:?} is a Unix socket, which is supported for client URLs only"
         ))),
     }
 }
 
-/// The same, or the socket of a unix URL.
+/// Parses a client URL, which may also name a Unix socket.
 fn client_url(flag: &str, text: &str) -> Result<ClientListen> {
-    let fault = |what: &str| refused(format!("--{flag}: {text:?} {what}"));
+    let invalid = |description: &str| usage_error(format!("--{flag}: {text:?} {description}"));
     let (scheme, rest) = text
         .trim()
         .split_once("://")
-        .ok_or_else(|| fault("needs a scheme, such as http://127.0.0.1:2379"))?;
+        .ok_or_else(|| invalid("needs a scheme, such as http://127.0.0.1:2379"))?;
     let (tls, socket) = match scheme {
         "http" => (false, false),
         "https" => (true, false),
         "unix" => (false, true),
         "unixs" => (true, true),
-        _ => return Err(fault("has a scheme other than http, https, unix and unixs")),
+        _ => return Err(invalid("must use the scheme http, https, unix or unixs")),
     };
     if socket {
-        // As etcd has it: what stands where a host would is the beginning of a relative path.
+        // As in etcd, the host part of the URL is the start of a relative path.
         let path = PathBuf::from(rest);
         return match path.file_name() {
             Some(_) => Ok(ClientListen {
                 address: Address::Socket(path),
                 tls,
             }),
-            None => Err(fault("needs a path, such as unix:///run/store.sock")),
+            None => Err(invalid("needs a path, such as unix:///run/store.sock")),
         };
     }
     let address = rest.trim_end_matches('/');
@@ -75,22 +76,22 @@ fn client_url(flag: &str, text: &str) -> Result<ClientListen> {
             address: Address::Port(address.to_owned()),
             tls,
         }),
-        _ => Err(fault("must be of the form scheme://host:port")),
+        _ => Err(invalid("must be of the form scheme://host:port")),
     }
 }
 
-fn one_url(flag: &str, text: &str) -> Result<Url> {
+fn single_url(flag: &str, text: &str) -> Result<Url> {
     if text.contains(',') {
-        return Err(refused(format!(
-            "--{flag}: hanse store knows one URL only, found {text:?}"
+        return Err(usage_error(format!(
+            "--{flag}: only one URL is supported, found {text:?}"
         )));
     }
     url(flag, text)
 }
 
-struct Values(BTreeMap<&'static str, String>);
+struct FlagValues(BTreeMap<&'static str, String>);
 
-impl Values {
+impl FlagValues {
     fn get(&self, flag: &str) -> &str {
         self.0.get(flag).map_or("", String::as_str)
     }
@@ -98,7 +99,7 @@ impl Values {
     fn millis(&self, flag: &str) -> Result<Duration> {
         let number: u64 = self.number(flag)?;
         if number == 0 {
-            return Err(refused(format!("--{flag} must be more than zero")));
+            return Err(usage_error(format!("--{flag} must be greater than zero")));
         }
         Ok(Duration::from_millis(number))
     }
@@ -107,18 +108,18 @@ impl Values {
         let value = self.get(flag);
         value
             .parse()
-            .map_err(|_| refused(format!("--{flag} must be a whole number, found {value:?}")))
+            .map_err(|_| usage_error(format!("--{flag} must be a whole number, found {value:?}")))
     }
 
-    fn tls(&self, side: &str, asked: &str) -> Result<Option<TlsFiles>> {
-        let flag = |name: &str| format!("{side}{name}");
+    fn tls(&self, prefix: &str, auth_flag: &str) -> Result<Option<TlsFiles>> {
+        let flag = |name: &str| format!("{prefix}{name}");
         let file = |name: &str| {
             Some(self.get(&flag(name)))
                 .filter(|file| !file.is_empty())
                 .map(PathBuf::from)
         };
         let ca = file("trusted-ca-file");
-        let crl_flag = if side.is_empty() {
+        let crl_flag = if prefix.is_empty() {
             "client-crl-file"
         } else {
             "peer-crl-file"
@@ -127,20 +128,23 @@ impl Values {
             .filter(|file| !file.is_empty())
             .map(PathBuf::from);
         if crl.is_some() && (ca.is_none() || file("cert-file").is_none()) {
-            return Err(refused(format!(
-                "--{crl_flag} needs --{} and --{}: without them nobody shows a certificate",
+            return Err(usage_error(format!(
+                "--{crl_flag} requires --{} and --{}: without them, clients do not present certificates",
                 flag("cert-file"),
                 flag("trusted-ca-file")
             )));
         }
-        if self.get(asked) == "true" && ca.is_none() {
-            return Err(refused(format!("--{asked} needs --{}", flag("trusted-ca-file"))));
+        if self.get(auth_flag) == "true" && ca.is_none() {
+            return Err(usage_error(format!(
+                "--{auth_flag} requires --{}",
+                flag("trusted-ca-file")
+            )));
         }
         match (file("cert-file"), file("key-file")) {
             (Some(cert), Some(key)) => Ok(Some(TlsFiles { cert, key, ca, crl })),
             (None, None) => Ok(None),
-            _ => Err(refused(format!(
-                "--{} and --{} go together",
+            _ => Err(usage_error(format!(
+                "--{} and --{} must be set together",
                 flag("cert-file"),
                 flag("key-file")
             ))),
@@ -149,49 +153,51 @@ impl Values {
 
     fn compaction(&self) -> Result<Compaction> {
         let (mode, retention) = (self.get("auto-compaction-mode"), self.get("auto-compaction-retention"));
-        let fault = || {
-            refused(format!(
+        let invalid = || {
+            usage_error(format!(
                 "--auto-compaction-retention cannot be {retention:?} with mode {mode:?}"
             ))
         };
         match mode {
             _ if retention == "0" => Ok(Compaction::Off),
-            "revision" => retention.parse().map(Compaction::Revision).map_err(|_| fault()),
-            "periodic" => duration(retention).map(Compaction::Periodic).ok_or_else(fault),
-            _ => Err(refused(format!(
+            "revision" => retention.parse().map(Compaction::Revision).map_err(|_| invalid()),
+            "periodic" => duration(retention).map(Compaction::Periodic).ok_or_else(invalid),
+            _ => Err(usage_error(format!(
                 "--auto-compaction-mode must be periodic or revision, found {mode:?}"
             ))),
         }
     }
 
     fn quota(&self) -> Result<Option<u64>> {
-        let given = self.get("quota-backend-bytes");
-        let number: i64 = given
+        let value = self.get("quota-backend-bytes");
+        let number: i64 = value
             .parse()
-            .map_err(|_| refused(format!("--quota-backend-bytes must be a whole number, found {given:?}")))?;
+            .map_err(|_| usage_error(format!("--quota-backend-bytes must be a whole number, found {value:?}")))?;
         Ok(match number {
             0 => Some(DEFAULT_QUOTA),
             _ => u64::try_from(number).ok(),
         })
     }
 
-    /// All members; this one by its own flags, which must agree.
+    /// Returns all members, and whether peer URLs use TLS. This member's entry must match its own flags.
     fn members(&self) -> Result<(Vec<StorePeer>, bool)> {
         let (name, own) = (self.get("name"), self.get("initial-advertise-peer-urls"));
-        let own_url = one_url("initial-advertise-peer-urls", own)?;
+        let own_url = single_url("initial-advertise-peer-urls", own)?;
         let listed = self.get("initial-cluster");
         let mut members = Vec::new();
         for entry in listed.split(',').filter(|entry| !entry.is_empty()) {
-            let (peer, at) = entry
+            let (peer, peer_url) = entry
                 .split_once('=')
-                .ok_or_else(|| refused(format!("--initial-cluster: {entry:?} is not of the form name=URL")))?;
-            let at = url("initial-cluster", at)?;
-            if at.tls != own_url.tls {
-                return Err(refused("--initial-cluster mixes http and https: members must agree"));
+                .ok_or_else(|| usage_error(format!("--initial-cluster: {entry:?} is not of the form name=URL")))?;
+            let peer_url = url("initial-cluster", peer_url)?;
+            if peer_url.tls != own_url.tls {
+                return Err(usage_error(
+                    "--initial-cluster mixes http and https: all members must use the same scheme",
+                ));
             }
             members.push(StorePeer {
                 name: peer.trim().to_owned(),
-                address: at.address,
+                address: peer_url.address,
             });
         }
         if listed.is_empty() {
@@ -202,47 +208,49 @@ impl Values {
         }
         let names: std::collections::BTreeSet<_> = members.iter().map(|peer| &peer.name).collect();
         if names.len() != members.len() {
-            return Err(refused(
-                "--initial-cluster names a member twice: every member has one peer URL",
+            return Err(usage_error(
+                "--initial-cluster lists a member twice: only one peer URL per member is supported",
             ));
         }
-        let me = members.iter().find(|peer| peer.name == name);
-        match me {
-            Some(me) if me.address == own_url.address => Ok((members, own_url.tls)),
-            Some(_) => Err(refused(format!(
+        let local_member = members.iter().find(|peer| peer.name == name);
+        match local_member {
+            Some(local_member) if local_member.address == own_url.address => Ok((members, own_url.tls)),
+            Some(_) => Err(usage_error(format!(
                 "--initial-cluster has another URL for {name} than --initial-advertise-peer-urls ({own})"
             ))),
-            None => Err(refused(format!("--initial-cluster does not name this member, {name}"))),
+            None => Err(usage_error(format!(
+                "--initial-cluster does not name this member, {name}"
+            ))),
         }
     }
 
-    /// The addresses of a flag, which may be none; `tls`: there are certificates for them.
+    /// Parses the listen URLs of `flag`, which may be empty. `tls` is true if a server certificate is configured.
     fn listens(&self, flag: &str, tls: bool) -> Result<Vec<ClientListen>> {
         let listen = |text: &str| {
-            let found = client_url(flag, text)?;
-            if found.tls && !tls {
-                return Err(refused(format!(
-                    "--{flag} has TLS ({text}) but there is neither --cert-file and --key-file nor --auto-tls"
+            let parsed = client_url(flag, text)?;
+            if parsed.tls && !tls {
+                return Err(usage_error(format!(
+                    "--{flag} has a TLS URL ({text}), which requires --cert-file and --key-file, or --auto-tls"
                 )));
             }
-            Ok(found)
+            Ok(parsed)
         };
-        let given = self.get(flag).split(',').filter(|text| !text.is_empty());
-        given.map(listen).collect()
+        let value = self.get(flag).split(',').filter(|text| !text.is_empty());
+        value.map(listen).collect()
     }
 
-    /// As they are told to clients: etcd's text of them, once it is known to be one.
+    /// Validates the advertised client URLs and returns them as given.
     fn advertised(&self) -> Result<Vec<String>> {
         let flag = "advertise-client-urls";
-        let told = |text: &str| client_url(flag, text).map(|_| text.trim().to_owned());
-        self.get(flag).split(',').map(told).collect()
+        let validate = |text: &str| client_url(flag, text).map(|_| text.trim().to_owned());
+        self.get(flag).split(',').map(validate).collect()
     }
 
     fn clients(&self, tls: bool) -> Result<Vec<ClientListen>> {
         let flag = "listen-client-urls";
         let clients = self.listens(flag, tls)?;
         if clients.is_empty() {
-            return Err(refused(format!("--{flag} needs a URL")));
+            return Err(usage_error(format!("--{flag} needs a URL")));
         }
         Ok(clients)
     }
@@ -251,12 +259,12 @@ impl Values {
         let flag = "listen-metrics-urls";
         let metrics = self.listens(flag, tls)?;
         if metrics.iter().any(|one| matches!(one.address, Address::Socket(_))) {
-            return Err(refused(format!("--{flag} takes http and https URLs only")));
+            return Err(usage_error(format!("--{flag} takes http and https URLs only")));
         }
         Ok(metrics)
     }
 
-    /// Where members meet this one, and how; `secure`: their URLs have https.
+    /// Returns the peer listen address and TLS settings. `secure` is true if the peer URLs use https.
     fn peers(&self, secure: bool) -> Result<(String, PeerTls)> {
         let peer_files = self.tls("peer-", "peer-client-cert-auth")?;
         let peer_tls = match (secure, peer_files) {
@@ -265,15 +273,15 @@ impl Values {
             (true, None) if self.get("peer-auto-tls") == "true" => PeerTls::Auto,
             (true, _) => {
                 let needs = "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or --peer-auto-tls";
-                return Err(refused(format!(
-                    "https peer URLs need {needs}: members check each other"
+                return Err(usage_error(format!(
+                    "https peer URLs require {needs}, because members authenticate each other"
                 )));
             }
         };
-        let peer_listen = one_url("listen-peer-urls", self.get("listen-peer-urls"))?;
+        let peer_listen = single_url("listen-peer-urls", self.get("listen-peer-urls"))?;
         if peer_listen.tls != secure {
-            return Err(refused(
-                "--listen-peer-urls and --initial-advertise-peer-urls differ in their scheme",
+            return Err(usage_error(
+                "--listen-peer-urls and --initial-advertise-peer-urls must use the same scheme",
             ));
         }
         Ok((peer_listen.address, peer_tls))
@@ -282,8 +290,8 @@ impl Values {
     fn config(&self) -> Result<StoreConfig> {
         let (heartbeat, election) = (self.millis("heartbeat-interval")?, self.millis("election-timeout")?);
         if heartbeat * 5 > election {
-            return Err(refused(
-                "--election-timeout must be five times --heartbeat-interval or more",
+            return Err(usage_error(
+                "--election-timeout must be at least five times --heartbeat-interval",
             ));
         }
         let (members, secure) = self.members()?;
@@ -294,14 +302,14 @@ impl Values {
         let (peer_listen, peer_tls) = self.peers(secure)?;
         let state = self.get("initial-cluster-state");
         if state != "new" && state != "existing" {
-            return Err(refused(format!(
+            return Err(usage_error(format!(
                 "--initial-cluster-state must be new or existing, found {state:?}"
             )));
         }
         let name = self.get("name");
         let data_dir = match self.get("data-dir") {
             "" => PathBuf::from(format!("{name}.etcd")),
-            given => PathBuf::from(given),
+            value => PathBuf::from(value),
         };
         Ok(StoreConfig {
             name: name.to_owned(),
@@ -326,7 +334,7 @@ impl Values {
     }
 }
 
-/// Go's notation with one unit; a bare number means hours.
+/// Parses a Go duration with a single unit. A bare number means hours.
 fn duration(text: &str) -> Option<Duration> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let number: u64 = digits.parse().ok()?;
@@ -350,20 +358,22 @@ fn version() -> String {
 
 fn help() -> String {
     let mut text =
-        "The replicated store alone, in the place of etcd.\n\nUsage: hanse store [FLAGS]\n\nEvery flag is also an \
-environment variable: --data-dir is ETCD_DATA_DIR. Flags of etcd that are not listed are refused.\n\n"
+        "Run the replicated store as a drop-in replacement for etcd.\n\nUsage: hanse store [FLAGS]\n\nEvery flag \
+         can also be set as an environment variable, such as ETCD_DATA_DIR for --data-dir. Unlisted etcd flags are \
+         rejected.\n\n"
             .to_owned();
-    for (name, form, default, what) in FLAGS {
+    for (name, form, default, description) in FLAGS {
         let only = match form {
-            Form::Fixed(_) | Form::FixedSwitch(_) => "; only the default",
-            Form::Value | Form::Switch => "",
+            FlagKind::Fixed(_) | FlagKind::FixedSwitch(_) => "; cannot be changed",
+            FlagKind::Value | FlagKind::Switch => "",
         };
-        text.push_str(&format!("  --{name} ({default:?}{only})\n        {what}\n"));
+        text.push_str(&format!("  --{name} ({default:?}{only})\n        {description}\n"));
     }
     text
 }
 
-/// The log's filter is read from the environment, which a process may change only of its successor.
+/// Applies `--log-level` by re-executing the process with the log filter set, since a process cannot safely modify its
+/// own environment.
 fn with_log_level(level: &str, args: &[String]) -> Result<()> {
     let filter = match level {
         "info" => return Ok(()),
@@ -371,7 +381,7 @@ fn with_log_level(level: &str, args: &[String]) -> Result<()> {
         "warn" => "warn,openraft=error",
         "error" | "panic" | "fatal" => "error",
         other => {
-            return Err(refused(format!(
+            return Err(usage_error(format!(
                 "--log-level must be debug, info, warn or error, found {other:?}"
             )));
         }
@@ -379,14 +389,14 @@ fn with_log_level(level: &str, args: &[String]) -> Result<()> {
     if std::env::var_os(LOG_FILTER).is_some() {
         return Ok(());
     }
-    let program = std::env::current_exe().map_err(|e| Error::failed(format!("cannot find this program: {e}")))?;
+    let program = std::env::current_exe().map_err(|e| Error::failed(format!("cannot locate the hanse binary: {e}")))?;
     let failed = std::process::Command::new(program)
         .arg("store")
         .args(args)
         .env(LOG_FILTER, filter)
         .exec();
     Err(Error::failed(format!(
-        "cannot start again with the log level: {failed}"
+        "cannot restart with the requested log level: {failed}"
     )))
 }
 
@@ -397,12 +407,12 @@ pub(crate) fn run(args: &[String], output: &Output) -> Result<()> {
         Some("help" | "h") => return output.print(&help()),
         _ => {}
     }
-    let values = Values(read(args, std::env::vars())?);
+    let values = FlagValues(read_flags(args, std::env::vars())?);
     let config = values.config()?;
     with_log_level(values.get("log-level"), args)?;
     telemetry::init(Format::Json);
     let outcome = runtime()?.block_on(run_store(config));
-    outcome.map_err(|e| Error::failed(chain(&e)))
+    outcome.map_err(|e| Error::failed(error_chain(&e)))
 }
 
 #[cfg(test)]
@@ -412,11 +422,11 @@ mod tests {
     fn configured(args: &[&str], variables: &[(&str, &str)]) -> Result<StoreConfig> {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
         let variables = variables.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
-        Values(read(&args, variables)?).config()
+        FlagValues(read_flags(&args, variables)?).config()
     }
 
     #[test]
-    fn without_flags_it_is_one_member_where_etcd_would_be() {
+    fn defaults_match_single_member_etcd() {
         let config = configured(&[], &[]).unwrap();
         assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
         assert_eq!(config.peer_listen, "localhost:2380");
@@ -427,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_go_before_variables_in_any_of_gos_forms() {
+    fn flags_in_any_go_syntax_override_variables() {
         let variables = [
             ("ETCD_NAME", "env"),
             ("ETCD_DATA_DIR", "/env"),
@@ -440,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_supported_is_refused_by_name() {
+    fn unsupported_flags_are_rejected_by_name() {
         let cases: [(&[&str], &str); 16] = [
             (&["--gateway"], "--gateway"),
             (&["--discovery-srv=x"], "--discovery-srv"),
@@ -450,7 +460,7 @@ mod tests {
             (&["--listen-client-urls", "https://localhost:1"], "--cert-file"),
             (&["--listen-client-urls", "ftp://x:1"], "scheme"),
             (&["--listen-client-urls", "unix://"], "needs a path"),
-            (&["--listen-peer-urls", "unix:///x"], "only clients"),
+            (&["--listen-peer-urls", "unix:///x"], "client URLs only"),
             (&["--listen-metrics-urls", "unix:///x"], "http and https URLs only"),
             (&["--client-crl-file=x"], "--trusted-ca-file"),
             (&["--heartbeat-interval=300"], "five times"),
@@ -474,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_may_come_by_sockets_and_probes_by_a_port_of_their_own() {
+    fn supports_unix_sockets_and_separate_metrics_port() {
         let flags = [
             "--listen-client-urls=unix:///run/a.sock,unixs://localhost:1,https://localhost:2",
             "--listen-metrics-urls=http://localhost:3",
@@ -500,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_made_up_only_where_none_are_given() {
+    fn auto_tls_applies_only_without_certificate_files() {
         let urls = [
             "--listen-client-urls=https://localhost:1",
             "--initial-advertise-peer-urls=https://localhost:2",
@@ -518,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_is_in_etcds_form() {
+    fn version_uses_etcd_format() {
         assert!(version().starts_with("etcd Version: 3."));
     }
 }

@@ -1,15 +1,15 @@
-//! What the binary says when it is used wrongly or has nobody to talk to.
+//! Tests of the binary's output and exit codes, against a fake server or none.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "test code")]
 
 mod support;
 
-use support::{GOOD_KEY, Server, User, is_private, refusal};
+use support::{GOOD_KEY, Server, User, is_private, status_body};
 
 const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects";
 const TENANTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
 
-/// A server with project `default`, and in it the tenant `demo`, which is ready.
+/// Starts a fake server with the project `default` and its ready tenant cluster `demo`.
 fn server() -> Server {
     Server::start(|method, path, body| {
         let path = path.split('?').next().unwrap();
@@ -20,12 +20,12 @@ fn server() -> Server {
             ("DELETE", "management.loft.sh/v1/projects/default") => (200, "{}".into()),
             ("GET", "management.loft.sh/v1/users") => (200, r#"{"items":[{"metadata":{"name":"bob"}}]}"#.into()),
             ("GET", "management.loft.sh/v1/users/bob") => (200, r#"{"metadata":{"name":"bob"}}"#.into()),
-            ("GET", "management.loft.sh/v1/teams/ops") => (403, refusal(403, "Forbidden", "not for you")),
+            ("GET", "management.loft.sh/v1/teams/ops") => (403, status_body(403, "Forbidden", "not for you")),
             ("GET", "management.loft.sh/v1/clusterroletemplates/custom") => (200, r#"{"metadata":{"name":"custom"}}"#.into()),
             ("GET", p) if p.ends_with("/virtualclusterinstances") => (200, format!(r#"{{"items":[{tenant}]}}"#)),
             ("GET", p) if p.ends_with("/virtualclusterinstances/demo") => (200, tenant.into()),
             ("POST", p) if p.ends_with("/virtualclusterinstances") && body.contains("\"demo\"") => {
-                (409, refusal(409, "AlreadyExists", "virtualclusterinstances demo already exists"))
+                (409, status_body(409, "AlreadyExists", "virtualclusterinstances demo already exists"))
             }
             ("POST", "management.loft.sh/v1/ownedaccesskeys") => {
                 let spec = body.split_once("\"spec\":").map_or("{}", |(_, rest)| rest.trim_end_matches('}'));
@@ -42,19 +42,19 @@ fn server() -> Server {
                 (201, r#"{"status":{"allowed":false,"reason":"no role of user \"ann\" allows delete"}}"#.into())
             }
             ("PUT", "management.loft.sh/v1/projects/default") if body.contains("loft-management-project-viewer") => (200, body.into()),
-            ("PUT", "management.loft.sh/v1/projects/default") => (409, refusal(409, "Conflict", "it has been modified")),
+            ("PUT", "management.loft.sh/v1/projects/default") => (409, status_body(409, "Conflict", "it has been modified")),
             ("GET", "hanse.dev/v1/regions") => (200, r#"{"items":[{"metadata":{"name":"eu"}},{"metadata":{"name":"us"}}]}"#.into()),
             ("GET", "hanse.dev/v1/servers") => (
                 200,
                 r#"{"items":[{"metadata":{"name":"eu-1"},"spec":{"id":1,"region":"eu","gateway":"https://127.0.1.1:8443"}}]}"#.into(),
             ),
-            _ => (404, refusal(404, "NotFound", "not found")),
+            _ => (404, status_body(404, "NotFound", "not found")),
         }
     })
 }
 
 #[test]
-fn wrong_usage_is_told_on_standard_error_with_code_2() {
+fn usage_errors_go_to_stderr_with_exit_code_2() {
     let user = User::new();
     for args in [
         &["craete", "x"][..],
@@ -76,15 +76,12 @@ fn wrong_usage_is_told_on_standard_error_with_code_2() {
         assert_eq!((run.code, run.out.as_str()), (2, ""), "{args:?}: {run:?}");
         assert!(run.err.contains("error:"), "{args:?}: {run:?}");
     }
-    assert!(
-        user.run(&["craete"]).err.contains("create"),
-        "a slip of the finger is recognised"
-    );
+    assert!(user.run(&["craete"]).err.contains("create"), "a typo gets a suggestion");
     assert!(!user.path("h").exists(), "nothing is left behind");
 }
 
 #[test]
-fn who_is_not_logged_in_is_told_how_to() {
+fn missing_login_error_explains_how_to_log_in() {
     let user = User::new();
     for args in [
         &["status"][..],
@@ -104,7 +101,7 @@ fn who_is_not_logged_in_is_told_how_to() {
 }
 
 #[test]
-fn a_server_that_does_not_run_is_told_with_its_address() {
+fn unreachable_server_error_has_its_address() {
     let user = User::new();
     let server = server();
     user.log_in(&server);
@@ -128,7 +125,7 @@ fn a_server_that_does_not_run_is_told_with_its_address() {
 }
 
 #[test]
-fn login_keeps_the_key_to_the_user() {
+fn login_stores_the_key_privately() {
     let user = User::new();
     let server = server();
     let ca = user.write("ca.pem", &server.ca);
@@ -142,7 +139,7 @@ fn login_keeps_the_key_to_the_user() {
     let run = user.run_with_stdin(&["login", &server.url, "--ca-file", ca], "hak1.test.wrong");
     assert_eq!(run.code, 4, "{run:?}");
     assert!(
-        run.err.contains("does not accept the access key") && !run.err.contains("hak1.test.wrong"),
+        run.err.contains("rejected the access key") && !run.err.contains("hak1.test.wrong"),
         "{run:?}"
     );
     assert!(
@@ -163,7 +160,7 @@ fn login_keeps_the_key_to_the_user() {
 }
 
 #[test]
-fn a_revoked_key_asks_for_a_new_login() {
+fn revoked_key_error_suggests_logging_in_again() {
     let user = User::new();
     let server = server();
     user.log_in(&server);
@@ -175,18 +172,18 @@ fn a_revoked_key_asks_for_a_new_login() {
     let run = user.run(&["list"]);
     assert_eq!(run.code, 4, "{run:?}");
     assert!(
-        run.err.contains("does not accept the access key") && run.err.contains("hanse login"),
+        run.err.contains("rejected the access key") && run.err.contains("hanse login"),
         "{run:?}"
     );
     assert!(!run.err.contains("revoked"), "the key is not shown: {run:?}");
 }
 
 #[test]
-fn unknown_things_are_answered_with_the_known_ones() {
+fn not_found_errors_list_existing_names() {
     let user = User::new();
     let server = server();
     user.log_in(&server);
-    for (args, code, says) in [
+    for (args, code, expected) in [
         (
             &["create", "a", "--project", "nope"][..],
             3,
@@ -194,18 +191,18 @@ fn unknown_things_are_answered_with_the_known_ones() {
         ),
         (&["list", "--project", "nope"], 3, "the projects are: default"),
         (&["create", "a", "--region", "mars"], 3, "the regions are: eu, us"),
-        (&["connect", "nope"], 3, "there are: demo"),
-        (&["get", "nope"], 3, "there are: demo"),
-        (&["delete", "nope"], 3, "there are: demo"),
-        (&["get", "../../x"], 3, "there are: demo"),
+        (&["connect", "nope"], 3, "the tenant clusters are: demo"),
+        (&["get", "nope"], 3, "the tenant clusters are: demo"),
+        (&["delete", "nope"], 3, "the tenant clusters are: demo"),
+        (&["get", "../../x"], 3, "the tenant clusters are: demo"),
         (&["create", "Not_A_Label"], 2, "RFC 1123 label"),
-        (&["create", "demo"], 5, "exists already"),
+        (&["create", "demo"], 5, "already exists in project"),
         (&["kill", "eu"], 3, "hanse up"),
         (&["start", "eu"], 3, "hanse up"),
     ] {
         let run = user.run(args);
         assert_eq!(run.code, code, "{args:?}: {run:?}");
-        assert!(run.err.contains(says), "{args:?}: {run:?}");
+        assert!(run.err.contains(expected), "{args:?}: {run:?}");
     }
     let posts: Vec<String> = server
         .requests()
@@ -215,7 +212,7 @@ fn unknown_things_are_answered_with_the_known_ones() {
     assert_eq!(
         posts,
         [format!("POST {TENANTS}")],
-        "only the one that could not be known before"
+        "only the request that the client could not validate is sent"
     );
     assert!(
         server
@@ -226,7 +223,7 @@ fn unknown_things_are_answered_with_the_known_ones() {
 }
 
 #[test]
-fn results_go_to_standard_output_and_have_no_colours_in_a_pipe() {
+fn results_go_to_stdout_without_colours_in_a_pipe() {
     let user = User::new();
     let server = server();
     user.log_in(&server);
@@ -253,15 +250,15 @@ fn results_go_to_standard_output_and_have_no_colours_in_a_pipe() {
 }
 
 #[test]
-fn keys_rights_and_members() {
+fn key_auth_and_members_commands() {
     let user = User::new();
     let server = server();
     user.log_in(&server);
-    // The key alone goes to standard output, for `> file`.
+    // Only the key goes to standard output, so that it can be redirected.
     let run = user.run(&["key", "create", "k1", "--ttl", "30d", "--only-project", "x"]);
     assert_eq!((run.code, run.out.as_str()), (0, "hak1.k1.secret\n"), "{run:?}");
     assert!(
-        run.err.contains("shown only now") && !run.err.contains("secret"),
+        run.err.contains("shown only once") && !run.err.contains("secret"),
         "{run:?}"
     );
     let run = user.run(&["key", "list"]);
@@ -300,13 +297,13 @@ fn keys_rights_and_members() {
         "{run:?}"
     );
     let run = user.run(&["members", "add", "--team", "ops", "--role", "custom"]);
-    assert_eq!(run.code, 5, "somebody else was faster each time: {run:?}");
+    assert_eq!(run.code, 5, "every attempt conflicts: {run:?}");
     let run = user.run(&["members", "add", "--user", "bbo"]);
     assert!(run.code == 3 && run.err.contains("did you mean bob?"), "{run:?}");
     let run = user.run(&["members", "add", "--user", "bob", "--role", "king"]);
     assert!(run.code == 3 && run.err.contains("no role \"king\""), "{run:?}");
     let puts = server.requests().iter().filter(|r| r.starts_with("PUT")).count();
-    assert_eq!(puts, 6, "one, and a bounded number of tries");
+    assert_eq!(puts, 6, "one successful update and a bounded number of retries");
     let run = user.run(&["members", "remove", "--user", "bob", "--project", "nope"]);
     assert!(
         run.code == 3 && run.err.contains("the projects are: default"),
@@ -338,7 +335,7 @@ fn colours_only_on_a_terminal_and_never_with_no_color() {
         script.output().map(support::finish)
     };
     let Ok(coloured) = on_terminal(false) else {
-        eprintln!("script(1) is not there: the terminal's side is not tested");
+        eprintln!("skipped: script(1) is not installed");
         return;
     };
     assert!(coloured.out.contains("\u{1b}[32mReady"), "{coloured:?}");
@@ -352,7 +349,7 @@ fn connect_and_disconnect_change_only_their_own_entries() {
     user.log_in(&server);
     let before = "# mine\napiVersion: v1\nkind: Config\ncurrent-context: kind-a\ncontexts:\n- name: kind-a\n  context: {cluster: a, user: a}\n";
     user.write(".kube/config", before);
-    // The tenant's API does not answer in this miniature, but the tenant says Ready.
+    // The fake server has no tenant API, but it reports the tenant cluster as Ready.
     let run = user.run(&["connect", "demo"]);
     assert_eq!(run.code, 0, "{run:?}");
     let config = user.read(".kube/config");
@@ -390,7 +387,7 @@ fn connect_and_disconnect_change_only_their_own_entries() {
 }
 
 #[test]
-fn a_broken_kubeconfig_is_left_alone() {
+fn invalid_kubeconfig_is_not_modified() {
     let user = User::new();
     let server = server();
     user.log_in(&server);
@@ -398,7 +395,7 @@ fn a_broken_kubeconfig_is_left_alone() {
     let run = user.run(&["connect", "demo"]);
     assert_eq!(run.code, 1, "{run:?}");
     assert!(
-        run.err.contains(".kube/config") && run.err.contains("left as it is"),
+        run.err.contains(".kube/config") && run.err.contains("was not modified"),
         "{run:?}"
     );
     assert_eq!(user.read(".kube/config"), "contexts: [\n");
@@ -406,7 +403,7 @@ fn a_broken_kubeconfig_is_left_alone() {
 }
 
 #[test]
-fn configurations_are_checked_with_every_fault() {
+fn config_check_and_dump() {
     let user = User::new();
     let file = user.write("front-door.toml", "listen = \"127.0.0.1:1\"\nca = \"x\"\n");
     let file = file.to_str().unwrap();
@@ -424,7 +421,7 @@ fn configurations_are_checked_with_every_fault() {
 }
 
 #[test]
-fn up_says_what_is_missing_and_leaves_nothing() {
+fn failed_preflight_is_reported_and_leaves_no_files() {
     let user = User::new();
     let run = user.run(&["up"]);
     assert_eq!(run.code, 1, "{run:?}");
@@ -436,7 +433,7 @@ fn up_says_what_is_missing_and_leaves_nothing() {
     for name in ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"] {
         user.write(&format!("tools/bin/{name}"), "");
     }
-    // An address block that no other test uses; its front door is taken.
+    // Occupy the load balancer's port in an address block that no other test uses.
     let taken = std::net::TcpListener::bind("127.251.0.1:8443").unwrap();
     let output = user
         .command(&["up", "--address-block", "251"])
@@ -444,9 +441,9 @@ fn up_says_what_is_missing_and_leaves_nothing() {
         .output();
     let run = support::finish(output.unwrap());
     assert_eq!(run.code, 5, "{run:?}");
-    let own = format!("pid {}", std::process::id());
+    let own_pid = format!("pid {}", std::process::id());
     assert!(
-        run.err.contains("127.251.0.1:8443") && run.err.contains("front door") && run.err.contains(&own),
+        run.err.contains("127.251.0.1:8443") && run.err.contains("load balancer") && run.err.contains(&own_pid),
         "{run:?}"
     );
     assert!(!user.path("h").exists());
@@ -456,13 +453,13 @@ fn up_says_what_is_missing_and_leaves_nothing() {
 }
 
 #[test]
-fn a_project_with_tenant_clusters_is_not_deleted_by_a_slip() {
+fn deleting_a_project_with_tenant_clusters_needs_confirmation() {
     let (server, user) = (server(), User::new());
     user.log_in(&server);
-    let refused = user.run(&["project", "delete", "default"]);
-    assert_eq!(refused.code, 2, "{refused:?}");
+    let rejected = user.run(&["project", "delete", "default"]);
+    assert_eq!(rejected.code, 2, "{rejected:?}");
     for word in ["1 tenant cluster(s)", "demo", "--yes"] {
-        assert!(refused.err.contains(word), "{word}: {refused:?}");
+        assert!(rejected.err.contains(word), "{word}: {rejected:?}");
     }
     let done = user.run(&["project", "delete", "default", "--yes", "--no-wait"]);
     assert_eq!(

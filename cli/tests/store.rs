@@ -1,4 +1,4 @@
-//! `hanse store` in etcd's place: real processes, driven by etcd's own command line program.
+//! Tests of `hanse store` as a replacement for etcd, with real processes driven by etcdctl.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "test code")]
 
@@ -19,11 +19,11 @@ struct Cluster {
     endpoints: Vec<String>,
     etcdctl: PathBuf,
     dir: TempDir,
-    /// Flags of etcdctl.
+    /// Extra flags for etcdctl.
     client: &'static [&'static str],
 }
 
-/// How a cluster differs from the usual one.
+/// Size and flags of a test cluster.
 #[derive(Clone, Copy)]
 struct Setup {
     count: usize,
@@ -44,7 +44,7 @@ impl Setup {
 }
 
 impl Cluster {
-    /// Starts so many members and waits until each says that it is ready.
+    /// Starts `count` members and waits until each is ready.
     fn start(count: usize) -> Option<Self> {
         Self::set_up(Setup::plain(count))
     }
@@ -97,7 +97,7 @@ impl Cluster {
         self.command(args).output().unwrap()
     }
 
-    /// What a verb prints; it must succeed.
+    /// Runs an etcdctl command that must succeed, and returns its standard output.
     fn ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
         let (out, err) = (
@@ -108,7 +108,7 @@ impl Cluster {
         out.into_owned()
     }
 
-    /// What a verb complains of; it must fail.
+    /// Runs an etcdctl command that must fail, and returns its standard error.
     fn fails(&self, args: &[&str]) -> String {
         let output = self.run(args);
         assert!(!output.status.success(), "{args:?} succeeded");
@@ -136,7 +136,7 @@ impl Drop for Cluster {
     }
 }
 
-/// The lines that a verb prints while it goes on, until it is dropped.
+/// A long-running etcdctl command and its output. It is killed on drop.
 struct Running {
     child: Child,
     lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
@@ -223,9 +223,10 @@ fn etcdctl_reads_and_writes() {
     assert!(cluster.dir.path().join("m0").exists());
 }
 
-/// Every task ends in its phase; one that does not costs each stop five seconds, and what it holds is not closed.
+/// Every task must end in its shutdown phase. One that does not delays each stop by five seconds and leaves its
+/// resources open.
 #[test]
-fn a_store_that_is_told_to_stop_holds_nothing_up() {
+fn store_shuts_down_without_overrunning_a_phase() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let ports = free_ports(2);
@@ -239,15 +240,15 @@ fn a_store_that_is_told_to_stop_holds_nothing_up() {
         .stderr(std::fs::File::create(&log).unwrap())
         .spawn()
         .unwrap();
-    let said = || std::fs::read_to_string(&log).unwrap();
-    while !said().contains("ready to serve client requests") {
-        assert!(store.try_wait().unwrap().is_none(), "{}", said());
+    let log_text = || std::fs::read_to_string(&log).unwrap();
+    while !log_text().contains("ready to serve client requests") {
+        assert!(store.try_wait().unwrap().is_none(), "{}", log_text());
         std::thread::sleep(Duration::from_millis(20));
     }
     kill_process(Pid::from_child(&store), Signal::TERM).unwrap();
     let status = store.wait().unwrap();
-    assert!(status.success(), "{status}: {}", said());
-    assert!(!said().contains("overran"), "{}", said());
+    assert!(status.success(), "{status}: {}", log_text());
+    assert!(!log_text().contains("exceeded its deadline"), "{}", log_text());
 }
 
 #[test]
@@ -271,9 +272,9 @@ fn etcdctl_leases_locks_and_elects() {
             .fails(&["lease", "revoke", &id])
             .contains("requested lease not found")
     );
-    assert_eq!(cluster.ok(&["lock", "door", "echo", "held"]), "held\n");
-    let mut holder = Running::start(&cluster, &["lock", "door"]);
-    assert!(holder.line().starts_with("door/"));
+    assert_eq!(cluster.ok(&["lock", "mutex", "echo", "held"]), "held\n");
+    let mut holder = Running::start(&cluster, &["lock", "mutex"]);
+    assert!(holder.line().starts_with("mutex/"));
     let mut leader = Running::start(&cluster, &["elect", "chair", "me"]);
     assert!(leader.line().starts_with("chair/"));
     assert_eq!(leader.line(), "me");
@@ -282,7 +283,7 @@ fn etcdctl_leases_locks_and_elects() {
 }
 
 #[test]
-fn etcdctl_looks_after_a_cluster() {
+fn etcdctl_maintenance_commands() {
     let Some(cluster) = Cluster::start(3) else { return };
     cluster.ok(&["put", "k", "v"]);
     let members = cluster.ok(&["member", "list"]);
@@ -319,15 +320,15 @@ fn etcdctl_looks_after_a_cluster() {
         .unwrap();
     assert!(moved.status.success(), "{moved:?}");
     assert_eq!(leader(&cluster.ok(&["endpoint", "status"])).1, next);
-    let refused = Command::new(&cluster.etcdctl)
+    let rejected = Command::new(&cluster.etcdctl)
         .args(["--endpoints", &at, "move-leader", &old])
         .output()
         .unwrap();
-    assert!(!refused.status.success(), "a follower has no leadership to give");
+    assert!(!rejected.status.success(), "a follower has no leadership to give");
 }
 
 #[test]
-fn certificates_that_members_make_up_are_enough_for_a_cluster() {
+fn cluster_works_with_auto_tls() {
     let setup = Setup {
         scheme: "https",
         server: &["--auto-tls", "--peer-auto-tls"],
@@ -341,7 +342,7 @@ fn certificates_that_members_make_up_are_enough_for_a_cluster() {
     assert_eq!(health.matches("\"health\":true").count(), 3, "{health}");
 }
 
-/// An etcd on a data directory, and how to ask it.
+/// An etcd process and its client endpoint.
 struct Etcd {
     child: Child,
     endpoint: String,
@@ -375,8 +376,8 @@ impl Drop for Etcd {
     }
 }
 
-/// What a verb of etcdctl finds, without what names the server: lines of `key : value`.
-fn facts(etcdctl: &PathBuf, endpoint: &str, args: &[&str]) -> String {
+/// Runs an etcdctl command and returns its `key : value` lines, without the fields that identify the server.
+fn query_fields(etcdctl: &PathBuf, endpoint: &str, args: &[&str]) -> String {
     let output = Command::new(etcdctl)
         .args(["--endpoints", endpoint, "--write-out=fields"])
         .args(args)
@@ -384,15 +385,15 @@ fn facts(etcdctl: &PathBuf, endpoint: &str, args: &[&str]) -> String {
         .unwrap();
     assert!(output.status.success(), "{args:?}: {output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
-    let named = ["\"ClusterID\"", "\"MemberID\"", "\"RaftTerm\""];
+    let server_fields = ["\"ClusterID\"", "\"MemberID\"", "\"RaftTerm\""];
     let lines = text
         .lines()
-        .filter(|line| !named.iter().any(|name| line.starts_with(name)));
+        .filter(|line| !server_fields.iter().any(|name| line.starts_with(name)));
     lines.collect::<Vec<_>>().join("\n")
 }
 
 #[test]
-fn an_etcd_goes_on_from_a_snapshot() {
+fn etcd_restores_from_our_snapshot() {
     let (Some(etcd), Some(etcdutl)) = (tool("etcd"), tool("etcdutl")) else {
         println!("skipped: no etcd and etcdutl; `cargo xtask test` builds them");
         return;
@@ -425,7 +426,7 @@ fn an_etcd_goes_on_from_a_snapshot() {
     run(&["snapshot", "restore", "--data-dir", data.to_str().unwrap()]);
     let theirs = Etcd::start(&etcd, &data);
     let ours = &cluster.endpoints[0];
-    let questions: [&[&str]; 8] = [
+    let queries: [&[&str]; 8] = [
         &["get", "", "--prefix"],
         &["get", "", "--prefix", "--rev=150"],
         &["get", "", "--prefix", "--rev=200"],
@@ -435,9 +436,9 @@ fn an_etcd_goes_on_from_a_snapshot() {
         &["lease", "list"],
         &["get", "leased"],
     ];
-    for question in questions {
-        let [want, have] = [&theirs.endpoint, ours].map(|endpoint| facts(&cluster.etcdctl, endpoint, question));
-        assert_eq!(have, want, "{question:?} (ours is left, etcd's right)");
+    for query in queries {
+        let [want, have] = [&theirs.endpoint, ours].map(|endpoint| query_fields(&cluster.etcdctl, endpoint, query));
+        assert_eq!(have, want, "{query:?} (ours is left, etcd's right)");
     }
     let compacted = Command::new(&cluster.etcdctl)
         .args(["--endpoints", &theirs.endpoint, "get", "leased", "--rev=149"])
@@ -449,15 +450,15 @@ fn an_etcd_goes_on_from_a_snapshot() {
     );
 }
 
-/// Name and type of each metric on a client address.
+/// Returns the name and type of each metric served at a client address.
 fn metric_types(address: &str) -> BTreeMap<String, String> {
-    let text = page(address, "/metrics");
+    let text = http_get(address, "/metrics");
     let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let kinds = kinds.filter_map(|line| line.split_once(' '));
     kinds.map(|(name, kind)| (name.to_owned(), kind.to_owned())).collect()
 }
 
-fn page(endpoint: &str, path: &str) -> String {
+fn http_get(endpoint: &str, path: &str) -> String {
     let address = endpoint.split_once("://").unwrap().1;
     let mut stream = std::net::TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
@@ -466,7 +467,7 @@ fn page(endpoint: &str, path: &str) -> String {
     text
 }
 
-/// What dashboards and alerts for etcd look at.
+/// Metrics that common etcd dashboards and alerts use.
 const METRICS: &[&str] = &[
     "etcd_server_has_leader",
     "etcd_server_is_leader",
@@ -507,15 +508,15 @@ const METRICS: &[&str] = &[
     "process_open_fds",
 ];
 
-/// The figure in the one line that starts so.
-fn figure(text: &str, start: &str) -> f64 {
-    let found: Vec<_> = text.lines().filter_map(|line| line.strip_prefix(start)).collect();
-    let [one] = found[..] else { panic!("{start} in {text}") };
+/// Returns the value of the single line that starts with `prefix`.
+fn sample_value(text: &str, prefix: &str) -> f64 {
+    let found: Vec<_> = text.lines().filter_map(|line| line.strip_prefix(prefix)).collect();
+    let [one] = found[..] else { panic!("{prefix} in {text}") };
     one.trim().parse().unwrap()
 }
 
 #[test]
-fn dashboards_for_etcd_find_the_same_metrics() {
+fn etcd_dashboard_metrics_match_etcd() {
     let Some(cluster) = Cluster::start(1) else { return };
     let Some(etcd) = tool("etcd") else {
         println!("skipped: no etcd; `cargo xtask kube-tools` builds it");
@@ -524,25 +525,25 @@ fn dashboards_for_etcd_find_the_same_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&etcd, dir.path());
     for endpoint in [&etcd.endpoint, &cluster.endpoints[0]] {
-        facts(&cluster.etcdctl, endpoint, &["put", "k", "v"]);
-        facts(&cluster.etcdctl, endpoint, &["put", "l", "v"]);
-        facts(&cluster.etcdctl, endpoint, &["del", "k"]);
-        facts(&cluster.etcdctl, endpoint, &["get", "l"]);
-        facts(&cluster.etcdctl, endpoint, &["lease", "grant", "600"]);
+        query_fields(&cluster.etcdctl, endpoint, &["put", "k", "v"]);
+        query_fields(&cluster.etcdctl, endpoint, &["put", "l", "v"]);
+        query_fields(&cluster.etcdctl, endpoint, &["del", "k"]);
+        query_fields(&cluster.etcdctl, endpoint, &["get", "l"]);
+        query_fields(&cluster.etcdctl, endpoint, &["lease", "grant", "600"]);
     }
     let (theirs, ours) = (metric_types(&etcd.endpoint), metric_types(&cluster.endpoints[0]));
     for name in METRICS {
         assert!(theirs.contains_key(*name), "an etcd has no {name}");
         assert_eq!(ours.get(*name), theirs.get(*name), "{name}");
     }
-    // Other metrics under these names would be read for something that they are not.
-    let strange = ours
+    // Any other metric must have the `hanse_` prefix, so that it is not mistaken for one of etcd's.
+    let unexpected = ours
         .keys()
         .filter(|name| !theirs.contains_key(*name) && !name.starts_with("hanse_"));
-    assert_eq!(strange.collect::<Vec<_>>(), Vec::<&String>::new());
+    assert_eq!(unexpected.collect::<Vec<_>>(), Vec::<&String>::new());
     let (theirs, ours) = (
-        page(&etcd.endpoint, "/metrics"),
-        page(&cluster.endpoints[0], "/metrics"),
+        http_get(&etcd.endpoint, "/metrics"),
+        http_get(&cluster.endpoints[0], "/metrics"),
     );
     for sample in [
         "etcd_mvcc_put_total ",
@@ -556,9 +557,9 @@ fn dashboards_for_etcd_find_the_same_metrics() {
         "grpc_server_started_total{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} ",
         "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Range\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} ",
     ] {
-        assert_eq!(figure(&ours, sample), figure(&theirs, sample), "{sample}");
+        assert_eq!(sample_value(&ours, sample), sample_value(&theirs, sample), "{sample}");
     }
-    assert!(figure(&ours, "etcd_disk_wal_fsync_duration_seconds_count ") >= 4.0);
-    assert!(figure(&ours, "hanse_store_commit_duration_seconds_count ") >= 4.0);
-    assert!(figure(&ours, "hanse_store_space_bytes{space=\"registry\"} ") > 0.0);
+    assert!(sample_value(&ours, "etcd_disk_wal_fsync_duration_seconds_count ") >= 4.0);
+    assert!(sample_value(&ours, "hanse_store_commit_duration_seconds_count ") >= 4.0);
+    assert!(sample_value(&ours, "hanse_store_space_bytes{space=\"registry\"} ") > 0.0);
 }

@@ -1,10 +1,10 @@
-//! What `hanse store` listens on beside a port for clients, with a real etcd beside it: unix sockets, ports for metrics, and lists of revoked
-//! certificates.
+//! Compares the additional listeners of `hanse store` with a real etcd: Unix sockets, metrics ports and certificate
+//! revocation lists.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "test code")]
 
 #[path = "support/processes.rs"]
-#[allow(dead_code, reason = "each file of tests uses a part of it")]
+#[allow(dead_code, reason = "each test file uses only part of the module")]
 mod processes;
 
 use hanse_api::Timestamp;
@@ -24,10 +24,10 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// For whatever should happen soon; generous, because test machines are slow and busy.
-const SOON: Duration = Duration::from_secs(60);
+/// Timeout for every wait. It is generous because test machines are slow and busy.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whose program: etcd's, or ours by its name for tests.
+/// Returns commands for etcd and for `hanse store`, each with a label for assertions.
 fn programs() -> Option<[(&'static str, Command); 2]> {
     let (Some(etcd), Some(_)) = (tool("etcd"), tool("etcdctl")) else {
         println!("skipped: no etcd; `cargo xtask kube-tools` builds it");
@@ -42,23 +42,23 @@ fn hanse() -> Command {
     command
 }
 
-/// What was logged so far.
-fn said(log: &Path) -> String {
+/// Returns the current contents of a log file.
+fn read_log(log: &Path) -> String {
     fs::read_to_string(log).unwrap_or_default()
 }
 
-/// A process that ends with its test.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Process {
-    /// Starts a member that logs there, and waits until it serves.
+    /// Starts a member that logs to `log`, and waits until it serves requests.
     fn ready(command: &mut Command, log: &Path) -> Self {
-        let served = || said(log).matches("ready to serve client requests").count();
+        let served = || read_log(log).matches("ready to serve client requests").count();
         let before = served();
         let file = File::options().create(true).append(true).open(log).unwrap();
         let mut process = Self(command.stdout(Stdio::null()).stderr(file).spawn().unwrap());
         wait_for("member that serves", || {
-            assert!(process.0.try_wait().unwrap().is_none(), "it ended: {}", said(log));
+            assert!(process.0.try_wait().unwrap().is_none(), "it ended: {}", read_log(log));
             (served() > before).then_some(())
         });
         process
@@ -68,7 +68,7 @@ impl Process {
         self.0.kill().unwrap();
     }
 
-    /// As an operator does.
+    /// Stops the process gracefully, with SIGTERM.
     fn stop(mut self) {
         kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
         self.0.wait().unwrap();
@@ -77,7 +77,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         self.0.kill().ok();
         self.0.wait().unwrap();
     }
@@ -89,20 +89,20 @@ fn etcdctl(endpoint: &str, more: &[&str], args: &[&str]) -> Output {
     command.args(more).args(args).output().unwrap()
 }
 
-/// What a verb prints; it must succeed.
+/// Runs an etcdctl command that must succeed, and returns its standard output.
 fn ok(endpoint: &str, more: &[&str], args: &[&str]) -> String {
     let output = etcdctl(endpoint, more, args);
     assert!(output.status.success(), "{args:?} at {endpoint}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return found;
         }
-        assert!(start.elapsed() < SOON, "no {what} within {SOON:?}");
+        assert!(start.elapsed() < TIMEOUT, "no {what} within {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -111,7 +111,7 @@ fn now() -> Timestamp {
     SystemClock::new().wall()
 }
 
-/// A key and a certificate for this machine in files of `dir`; gives the certificate.
+/// Writes a key and a certificate for localhost to `dir`, and returns the certificate.
 fn certificate(ca: &Ca, dir: &Path, name: &str) -> CertificateDer<'static> {
     let spec = LeafSpec {
         common_name: name.to_owned(),
@@ -128,32 +128,40 @@ fn certificate(ca: &Ca, dir: &Path, name: &str) -> CertificateDer<'static> {
     load_certs(&leaf.cert).unwrap().remove(0)
 }
 
-/// Writes the list whole, as careful operators do. etcd reads DER only.
+/// Atomically replaces the revocation list. It is written as DER, the only format that etcd reads.
 fn revoke(ca: &Ca, path: &Path, revoked: &[CertificateDer<'_>]) {
     let list = ca.revoke(revoked, now()).unwrap();
     let der = CertificateRevocationListDer::from_pem_slice(list.as_bytes()).unwrap();
-    let fresh = path.with_extension("new");
-    fs::write(&fresh, &der).unwrap();
-    fs::rename(fresh, path).unwrap();
+    let temp_path = path.with_extension("new");
+    fs::write(&temp_path, &der).unwrap();
+    fs::rename(temp_path, path).unwrap();
 }
 
-/// What is seen of a member whose clients come by sockets, in the clear and with TLS.
-fn by_sockets(command: &mut Command, dir: &Path) -> Vec<String> {
+/// Runs a member on plaintext and TLS Unix sockets, and returns the observed behaviour.
+fn observe_unix_sockets(command: &mut Command, dir: &Path) -> Vec<String> {
     let ca = Ca::generate("sockets", 1, now()).unwrap();
     certificate(&ca, dir, "server");
-    let own = |name: &str| dir.join(name).display().to_string();
-    let (plain, secure) = (format!("unix://{}", own("plain")), format!("unixs://{}", own("secure")));
+    let path_of = |name: &str| dir.join(name).display().to_string();
+    let (plain, secure) = (
+        format!("unix://{}", path_of("plain")),
+        format!("unixs://{}", path_of("secure")),
+    );
     let peer = format!("http://{}", free_ports(1)[0]);
     command
         .args(["--listen-client-urls", &format!("{plain},{secure}")])
-        .args(["--advertise-client-urls", &plain, "--data-dir", &own("data")])
+        .args(["--advertise-client-urls", &plain, "--data-dir", &path_of("data")])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
         .args(["--initial-cluster", &format!("default={peer}")])
-        .args(["--cert-file", &own("server.crt"), "--key-file", &own("server.key")]);
+        .args([
+            "--cert-file",
+            &path_of("server.crt"),
+            "--key-file",
+            &path_of("server.key"),
+        ]);
     let tls = ["--insecure-transport=false", "--insecure-skip-tls-verify"];
     let member = Process::ready(command, &dir.join("log"));
     let mut seen = vec![ok(&plain, &[], &["put", "k", "v"]), ok(&secure, &tls, &["get", "k"])];
-    // Its own URL is one that clients can use.
+    // The advertised URL is usable by clients.
     let list = ok(&plain, &[], &["member", "list"]);
     assert!(list.contains(&plain), "{list}");
     let health = ok(&plain, &[], &["endpoint", "health", "--cluster"]);
@@ -168,7 +176,7 @@ fn by_sockets(command: &mut Command, dir: &Path) -> Vec<String> {
     let mode = |name: &str| fs::metadata(dir.join(name)).unwrap().permissions().mode();
     seen.extend(["plain", "secure"].map(|name| format!("{:o}", mode(name))));
     member.kill();
-    assert!(dir.join("plain").exists(), "nobody cleans up after a killed process");
+    assert!(dir.join("plain").exists(), "a killed process leaves its socket behind");
     let again = Process::ready(command, &dir.join("log"));
     seen.push(ok(&plain, &[], &["get", "k"]));
     again.stop();
@@ -177,16 +185,16 @@ fn by_sockets(command: &mut Command, dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn clients_reach_a_member_by_its_sockets_as_they_reach_an_etcd() {
+fn unix_sockets_behave_as_in_etcd() {
     let Some(programs) = programs() else { return };
     let [theirs, ours] = programs.map(|(_, mut command)| {
         let dir = tempfile::tempdir().unwrap();
-        by_sockets(&mut command, dir.path())
+        observe_unix_sockets(&mut command, dir.path())
     });
     assert_eq!(ours, theirs);
 }
 
-/// The status of a page, by HTTP/1.
+/// Returns the status code of an HTTP/1.1 GET request.
 fn status(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
@@ -196,7 +204,7 @@ fn status(address: &str, path: &str) -> String {
 }
 
 #[test]
-fn a_port_for_metrics_has_the_pages_that_etcds_has_and_the_clients_port_keeps_them() {
+fn metrics_and_client_ports_serve_the_same_paths_as_etcd() {
     let Some(programs) = programs() else { return };
     let paths = [
         "/metrics",
@@ -219,18 +227,18 @@ fn a_port_for_metrics_has_the_pages_that_etcds_has_and_the_clients_port_keeps_th
             .args(["--listen-metrics-urls", &metrics, "--data-dir"])
             .arg(dir.path().join("data"));
         let _member = Process::ready(&mut command, &dir.path().join("log"));
-        let answers = |at: usize| paths.map(|path| format!("{path} {}", status(&ports[at], path)));
-        let pages = [answers(0), answers(2)];
+        let statuses = |at: usize| paths.map(|path| format!("{path} {}", status(&ports[at], path)));
+        let pages = [statuses(0), statuses(2)];
         let call = etcdctl(&metrics, &[], &["get", "k"]);
         (pages, call.status.success())
     });
     assert_eq!(
         ours, theirs,
-        "clients' port, port for metrics, and whether that takes calls"
+        "client port, metrics port, and whether the metrics port accepts gRPC calls"
     );
 }
 
-/// The health page of a TLS port as the holder of a certificate sees it; none: he was not let in.
+/// Requests `/health` with the client certificate `who`. Returns `None` if the connection is rejected.
 fn health(address: &str, dir: &Path, who: &str) -> Option<String> {
     let read = |name: String| fs::read_to_string(dir.join(name)).unwrap();
     let mut roots = RootCertStore::empty();
@@ -250,19 +258,19 @@ fn health(address: &str, dir: &Path, who: &str) -> Option<String> {
     let mut stream = StreamOwned::new(session, TcpStream::connect(address).unwrap());
     let request = "GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
     stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).ok()?;
-    Some(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).ok()?;
+    Some(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// A member whose clients need certificates, and which looks at a list of revoked ones.
-struct Guarded {
+/// A member that requires client certificates and checks a revocation list.
+struct MtlsMember {
     dir: tempfile::TempDir,
     ca: Ca,
     ports: Vec<String>,
 }
 
-impl Guarded {
+impl MtlsMember {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::generate("clients", 1, now()).unwrap();
@@ -271,7 +279,7 @@ impl Guarded {
         Self { dir, ca, ports }
     }
 
-    fn own(&self, name: &str) -> String {
+    fn path_of(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
@@ -284,12 +292,17 @@ impl Guarded {
             .args(["--listen-metrics-urls", &format!("https://{}", self.ports[2])])
             .args([
                 "--cert-file",
-                &self.own("server.crt"),
+                &self.path_of("server.crt"),
                 "--key-file",
-                &self.own("server.key"),
+                &self.path_of("server.key"),
             ])
-            .args(["--client-cert-auth", "--trusted-ca-file", &self.own("ca.crt")])
-            .args(["--client-crl-file", &self.own("list"), "--data-dir", &self.own("data")]);
+            .args(["--client-cert-auth", "--trusted-ca-file", &self.path_of("ca.crt")])
+            .args([
+                "--client-crl-file",
+                &self.path_of("list"),
+                "--data-dir",
+                &self.path_of("data"),
+            ]);
         Process::ready(command, &self.dir.path().join("log"))
     }
 
@@ -297,17 +310,17 @@ impl Guarded {
         format!("https://{}", self.ports[0])
     }
 
-    /// Whether someone is let in, at the clients' port and at that for metrics.
+    /// Returns true if the client is accepted. The client port and the metrics port must agree.
     fn admits(&self, who: &str) -> bool {
         let [calls, metrics] = [0, 2].map(|port| health(&self.ports[port], self.dir.path(), who).is_some());
         assert_eq!(calls, metrics, "{who} at either port");
         calls
     }
 
-    /// etcdctl as someone.
+    /// Returns the etcdctl flags for the client certificate `who`.
     fn flags(&self, who: &str) -> Vec<String> {
-        let (cert, key) = (self.own(&format!("{who}.crt")), self.own(&format!("{who}.key")));
-        let flags = ["--cacert", &self.own("ca.crt"), "--cert", &cert, "--key", &key];
+        let (cert, key) = (self.path_of(&format!("{who}.crt")), self.path_of(&format!("{who}.key")));
+        let flags = ["--cacert", &self.path_of("ca.crt"), "--cert", &cert, "--key", &key];
         flags.map(str::to_owned).into()
     }
 
@@ -319,53 +332,53 @@ impl Guarded {
 }
 
 #[test]
-fn a_revoked_client_is_refused_from_then_on_and_a_bad_list_opens_nothing() {
+fn revoked_client_is_rejected_and_invalid_crl_admits_no_new_client() {
     let Some(programs) = programs() else { return };
     for (name, mut command) in programs {
-        let place = Guarded::new();
-        let dir = place.dir.path();
-        let [_, bad, good] = ["server", "bad", "good"].map(|name| certificate(&place.ca, dir, name));
+        let member = MtlsMember::new();
+        let dir = member.dir.path();
+        let [_, bad, good] = ["server", "bad", "good"].map(|name| certificate(&member.ca, dir, name));
         let list = dir.join("list");
-        revoke(&place.ca, &list, &[]);
-        let _member = place.start(&mut command);
-        let admitted = || [place.admits("bad"), place.admits("good")];
+        revoke(&member.ca, &list, &[]);
+        let _member = member.start(&mut command);
+        let admitted = || [member.admits("bad"), member.admits("good")];
         assert_eq!(admitted(), [true, true], "{name}");
-        // A watch that is open when its client is revoked.
-        let told = dir.join("told");
+        // Open a watch before its client is revoked.
+        let watch_output = dir.join("told");
         let mut watch = Command::new(tool("etcdctl").unwrap());
-        watch.args(["--endpoints", &place.client()]).args(place.flags("bad"));
+        watch.args(["--endpoints", &member.client()]).args(member.flags("bad"));
         watch
             .args(["watch", "k"])
-            .stdout(File::create(&told).unwrap())
+            .stdout(File::create(&watch_output).unwrap())
             .stderr(Stdio::null());
         let _watch = Process(watch.spawn().unwrap());
         wait_for("event", || {
-            assert!(place.put("good"), "{name}");
-            said(&told).contains("PUT").then_some(())
+            assert!(member.put("good"), "{name}");
+            read_log(&watch_output).contains("PUT").then_some(())
         });
-        revoke(&place.ca, &list, std::slice::from_ref(&bad));
+        revoke(&member.ca, &list, std::slice::from_ref(&bad));
         assert_eq!(admitted(), [false, true], "{name}");
-        assert!(!place.put("bad"), "{name}");
+        assert!(!member.put("bad"), "{name}");
         if name == "etcd" {
-            // There the watch goes on for ever, and a list that cannot be read lets nobody in.
+            // etcd never ends the watch, and rejects all clients while the list is unreadable.
             fs::write(&list, "nonsense").unwrap();
             assert_eq!(admitted(), [false, false], "{name}");
             continue;
         }
         wait_for("end of the open watch", || {
-            assert!(place.put("good"));
-            let cut = "a client's connection is cut: its certificate was revoked";
-            said(&dir.join("log")).contains(cut).then_some(())
+            assert!(member.put("good"));
+            let cut = "closing client connection: its certificate was revoked";
+            read_log(&dir.join("log")).contains(cut).then_some(())
         });
         fs::write(&list, "nonsense").unwrap();
-        assert_eq!(admitted(), [false, true], "the list before goes on counting");
-        assert!(said(&dir.join("log")).contains("the one before goes on counting"));
-        revoke(&place.ca, &list, &[bad, good]);
+        assert_eq!(admitted(), [false, true], "the previous list stays in effect");
+        assert!(read_log(&dir.join("log")).contains("the previous one stays in effect"));
+        revoke(&member.ca, &list, &[bad, good]);
         assert_eq!(admitted(), [false, false]);
     }
 }
 
-/// Members by name, their data, and what they say, in one folder.
+/// A three-member cluster, with its data and logs in one directory.
 struct Members {
     dir: tempfile::TempDir,
     ports: Vec<String>,
@@ -384,7 +397,7 @@ impl Members {
     fn start(&mut self, n: usize) {
         let peer = |n: usize| format!("https://{}", self.ports[2 * n + 1]);
         let all: Vec<String> = (0..3).map(|n| format!("m{n}={}", peer(n))).collect();
-        let own = |name: &str| self.dir.path().join(name).display().to_string();
+        let path_of = |name: &str| self.dir.path().join(name).display().to_string();
         let (name, client) = (format!("m{n}"), self.client(n));
         let log = File::options().create(true).append(true).open(self.log(n)).unwrap();
         let child = hanse()
@@ -394,7 +407,7 @@ impl Members {
                 "--initial-cluster",
                 &all.join(","),
                 "--data-dir",
-                &own(&name),
+                &path_of(&name),
             ])
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args([
@@ -403,13 +416,13 @@ impl Members {
                 "--initial-advertise-peer-urls",
                 &peer(n),
             ])
-            .args(["--peer-cert-file", &own(&format!("{name}.crt"))])
-            .args(["--peer-key-file", &own(&format!("{name}.key"))])
+            .args(["--peer-cert-file", &path_of(&format!("{name}.crt"))])
+            .args(["--peer-key-file", &path_of(&format!("{name}.key"))])
             .args([
                 "--peer-trusted-ca-file",
-                &own("ca.crt"),
+                &path_of("ca.crt"),
                 "--peer-crl-file",
-                &own("list"),
+                &path_of("list"),
             ])
             .stderr(log)
             .spawn()
@@ -423,7 +436,7 @@ impl Members {
 }
 
 #[test]
-fn a_member_whose_certificate_is_revoked_comes_in_nowhere() {
+fn member_with_revoked_certificate_is_rejected_by_all_peers() {
     if tool("etcdctl").is_none() {
         println!("skipped: no etcdctl; `cargo xtask kube-tools` builds it");
         return;
@@ -447,9 +460,9 @@ fn a_member_whose_certificate_is_revoked_comes_in_nowhere() {
     revoke(&ca, &list, &[third]);
     members.start(2);
     wait_for("refusal by the others", || {
-        let said = [0, 1].map(|n| said(&members.log(n)));
-        let refused = |log: &String| log.contains("a member was refused: its certificate was revoked");
-        said.iter().any(refused).then_some(())
+        let logs = [0, 1].map(|n| read_log(&members.log(n)));
+        let refused = |log: &String| log.contains("rejected a member: its certificate was revoked");
+        logs.iter().any(refused).then_some(())
     });
     assert_eq!(
         [members.writes(0), members.writes(1), members.writes(2)],

@@ -1,10 +1,10 @@
-//! Makes the golden data directory that `tests/golden.rs` opens for ever after:
+//! Generates a golden data directory, which `tests/golden.rs` opens in all later versions:
 //!
 //! ```text
 //! cargo run -p hanse-consensus --example golden -- consensus/tests/golden/level-3
 //! ```
 //!
-//! To be run once for each feature level, by the version that introduces it; what it made is never made again.
+//! Run it once per feature level, with the version that introduces the level. Never regenerate an existing directory.
 
 #![allow(
     missing_docs,
@@ -18,10 +18,10 @@
 mod describe;
 
 use bytes::Bytes;
-use describe::{Server, describe, until};
+use describe::{Server, describe, wait_until};
 use hanse_api::resources::StoreLimits;
 use hanse_consensus::{GROUPS, Node};
-use hanse_state::machine::level::LEVEL;
+use hanse_state::machine::level::MAX_LEVEL;
 use hanse_state::pb::command::restore_space::Part;
 use hanse_state::pb::command::{LeaseGrant, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, AlarmType, request_op::Request};
@@ -59,7 +59,7 @@ async fn txn(node: &Node, access: &Access, success: Vec<pb::RequestOp>) -> i64 {
     store.txn(access, txn).await.unwrap().header.unwrap().revision
 }
 
-/// Everything that a store can hold, in one space.
+/// Fills one key space with every kind of data that a store supports.
 async fn fill(node: &Node, access: &Access) {
     let store = node.store(access.space.group()).unwrap();
     for n in 0..20 {
@@ -78,18 +78,18 @@ async fn fill(node: &Node, access: &Access) {
     )
     .await;
     let large = vec![b'L'; 20_000];
-    let floor = txn(
+    let revision = txn(
         node,
         access,
         vec![put("/large", large, 0), put("/\u{0}odd\u{ff}", vec![0, 255, 10], 0)],
     )
     .await;
-    store.compact(access, floor - 6).await.unwrap();
+    store.compact(access, revision - 6).await.unwrap();
     txn(node, access, vec![put("/keys/01", "after the compaction", 0)]).await;
     txn(node, access, vec![delete("/keys/02"), delete("/leased/b")]).await;
 }
 
-/// Puts two keys and a lease into a space, as from a backup; the second space is left in the middle of it.
+/// Restores two keys and a lease into two key spaces. The second restore is left incomplete.
 async fn restore(node: &Node) {
     let tenants = node.tenants();
     for (access, steps) in describe::restored().into_iter().zip([4, 3]) {
@@ -126,7 +126,7 @@ async fn first_run(dir: &Path) {
     let node = &server.node;
     for group in GROUPS {
         let machine = node.store(group).unwrap();
-        until("the feature level", || machine.machine().level() == LEVEL).await;
+        wait_until("the feature level", || machine.machine().level() == MAX_LEVEL).await;
     }
     let tenants = node.tenants();
     tenants.set_fence("gold", 3).await.unwrap();
@@ -141,12 +141,12 @@ async fn first_run(dir: &Path) {
     }
     tenants.drop_space("gone").await.unwrap();
     restore(node).await;
-    // A handle on a store is one on the engine.
+    // A store handle keeps the engine open.
     drop(tenants);
     server.stop().await;
 }
 
-/// What the second run writes lies in the log of the engine, what the first one wrote in its tables.
+/// Leaves its writes in the engine's write-ahead log. Those of the first run are in SST files.
 async fn second_run(dir: &Path) -> String {
     let server = Server::start(dir).await;
     let silver = Access::tenant("silver");
@@ -160,7 +160,7 @@ async fn second_run(dir: &Path) -> String {
     text
 }
 
-/// What is of this machine or of this moment, and not needed.
+/// Removes files that are specific to this machine or run.
 fn tidy(dir: &Path) {
     for file in std::fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();

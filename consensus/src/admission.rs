@@ -1,14 +1,15 @@
-//! Whether this server may take part in Raft, by what the others say of it.
+//! Startup check that keeps a server that has lost data from participating in Raft.
 //!
-//! A server that lost its data must not vote: with its vote a member that is behind could be elected, and what was acknowledged
-//! with its help would be gone. Nobody can tell an empty server from a new one by looking at it, so an empty one first asks. It
-//! takes part when a leader has it among its members as one that never held data, or when most founders are up and none has
-//! anything; until then it answers nothing but the question how it is. That a member held data stands in the log
-//! ([`crate::types::Seat::held`]), so every later leader knows it.
+//! A server that has lost its data must not vote. Its vote could elect a lagging member, and acknowledged writes would
+//! be lost. A wiped server looks the same as a new one, so an empty server first queries its peers. It may participate
+//! if a leader lists it as a member that has never acknowledged entries, or if a majority of the initial members is up
+//! and none of them has data. Until then it serves only status requests. The log records whether a member has
+//! acknowledged entries ([`crate::types::MemberInfo::has_acknowledged`]), so every later leader knows it.
 //!
-//! One with data asks, too, once: whether they know of more that it had on disk ([`crate::witness`]).
+//! A server with data also queries its peers once, to check that its log is as long as they remember
+//! ([`crate::witness`]).
 
-use crate::codec::{Applied, pb};
+use crate::codec::{AppliedState, pb};
 use crate::config::NodeConfig;
 use crate::error::ConsensusError;
 use crate::group::{Group, role_name};
@@ -16,7 +17,7 @@ use crate::identity::has_data;
 use crate::log_store::LogStore;
 use crate::peers::Peers;
 use crate::spool::Spool;
-use crate::status::{About, ask_all};
+use crate::status::{LocalStatus, fetch_all_statuses};
 use crate::types::{GroupId, Member, NodeId};
 use crate::witness;
 use hanse_runtime::BoxError;
@@ -32,221 +33,235 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Between two questions of an empty server.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
-/// How often a server that hears of no leader asks whether it was removed.
-const REMOVED_TICK: Duration = Duration::from_secs(1);
+/// Interval at which an empty server polls its peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a server without a leader checks whether it has been removed.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the others' answers mean for a server.
+/// Result of the startup check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
-    /// Nobody can tell yet.
+pub enum StartupDecision {
+    /// The responses are inconclusive so far.
     Wait,
-    /// Most founders are up and nobody ever wrote anything.
-    Fresh,
-    /// A leader knows it as a member without data.
-    Member,
-    /// It held data of this group once.
-    Gone(GroupId),
-    /// It was a member once.
+    /// A majority of the initial members is up, and none of them has any data.
+    NewCluster,
+    /// A leader lists this server as a member that has never had data.
+    KnownMember,
+    /// This server once had data of this group and has lost it.
+    DataLost(GroupId),
+    /// This server was removed from the cluster.
     Removed,
 }
 
-fn council(reply: &pb::StatusReply) -> Option<&pb::GroupStatus> {
-    reply.groups.iter().find(|status| status.group == GroupId::COUNCIL.0)
+fn management_status(reply: &pb::StatusReply) -> Option<&pb::GroupStatus> {
+    reply.groups.iter().find(|status| status.group == GroupId::MANAGEMENT.0)
 }
 
-fn seat_in(status: &pb::GroupStatus, id: NodeId) -> Option<&pb::Member> {
+fn find_member(status: &pb::GroupStatus, id: NodeId) -> Option<&pb::Member> {
     status.membership.as_ref()?.members.get(&id)
 }
 
-/// Whether nothing was ever written: a formation alone is entry 0.
-fn untouched(reply: &pb::StatusReply) -> bool {
+/// Returns true if the server has never stored a write. Bootstrapping alone creates only entry 0.
+fn has_no_writes(reply: &pb::StatusReply) -> bool {
     reply.groups.iter().all(|status| status.last_index == 0)
 }
 
-/// What `replies` mean for the server `me`, whose groups `empty` have nothing. `founders` are as many as were configured. Pure.
-pub fn admit(me: NodeId, founders: usize, empty: &BTreeSet<GroupId>, replies: &[pb::StatusReply]) -> Admission {
+/// Decides from the peers' `replies` whether the server `me` may participate. `empty` lists the groups for which it has
+/// no data.
+pub fn decide_startup(
+    me: NodeId,
+    initial_members: usize,
+    empty: &BTreeSet<GroupId>,
+    replies: &[pb::StatusReply],
+) -> StartupDecision {
     if replies.iter().any(|reply| reply.removed.contains(&me)) {
-        return Admission::Removed;
+        return StartupDecision::Removed;
     }
     let statuses = || replies.iter().flat_map(|reply| &reply.groups);
     let acked = statuses().find(|status| empty.contains(&GroupId(status.group)) && status.matched.contains_key(&me));
     if let Some(status) = acked {
-        return Admission::Gone(GroupId(status.group));
+        return StartupDecision::DataLost(GroupId(status.group));
     }
-    let councils = || replies.iter().filter_map(council);
-    if empty.contains(&GroupId::COUNCIL) && councils().any(|status| seat_in(status, me).is_some_and(|seat| seat.held)) {
-        return Admission::Gone(GroupId::COUNCIL);
+    let management_statuses = || replies.iter().filter_map(management_status);
+    if empty.contains(&GroupId::MANAGEMENT)
+        && management_statuses().any(|status| find_member(status, me).is_some_and(|info| info.held))
+    {
+        return StartupDecision::DataLost(GroupId::MANAGEMENT);
     }
-    let leads = |status: &pb::GroupStatus| status.role == role_name(Role::Leader);
-    if councils().any(|status| leads(status) && seat_in(status, me).is_some()) {
-        return Admission::Member;
+    let is_leader = |status: &pb::GroupStatus| status.role == role_name(Role::Leader);
+    if management_statuses().any(|status| is_leader(status) && find_member(status, me).is_some()) {
+        return StartupDecision::KnownMember;
     }
-    if replies.len() + 1 > founders / 2 && replies.iter().all(untouched) {
-        return Admission::Fresh;
+    if replies.len() + 1 > initial_members / 2 && replies.iter().all(has_no_writes) {
+        return StartupDecision::NewCluster;
     }
-    Admission::Wait
+    StartupDecision::Wait
 }
 
-/// Whether a server is out: it was removed from the council, and the leader of each of its `groups` has it among the members no
-/// more. A group whose leader is not known may still need its vote. `replies` hold its own: it may be such a leader. Pure.
-pub fn is_out(me: NodeId, groups: impl IntoIterator<Item = GroupId>, replies: &[pb::StatusReply]) -> bool {
+/// Returns true if `me` was removed from the management group and no leader of `groups` lists it any longer.
+///
+/// A group without a known leader may still need its vote. `replies` must include the server's own status, because it
+/// may be a leader itself.
+pub fn is_fully_removed(me: NodeId, groups: impl IntoIterator<Item = GroupId>, replies: &[pb::StatusReply]) -> bool {
     let removed = replies.iter().any(|reply| reply.removed.contains(&me));
     let leader = |group: GroupId| {
         let statuses = replies.iter().flat_map(|reply| &reply.groups);
         let leaders = statuses.filter(|status| status.group == group.0 && status.role == role_name(Role::Leader));
         leaders.max_by_key(|status| status.term)
     };
-    let has_left = |group: GroupId| leader(group).is_some_and(|status| seat_in(status, me).is_none());
+    let has_left = |group: GroupId| leader(group).is_some_and(|status| find_member(status, me).is_none());
     removed && groups.into_iter().all(has_left)
 }
 
-/// Whether this server takes part in Raft. Opens once.
+/// One-way latch that opens when this server may participate in Raft.
 #[derive(Clone, Debug)]
-pub struct Gate(Arc<watch::Sender<bool>>);
+pub struct StartupGate(Arc<watch::Sender<bool>>);
 
-impl Gate {
-    /// A server with data takes part from the start.
+impl StartupGate {
+    /// Creates the gate. For a server with data it is open from the start.
     pub fn new(open: bool) -> Self {
         Self(Arc::new(watch::Sender::new(open)))
     }
 
-    /// Lets it take part.
+    /// Allows this server to participate.
     pub fn open(&self) {
         self.0.send_replace(true);
     }
 
-    /// Whether it does.
+    /// Returns true if this server may participate.
     pub fn is_open(&self) -> bool {
         *self.0.borrow()
     }
 
-    /// Completes when it does.
+    /// Waits until the gate is open.
     pub async fn opened(&self) {
         // The sender lives as long as this gate.
-        let mut seen = self.0.subscribe();
-        let _open = seen.wait_for(|open| *open).await.is_ok();
+        let mut observed = self.0.subscribe();
+        let _open = observed.wait_for(|open| *open).await.is_ok();
     }
 }
 
-/// Asks the others whether this server had more on disk than it has. Who does not answer in time knows nothing.
-pub(crate) async fn check_with_others(
+/// Fails if a peer remembers a longer durable log than this server has. Peers that do not respond in time are ignored.
+pub(crate) async fn verify_logs_with_peers(
     peers: &Peers,
     config: &NodeConfig,
     (engine, logs): (&SharedEngine, &BTreeMap<GroupId, LogStore>),
 ) -> Result<(), ConsensusError> {
     let applied = |id| {
-        Ok::<_, ConsensusError>(Applied::decode(
+        Ok::<_, ConsensusError>(AppliedState::decode(
             engine
                 .get(Cf::Meta, &meta_key(id, META_MARKER))
                 .map_err(StoreError::from)?,
         )?)
     };
-    let seats = applied(GroupId::COUNCIL)?.membership;
-    let members = if seats.nodes().next().is_some() {
-        peers.learn(seats.nodes());
-        seats.nodes().map(|(id, seat)| (*id, seat.member.clone())).collect()
+    let infos = applied(GroupId::MANAGEMENT)?.membership;
+    let members = if infos.nodes().next().is_some() {
+        peers.update_members(infos.nodes());
+        infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect()
     } else if has_data(engine)? {
-        // A log of which nothing is applied yet: it may vote all the same.
+        // The server has a log but has applied none of it. It can still vote, so it must be checked.
         config.members.clone()
     } else {
         return Ok(());
     };
-    let replies = replies(peers, &members).await;
+    let replies = fetch_statuses(peers, &members).await;
     for (id, log) in logs {
-        if Spool::new(&config.data_dir, *id).unfinished()?.is_some() {
-            // The log goes on behind a snapshot that is still to be put in place.
+        if Spool::new(&config.data_dir, *id).interrupted_install()?.is_some() {
+            // The log continues after a snapshot whose installation has not finished.
             continue;
         }
-        for known in witness::known(config.id, *id, &replies) {
-            log.check_known(applied(*id)?.last, known)?;
+        for reported in witness::reported_positions(config.id, *id, &replies) {
+            log.verify_against_peer(applied(*id)?.last, reported)?;
         }
     }
     Ok(())
 }
 
-/// Ends all connections at once, so that nobody waits for a server that does not answer yet. Never completes.
-pub(crate) async fn turn_away(listener: &TcpListener, clock: &SharedClock) {
+/// Closes every incoming connection, so that peers do not wait for a server that is not serving yet. Never returns.
+pub(crate) async fn reject_connections(listener: &TcpListener, clock: &SharedClock) {
     loop {
         if listener.accept().await.is_err() {
-            clock.sleep(ASK_AGAIN).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Asks the others what they know of this server.
+/// Queries the peers to find out whether this server may participate.
 #[derive(Debug)]
-pub(crate) struct Entrance {
+pub(crate) struct StartupCheck {
     pub(crate) peers: Peers,
     pub(crate) members: BTreeMap<NodeId, Member>,
     pub(crate) empty: BTreeSet<GroupId>,
-    pub(crate) gate: Gate,
-    /// Whether Raft runs, so that what is empty may have become full.
+    pub(crate) gate: StartupGate,
+    /// True once Raft is running. From then on, empty groups may have received data.
     pub(crate) started: AtomicBool,
 }
 
-pub(crate) async fn replies(peers: &Peers, members: &BTreeMap<NodeId, Member>) -> Vec<pb::StatusReply> {
-    let answers = ask_all(peers, members).await;
-    answers.into_iter().filter_map(|(_, reply)| reply).collect()
+pub(crate) async fn fetch_statuses(peers: &Peers, members: &BTreeMap<NodeId, Member>) -> Vec<pb::StatusReply> {
+    let responses = fetch_all_statuses(peers, members).await;
+    responses.into_iter().filter_map(|(_, reply)| reply).collect()
 }
 
-impl Entrance {
-    /// What the answers mean, as an error if this server must not run; and which groups may be formed.
-    pub(crate) async fn ask(&self) -> Result<(Admission, BTreeSet<GroupId>), ConsensusError> {
+impl StartupCheck {
+    /// Runs the check once. Returns its result and the groups that may be bootstrapped, or an error if this server must
+    /// not run.
+    pub(crate) async fn evaluate(&self) -> Result<(StartupDecision, BTreeSet<GroupId>), ConsensusError> {
         let id = self.peers.me();
-        let replies = replies(&self.peers, &self.members).await;
+        let replies = fetch_statuses(&self.peers, &self.members).await;
         let formed = replies.iter().flat_map(|reply| &reply.groups);
         let formed = formed.filter(|status| status.initialized);
         let formed: BTreeSet<GroupId> = formed.map(|status| GroupId(status.group)).collect();
         let unformed = self.empty.difference(&formed).copied().collect();
         if self.started.load(Ordering::Relaxed) && self.gate.is_open() {
-            // It takes part already, and so has data that the others may know of.
-            return Ok((Admission::Wait, unformed));
+            // This server already participates, so its peers may rightly know it as having data.
+            return Ok((StartupDecision::Wait, unformed));
         }
-        match admit(id, self.members.len(), &self.empty, &replies) {
-            Admission::Gone(group) => Err(ConsensusError::DataGone { group, id }),
-            Admission::Removed => Err(ConsensusError::Removed { id }),
-            admission => Ok((admission, unformed)),
+        match decide_startup(id, self.members.len(), &self.empty, &replies) {
+            StartupDecision::DataLost(group) => Err(ConsensusError::DataGone { group, id }),
+            StartupDecision::Removed => Err(ConsensusError::Removed { id }),
+            decision => Ok((decision, unformed)),
         }
     }
 
-    /// Waits until a leader knows this server as a member, and then lets it take part.
-    pub(crate) async fn wait(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
+    /// Waits until a leader lists this server as a member, then opens the gate.
+    pub(crate) async fn wait_until_member(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
         let clock = Arc::clone(self.peers.clock());
         while !self.gate.is_open() {
-            let admission = tokio::select! {
+            let decision = tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
-                asked = self.ask() => asked?.0,
+                result = self.evaluate() => result?.0,
             };
-            match admission {
-                Admission::Member => self.gate.open(),
-                _ => clock.sleep(ASK_AGAIN).await,
+            match decision {
+                StartupDecision::KnownMember => self.gate.open(),
+                _ => clock.sleep(POLL_INTERVAL).await,
             }
         }
         Ok(())
     }
 }
 
-/// Stops a server that was removed: as it gets no entries any more, it can only hear of it from the others.
+/// Fails once this server has been removed. A removed server receives no more entries, so it has to poll its peers.
 pub(crate) async fn watch_removal(
-    about: Arc<About>,
+    local_status: Arc<LocalStatus>,
     group: Arc<Group>,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
     loop {
-        let seats = group.roll.borrow().membership.clone();
-        let members = seats.nodes().map(|(id, seat)| (*id, seat.member.clone())).collect();
+        let infos = group.applied_membership.borrow().membership.clone();
+        let members = infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect();
         if !group.has_leader() {
-            let mut replies = replies(&group.peers, &members).await;
-            replies.push(about.reply());
-            if is_out(group.me, about.groups.keys().copied(), &replies) {
+            let mut replies = fetch_statuses(&group.peers, &members).await;
+            replies.push(local_status.reply());
+            if is_fully_removed(group.me, local_status.groups.keys().copied(), &replies) {
                 return Err(Box::new(ConsensusError::Removed { id: group.me }));
             }
         }
         let clock = group.clock();
-        if timeout(clock.as_ref(), REMOVED_TICK, stop.cancelled()).await.is_ok() {
+        if timeout(clock.as_ref(), REMOVAL_CHECK_INTERVAL, stop.cancelled())
+            .await
+            .is_ok()
+        {
             return Ok(());
         }
     }
@@ -268,19 +283,19 @@ mod tests {
         }
     }
 
-    fn unformed(group: GroupId) -> pb::GroupStatus {
+    fn uninitialized_status(group: GroupId) -> pb::GroupStatus {
         pb::GroupStatus {
             initialized: false,
             ..status(group, Role::Learner, 0)
         }
     }
 
-    fn knows_me(mut status: pb::GroupStatus, held: bool) -> pb::GroupStatus {
-        let seat = pb::Member {
+    fn with_own_member(mut status: pb::GroupStatus, held: bool) -> pb::GroupStatus {
+        let info = pb::Member {
             held,
             ..pb::Member::default()
         };
-        let members = [(ME, seat)].into_iter().collect();
+        let members = [(ME, info)].into_iter().collect();
         status.membership = Some(pb::Membership {
             members,
             ..pb::Membership::default()
@@ -296,96 +311,106 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_server_takes_part_only_when_nobody_can_miss_its_data() {
-        let (council, tenants) = (GroupId::COUNCIL, GroupId::TENANTS);
-        let leader = || status(council, Role::Leader, 9);
-        let follower = || status(council, Role::Follower, 9);
-        let nothing = unformed(council);
+    fn empty_server_participates_only_if_it_never_had_data() {
+        let (management, tenants) = (GroupId::MANAGEMENT, GroupId::TENANTS);
+        let leader = || status(management, Role::Leader, 9);
+        let follower = || status(management, Role::Follower, 9);
+        let uninitialized = uninitialized_status(management);
         let mut removed = reply(vec![leader()]);
         removed.removed = vec![ME];
         let mut acked = status(tenants, Role::Leader, 9);
         acked.matched.insert(ME, 5);
-        let cases: [(&str, Vec<pb::StatusReply>, Admission); 12] = [
-            ("nobody answers", vec![], Admission::Wait),
+        let cases: [(&str, Vec<pb::StatusReply>, StartupDecision); 12] = [
+            ("no peer responds", vec![], StartupDecision::Wait),
             (
                 "another empty one",
-                vec![reply(vec![nothing.clone()])],
-                Admission::Fresh,
+                vec![reply(vec![uninitialized.clone()])],
+                StartupDecision::NewCluster,
             ),
             (
                 "one that has formed and no more",
-                vec![reply(vec![status(council, Role::Candidate, 0)])],
-                Admission::Fresh,
+                vec![reply(vec![status(management, Role::Candidate, 0)])],
+                StartupDecision::NewCluster,
             ),
             (
                 "one empty, one with entries",
-                vec![reply(vec![nothing]), reply(vec![follower()])],
-                Admission::Wait,
+                vec![reply(vec![uninitialized]), reply(vec![follower()])],
+                StartupDecision::Wait,
             ),
             (
                 "entries in the other group",
                 vec![reply(vec![status(tenants, Role::Follower, 4)])],
-                Admission::Wait,
+                StartupDecision::Wait,
             ),
             (
                 "a leader that knows it",
-                vec![reply(vec![knows_me(leader(), false)])],
-                Admission::Member,
+                vec![reply(vec![with_own_member(leader(), false)])],
+                StartupDecision::KnownMember,
             ),
-            ("a leader that does not", vec![reply(vec![leader()])], Admission::Wait),
+            (
+                "a leader that does not",
+                vec![reply(vec![leader()])],
+                StartupDecision::Wait,
+            ),
             (
                 "a follower that knows it",
-                vec![reply(vec![knows_me(follower(), false)])],
-                Admission::Wait,
+                vec![reply(vec![with_own_member(follower(), false)])],
+                StartupDecision::Wait,
             ),
             (
                 "a leader that knows of its data",
-                vec![reply(vec![knows_me(leader(), true)])],
-                Admission::Gone(council),
+                vec![reply(vec![with_own_member(leader(), true)])],
+                StartupDecision::DataLost(management),
             ),
             (
                 "a follower that knows of its data",
-                vec![reply(vec![knows_me(follower(), true)])],
-                Admission::Gone(council),
+                vec![reply(vec![with_own_member(follower(), true)])],
+                StartupDecision::DataLost(management),
             ),
             (
                 "a leader that counts on it",
-                vec![reply(vec![knows_me(leader(), false), acked])],
-                Admission::Gone(tenants),
+                vec![reply(vec![with_own_member(leader(), false), acked])],
+                StartupDecision::DataLost(tenants),
             ),
             (
                 "one that knows it as removed",
                 vec![reply(vec![follower()]), removed],
-                Admission::Removed,
+                StartupDecision::Removed,
             ),
         ];
-        let empty = BTreeSet::from([council, tenants]);
-        for (case, replies, wanted) in cases {
-            assert_eq!(admit(ME, 3, &empty, &replies), wanted, "{case}");
+        let empty = BTreeSet::from([management, tenants]);
+        for (case, replies, expected) in cases {
+            assert_eq!(decide_startup(ME, 3, &empty, &replies), expected, "{case}");
         }
-        assert_eq!(admit(ME, 1, &empty, &[]), Admission::Fresh, "alone");
+        assert_eq!(decide_startup(ME, 1, &empty, &[]), StartupDecision::NewCluster, "alone");
     }
 
     #[test]
-    fn a_server_is_out_when_no_group_has_it_any_more() {
-        let groups = [GroupId::COUNCIL, GroupId::TENANTS];
-        let out = |replies: &[pb::StatusReply]| is_out(ME, groups, replies);
-        let leads = |group: GroupId, term: u64| pb::GroupStatus {
+    fn server_is_fully_removed_when_no_group_lists_it() {
+        let groups = [GroupId::MANAGEMENT, GroupId::TENANTS];
+        let out = |replies: &[pb::StatusReply]| is_fully_removed(ME, groups, replies);
+        let leader_status = |group: GroupId, term: u64| pb::GroupStatus {
             term,
             ..status(group, Role::Leader, 9)
         };
-        let (council, tenants) = (leads(GroupId::COUNCIL, 7), leads(GroupId::TENANTS, 7));
-        let mut other = reply(vec![council.clone(), tenants]);
-        assert!(!out(&[other.clone()]), "nobody says so");
-        assert!(!out(&[]), "nobody answers");
+        let (management_status, tenants) = (
+            leader_status(GroupId::MANAGEMENT, 7),
+            leader_status(GroupId::TENANTS, 7),
+        );
+        let mut other = reply(vec![management_status.clone(), tenants]);
+        assert!(!out(&[other.clone()]), "no peer reports the removal");
+        assert!(!out(&[]), "no peer responds");
         other.removed = vec![ME];
         assert!(out(&[other.clone()]));
-        let own = |term| reply(vec![knows_me(leads(GroupId::TENANTS, term), false)]);
+        let own = |term| reply(vec![with_own_member(leader_status(GroupId::TENANTS, term), false)]);
         assert!(out(&[other.clone(), own(6)]), "it does not know yet that another leads");
         assert!(!out(&[other.clone(), own(8)]), "it leads that group itself");
-        other.groups = vec![council.clone(), knows_me(leads(GroupId::TENANTS, 7), false)];
+        other.groups = vec![
+            management_status.clone(),
+            with_own_member(leader_status(GroupId::TENANTS, 7), false),
+        ];
         assert!(!out(&[other.clone()]), "a group has it still");
-        other.groups = vec![council, status(GroupId::TENANTS, Role::Candidate, 9)];
+        other.groups = vec![management_status, status(GroupId::TENANTS, Role::Candidate, 9)];
         assert!(!out(&[other]), "a group may need its vote to elect a leader");
     }
 }

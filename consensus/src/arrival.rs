@@ -1,17 +1,17 @@
-//! A snapshot that arrives at a group's member: over as many connections as it takes, one at a time, and installed once.
+//! Receives snapshots for one group. A transfer may span several consecutive connections, and is installed once.
 //!
-//! What came in stays when a connection breaks, and so does an installation: it goes on without the connection, and the sender,
-//! whose answer was lost with it, learns what became of it when it asks how far the transfer is.
+//! Received chunks survive a broken connection. An installation also continues without the connection. If the response
+//! is lost, the sender learns the result from its next progress request.
 
 use crate::codec::{self, pb};
 use crate::error::ConsensusError;
 use crate::group::{Group, GroupRaft};
 use crate::snapshot::{SnapshotData, read_head};
-use crate::spool::{Half, Incoming, Spool};
+use crate::spool::{PartialTransfer, SnapshotWriter, Spool};
 use crate::types::{SnapshotMeta, Vote};
 use futures::{Stream, TryStreamExt};
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, chain};
+use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use openraft::Snapshot;
 use pb::snapshot_frame::Frame;
 use std::sync::Arc;
@@ -19,69 +19,74 @@ use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tonic::Status;
 
-/// Where the snapshots of a group arrive.
-pub struct Arrivals {
+/// Receiver for the snapshots of one group.
+pub struct SnapshotReceiver {
     spool: Spool,
     supervisor: Supervisor,
-    place: Arc<Mutex<Place>>,
+    state: Arc<Mutex<ReceiverState>>,
 }
 
-/// The transfer that is coming in or broke off, and the last one that was installed.
+/// The current or interrupted transfer, and the last one that was installed.
 #[derive(Default)]
-struct Place {
-    half: Option<Half>,
-    installed: Option<Installed>,
+struct ReceiverState {
+    partial: Option<PartialTransfer>,
+    installed: Option<InstalledSnapshot>,
 }
 
-struct Installed {
+struct InstalledSnapshot {
     transfer: u64,
     reply: pb::SnapshotReply,
 }
 
-/// A snapshot that is here, and not yet checked as a whole.
-struct Whole {
+/// A fully received snapshot whose overall checksum has not been verified yet.
+struct ReceivedSnapshot {
     transfer: u64,
     vote: Vote,
     meta: SnapshotMeta,
-    incoming: Incoming,
+    incoming: SnapshotWriter,
     tail: pb::SnapshotTail,
 }
 
-/// Of what came in. If it is damaged the sender may go on with it, from the last chunk that was not; if it could not be kept it
-/// may not.
-fn unusable(error: ConsensusError) -> Status {
-    let text = chain(&error);
-    tracing::warn!(error = text, "a part of a snapshot cannot be used");
+/// Converts a receive error to a gRPC status. After a corrupt chunk the sender may resume from the last good one. After
+/// a local storage error it may not.
+fn receive_error(error: ConsensusError) -> Status {
+    let text = error_chain(&error);
+    tracing::warn!(error = text, "cannot use received snapshot data");
     match error {
         ConsensusError::Codec(_) => Status::data_loss(text),
         _ => Status::failed_precondition(text),
     }
 }
 
-fn stopped<E: std::fmt::Display>(error: E) -> Status {
-    Status::unavailable(format!("Raft does not run here: {error}"))
+fn raft_stopped<E: std::fmt::Display>(error: E) -> Status {
+    Status::unavailable(format!("Raft is not running on this server: {error}"))
 }
 
-fn gone() -> Status {
-    Status::aborted("what came in before of this snapshot is gone; begin it anew")
+fn cannot_resume() -> Status {
+    Status::aborted("the partial snapshot is no longer available; restart the transfer")
 }
 
-impl Arrivals {
-    /// Spooled there.
+impl SnapshotReceiver {
+    /// Creates a receiver that stores snapshots in `spool`.
     pub fn new(spool: Spool, supervisor: Supervisor) -> Self {
         Self {
             spool,
             supervisor,
-            place: Arc::default(),
+            state: Arc::default(),
         }
     }
 
-    /// Where it is spooled.
+    /// Returns the spool that stores received snapshots.
     pub fn spool(&self) -> &Spool {
         &self.spool
     }
 
-    /// Takes in what a connection brings of a snapshot after its head, and installs it when that was the last of it.
+    /// Receives the frames that follow `head` on one connection, and installs the snapshot once it is complete.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the stream ends early, the data is corrupt, the transfer cannot be resumed or stored, or
+    /// Raft has stopped.
     pub async fn receive<S>(
         &self,
         group: &Group,
@@ -92,124 +97,141 @@ impl Arrivals {
         S: Stream<Item = Result<pb::SnapshotFrame, Status>> + Unpin,
     {
         let (vote, meta) = read_head(head.clone())?;
-        let mut place = Arc::clone(&self.place).lock_owned().await;
-        let _under_way = self.spool.meters().receiving.begin();
-        tracing::info!(group = %group.id, last = ?meta.last_log_id, from = head.from, "a snapshot arrives");
-        // It stays in its place all the time: this call may end anywhere when the connection breaks.
-        let incoming = Half::of(&self.spool, &head, &mut place.half).map_err(unusable)?;
-        let incoming = incoming.ok_or_else(gone)?;
+        let mut state = Arc::clone(&self.state).lock_owned().await;
+        let _in_flight = self.spool.metrics().receiving.begin();
+        tracing::info!(group = %group.id, last = ?meta.last_log_id, from = head.from, "receiving snapshot");
+        // The partial transfer stays in the shared state, because this future is dropped if the connection breaks.
+        let incoming =
+            PartialTransfer::start_or_resume(&self.spool, &head, &mut state.partial).map_err(receive_error)?;
+        let incoming = incoming.ok_or_else(cannot_resume)?;
         let tail = loop {
-            group.note_contact();
+            group.record_contact();
             let frame = frames.try_next().await?;
-            let sum = frame.as_ref().map_or(0, |frame| frame.sum);
+            let checksum = frame.as_ref().map_or(0, |frame| frame.sum);
             match frame.and_then(|frame| frame.frame) {
-                Some(Frame::Chunk(chunk)) => incoming.add(&chunk, sum).map_err(unusable)?,
+                Some(Frame::Chunk(chunk)) => incoming.add(&chunk, checksum).map_err(receive_error)?,
                 Some(Frame::Tail(tail)) => break tail,
                 Some(Frame::Head(_)) | None => {
-                    return Err(Status::data_loss("a snapshot ended before its tail; go on with it"));
+                    return Err(Status::data_loss(
+                        "snapshot stream ended before its tail frame; resume the transfer",
+                    ));
                 }
             }
         };
-        let whole = Whole {
+        let received = ReceivedSnapshot {
             transfer: head.transfer,
             vote,
             meta,
-            incoming: place.half.take().ok_or_else(gone)?.into_incoming(),
+            incoming: state.partial.take().ok_or_else(cannot_resume)?.into_incoming(),
             tail,
         };
-        self.install_apart(group.raft.clone(), place, whole).await
+        self.install_in_task(group.raft.clone(), state, received).await
     }
 
-    /// Installs in a task of its own, which keeps the place: nobody learns how far the transfer is before it is over.
-    async fn install_apart(
+    /// Installs the snapshot in a separate task. The task keeps the lock, so progress requests wait for the result.
+    async fn install_in_task(
         &self,
         raft: GroupRaft,
-        mut place: OwnedMutexGuard<Place>,
-        whole: Whole,
+        mut state: OwnedMutexGuard<ReceiverState>,
+        received: ReceivedSnapshot,
     ) -> Result<pb::SnapshotReply, Status> {
-        let (answer, wait) = oneshot::channel();
-        let transfer = whole.transfer;
+        let (sender, receiver) = oneshot::channel();
+        let transfer = received.transfer;
         let task = async move {
-            let outcome = whole.install(&raft).await;
+            let outcome = received.install(&raft).await;
             if let Ok(reply) = &outcome {
-                place.installed = Some(Installed {
+                state.installed = Some(InstalledSnapshot {
                     transfer,
                     reply: *reply,
                 });
             }
-            drop(place);
-            // A caller whose connection broke asks again.
-            answer.send(outcome).ok();
+            drop(state);
+            // If the connection broke, the sender gets the result from its next progress request.
+            sender.send(outcome).ok();
             Ok(())
         };
-        self.supervisor
-            .spawn(TaskKind::Request, "installation of a snapshot", task);
-        wait.await.map_err(stopped)?
+        self.supervisor.spawn(TaskKind::Request, "snapshot installation", task);
+        receiver.await.map_err(raft_stopped)?
     }
 
-    /// How far a transfer is. Waits for an installation that is under way.
-    pub async fn held(&self, transfer: u64) -> Result<pb::SnapshotHeldReply, Status> {
-        // A call that still reads from a connection that is no more ends when that is noticed.
-        let mut place = Arc::clone(&self.place).lock_owned().await;
-        let installed = place.installed.as_ref().filter(|installed| installed.is(transfer));
-        if let Some(Installed { reply, .. }) = installed {
+    /// Returns the progress of a transfer. Waits for a running installation to finish.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the partial file cannot be read.
+    pub async fn progress(&self, transfer: u64) -> Result<pb::SnapshotHeldReply, Status> {
+        // A call that is still reading from a dead connection releases the lock once it notices the failure.
+        let mut state = Arc::clone(&self.state).lock_owned().await;
+        let installed = state
+            .installed
+            .as_ref()
+            .filter(|installed| installed.is_transfer(transfer));
+        if let Some(InstalledSnapshot { reply, .. }) = installed {
             let installed = Some(*reply);
             return Ok(pb::SnapshotHeldReply { chunks: 0, installed });
         }
-        let held = |chunks| pb::SnapshotHeldReply {
+        let progress = |chunks| pb::SnapshotHeldReply {
             chunks,
             installed: None,
         };
-        if let Some(half) = place.half.as_ref() {
-            return Ok(held(half.has(transfer)));
+        if let Some(partial) = state.partial.as_ref() {
+            return Ok(progress(partial.chunks_received(transfer)));
         }
-        // This server may have been restarted. The file is read in any case: if the caller does not wait, for when it asks again.
+        // This server may have restarted. The file is scanned even if the caller cancels, so that a retry finds the
+        // result.
         let spool = self.spool.clone();
         let search = move || {
-            place.half = Half::found(&spool, transfer)?;
-            Ok(place.half.as_ref().map_or(0, |half| half.has(transfer)))
+            state.partial = PartialTransfer::recover(&spool, transfer)?;
+            Ok(state
+                .partial
+                .as_ref()
+                .map_or(0, |partial| partial.chunks_received(transfer)))
         };
-        let found = tokio::task::spawn_blocking(search).await.map_err(stopped)?;
-        Ok(held(found.map_err(unusable)?))
+        let found = tokio::task::spawn_blocking(search).await.map_err(raft_stopped)?;
+        Ok(progress(found.map_err(receive_error)?))
     }
 }
 
-impl Arrivals {
-    /// Drops a transfer that broke off and of which nothing came in for `after`: it would take its place on the disk until the next one.
-    pub async fn drop_abandoned(&self, clock: &SharedClock, after: Duration) {
-        // Held while something comes in, or is installed.
-        let Ok(mut place) = Arc::clone(&self.place).try_lock_owned() else {
+impl SnapshotReceiver {
+    /// Deletes an interrupted transfer that has been idle for `after`. Otherwise it would occupy disk space until the
+    /// next transfer.
+    pub async fn drop_abandoned(&self, clock: &SharedClock, idle_timeout: Duration) {
+        // The lock is held while a snapshot is being received or installed.
+        let Ok(mut state) = Arc::clone(&self.state).try_lock_owned() else {
             return;
         };
         let (spool, now) = (self.spool.clone(), clock.wall());
         let sweep = move || {
-            let abandoned = spool.is_abandoned(now, after)?;
+            let abandoned = spool.is_abandoned(now, idle_timeout)?;
             if abandoned {
-                // First: what it has not written yet would come after.
-                place.half = None;
-                spool.give_up()?;
+                // Drop the writer first, so that it does not flush its buffer after the deletion.
+                state.partial = None;
+                spool.remove_partial()?;
             }
             Ok::<_, ConsensusError>(abandoned)
         };
         match tokio::task::spawn_blocking(sweep).await {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => {
-                tracing::info!("a snapshot whose transfer broke off was dropped: nothing more of it came in")
+                tracing::info!("deleted an abandoned partial snapshot")
             }
-            Ok(Err(error)) => tracing::warn!(error = chain(&error), "a part of a snapshot could not be dropped"),
-            Err(error) => tracing::warn!(%error, "parts of snapshots were not looked at"),
+            Ok(Err(error)) => tracing::warn!(
+                error = error_chain(&error),
+                "cannot delete an abandoned partial snapshot"
+            ),
+            Err(error) => tracing::warn!(%error, "cannot check for abandoned partial snapshots"),
         }
     }
 }
 
-impl Installed {
-    /// 0 is no transfer's number.
-    fn is(&self, transfer: u64) -> bool {
+impl InstalledSnapshot {
+    /// Returns true if this is the given transfer. ID 0 never matches.
+    fn is_transfer(&self, transfer: u64) -> bool {
         transfer != 0 && self.transfer == transfer
     }
 }
 
-impl Whole {
+impl ReceivedSnapshot {
     async fn install(self, raft: &GroupRaft) -> Result<pb::SnapshotReply, Status> {
         let Self {
             vote,
@@ -219,12 +241,12 @@ impl Whole {
             ..
         } = self;
         let finish = move || incoming.finish(&tail);
-        let spooled = tokio::task::spawn_blocking(finish).await.map_err(stopped)?;
+        let spooled = tokio::task::spawn_blocking(finish).await.map_err(raft_stopped)?;
         let snapshot = Snapshot {
             meta,
-            snapshot: SnapshotData::Spooled(spooled.map_err(unusable)?),
+            snapshot: SnapshotData::Spooled(spooled.map_err(receive_error)?),
         };
-        let reply = raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        let reply = raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
         Ok(pb::SnapshotReply {
             vote: Some(codec::vote_to_pb(&reply.vote)),
         })
@@ -234,7 +256,7 @@ impl Whole {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot_form::chunk_sum;
+    use crate::snapshot_form::chunk_checksum;
     use crate::types::GroupId;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::clock::{Clock as _, SystemClock};
@@ -242,33 +264,33 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(600);
 
     #[tokio::test]
-    async fn a_transfer_that_nobody_goes_on_with_is_dropped_after_its_time_over_restarts_too() {
+    async fn abandoned_transfer_is_deleted_after_the_timeout_even_across_restarts() {
         let dir = tempfile::tempdir().unwrap();
-        let restarted = || Arrivals::new(Spool::new(dir.path(), GroupId(5)), Supervisor::default());
+        let restarted = || SnapshotReceiver::new(Spool::new(dir.path(), GroupId(5)), Supervisor::default());
         let files = || std::fs::read_dir(dir.path()).unwrap().count();
-        for goes_on in [false, true] {
+        for resumed in [false, true] {
             let manual = ManualClock::new(SystemClock::new().wall());
             let clock: SharedClock = Arc::new(manual.clone());
             let before = restarted();
             let mut incoming = before.spool().receive(7).unwrap();
-            incoming.add(b"chunk", chunk_sum(b"chunk")).unwrap();
+            incoming.add(b"chunk", chunk_checksum(b"chunk")).unwrap();
             drop(incoming);
-            let arrivals = restarted();
-            if goes_on {
-                assert_eq!(arrivals.held(7).await.unwrap().chunks, 1);
+            let receiver = restarted();
+            if resumed {
+                assert_eq!(receiver.progress(7).await.unwrap().chunks, 1);
             }
-            // The file was written a moment after the clock was set.
+            // The file was written shortly after the clock was set.
             manual.advance(LIMIT - Duration::from_secs(60));
-            arrivals.drop_abandoned(&clock, LIMIT).await;
+            receiver.drop_abandoned(&clock, LIMIT).await;
             assert_eq!(files(), 1, "its sender may still come back");
-            let busy = Arc::clone(&arrivals.place).lock_owned().await;
+            let busy = Arc::clone(&receiver.state).lock_owned().await;
             manual.advance(Duration::from_secs(120));
-            arrivals.drop_abandoned(&clock, LIMIT).await;
+            receiver.drop_abandoned(&clock, LIMIT).await;
             assert_eq!(files(), 1, "something is coming in");
             drop(busy);
-            arrivals.drop_abandoned(&clock, LIMIT).await;
+            receiver.drop_abandoned(&clock, LIMIT).await;
             assert_eq!(files(), 0);
-            assert_eq!(arrivals.held(7).await.unwrap().chunks, 0, "it begins anew");
+            assert_eq!(receiver.progress(7).await.unwrap().chunks, 0, "it begins anew");
         }
     }
 }

@@ -1,29 +1,30 @@
-//! Whether this server has just backed another's candidacy, which it should then not get in the way of (`vacancy`).
+//! Tracks the last pre-vote that this server granted, so that it does not campaign against that candidate (see
+//! `vacancy`).
 
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// The pre-vote that this server granted last. That changes no term, so Raft keeps no trace of it.
+/// The last pre-vote that this server granted. Raft does not record it, because a pre-vote does not change the term.
 #[derive(Debug, Default)]
-pub(crate) struct Backing(Mutex<Option<Grant>>);
+pub(crate) struct PreVoteTracker(Mutex<Option<Grant>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Grant {
-    /// That the candidate would lead.
+    /// Term for which the candidate is campaigning.
     term: u64,
-    /// On the clock's `mono`.
+    /// Monotonic time of the grant.
     at: Duration,
 }
 
-impl Backing {
+impl PreVoteTracker {
     pub(crate) fn grant(&self, term: u64, now: Duration) {
         *self.0.lock() = Some(Grant { term, at: now });
     }
 
-    /// What is left of the `round` that a candidate for a term after `vacant` has from its pre-vote on. The election of `vacant`
-    /// itself is over, however short a time ago.
-    pub(crate) fn left(&self, vacant: u64, now: Duration, round: Duration) -> Duration {
-        let granted = self.0.lock().filter(|grant| grant.term > vacant);
+    /// Returns how much of `round` remains since the last pre-vote for a term after `failed_term`. Pre-votes for
+    /// `failed_term` itself are ignored, however recent, because that election is over.
+    pub(crate) fn remaining(&self, failed_term: u64, now: Duration, round: Duration) -> Duration {
+        let granted = self.0.lock().filter(|grant| grant.term > failed_term);
         granted.map_or(Duration::ZERO, |grant| (grant.at + round).saturating_sub(now))
     }
 }
@@ -33,15 +34,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_candidate_has_one_round_from_its_last_pre_vote_on() {
-        let (backing, ms) = (Backing::default(), Duration::from_millis);
-        let left = |now| backing.left(4, ms(now), ms(175));
-        assert_eq!(left(0), Duration::ZERO, "nobody is backed");
-        backing.grant(4, ms(900));
-        assert_eq!(left(900), Duration::ZERO, "that was for the leader who is gone");
-        backing.grant(5, ms(1000));
-        assert_eq!([1000, 1100, 1175, 9000].map(left), [175, 75, 0, 0].map(ms));
-        backing.grant(5, ms(9000));
-        assert_eq!(left(9025), ms(150));
+    fn candidate_gets_one_round_after_its_last_pre_vote() {
+        let (tracker, ms) = (PreVoteTracker::default(), Duration::from_millis);
+        let remaining = |now| tracker.remaining(4, ms(now), ms(175));
+        assert_eq!(remaining(0), Duration::ZERO, "no pre-vote was granted");
+        tracker.grant(4, ms(900));
+        assert_eq!(remaining(900), Duration::ZERO, "that was for the leader who is gone");
+        tracker.grant(5, ms(1000));
+        assert_eq!([1000, 1100, 1175, 9000].map(remaining), [175, 75, 0, 0].map(ms));
+        tracker.grant(5, ms(9000));
+        assert_eq!(remaining(9025), ms(150));
     }
 }

@@ -1,11 +1,11 @@
-//! Between Raft's types and the protobuf records on disk and on the wire. Pure.
+//! Conversions between Raft types and the protobuf records that are stored and sent.
 //!
-//! openraft says that its own serde form is no stable format, so nothing of it is ever written.
+//! openraft does not guarantee that its serde format is stable, so that format is never used.
 
 use crate::error::CodecError;
-use crate::roster::{Change, Refusal};
+use crate::roster::{MembershipChange, MembershipRejection};
 use crate::types::{
-    Entry, LogId, Member, Membership, NodeId, Proposal, ProposalId, Seat, StoredMembership, TypeConfig, Vote,
+    Entry, LogId, Member, MemberInfo, Membership, NodeId, Proposal, ProposalId, StoredMembership, TypeConfig, Vote,
 };
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -14,34 +14,38 @@ use openraft::type_config::alias::CommittedLeaderIdOf;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Messages and records as generated from `proto/consensus.proto`.
+/// Messages and records generated from `proto/consensus.proto`.
 #[expect(missing_docs, clippy::allow_attributes_without_reason, reason = "generated code")]
 pub mod pb {
     tonic::include_proto!("hanse.consensus.v1");
 }
 
-/// Format of every stored record this version writes.
+/// Format version of every record that this binary stores.
 pub const FORMAT: u32 = 1;
 
-/// Refuses a record that a newer version wrote.
-fn check_format(what: &'static str, format: u32) -> Result<(), CodecError> {
+/// Rejects a record in an unknown format, such as one written by a newer version.
+fn check_format(item: &'static str, format: u32) -> Result<(), CodecError> {
     if format == FORMAT {
         Ok(())
     } else {
-        Err(CodecError::Format { what, format })
+        Err(CodecError::UnknownFormat { item, format })
     }
 }
 
-fn missing(what: &'static str) -> CodecError {
-    CodecError::Missing { what }
+fn missing(item: &'static str) -> CodecError {
+    CodecError::Missing { item }
 }
 
-/// Decodes a protobuf message.
-pub fn decode<M: Message + Default>(what: &'static str, bytes: Bytes) -> Result<M, CodecError> {
-    M::decode(bytes).map_err(|source| CodecError::Malformed { what, source })
+/// Decodes a protobuf message. `item` names it in errors.
+///
+/// # Errors
+///
+/// Returns an error if `bytes` is not a valid message.
+pub fn decode<M: Message + Default>(item: &'static str, bytes: Bytes) -> Result<M, CodecError> {
+    M::decode(bytes).map_err(|source| CodecError::Malformed { item, source })
 }
 
-/// A log id as a record.
+/// Converts a log ID to protobuf.
 pub fn log_id_to_pb(id: &LogId) -> pb::LogId {
     pb::LogId {
         term: id.leader_id.term,
@@ -49,12 +53,12 @@ pub fn log_id_to_pb(id: &LogId) -> pb::LogId {
     }
 }
 
-/// A log id from a record.
+/// Converts a log ID from protobuf.
 pub fn log_id_from_pb(id: pb::LogId) -> LogId {
     LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(id.term), id.index)
 }
 
-/// A vote as a record.
+/// Converts a vote to protobuf.
 pub fn vote_to_pb(vote: &Vote) -> pb::Vote {
     pb::Vote {
         term: vote.leader_id.term,
@@ -63,7 +67,7 @@ pub fn vote_to_pb(vote: &Vote) -> pb::Vote {
     }
 }
 
-/// A vote from a record.
+/// Converts a vote from protobuf.
 pub fn vote_from_pb(vote: pb::Vote) -> Vote {
     if vote.committed {
         Vote::new_committed(vote.term, vote.node)
@@ -72,70 +76,81 @@ pub fn vote_from_pb(vote: pb::Vote) -> Vote {
     }
 }
 
-/// A vote that must be there.
+/// Converts a required vote field from protobuf.
+///
+/// # Errors
+///
+/// Returns an error if the field is absent.
 pub fn required_vote(vote: Option<pb::Vote>) -> Result<Vote, CodecError> {
     vote.map(vote_from_pb).ok_or_else(|| missing("vote"))
 }
 
-/// A seat as a record.
-pub fn seat_to_pb(seat: &Seat) -> pb::Member {
+/// Converts member information to protobuf.
+pub fn member_info_to_pb(info: &MemberInfo) -> pb::Member {
     pb::Member {
-        name: seat.member.name.clone(),
-        address: seat.member.address.clone(),
-        held: seat.held,
-        moved: seat.moved,
-        awaits_vote: seat.awaits_vote,
-        replaces: seat.replaces,
+        name: info.member.name.clone(),
+        address: info.member.address.clone(),
+        held: info.has_acknowledged,
+        moved: info.address_updated,
+        awaits_vote: info.promoting,
+        replaces: info.replaces,
     }
 }
 
-/// A seat from a record.
-pub fn seat_from_pb(record: pb::Member) -> Seat {
-    Seat {
+/// Converts member information from protobuf.
+pub fn member_info_from_pb(record: pb::Member) -> MemberInfo {
+    MemberInfo {
         member: Member {
             name: record.name,
             address: record.address,
         },
-        held: record.held,
-        moved: record.moved,
-        awaits_vote: record.awaits_vote,
+        has_acknowledged: record.held,
+        address_updated: record.moved,
+        promoting: record.awaits_vote,
         replaces: record.replaces,
     }
 }
 
-/// A membership as a record.
+/// Converts a membership to protobuf.
 pub fn membership_to_pb(membership: &Membership) -> pb::Membership {
     let voters = |ids: &BTreeSet<u64>| pb::membership::Voters {
         ids: ids.iter().copied().collect(),
     };
     pb::Membership {
         configs: membership.get_joint_config().iter().map(voters).collect(),
-        members: membership.nodes().map(|(id, seat)| (*id, seat_to_pb(seat))).collect(),
+        members: membership
+            .nodes()
+            .map(|(id, info)| (*id, member_info_to_pb(info)))
+            .collect(),
     }
 }
 
-/// A membership from a record.
+/// Converts a membership from protobuf.
+///
+/// # Errors
+///
+/// Returns an error if the membership is invalid.
 pub fn membership_from_pb(record: pb::Membership) -> Result<Membership, CodecError> {
     let configs: Vec<BTreeSet<u64>> = record
         .configs
         .into_iter()
         .map(|c| c.ids.into_iter().collect())
         .collect();
-    let members: BTreeMap<u64, Seat> = record
+    let members: BTreeMap<u64, MemberInfo> = record
         .members
         .into_iter()
-        .map(|(id, m)| (id, seat_from_pb(m)))
+        .map(|(id, m)| (id, member_info_from_pb(m)))
         .collect();
     if configs.is_empty() && members.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(configs, members).map_err(|fault| CodecError::Invalid {
-        what: "membership",
-        fault: fault.to_string(),
+    Membership::new(configs, members).map_err(|error| CodecError::Invalid {
+        item: "membership",
+        reason: error.to_string(),
     })
 }
 
-/// A stored membership as a record.
+/// Converts a stored membership to protobuf.
 pub fn stored_membership_to_pb(stored: &StoredMembership) -> pb::StoredMembership {
     pb::StoredMembership {
         log_id: stored.log_id().as_ref().map(log_id_to_pb),
@@ -143,7 +158,11 @@ pub fn stored_membership_to_pb(stored: &StoredMembership) -> pb::StoredMembershi
     }
 }
 
-/// A stored membership from a record.
+/// Converts a stored membership from protobuf. An absent record is an empty membership.
+///
+/// # Errors
+///
+/// Returns an error if the membership is invalid.
 pub fn stored_membership_from_pb(record: Option<pb::StoredMembership>) -> Result<StoredMembership, CodecError> {
     let Some(record) = record else {
         return Ok(StoredMembership::default());
@@ -156,7 +175,7 @@ pub fn stored_membership_from_pb(record: Option<pb::StoredMembership>) -> Result
     Ok(StoredMembership::new(record.log_id.map(log_id_from_pb), membership))
 }
 
-/// A proposal as a message. The command's bytes are shared, not copied.
+/// Converts a proposal to protobuf. The command's bytes are shared, not copied.
 pub fn proposal_to_pb(proposal: &Proposal) -> pb::Proposal {
     pb::Proposal {
         origin: proposal.id.origin,
@@ -165,7 +184,7 @@ pub fn proposal_to_pb(proposal: &Proposal) -> pb::Proposal {
     }
 }
 
-/// A proposal from a message.
+/// Converts a proposal from protobuf.
 pub fn proposal_from_pb(record: pb::Proposal) -> Proposal {
     let id = ProposalId {
         origin: record.origin,
@@ -177,7 +196,7 @@ pub fn proposal_from_pb(record: pb::Proposal) -> Proposal {
     }
 }
 
-/// An entry as a record.
+/// Converts a log entry to protobuf.
 pub fn entry_to_pb(entry: &Entry) -> pb::Entry {
     let payload = match &entry.payload {
         EntryPayload::Blank => pb::entry::Payload::Blank(pb::Blank {}),
@@ -193,10 +212,14 @@ pub fn entry_to_pb(entry: &Entry) -> pb::Entry {
     }
 }
 
-/// An entry from a record.
+/// Converts a log entry from protobuf.
+///
+/// # Errors
+///
+/// Returns an error if the format is unknown, or the payload is missing or invalid.
 pub fn entry_from_pb(record: pb::Entry) -> Result<Entry, CodecError> {
     check_format("log entry", record.format)?;
-    let payload = match record.payload.ok_or_else(|| missing("payload of a log entry"))? {
+    let payload = match record.payload.ok_or_else(|| missing("log entry payload"))? {
         pb::entry::Payload::Blank(pb::Blank {}) => EntryPayload::Blank,
         pb::entry::Payload::Proposal(proposal) => EntryPayload::Normal(proposal_from_pb(proposal)),
         pb::entry::Payload::Membership(membership) => EntryPayload::Membership(membership_from_pb(membership)?),
@@ -210,24 +233,28 @@ pub fn entry_from_pb(record: pb::Entry) -> Result<Entry, CodecError> {
     })
 }
 
-/// An entry from stored bytes.
+/// Decodes a stored log entry.
+///
+/// # Errors
+///
+/// Returns an error if the entry is malformed or has an unknown format.
 pub fn entry_from_bytes(bytes: Bytes) -> Result<Entry, CodecError> {
     entry_from_pb(decode("log entry", bytes)?)
 }
 
-/// How far a state machine is.
+/// Progress of a state machine, as stored with every applied batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedState {
     /// The last applied entry.
     pub last: Option<LogId>,
-    /// The newest applied membership.
+    /// The last applied membership.
     pub membership: StoredMembership,
-    /// Servers that were members and are not any more: their ids are used up. Follows from the log alone.
+    /// IDs of removed members, which must never be reused. Derived from the log alone.
     pub removed: BTreeSet<NodeId>,
 }
 
-impl Applied {
-    /// As a stored record.
+impl AppliedState {
+    /// Encodes the record for storage.
     pub fn encode(&self) -> Bytes {
         let record = pb::AppliedRecord {
             format: FORMAT,
@@ -238,7 +265,11 @@ impl Applied {
         record.encode_to_vec().into()
     }
 
-    /// From a stored record; nothing stored means nothing applied.
+    /// Decodes a stored record. A missing record means that nothing has been applied.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the record is malformed or has an unknown format.
     pub fn decode(bytes: Option<Bytes>) -> Result<Self, CodecError> {
         let Some(bytes) = bytes else { return Ok(Self::default()) };
         let record: pb::AppliedRecord = decode("applied record", bytes)?;
@@ -250,17 +281,17 @@ impl Applied {
         })
     }
 
-    /// Notes a membership that was applied.
+    /// Records an applied membership, and adds members that left to the removed IDs.
     pub fn change_membership(&mut self, membership: StoredMembership) {
-        let left = self.membership.nodes().map(|(id, _)| *id);
-        let left = left.filter(|id| membership.membership().get_node(id).is_none());
-        self.removed.extend(left.collect::<Vec<_>>());
+        let departed = self.membership.nodes().map(|(id, _)| *id);
+        let departed = departed.filter(|id| membership.membership().get_node(id).is_none());
+        self.removed.extend(departed.collect::<Vec<_>>());
         self.membership = membership;
     }
 }
 
-/// A vote as a stored record.
-pub fn vote_record(vote: &Vote) -> Bytes {
+/// Encodes a vote for storage.
+pub fn encode_vote(vote: &Vote) -> Bytes {
     pb::VoteRecord {
         format: FORMAT,
         vote: Some(vote_to_pb(vote)),
@@ -269,15 +300,19 @@ pub fn vote_record(vote: &Vote) -> Bytes {
     .into()
 }
 
-/// A vote from a stored record.
-pub fn vote_from_record(bytes: Bytes) -> Result<Vote, CodecError> {
+/// Decodes a stored vote.
+///
+/// # Errors
+///
+/// Returns an error if the record is malformed or has an unknown format.
+pub fn decode_vote(bytes: Bytes) -> Result<Vote, CodecError> {
     let record: pb::VoteRecord = decode("vote", bytes)?;
     check_format("vote", record.format)?;
     required_vote(record.vote)
 }
 
-/// The newest purged log id as a stored record.
-pub fn purged_record(id: &LogId) -> Bytes {
+/// Encodes the last purged log ID for storage.
+pub fn encode_purged(id: &LogId) -> Bytes {
     pb::PurgedRecord {
         format: FORMAT,
         log_id: Some(log_id_to_pb(id)),
@@ -286,8 +321,12 @@ pub fn purged_record(id: &LogId) -> Bytes {
     .into()
 }
 
-/// The newest purged log id from a stored record.
-pub fn purged_from_record(bytes: Bytes) -> Result<LogId, CodecError> {
+/// Decodes the stored ID of the last purged entry.
+///
+/// # Errors
+///
+/// Returns an error if the record is malformed or has an unknown format.
+pub fn decode_purged(bytes: Bytes) -> Result<LogId, CodecError> {
     let record: pb::PurgedRecord = decode("purged record", bytes)?;
     check_format("purged record", record.format)?;
     record
@@ -296,7 +335,7 @@ pub fn purged_from_record(bytes: Bytes) -> Result<LogId, CodecError> {
         .ok_or_else(|| missing("purged log id"))
 }
 
-/// An append request as a message. `stored`: the index after the last entry that the leader has on disk.
+/// Converts an append request to protobuf. `stored` is the index after the leader's last durable entry.
 pub fn append_to_pb(group: u32, request: &AppendEntriesRequest<TypeConfig>, stored: u64) -> pb::AppendRequest {
     pb::AppendRequest {
         group,
@@ -308,7 +347,11 @@ pub fn append_to_pb(group: u32, request: &AppendEntriesRequest<TypeConfig>, stor
     }
 }
 
-/// An append request from a message.
+/// Converts an append request from protobuf.
+///
+/// # Errors
+///
+/// Returns an error if the vote is missing or an entry is invalid.
 pub fn append_from_pb(message: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {
     Ok(AppendEntriesRequest {
         vote: required_vote(message.vote)?,
@@ -322,7 +365,7 @@ pub fn append_from_pb(message: pb::AppendRequest) -> Result<AppendEntriesRequest
     })
 }
 
-/// A vote request as a message.
+/// Converts a vote request to protobuf.
 pub fn vote_request_to_pb(group: u32, request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     pb::VoteRequest {
         group,
@@ -332,7 +375,11 @@ pub fn vote_request_to_pb(group: u32, request: &VoteRequest<TypeConfig>) -> pb::
     }
 }
 
-/// A vote request from a message.
+/// Converts a vote request from protobuf.
+///
+/// # Errors
+///
+/// Returns an error if the vote is missing.
 pub fn vote_request_from_pb(message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, CodecError> {
     Ok(VoteRequest {
         vote: required_vote(message.vote)?,
@@ -341,7 +388,7 @@ pub fn vote_request_from_pb(message: pb::VoteRequest) -> Result<VoteRequest<Type
     })
 }
 
-/// A vote answer as a message.
+/// Converts a vote response to protobuf.
 pub fn vote_reply_to_pb(reply: &VoteResponse<TypeConfig>) -> pb::VoteReply {
     pb::VoteReply {
         vote: Some(vote_to_pb(&reply.vote)),
@@ -350,13 +397,17 @@ pub fn vote_reply_to_pb(reply: &VoteResponse<TypeConfig>) -> pb::VoteReply {
     }
 }
 
-/// A vote answer from a message.
+/// Converts a vote response from protobuf.
+///
+/// # Errors
+///
+/// Returns an error if the vote is missing.
 pub fn vote_reply_from_pb(message: pb::VoteReply) -> Result<VoteResponse<TypeConfig>, CodecError> {
     let last = message.last.map(log_id_from_pb);
     Ok(VoteResponse::new(required_vote(message.vote)?, last, message.granted))
 }
 
-/// A transfer request as a message.
+/// Converts a leadership transfer request to protobuf.
 pub fn transfer_to_pb(group: u32, request: &TransferLeaderRequest<TypeConfig>) -> pb::TransferRequest {
     pb::TransferRequest {
         group,
@@ -366,7 +417,11 @@ pub fn transfer_to_pb(group: u32, request: &TransferLeaderRequest<TypeConfig>) -
     }
 }
 
-/// A transfer request from a message.
+/// Converts a leadership transfer request from protobuf.
+///
+/// # Errors
+///
+/// Returns an error if the leader's vote is missing.
 pub fn transfer_from_pb(message: pb::TransferRequest) -> Result<TransferLeaderRequest<TypeConfig>, CodecError> {
     let last = message.last.map(log_id_from_pb);
     Ok(TransferLeaderRequest::new(
@@ -376,115 +431,120 @@ pub fn transfer_from_pb(message: pb::TransferRequest) -> Result<TransferLeaderRe
     ))
 }
 
-/// A change of the members as a message.
-pub fn change_to_pb(change: &Change, again: bool) -> pb::ChangeRequest {
+/// Converts a membership change to protobuf.
+pub fn change_to_pb(change: &MembershipChange, is_retry: bool) -> pb::ChangeRequest {
     use pb::change_request::{Add, Change as C, Update};
     let change = match change.clone() {
-        Change::Add { id, member, learner } => C::Add(Add {
+        MembershipChange::Add { id, member, learner } => C::Add(Add {
             id,
-            member: Some(seat_to_pb(&Seat::of(member))),
+            member: Some(member_info_to_pb(&MemberInfo::new(member))),
             learner,
         }),
-        Change::Promote(id) => C::Promote(id),
-        Change::Remove(id) => C::Remove(id),
-        Change::Update { id, address } => C::Update(Update { id, address }),
+        MembershipChange::Promote(id) => C::Promote(id),
+        MembershipChange::Remove(id) => C::Remove(id),
+        MembershipChange::Update { id, address } => C::Update(Update { id, address }),
     };
     pb::ChangeRequest {
         change: Some(change),
-        again,
+        again: is_retry,
     }
 }
 
-/// A change of the members from a message, and whether it may have been carried out.
-pub fn change_from_pb(message: pb::ChangeRequest) -> Result<(Change, bool), CodecError> {
+/// Converts a membership change from protobuf. Also returns whether the request is a retry.
+///
+/// # Errors
+///
+/// Returns an error if the change or the new member is missing.
+pub fn change_from_pb(message: pb::ChangeRequest) -> Result<(MembershipChange, bool), CodecError> {
     use pb::change_request::{Add, Change as C, Update};
-    let change = match message.change.ok_or_else(|| missing("change of the members"))? {
-        C::Add(Add { id, member, learner }) => Change::Add {
+    let change = match message.change.ok_or_else(|| missing("membership change"))? {
+        C::Add(Add { id, member, learner }) => MembershipChange::Add {
             id,
-            member: seat_from_pb(member.ok_or_else(|| missing("new member"))?).member,
+            member: member_info_from_pb(member.ok_or_else(|| missing("new member"))?).member,
             learner,
         },
-        C::Promote(id) => Change::Promote(id),
-        C::Remove(id) => Change::Remove(id),
-        C::Update(Update { id, address }) => Change::Update { id, address },
+        C::Promote(id) => MembershipChange::Promote(id),
+        C::Remove(id) => MembershipChange::Remove(id),
+        C::Update(Update { id, address }) => MembershipChange::Update { id, address },
     };
     Ok((change, message.again))
 }
 
-fn number(n: usize) -> u64 {
+fn to_u64(n: usize) -> u64 {
     u64::try_from(n).unwrap_or(u64::MAX)
 }
 
-/// A refusal as a message.
-pub fn refusal_to_pb(refusal: &Refusal) -> pb::change_reply::Refused {
+/// Converts a rejection to protobuf.
+pub fn rejection_to_pb(rejection: &MembershipRejection) -> pb::change_reply::Refused {
     use pb::change_reply::{Refused, refused::Why};
-    let plain = |why: Why, id: NodeId| Refused {
-        why: why.into(),
+    let with_id = |reason: Why, id: NodeId| Refused {
+        why: reason.into(),
         id,
         ..Refused::default()
     };
-    let counted = |why: Why, voters: usize, present: usize, needed: usize| Refused {
-        voters: number(voters),
-        present: number(present),
-        needed: number(needed),
-        ..plain(why, 0)
+    let with_counts = |reason: Why, voters: usize, present: usize, needed: usize| Refused {
+        voters: to_u64(voters),
+        present: to_u64(present),
+        needed: to_u64(needed),
+        ..with_id(reason, 0)
     };
-    match refusal {
-        Refusal::NoSuchMember { id } => plain(Why::NoSuchMember, *id),
-        Refusal::IdUsed { id } => plain(Why::IdUsed, *id),
-        Refusal::NotLearner { id } => plain(Why::NotLearner, *id),
-        Refusal::TooManyLearners => plain(Why::TooManyLearners, 0),
-        Refusal::Gone { id } => plain(Why::Gone, *id),
-        Refusal::Alive { id } => plain(Why::Alive, *id),
-        Refusal::Foreign { id } => plain(Why::Foreign, *id),
-        Refusal::AddressTaken { address } => Refused {
+    match rejection {
+        MembershipRejection::NoSuchMember { id } => with_id(Why::NoSuchMember, *id),
+        MembershipRejection::IdUsed { id } => with_id(Why::IdUsed, *id),
+        MembershipRejection::NotLearner { id } => with_id(Why::NotLearner, *id),
+        MembershipRejection::TooManyLearners => with_id(Why::TooManyLearners, 0),
+        MembershipRejection::Gone { id } => with_id(Why::Gone, *id),
+        MembershipRejection::StillRunning { id } => with_id(Why::Alive, *id),
+        MembershipRejection::WrongIdentity { id } => with_id(Why::Foreign, *id),
+        MembershipRejection::AddressTaken { address } => Refused {
             address: address.clone(),
-            ..plain(Why::AddressTaken, 0)
+            ..with_id(Why::AddressTaken, 0)
         },
-        Refusal::Behind { id, behind } => Refused {
+        MembershipRejection::NotCaughtUp { id, behind } => Refused {
             behind: *behind,
-            ..plain(Why::Behind, *id)
+            ..with_id(Why::Behind, *id)
         },
-        Refusal::Unstarted {
+        MembershipRejection::TooFewStarted {
             voters,
             present,
             needed,
-        } => counted(Why::Unstarted, *voters, *present, *needed),
-        Refusal::Unreachable {
+        } => with_counts(Why::Unstarted, *voters, *present, *needed),
+        MembershipRejection::TooFewReachable {
             voters,
             present,
             needed,
-        } => counted(Why::Unreachable, *voters, *present, *needed),
+        } => with_counts(Why::Unreachable, *voters, *present, *needed),
     }
 }
 
-/// A refusal from a message. Of one that a newer version invented only the refusal is left: that the change is not possible now.
-pub fn refusal_from_pb(message: pb::change_reply::Refused) -> Refusal {
+/// Converts a rejection from protobuf. An unknown reason from a newer version becomes `TooFewReachable`, which is
+/// retryable.
+pub fn rejection_from_pb(message: pb::change_reply::Refused) -> MembershipRejection {
     use pb::change_reply::refused::Why;
     let count = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
-    let (id, why) = (message.id, message.why());
+    let (id, reason) = (message.id, message.why());
     let (voters, present, needed) = (count(message.voters), count(message.present), count(message.needed));
-    match why {
-        Why::NoSuchMember => Refusal::NoSuchMember { id },
-        Why::IdUsed => Refusal::IdUsed { id },
-        Why::NotLearner => Refusal::NotLearner { id },
-        Why::TooManyLearners => Refusal::TooManyLearners,
-        Why::Gone => Refusal::Gone { id },
-        Why::Alive => Refusal::Alive { id },
-        Why::Foreign => Refusal::Foreign { id },
-        Why::AddressTaken => Refusal::AddressTaken {
+    match reason {
+        Why::NoSuchMember => MembershipRejection::NoSuchMember { id },
+        Why::IdUsed => MembershipRejection::IdUsed { id },
+        Why::NotLearner => MembershipRejection::NotLearner { id },
+        Why::TooManyLearners => MembershipRejection::TooManyLearners,
+        Why::Gone => MembershipRejection::Gone { id },
+        Why::Alive => MembershipRejection::StillRunning { id },
+        Why::Foreign => MembershipRejection::WrongIdentity { id },
+        Why::AddressTaken => MembershipRejection::AddressTaken {
             address: message.address,
         },
-        Why::Behind => Refusal::Behind {
+        Why::Behind => MembershipRejection::NotCaughtUp {
             id,
             behind: message.behind,
         },
-        Why::Unstarted => Refusal::Unstarted {
+        Why::Unstarted => MembershipRejection::TooFewStarted {
             voters,
             present,
             needed,
         },
-        Why::Unreachable | Why::Unknown => Refusal::Unreachable {
+        Why::Unreachable | Why::Unknown => MembershipRejection::TooFewReachable {
             voters,
             present,
             needed,
@@ -503,22 +563,22 @@ mod tests {
 
     fn membership(configs: &[&[u64]]) -> Membership {
         let configs: Vec<BTreeSet<u64>> = configs.iter().map(|c| c.iter().copied().collect()).collect();
-        let seat = |id: &u64| Seat {
+        let info = |id: &u64| MemberInfo {
             member: Member {
                 name: format!("n{id}"),
                 address: format!("127.0.0.{id}:1"),
             },
-            held: *id == 2,
-            moved: *id == 3,
-            awaits_vote: *id == 4,
+            has_acknowledged: *id == 2,
+            address_updated: *id == 3,
+            promoting: *id == 4,
             replaces: if *id == 5 { 2 } else { 0 },
         };
-        let seats: BTreeMap<u64, Seat> = configs.iter().flatten().map(|id| (*id, seat(id))).collect();
-        Membership::new(configs, seats).unwrap()
+        let infos: BTreeMap<u64, MemberInfo> = configs.iter().flatten().map(|id| (*id, info(id))).collect();
+        Membership::new(configs, infos).unwrap()
     }
 
     #[test]
-    fn entries_of_every_kind_come_back() {
+    fn entries_of_every_kind_round_trip() {
         let payloads = [
             EntryPayload::Blank,
             EntryPayload::Normal(Proposal {
@@ -536,14 +596,14 @@ mod tests {
                 log_id: log_id(3, 7),
                 payload,
             };
-            let back = entry_from_bytes(entry_to_pb(&entry).encode_to_vec().into()).unwrap();
-            assert_eq!(back.log_id, entry.log_id);
-            assert_eq!(back.payload, entry.payload);
+            let decoded = entry_from_bytes(entry_to_pb(&entry).encode_to_vec().into()).unwrap();
+            assert_eq!(decoded.log_id, entry.log_id);
+            assert_eq!(decoded.payload, entry.payload);
         }
     }
 
     #[test]
-    fn newer_formats_are_refused_by_name() {
+    fn newer_and_malformed_records_are_rejected() {
         let mut record = entry_to_pb(&Entry {
             log_id: log_id(1, 1),
             payload: EntryPayload::Blank,
@@ -551,7 +611,7 @@ mod tests {
         record.format = 2;
         let error = entry_from_bytes(record.encode_to_vec().into()).unwrap_err();
         assert!(error.to_string().contains("format 2"), "{error}");
-        assert!(vote_from_record(Bytes::from_static(b"\x08\x07")).is_err());
+        assert!(decode_vote(Bytes::from_static(b"\x08\x07")).is_err());
         assert!(matches!(
             entry_from_bytes(Bytes::from_static(b"\xff\xff")),
             Err(CodecError::Malformed { .. })
@@ -559,35 +619,35 @@ mod tests {
     }
 
     #[test]
-    fn stored_records_come_back() {
+    fn stored_records_round_trip() {
         for vote in [Vote::new(4, 2), Vote::new_committed(9, 3)] {
-            assert_eq!(vote_from_record(vote_record(&vote)).unwrap(), vote);
+            assert_eq!(decode_vote(encode_vote(&vote)).unwrap(), vote);
         }
-        assert_eq!(purged_from_record(purged_record(&log_id(2, 8))).unwrap(), log_id(2, 8));
-        assert_eq!(Applied::decode(None).unwrap(), Applied::default());
-        let applied = Applied {
+        assert_eq!(decode_purged(encode_purged(&log_id(2, 8))).unwrap(), log_id(2, 8));
+        assert_eq!(AppliedState::decode(None).unwrap(), AppliedState::default());
+        let applied = AppliedState {
             last: Some(log_id(5, 50)),
             membership: StoredMembership::new(Some(log_id(1, 2)), membership(&[&[1, 2]])),
             removed: BTreeSet::from([7, u64::MAX]),
         };
-        assert_eq!(Applied::decode(Some(applied.encode())).unwrap(), applied);
+        assert_eq!(AppliedState::decode(Some(applied.encode())).unwrap(), applied);
     }
 
     #[test]
-    fn changes_and_refusals_come_back() {
+    fn changes_and_rejections_round_trip() {
         let member = Member {
             name: "n".into(),
             address: "h:1".into(),
         };
         let changes = [
-            Change::Add {
+            MembershipChange::Add {
                 id: u64::MAX,
                 member,
                 learner: true,
             },
-            Change::Promote(1),
-            Change::Remove(2),
-            Change::Update {
+            MembershipChange::Promote(1),
+            MembershipChange::Remove(2),
+            MembershipChange::Update {
                 id: 3,
                 address: "h:2".into(),
             },
@@ -597,33 +657,33 @@ mod tests {
         }
         assert!(change_from_pb(pb::ChangeRequest::default()).is_err());
         let (voters, present, needed) = (5, 2, 3);
-        let refusals = [
-            Refusal::NoSuchMember { id: 1 },
-            Refusal::IdUsed { id: 2 },
-            Refusal::AddressTaken { address: "h:1".into() },
-            Refusal::NotLearner { id: 3 },
-            Refusal::Behind { id: 4, behind: Some(0) },
-            Refusal::Behind { id: 4, behind: None },
-            Refusal::TooManyLearners,
-            Refusal::Unstarted {
+        let rejections = [
+            MembershipRejection::NoSuchMember { id: 1 },
+            MembershipRejection::IdUsed { id: 2 },
+            MembershipRejection::AddressTaken { address: "h:1".into() },
+            MembershipRejection::NotLearner { id: 3 },
+            MembershipRejection::NotCaughtUp { id: 4, behind: Some(0) },
+            MembershipRejection::NotCaughtUp { id: 4, behind: None },
+            MembershipRejection::TooManyLearners,
+            MembershipRejection::TooFewStarted {
                 voters,
                 present,
                 needed,
             },
-            Refusal::Unreachable {
+            MembershipRejection::TooFewReachable {
                 voters,
                 present,
                 needed,
             },
         ];
-        for refusal in refusals {
-            assert_eq!(refusal_from_pb(refusal_to_pb(&refusal)), refusal);
+        for rejection in rejections {
+            assert_eq!(rejection_from_pb(rejection_to_pb(&rejection)), rejection);
         }
     }
 
     #[test]
-    fn who_is_not_among_the_members_any_more_was_removed_for_good() {
-        let mut applied = Applied::default();
+    fn departed_members_are_recorded_as_removed() {
+        let mut applied = AppliedState::default();
         let mut apply = |index, configs: &[&[u64]]| {
             applied.change_membership(StoredMembership::new(Some(log_id(1, index)), membership(configs)));
             applied.removed.iter().copied().collect::<Vec<_>>()
@@ -640,14 +700,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_decoded_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let bytes = Bytes::from(bytes);
             let _entry = entry_from_bytes(bytes.clone()).is_ok();
-            let _applied = Applied::decode(Some(bytes)).is_ok();
+            let _applied = AppliedState::decode(Some(bytes)).is_ok();
         }
 
         #[test]
-        fn messages_come_back(term in 0u64..9, index in 0u64..9, node in any::<u64>(), committed in any::<bool>()) {
+        fn vote_messages_round_trip(term in 0u64..9, index in 0u64..9, node in any::<u64>(), committed in any::<bool>()) {
             let vote = if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) };
             let request = VoteRequest { vote, last_log_id: Some(log_id(term, index)), leadership_transfer: committed };
             prop_assert_eq!(&vote_request_from_pb(vote_request_to_pb(1, &request)).unwrap(), &request);

@@ -1,4 +1,4 @@
-//! Settings of a consensus node and their defaults.
+//! Configuration of a consensus node.
 
 use crate::error::ConsensusError;
 use crate::fair;
@@ -11,50 +11,53 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Timing and sizes. The defaults are for servers that are a round trip of up to 50 ms apart.
+/// Timeouts and size limits. The defaults suit round-trip times of up to 50 ms between servers.
 ///
-/// Beyond that, `election_min` should be ten round trips or more and `heartbeat` a third of it or less: for 80 ms, heartbeat
-/// 250 ms and elections 1500 to 3000 ms. After the leader falls silent, the others wait `election_max` plus a random time between
-/// `election_min` and `election_max` before one of them stands for election; one whose process is gone they need not wait for.
+/// For longer round trips, `election_min` should be at least ten round trips, and `heartbeat` at most a third of that.
+/// For 80 ms, use a heartbeat of 250 ms and election timeouts of 1500 to 3000 ms. When the leader stops responding,
+/// followers wait for `election_max` plus a random time between `election_min` and `election_max` before they campaign.
+/// They do not wait if they detect that its process has died.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// How often a leader tells its followers that it lives.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Shortest random wait before an election.
+    /// Lower bound of the randomized election timeout.
     pub election_min: Duration,
-    /// Longest random wait before an election; also how long a follower trusts its leader's last word.
+    /// Upper bound of the randomized election timeout. It is also the duration of the leader lease.
     pub election_max: Duration,
-    /// A replication stream without an answer for so long is made anew.
+    /// Time without a response after which a replication stream is reopened.
     pub append_timeout: Duration,
-    /// To reach another server.
+    /// Timeout for connecting to another server.
     pub connect_timeout: Duration,
-    /// A write or a linearizable read that found no leader, or no answer, for so long fails.
+    /// Timeout for a write or a linearizable read, including the wait for a leader.
     pub request_timeout: Duration,
-    /// A write or read that was refused is tried again after so long, or as soon as another leader shows up.
+    /// Delay before a rejected write or read is retried. A leader change ends the delay early.
     pub retry_pause: Duration,
-    /// For asking other servers how they are.
+    /// Timeout for status requests to other servers.
     pub status_timeout: Duration,
-    /// A snapshot is given up when nothing more of it goes out for so long; its installation at the other end counts as such.
+    /// Time without progress after which a snapshot transfer is abandoned. Installation on the receiver counts as no
+    /// progress.
     pub snapshot_timeout: Duration,
-    /// A member that does not say for so long how far a snapshot came is asked again.
+    /// Timeout for a snapshot progress request, after which the request is retried.
     pub snapshot_stall: Duration,
-    /// Bytes of a snapshot that are sent to one member in a second; 0: as many as go through.
+    /// Maximum snapshot bytes per second sent to one member, or 0 for no limit.
     pub snapshot_rate: u64,
-    /// Log entries after which older ones may be purged.
+    /// Number of log entries between snapshots. Entries covered by a snapshot may be purged.
     pub snapshot_every: u64,
-    /// Purgeable entries that are kept nevertheless: a member that comes back within them replays instead of taking a snapshot.
+    /// Number of applied entries to retain, so that a briefly absent member can catch up without a snapshot.
     pub keep_entries: u64,
-    /// Bytes of log that are kept at most in the same way.
+    /// Maximum size in bytes of the entries retained for that purpose.
     pub keep_bytes: u64,
-    /// Bytes that a leader keeps at most for a member that is behind; of entries, four times `keep_entries`.
+    /// Maximum log size in bytes that a leader retains for a lagging member. The entry limit is four times
+    /// `keep_entries`.
     pub hold_bytes: u64,
-    /// Entries purged at once.
+    /// Minimum number of entries to purge at once.
     pub purge_stride: u64,
-    /// Whose writes go into the log next, when there are many.
-    pub turns: fair::Limits,
-    /// How servers know each other. `hanse server` never uses another than the first.
+    /// Limits for flow control between key spaces.
+    pub flow_control: fair::Limits,
+    /// Peer authentication mode. `hanse server` always uses [`Trust::Names`].
     pub trust: Trust,
-    /// Certificates that are refused by their authority's word. `hanse server` refuses keys, by [`crate::Node::revoke`].
+    /// Certificates revoked by the CA. `hanse server` revokes keys with [`crate::Node::revoke`] instead.
     pub revoked: Option<RevocationList>,
 }
 
@@ -77,7 +80,7 @@ impl Default for Settings {
             keep_bytes: 128 << 20,
             hold_bytes: 1 << 30,
             purge_stride: 10_000,
-            turns: fair::Limits::default(),
+            flow_control: fair::Limits::default(),
             trust: Trust::Names,
             revoked: None,
         }
@@ -89,64 +92,66 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl Settings {
-    /// As openraft wants them.
-    pub(crate) fn raft(&self, cluster_name: String) -> Result<openraft::Config, ConsensusError> {
+    /// Converts the settings to an openraft configuration.
+    pub(crate) fn to_raft_config(&self, cluster_name: String) -> Result<openraft::Config, ConsensusError> {
         let election_max = millis(self.election_max);
         let config = openraft::Config {
             cluster_name,
             heartbeat_interval: millis(self.heartbeat),
             election_timeout_min: millis(self.election_min),
             election_timeout_max: election_max,
-            // openraft hands out three quarters of it as the limit that the network keeps.
+            // openraft passes three quarters of this value to the network layer as its timeout.
             install_snapshot_timeout: millis(self.snapshot_timeout).saturating_mul(4) / 3,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
-            // The rest is `purge`'s, which knows who is behind.
-            max_in_snapshot_log_to_keep: self.keep_entries.saturating_mul(purge::HOLD),
+            // This is only an upper bound. `purge` removes more, because it knows which members are lagging.
+            max_in_snapshot_log_to_keep: self.keep_entries.saturating_mul(purge::LAGGING_RETENTION_FACTOR),
             purge_batch_size: self.purge_stride,
-            // A follower whose entries are still there replays them, however far behind: a snapshot costs far more.
+            // A follower replays the log however far behind it is, because a snapshot is much more expensive.
             replication_lag_threshold: u64::MAX / 2,
             enable_pre_vote: Some(true),
-            // An old leader without a quorum must stop renewing its followers' trust (openraft #2080).
+            // A leader that has lost its quorum must stop renewing its followers' leases (openraft #2080).
             quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),
-            // Apply is not synced, so a leader that restarts could serve older state than it acknowledged.
+            // Applied state is not synced, so a restarted leader could serve older state than it has acknowledged.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };
         config.validate().map_err(|error| ConsensusError::Config {
             field: "consensus",
-            fault: error.to_string(),
+            reason: error.to_string(),
         })
     }
 }
 
-/// What a node needs to know of itself and of the others.
+/// Identity of a node, and the addresses of its peers.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Its id, never used by another server, nor again after its data was lost.
+    /// Member ID. It must never be reused, not even by this server after data loss.
     pub id: NodeId,
-    /// Its name, as in its certificate (`hanse://server/<name>`).
+    /// Server name, as in its certificate (`hanse://server/<name>`).
     pub name: String,
     /// `host:port` to listen on.
     pub listen: String,
-    /// Where marks and received snapshots go; the engine's data may lie in a folder of it.
+    /// Directory for log watermarks and received snapshots. The engine's data may be in a subdirectory.
     pub data_dir: PathBuf,
     /// Certificates and key.
     pub tls: TlsPem,
-    /// All servers that form the cluster at first, this one included, the same on each. Later changes are in the log; but what
-    /// is said here of a member's address goes before what the log says, so that servers can be moved.
+    /// Initial members, including this server. The list must be the same on every server.
+    ///
+    /// Later changes are recorded in the log. An address given here overrides the initial one in the log, so that
+    /// servers can be relocated.
     pub members: BTreeMap<NodeId, Member>,
-    /// Where this server, and only this one, finds others; `host:port`. Usually empty.
+    /// Peer address overrides (`host:port`) that only this server uses. Usually empty.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Timing and sizes.
+    /// Timeouts and size limits.
     pub settings: Settings,
-    /// Version of the program, for the status.
+    /// Version of the binary, reported in status responses.
     pub version: String,
 }
 
 impl NodeConfig {
-    /// Of a server called `name` that is no member yet: enough to ask others. Nobody's id is taken for anybody's, as some
-    /// may have come back under others.
-    pub(crate) fn stranger(name: &str, tls: &TlsPem, settings: &Settings) -> Self {
+    /// Creates a minimal configuration for a server that is not a member yet and only queries others. It lists no
+    /// members, because their IDs may have changed by rejoining.
+    pub(crate) fn for_non_member(name: &str, tls: &TlsPem, settings: &Settings) -> Self {
         Self {
             id: 0,
             name: name.to_owned(),
@@ -160,27 +165,31 @@ impl NodeConfig {
         }
     }
 
-    /// Whether it can work.
-    pub fn check(&self) -> Result<(), ConsensusError> {
-        let fault = |field, fault: String| Err(ConsensusError::Config { field, fault });
+    /// Validates the configuration.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ConsensusError::Config`] with the name of the first invalid field.
+    pub fn validate(&self) -> Result<(), ConsensusError> {
+        let invalid = |field, invalid: String| Err(ConsensusError::Config { field, reason: invalid });
         let Some(me) = self.members.get(&self.id) else {
-            return fault(
+            return invalid(
                 "members",
                 format!("server {} is not in the member list: add it with its address", self.id),
             );
         };
         if me.name != self.name {
-            return fault(
+            return invalid(
                 "name",
                 format!(
-                    "server {} is called {:?} in the member list: make them equal",
+                    "server {} is named {:?} in the member list: use the same name in both places",
                     self.id, me.name
                 ),
             );
         }
         for (id, member) in &self.members {
             if member.name.is_empty() || member.address.rsplit_once(':').is_none() {
-                return fault(
+                return invalid(
                     "members",
                     format!("member {id} needs a name and an address of the form host:port"),
                 );
@@ -191,12 +200,12 @@ impl NodeConfig {
             .iter()
             .find(|(_, address)| address.rsplit_once(':').is_none())
         {
-            return fault(
+            return invalid(
                 "addresses",
                 format!("{address:?} of member {id} is not of the form host:port"),
             );
         }
-        self.settings.raft(String::new()).map(|_| ())
+        self.settings.to_raft_config(String::new()).map(|_| ())
     }
 }
 
@@ -227,21 +236,21 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_named() {
-        assert!(config().check().is_ok());
-        let refused = |change: fn(&mut NodeConfig), word: &str| {
+    fn validation_errors_name_the_problem() {
+        assert!(config().validate().is_ok());
+        let assert_rejected = |change: fn(&mut NodeConfig), expected: &str| {
             let mut config = config();
             change(&mut config);
-            let error = config.check().unwrap_err().to_string();
-            assert!(error.contains(word), "{error}");
+            let error = config.validate().unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         };
-        refused(|c| c.id = 2, "not in the member list");
-        refused(|c| c.name = "us".into(), "make them equal");
-        refused(
+        assert_rejected(|c| c.id = 2, "not in the member list");
+        assert_rejected(|c| c.name = "us".into(), "use the same name");
+        assert_rejected(
             |c| c.members.get_mut(&1).unwrap().address = "nowhere".into(),
             "host:port",
         );
-        refused(
+        assert_rejected(
             |c| c.settings.election_min = Duration::from_millis(50),
             "field consensus",
         );

@@ -1,12 +1,12 @@
-//! The disk fills up: writes that grow are refused before it is full, reads and deletions go on.
+//! Low disk space protection: rejects writes that add data before a disk is full. Reads and deletions continue.
 //!
-//! Every server looks at its own disk and asks the others for theirs, as a member that cannot write any more stops, and with it its
-//! part of every group. Nothing of this is in the log: it needs no operator to end it, there is only to be room again. The
-//! tenants' writes are refused first; the control plane's own have as much again in reserve, because its leases are what room is
-//! made with.
+//! Every server monitors its own disk and those of its peers, because a member that cannot write stops and leaves every
+//! group with one member fewer. The condition is not recorded in the log, so it clears by itself once space is freed.
+//! Tenant writes are rejected first. Management writes are accepted down to half the threshold, because freeing space
+//! depends on the control plane's leases.
 
 use crate::peers::Peers;
-use crate::status::ask_all;
+use crate::status::fetch_all_statuses;
 use crate::types::{GroupId, Member, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::meter::Family;
@@ -18,130 +18,140 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks.
-const TICK: Duration = Duration::from_secs(2);
-/// A number that says that nobody has looked yet.
+/// Interval between free space checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Sentinel for free space that has not been measured yet.
 const UNKNOWN: u64 = u64::MAX;
 
-/// Where a server's data lies.
+/// The disk that stores a server's data.
 pub trait Disk: Send + Sync + 'static {
-    /// Bytes that are free.
+    /// Returns the number of free bytes.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file system cannot be queried.
     fn free(&self) -> io::Result<u64>;
 }
 
-/// What is known of the disks.
-pub struct Disks {
-    /// The one that is watched, and the bytes that must be free on each.
+/// Free space of this server's disk and of its peers' disks.
+pub struct DiskMonitor {
+    /// The monitored disk, and the minimum free bytes required on every disk.
     watched: OnceLock<(Box<dyn Disk>, u64)>,
-    own: AtomicU64,
-    /// The least that any server has.
-    least: AtomicU64,
-    /// What refuses now: bytes that must be free, more than when it began, so that it does not begin and end all the time.
-    needed: AtomicU64,
+    local_free: AtomicU64,
+    /// Lowest free space of any server.
+    min_free: AtomicU64,
+    /// Current threshold in bytes. It is raised while writes are rejected, to avoid flapping.
+    threshold: AtomicU64,
 }
 
-impl fmt::Debug for Disks {
+impl fmt::Debug for DiskMonitor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Disks")
-            .field("least", &self.least)
+        f.debug_struct("DiskMonitor")
+            .field("min_free", &self.min_free)
             .finish_non_exhaustive()
     }
 }
 
-impl Default for Disks {
+impl Default for DiskMonitor {
     fn default() -> Self {
         Self {
             watched: OnceLock::new(),
-            own: AtomicU64::new(UNKNOWN),
-            least: AtomicU64::new(UNKNOWN),
-            needed: AtomicU64::new(0),
+            local_free: AtomicU64::new(UNKNOWN),
+            min_free: AtomicU64::new(UNKNOWN),
+            threshold: AtomicU64::new(0),
         }
     }
 }
 
-/// Bytes that must be free, by those that must be free at first: while they are not, a quarter more. Pure.
-fn needed(limit: u64, before: u64, least: u64) -> u64 {
-    let more = limit.saturating_add(limit / 4);
-    if least < limit || before > limit && least < more {
-        more
+/// Returns the threshold with hysteresis: once free space falls below `limit`, it must recover to 25% above it.
+fn threshold(limit: u64, previous: u64, min_free: u64) -> u64 {
+    let raised = limit.saturating_add(limit / 4);
+    if min_free < limit || previous > limit && min_free < raised {
+        raised
     } else {
         limit
     }
 }
 
-impl Disks {
-    /// From now on this server's disk counts. The first call counts.
+impl DiskMonitor {
+    /// Starts monitoring this server's disk. Only the first call sets the disk and the limit.
     pub(crate) fn watch(&self, disk: Box<dyn Disk>, limit: u64) {
         let (_, limit) = self.watched.get_or_init(|| (disk, limit));
-        self.needed.store(*limit, Ordering::Relaxed);
-        self.look(std::iter::empty());
+        self.threshold.store(*limit, Ordering::Relaxed);
+        self.refresh(std::iter::empty());
     }
 
-    /// What this server tells the others; 0: it does not know.
-    pub(crate) fn told(&self) -> u64 {
-        match self.own.load(Ordering::Relaxed) {
+    /// Returns the free bytes to report to peers, or 0 if unknown.
+    pub(crate) fn reported_free(&self) -> u64 {
+        match self.local_free.load(Ordering::Relaxed) {
             UNKNOWN => 0,
             free => free.max(1),
         }
     }
 
-    /// Whether what grows is refused in a group.
-    pub(crate) fn refuses(&self, group: GroupId) -> bool {
-        let needed = self.needed.load(Ordering::Relaxed);
-        let needed = if group == GroupId::COUNCIL { needed / 2 } else { needed };
-        self.least.load(Ordering::Relaxed) < needed
+    /// Returns true if writes that add data to `group` must be rejected.
+    pub(crate) fn rejects_writes(&self, group: GroupId) -> bool {
+        let threshold = self.threshold.load(Ordering::Relaxed);
+        let threshold = if group == GroupId::MANAGEMENT {
+            threshold / 2
+        } else {
+            threshold
+        };
+        self.min_free.load(Ordering::Relaxed) < threshold
     }
 
-    /// Looks at this server's disk; the others' are as they told.
-    fn look(&self, others: impl Iterator<Item = u64>) {
+    /// Measures this server's disk, and combines the result with the values that peers reported.
+    fn refresh(&self, others: impl Iterator<Item = u64>) {
         let Some((disk, limit)) = self.watched.get() else {
             return;
         };
         match disk.free() {
-            Ok(free) => self.own.store(free, Ordering::Relaxed),
-            Err(error) => tracing::warn!(%error, "the free space of the data directory's disk is not known"),
+            Ok(free) => self.local_free.store(free, Ordering::Relaxed),
+            Err(error) => tracing::warn!(%error, "cannot determine the free space of the data directory's disk"),
         }
-        let own = self.own.load(Ordering::Relaxed);
-        let least = others.filter(|told| *told > 0).fold(own, u64::min);
-        let before = self.needed.load(Ordering::Relaxed);
-        let now = needed(*limit, before, least);
-        self.least.store(least, Ordering::Relaxed);
-        self.needed.store(now, Ordering::Relaxed);
-        if now > before {
-            let (free_mib, own_mib) = (least >> 20, own >> 20);
+        let local_free = self.local_free.load(Ordering::Relaxed);
+        let min_free = others
+            .filter(|reported_free| *reported_free > 0)
+            .fold(local_free, u64::min);
+        let previous = self.threshold.load(Ordering::Relaxed);
+        let now = threshold(*limit, previous, min_free);
+        self.min_free.store(min_free, Ordering::Relaxed);
+        self.threshold.store(now, Ordering::Relaxed);
+        if now > previous {
+            let (free_mib, own_mib) = (min_free >> 20, local_free >> 20);
             tracing::error!(
                 free_mib,
                 own_mib,
-                "a server's disk is nearly full: what grows is refused until there is room on it"
+                "a server's disk is nearly full: rejecting writes that add data until space is freed"
             );
-        } else if now < before {
-            tracing::info!(free_mib = least >> 20, "there is room on all disks again");
+        } else if now < previous {
+            tracing::info!(free_mib = min_free >> 20, "all disks have enough free space again");
         }
     }
 
-    /// As they are shown.
+    /// Returns the disk metrics.
     pub(crate) fn families(&self) -> Vec<Family> {
-        let own = self.own.load(Ordering::Relaxed);
-        if own == UNKNOWN {
+        let local_free = self.local_free.load(Ordering::Relaxed);
+        if local_free == UNKNOWN {
             return Vec::new();
         }
-        let refuses = u64::from(self.refuses(GroupId::TENANTS));
+        let rejects_writes = u64::from(self.rejects_writes(GroupId::TENANTS));
         vec![
             Family::gauge(
                 "hanse_store_disk_free_bytes",
-                "Bytes that are free where this server's data lies.",
-                own,
+                "Free bytes on the disk of this server's data directory.",
+                local_free,
             ),
             Family::gauge(
                 "hanse_store_disk_refuses",
-                "Whether tenants' writes are refused because a server's disk is nearly full.",
-                refuses,
+                "Whether tenant writes are rejected because a server's disk is nearly full.",
+                rejects_writes,
             ),
         ]
     }
 
-    /// Looks again and again, until `stop`.
-    pub(crate) async fn keep_looking(
+    /// Polls free space until `stop` is cancelled.
+    pub(crate) async fn run(
         &self,
         peers: &Peers,
         members: impl Fn() -> BTreeMap<NodeId, Member>,
@@ -151,11 +161,11 @@ impl Disks {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
-                () = peers.clock().sleep(TICK) => {}
+                () = peers.clock().sleep(POLL_INTERVAL) => {}
             }
-            let answers = ask_all(peers, &members()).await;
-            self.look(
-                answers
+            let responses = fetch_all_statuses(peers, &members()).await;
+            self.refresh(
+                responses
                     .iter()
                     .flat_map(|(_, reply)| reply)
                     .map(|reply| reply.free_bytes),
@@ -169,33 +179,40 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    struct Given(Arc<AtomicU64>);
+    struct FakeDisk(Arc<AtomicU64>);
 
-    impl Disk for Given {
+    impl Disk for FakeDisk {
         fn free(&self) -> io::Result<u64> {
             Ok(self.0.load(Ordering::Relaxed))
         }
     }
 
     #[test]
-    fn writes_are_refused_before_a_disk_is_full_and_taken_when_there_is_room() {
-        let (free, disks) = (Arc::new(AtomicU64::new(1000)), Disks::default());
-        assert!(!disks.refuses(GroupId::TENANTS), "nothing is known");
-        assert_eq!(disks.told(), 0);
-        disks.watch(Box::new(Given(Arc::clone(&free))), 400);
-        let refuses = |own: u64, others: &[u64]| {
-            free.store(own, Ordering::Relaxed);
-            disks.look(others.iter().copied());
-            (disks.refuses(GroupId::TENANTS), disks.refuses(GroupId::COUNCIL))
+    fn writes_are_rejected_below_the_threshold_until_space_is_freed() {
+        let (free, monitor) = (Arc::new(AtomicU64::new(1000)), DiskMonitor::default());
+        assert!(!monitor.rejects_writes(GroupId::TENANTS), "nothing is known");
+        assert_eq!(monitor.reported_free(), 0);
+        monitor.watch(Box::new(FakeDisk(Arc::clone(&free))), 400);
+        let rejects_writes = |local_free: u64, others: &[u64]| {
+            free.store(local_free, Ordering::Relaxed);
+            monitor.refresh(others.iter().copied());
+            (
+                monitor.rejects_writes(GroupId::TENANTS),
+                monitor.rejects_writes(GroupId::MANAGEMENT),
+            )
         };
-        assert_eq!(refuses(400, &[0, 500]), (false, false), "0 is no answer");
-        assert_eq!(refuses(399, &[]), (true, false));
-        assert_eq!(disks.told(), 399);
-        assert_eq!(refuses(450, &[]), (true, false), "a little is not room");
-        assert_eq!(refuses(500, &[]), (false, false));
-        assert_eq!(refuses(450, &[]), (false, false));
-        assert_eq!(refuses(900, &[100, 800]), (true, true), "another server's");
-        assert_eq!(refuses(0, &[]), (true, true));
-        assert_eq!(disks.told(), 1);
+        assert_eq!(rejects_writes(400, &[0, 500]), (false, false), "0 means unknown");
+        assert_eq!(rejects_writes(399, &[]), (true, false));
+        assert_eq!(monitor.reported_free(), 399);
+        assert_eq!(
+            rejects_writes(450, &[]),
+            (true, false),
+            "still below the raised threshold"
+        );
+        assert_eq!(rejects_writes(500, &[]), (false, false));
+        assert_eq!(rejects_writes(450, &[]), (false, false));
+        assert_eq!(rejects_writes(900, &[100, 800]), (true, true), "another server's");
+        assert_eq!(rejects_writes(0, &[]), (true, true));
+        assert_eq!(monitor.reported_free(), 1);
     }
 }

@@ -1,64 +1,64 @@
-//! What can go wrong here.
+//! Error types of the consensus layer.
 
-use crate::roster::Refusal;
+use crate::roster::MembershipRejection;
 use crate::types::{GroupId, NodeId};
 use hanse_state::StoreError;
 use std::path::Path;
 
-/// A record or message that cannot be read.
+/// Error from decoding a stored record or a message.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// Not the protobuf message it should be.
-    #[error("{what} is not readable: the record is damaged")]
+    /// The bytes are not a valid protobuf message of the expected type.
+    #[error("cannot decode {item}: the record is damaged")]
     Malformed {
-        /// What was read.
-        what: &'static str,
-        /// The decoder's words.
+        /// Name of the item that was being decoded.
+        item: &'static str,
+        /// The decoder's error.
         source: prost::DecodeError,
     },
-    /// Written by a newer version.
+    /// The record was written by a newer version.
     #[error(
-        "{what} has format {format}, which this version does not know: run the version that wrote it, or a newer one"
+        "{item} has format {format}, which this version does not know: run the version that wrote it, or a newer one"
     )]
-    Format {
-        /// What was read.
-        what: &'static str,
-        /// The format it claims.
+    UnknownFormat {
+        /// Name of the item that was being decoded.
+        item: &'static str,
+        /// Format version found in the record.
         format: u32,
     },
-    /// A part is missing.
-    #[error("{what} is missing in a record")]
+    /// A required field is missing.
+    #[error("{item} is missing from a record")]
     Missing {
-        /// What is missing.
-        what: &'static str,
+        /// Name of the missing field.
+        item: &'static str,
     },
-    /// Readable, but makes no sense.
-    #[error("{what} makes no sense: {fault}")]
+    /// The record is well-formed, but its content is invalid.
+    #[error("invalid {item}: {reason}")]
     Invalid {
-        /// What was read.
-        what: &'static str,
-        /// Why not.
-        fault: String,
+        /// Name of the item that was being decoded.
+        item: &'static str,
+        /// Description of the problem.
+        reason: String,
     },
 }
 
-/// Why a consensus node could not start, or could not do what it was asked.
+/// Error from starting or operating a consensus node.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// Configuration that cannot work.
-    #[error("consensus configuration, field {field}: {fault}")]
+    /// The configuration is invalid.
+    #[error("consensus configuration, field {field}: {reason}")]
     Config {
-        /// The field.
+        /// Name of the invalid field.
         field: &'static str,
-        /// What is wrong, and what to write instead.
-        fault: String,
+        /// Description of the problem and its remedy.
+        reason: String,
     },
-    /// Certificates or keys that cannot be used.
-    #[error("TLS of the Raft port: {what}")]
+    /// A certificate or key cannot be used.
+    #[error("cannot set up TLS for the Raft port: {operation}")]
     Tls {
-        /// What was being done.
-        what: String,
-        /// The library's error.
+        /// The part of the TLS setup that failed.
+        operation: String,
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The Raft port cannot be opened.
@@ -66,175 +66,185 @@ pub enum ConsensusError {
         "cannot listen on {address} for other servers: is another process using it, or is the address not of this machine?"
     )]
     Listen {
-        /// The address.
+        /// The listen address.
         address: String,
-        /// The system's error.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Entries that were on disk are gone.
+    /// Log entries that were durable are missing.
     #[error(
         "Raft group {group}: the log on disk ends at entry {found}, but this server had written entry {expected}: its data is damaged. \
          Do not start it on this data again: remove this server from the cluster, wipe its data directory, \
          and add it back under a new id"
     )]
     LogLost {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// What must be there.
+        /// Index that the log is known to have reached.
         expected: u64,
-        /// What is there.
+        /// Index of the last entry found.
         found: u64,
     },
-    /// The vote that was on disk is gone.
+    /// A vote that was durable is missing.
     #[error(
         "Raft group {group}: the vote on disk is of term {found}, but this server had voted in term {expected}: its data is damaged. \
          Do not start it on this data again: remove this server from the cluster, wipe its data directory, \
          and add it back under a new id"
     )]
     VoteLost {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// Term that must be there.
+        /// Term in which this server is known to have voted.
         expected: u64,
-        /// Term that is there.
+        /// Term of the vote found.
         found: u64,
     },
-    /// A file beside the engine is not what was written.
+    /// A file outside the engine is corrupt.
     #[error(
-        "{path} is damaged ({fault}), and without it nobody can say whether this server's data is whole. Remove this server from the \
+        "{path} is damaged ({reason}), so this server's data cannot be verified. Remove this server from the \
          cluster, wipe its data directory, and add it back under a new id"
     )]
     Damaged {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// What is wrong with it.
-        fault: String,
+        /// Description of the corruption.
+        reason: String,
     },
-    /// A file beside the engine.
-    #[error("cannot {what} {path}")]
+    /// An operation on a file outside the engine failed.
+    #[error("cannot {operation} {path}")]
     File {
-        /// What was being done.
-        what: &'static str,
-        /// The file.
+        /// The operation that failed.
+        operation: &'static str,
+        /// Path of the file.
         path: String,
-        /// The system's error.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The state crate's error.
+    /// The store returned an error.
     #[error("the store failed")]
     Store(#[from] StoreError),
-    /// A stored record.
+    /// A stored record cannot be decoded.
     #[error("a stored record cannot be read")]
     Codec(#[from] CodecError),
-    /// openraft refused or stopped.
-    #[error("Raft group {group}: Raft refused to {what}: {fault}")]
+    /// openraft rejected an operation or has stopped.
+    #[error("Raft group {group}: failed to {operation}: {reason}")]
     Raft {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// What was asked.
-        what: &'static str,
-        /// Its words.
-        fault: String,
+        /// The operation that failed.
+        operation: &'static str,
+        /// openraft's error message.
+        reason: String,
     },
-    /// This server has no data, but the cluster remembers data of it.
+    /// This server has no data, but the cluster knows that it once had some.
     #[error(
-        "Raft group {group}: this server (id {id}) has no data, but the running cluster has it as a member that already held data. A server that \
-         lost its data must come back under a new id: remove id {id} from the cluster and give this server an id that was never used"
+        "Raft group {group}: this server (id {id}) has no data, but the running cluster lists it as a member that \
+         already held data. A server that lost its data must rejoin under a new id: remove id {id} from the cluster \
+         and give this server an id that was never used"
     )]
     DataGone {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// Its id.
+        /// This server's ID.
         id: NodeId,
     },
     /// This server was removed from the cluster.
     #[error(
-        "this server (id {id:x}) was removed from the cluster for good: wipe its data directory and, if it is to come back, add it under a new id"
+        "this server (id {id:x}) was removed from the cluster permanently: wipe its data directory and, to use it \
+         again, add it under a new id"
     )]
     Removed {
-        /// Its id.
+        /// This server's ID.
         id: NodeId,
     },
-    /// The data directory is another server's.
+    /// The data directory belongs to another server.
     #[error(
         "the data directory {path} belongs to the server with id {found:x}, and this one has id {id:x}: start it on its own data"
     )]
     ForeignData {
-        /// The directory.
+        /// Path of the directory.
         path: String,
-        /// Whose it is.
+        /// ID stored in the directory.
         found: NodeId,
-        /// Who wants to use it.
+        /// This server's ID.
         id: NodeId,
     },
-    /// No running member knows a member with this server's address.
+    /// The running cluster has no member with this server's address.
     #[error(
         "no member of the running cluster has the address {address}: add this server first (member add), with this address"
     )]
     NotAdded {
-        /// Its address.
+        /// This server's address.
         address: String,
     },
-    /// A change of the members that is not allowed.
-    #[error("the members were not changed")]
-    Refused(#[source] Refusal),
-    /// A member that lost log entries got no new id.
-    #[error("the others did not take this server (id {id:x}) in again under a new id: {why}")]
-    NotReplaced {
-        /// Its old id.
+    /// A membership change was rejected.
+    #[error("the membership change was rejected")]
+    ChangeRejected(#[source] MembershipRejection),
+    /// A member that lost log entries could not rejoin under a new ID.
+    #[error("this server (id {id:x}) could not rejoin the cluster under a new id: {reason}")]
+    RejoinFailed {
+        /// The member's old ID.
         id: NodeId,
-        /// What they said, or that they did not.
-        why: String,
+        /// The peers' response, or the reason why there was none.
+        reason: String,
     },
-    /// It did not happen in time.
-    #[error("Raft group {group}: {what} did not happen within {seconds} s")]
+    /// An operation timed out.
+    #[error("Raft group {group}: timed out after {seconds} s waiting for {operation}")]
     Timeout {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// What was awaited.
-        what: &'static str,
-        /// How long.
+        /// The event that was awaited.
+        operation: &'static str,
+        /// The timeout in seconds.
         seconds: u64,
     },
 }
 
 impl ConsensusError {
-    /// What became of a file that is read at the start: damage is not a failure to read.
-    pub(crate) fn of_file(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self + use<> {
+    /// Returns a mapper for errors from reading a file at startup. It distinguishes corruption from I/O failures.
+    pub(crate) fn from_file_error(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self + use<> {
         let path = path.display().to_string();
         move |source| match source.kind() {
             std::io::ErrorKind::InvalidData => Self::Damaged {
                 path,
-                fault: source.to_string(),
+                reason: source.to_string(),
             },
-            _ => Self::File { what, path, source },
+            _ => Self::File {
+                operation,
+                path,
+                source,
+            },
         }
     }
 
-    /// Whether this server's own data has been lost or damaged, so that it can only come back as a new member.
-    pub const fn is_loss(&self) -> bool {
+    /// Returns true if this server's data is lost or corrupt, so that it can only rejoin as a new member.
+    pub const fn is_data_loss(&self) -> bool {
         matches!(
             self,
             Self::LogLost { .. } | Self::VoteLost { .. } | Self::Damaged { .. }
         )
     }
 
-    /// Whether a later try may succeed without anybody repairing anything.
+    /// Returns true if a retry may succeed without manual intervention.
     pub fn retryable(&self) -> bool {
         match self {
             Self::Config { .. } | Self::Tls { .. } | Self::LogLost { .. } | Self::Codec(_) => false,
             Self::VoteLost { .. } | Self::Damaged { .. } => false,
             Self::DataGone { .. } | Self::Removed { .. } | Self::ForeignData { .. } | Self::NotAdded { .. } => false,
-            // A server that is down comes back, a learner catches up.
-            Self::Refused(refusal) => match refusal {
-                Refusal::Behind { .. } | Refusal::Unstarted { .. } | Refusal::Unreachable { .. } => true,
-                Refusal::NoSuchMember { .. } | Refusal::IdUsed { .. } | Refusal::AddressTaken { .. } => false,
-                Refusal::NotLearner { .. } | Refusal::TooManyLearners => false,
-                Refusal::Gone { .. } | Refusal::Foreign { .. } => false,
-                Refusal::Alive { .. } => true,
+            // These conditions clear when a server recovers or a learner catches up.
+            Self::ChangeRejected(rejection) => match rejection {
+                MembershipRejection::NotCaughtUp { .. }
+                | MembershipRejection::TooFewStarted { .. }
+                | MembershipRejection::TooFewReachable { .. } => true,
+                MembershipRejection::NoSuchMember { .. }
+                | MembershipRejection::IdUsed { .. }
+                | MembershipRejection::AddressTaken { .. } => false,
+                MembershipRejection::NotLearner { .. } | MembershipRejection::TooManyLearners => false,
+                MembershipRejection::Gone { .. } | MembershipRejection::WrongIdentity { .. } => false,
+                MembershipRejection::StillRunning { .. } => true,
             },
             Self::Listen { .. } | Self::File { .. } | Self::Raft { .. } | Self::Timeout { .. } => true,
-            Self::NotReplaced { .. } => true,
+            Self::RejoinFailed { .. } => true,
             Self::Store(error) => error.retryable(),
         }
     }

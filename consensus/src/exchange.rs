@@ -1,7 +1,8 @@
-//! Long-lived streams to other servers: one on which one question is under way at a time, and the waiting for answers on one with many.
+//! Helpers for long-lived request/response streams between servers.
 //!
-//! Heartbeats and questions for the read index come by the thousand while members are read; a call for each would cost a
-//! stream's setting up and taking down on both sides, which is most of what they cost.
+//! A read-heavy workload causes thousands of heartbeats and ReadIndex requests per second. With one RPC each, most of
+//! their cost would be opening and closing HTTP/2 streams. [`ReusableStream`] sends them one at a time over a single
+//! stream. [`InFlightRequests`] tracks timeouts on a pipelined stream.
 
 use futures::{Stream, StreamExt};
 use std::collections::VecDeque;
@@ -12,88 +13,96 @@ use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-/// The stream, both ways.
-struct Line<Q, S> {
-    questions: mpsc::Sender<Q>,
-    answers: S,
+/// Both directions of an open stream.
+struct OpenStream<Q, S> {
+    requests: mpsc::Sender<Q>,
+    responses: S,
 }
 
-impl<Q, A, S> Line<Q, S>
+impl<Q, A, S> OpenStream<Q, S>
 where
     S: Stream<Item = Result<A, Status>> + Unpin,
 {
-    async fn ask(&mut self, question: Q) -> Result<A, Status> {
-        self.questions.try_send(question).map_err(|_| ended())?;
-        self.answer().await
+    async fn send_request(&mut self, request: Q) -> Result<A, Status> {
+        self.requests.try_send(request).map_err(|_| stream_ended())?;
+        self.next_response().await
     }
 
-    async fn answer(&mut self) -> Result<A, Status> {
-        self.answers.next().await.ok_or_else(ended)?
+    async fn next_response(&mut self) -> Result<A, Status> {
+        self.responses.next().await.ok_or_else(stream_ended)?
     }
 }
 
-fn ended() -> Status {
+fn stream_ended() -> Status {
     Status::unavailable("the other server ended the stream")
 }
 
-/// Keeps the stream from question to question, and makes it anew when it is gone.
-pub(crate) struct Exchange<Q, S> {
-    kept: Mutex<Option<Line<Q, S>>>,
+/// Stream that is reused for consecutive requests, and reopened when it ends.
+pub(crate) struct ReusableStream<Q, S> {
+    current: Mutex<Option<OpenStream<Q, S>>>,
 }
 
-impl<Q, S> fmt::Debug for Exchange<Q, S> {
+impl<Q, S> fmt::Debug for ReusableStream<Q, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Exchange").finish_non_exhaustive()
+        f.debug_struct("ReusableStream").finish_non_exhaustive()
     }
 }
 
-impl<Q, S> Default for Exchange<Q, S> {
+impl<Q, S> Default for ReusableStream<Q, S> {
     fn default() -> Self {
-        Self { kept: Mutex::new(None) }
+        Self {
+            current: Mutex::new(None),
+        }
     }
 }
 
-impl<Q, A, S> Exchange<Q, S>
+impl<Q, A, S> ReusableStream<Q, S>
 where
     Q: Clone,
     S: Stream<Item = Result<A, Status>> + Unpin,
 {
-    /// Asks on the stream that is there, or on one that `open` makes. A kept stream may have ended unnoticed, so its failure is
-    /// followed by one try on a new one: questions are of a kind that may be asked twice. Dropping the future ends the stream, for
-    /// the next answer on it would be to the wrong question.
-    pub(crate) async fn ask<F>(&self, question: Q, open: impl FnOnce(ReceiverStream<Q>) -> F) -> Result<A, Status>
+    /// Sends a request on the current stream, or on a new one created by `open`, and returns the response.
+    ///
+    /// The current stream may have ended unnoticed, so a failure on it is retried once on a new stream. Requests must
+    /// therefore be idempotent. Dropping the future closes the stream, because its next response would be matched with
+    /// the wrong request.
+    pub(crate) async fn send_request<F>(
+        &self,
+        request: Q,
+        open: impl FnOnce(ReceiverStream<Q>) -> F,
+    ) -> Result<A, Status>
     where
         F: Future<Output = Result<Response<S>, Status>>,
     {
-        let mut kept = self.kept.lock().await;
-        if let Some(mut line) = kept.take()
-            && let Ok(answer) = line.ask(question.clone()).await
+        let mut current = self.current.lock().await;
+        if let Some(mut open_stream) = current.take()
+            && let Ok(response) = open_stream.send_request(request.clone()).await
         {
-            *kept = Some(line);
-            return Ok(answer);
+            *current = Some(open_stream);
+            return Ok(response);
         }
-        let (questions, stream) = mpsc::channel(1);
-        // With the stream's head and not after its answer: that would be a second round trip, and a heartbeat that takes
-        // two is given up before it is over where one takes half of its interval.
-        questions.try_send(question).map_err(|_| ended())?;
-        let answers = open(ReceiverStream::new(stream)).await?.into_inner();
-        let mut line = Line { questions, answers };
-        let answer = line.answer().await?;
-        *kept = Some(line);
-        Ok(answer)
+        let (requests, stream) = mpsc::channel(1);
+        // Send the request together with the stream's headers. Waiting for the response headers would cost a second
+        // round trip, and a heartbeat would time out whenever one round trip takes half of its interval.
+        requests.try_send(request).map_err(|_| stream_ended())?;
+        let responses = open(ReceiverStream::new(stream)).await?.into_inner();
+        let mut open_stream = OpenStream { requests, responses };
+        let response = open_stream.next_response().await?;
+        *current = Some(open_stream);
+        Ok(response)
     }
 }
 
-/// When the requests went out that have no answer yet, oldest first.
+/// Send times of the requests that await a response, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Unanswered(Arc<parking_lot::Mutex<VecDeque<Duration>>>);
+pub(crate) struct InFlightRequests(Arc<parking_lot::Mutex<VecDeque<Duration>>>);
 
-impl Unanswered {
-    pub(crate) fn sent(&self, at: Duration) {
+impl InFlightRequests {
+    pub(crate) fn record_sent(&self, at: Duration) {
         self.0.lock().push_back(at);
     }
 
-    pub(crate) fn answered(&self) {
+    pub(crate) fn record_response(&self) {
         self.0.lock().pop_front();
     }
 
@@ -108,71 +117,78 @@ mod tests {
     use futures::stream::BoxStream;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    type Answers = BoxStream<'static, Result<(usize, u32), Status>>;
+    type Responses = BoxStream<'static, Result<(usize, u32), Status>>;
 
-    /// Answers each question with itself and the number of the stream it came on; a stream ends after `most` questions.
+    /// Responds to each request with the stream's number and the request. A stream ends after `max_requests` requests.
     struct Echo {
         opened: AtomicUsize,
-        most: usize,
+        max_requests: usize,
     }
 
     impl Echo {
-        async fn open(&self, questions: ReceiverStream<u32>) -> Result<Response<Answers>, Status> {
+        async fn open(&self, requests: ReceiverStream<u32>) -> Result<Response<Responses>, Status> {
             let number = self.opened.fetch_add(1, Ordering::Relaxed) + 1;
-            let answers = questions.take(self.most).map(move |question| Ok((number, question)));
-            Ok(Response::new(answers.boxed()))
+            let responses = requests
+                .take(self.max_requests)
+                .map(move |request| Ok((number, request)));
+            Ok(Response::new(responses.boxed()))
         }
     }
 
     #[tokio::test]
-    async fn one_stream_serves_until_it_ends_and_then_the_next_does() {
+    async fn stream_is_reused_until_it_ends_and_then_reopened() {
         let echo = Echo {
             opened: AtomicUsize::new(0),
-            most: 3,
+            max_requests: 3,
         };
-        let exchange: Exchange<u32, Answers> = Exchange::default();
-        let mut answers = Vec::new();
-        for question in 0..5 {
-            answers.push(exchange.ask(question, |questions| echo.open(questions)).await.unwrap());
+        let reusable: ReusableStream<u32, Responses> = ReusableStream::default();
+        let mut responses = Vec::new();
+        for request in 0..5 {
+            responses.push(
+                reusable
+                    .send_request(request, |requests| echo.open(requests))
+                    .await
+                    .unwrap(),
+            );
         }
-        assert_eq!(answers, [(1, 0), (1, 1), (1, 2), (2, 3), (2, 4)]);
+        assert_eq!(responses, [(1, 0), (1, 1), (1, 2), (2, 3), (2, 4)]);
     }
 
     #[tokio::test]
-    async fn an_answer_nobody_waited_for_is_never_taken_for_the_next() {
-        let exchange: Exchange<u32, Answers> = Exchange::default();
-        let late = |questions: ReceiverStream<u32>| async {
-            let answers: Answers = questions.then(|_| futures::future::pending()).boxed();
-            Ok(Response::new(answers))
+    async fn response_to_a_cancelled_request_is_not_matched_with_the_next() {
+        let reusable: ReusableStream<u32, Responses> = ReusableStream::default();
+        let late = |requests: ReceiverStream<u32>| async {
+            let responses: Responses = requests.then(|_| futures::future::pending()).boxed();
+            Ok(Response::new(responses))
         };
-        let gone = futures::FutureExt::now_or_never(exchange.ask(1, late));
-        assert!(gone.is_none(), "the first question has no answer");
+        let cancelled = futures::FutureExt::now_or_never(reusable.send_request(1, late));
+        assert!(cancelled.is_none(), "the first question has no answer");
         let echo = Echo {
             opened: AtomicUsize::new(1),
-            most: 3,
+            max_requests: 3,
         };
-        let answer = exchange.ask(2, |questions| echo.open(questions)).await.unwrap();
-        assert_eq!(answer, (2, 2), "the second is asked on a stream of its own");
+        let response = reusable.send_request(2, |requests| echo.open(requests)).await.unwrap();
+        assert_eq!(response, (2, 2), "the second is asked on a stream of its own");
     }
 
-    /// The other end answers the head when it has read the question: nobody may wait for the one before the other.
+    /// The server sends its headers only after reading the request, so the client must not wait for them first.
     #[tokio::test]
-    async fn the_first_question_goes_out_with_the_stream() {
-        let exchange: Exchange<u32, Answers> = Exchange::default();
-        let slow = |mut questions: ReceiverStream<u32>| async move {
-            let first = questions.next().await.ok_or_else(ended)?;
-            let answers: Answers = futures::stream::iter([Ok((1, first))]).boxed();
-            Ok(Response::new(answers))
+    async fn first_request_is_sent_without_waiting_for_response_headers() {
+        let reusable: ReusableStream<u32, Responses> = ReusableStream::default();
+        let slow = |mut requests: ReceiverStream<u32>| async move {
+            let first = requests.next().await.ok_or_else(stream_ended)?;
+            let responses: Responses = futures::stream::iter([Ok((1, first))]).boxed();
+            Ok(Response::new(responses))
         };
-        let answer = futures::FutureExt::now_or_never(exchange.ask(7, slow));
-        assert_eq!(answer.expect("no round trip is waited for").unwrap(), (1, 7));
+        let response = futures::FutureExt::now_or_never(reusable.send_request(7, slow));
+        assert_eq!(response.expect("no round trip is waited for").unwrap(), (1, 7));
     }
 
     #[tokio::test]
-    async fn a_fault_of_a_new_stream_is_told() {
-        let exchange: Exchange<u32, Answers> = Exchange::default();
-        let refuse = |_: ReceiverStream<u32>| async { Err(Status::unimplemented("not here")) };
-        let fault = exchange.ask(1, refuse).await.unwrap_err();
-        assert_eq!(fault.code(), tonic::Code::Unimplemented);
+    async fn error_on_a_new_stream_is_returned() {
+        let reusable: ReusableStream<u32, Responses> = ReusableStream::default();
+        let reject = |_: ReceiverStream<u32>| async { Err(Status::unimplemented("not here")) };
+        let error = reusable.send_request(1, reject).await.unwrap_err();
+        assert_eq!(error.code(), tonic::Code::Unimplemented);
     }
 }

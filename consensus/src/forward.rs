@@ -1,10 +1,11 @@
-//! The way of a member's writes to the leader: one stream per leader and group, on which writes that come together travel together.
+//! Forwards writes to the leader in batches, over one stream per leader and group.
 //!
-//! The leader answers only what it refuses or loses sight of. Whoever forwarded a write hears its outcome from its own apply.
+//! The leader responds only to writes that it rejects or whose outcome it cannot determine. The forwarding member
+//! learns every other outcome by applying the entry.
 
 use crate::codec::{self, pb};
 use crate::error::ConsensusError;
-use crate::peers::{Client, Lane, Peers};
+use crate::peers::{Client, Peers, TrafficClass};
 use crate::types::{GroupId, Member, NodeId, Proposal, group_name};
 use futures::Stream;
 use hanse_runtime::BoxError;
@@ -17,96 +18,98 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Writes that may wait to be sent; a further one is refused.
-const QUEUE: usize = 16_384;
-/// Writes in one message.
-const MAX_WRITES: usize = 512;
-/// A message takes no further write once it has so many bytes. With the largest write it stays below what a server reads.
-const MAX_BYTES: usize = 1024 * 1024;
+/// Maximum number of writes queued for sending. Further writes are rejected.
+const QUEUE_CAPACITY: usize = 16_384;
+/// Maximum number of writes in one message.
+const MAX_BATCH_WRITES: usize = 512;
+/// Size at which a message takes no more writes. Even with the largest write added, it stays below the message size
+/// limit.
+const MAX_BATCH_BYTES: usize = 1024 * 1024;
 
-/// Why a write was not put on its way.
+/// Error from queueing a write for forwarding.
 #[derive(Debug)]
-pub(crate) enum NotSent {
-    /// Too many wait.
-    Full,
-    /// It may be tried again.
-    Refused(String),
+pub(crate) enum EnqueueError {
+    /// The queue is full.
+    QueueFull,
+    /// The stream is unavailable. The write may be retried.
+    Rejected(String),
 }
 
-/// What is to be thought of a write that was put on its way.
+/// Reason why a forwarded write may never be applied.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Not proposed, and never will be.
-    Refused(String),
-    /// The same, and so will all be in this term.
-    Resigned,
-    /// Perhaps proposed.
-    Lost(String),
+pub(crate) enum ForwardFailure {
+    /// The write was not proposed and never will be.
+    Rejected(String),
+    /// The write was not proposed, and the leader accepts no more writes in this term because it is transferring
+    /// leadership.
+    TransferringLeadership,
+    /// The write may have been proposed.
+    OutcomeUnknown(String),
 }
 
-/// The way of one group's writes to whoever leads it.
+/// Forwards the writes of one group to its current leader.
 pub struct Forwarder {
     group: GroupId,
     peers: Peers,
     supervisor: Supervisor,
     stop: CancellationToken,
-    link: Mutex<Option<Link>>,
+    link: Mutex<Option<LeaderStream>>,
 }
 
 /// A stream to one leader.
-struct Link {
+struct LeaderStream {
     leader: NodeId,
     member: Member,
     queue: mpsc::Sender<pb::Forwarded>,
-    waiting: Arc<Waiting>,
+    in_flight: Arc<InFlightWrites>,
 }
 
-/// The writes of a link whose fate is open, by the sequence of their proposals; nothing any more once the link has ended.
-struct Waiting(Mutex<Option<HashMap<u64, Open>>>);
+/// In-flight writes of one stream, keyed by proposal sequence number. `None` once the stream has ended.
+struct InFlightWrites(Mutex<Option<HashMap<u64, InFlightWrite>>>);
 
-struct Open {
-    /// For which it was sent.
+struct InFlightWrite {
+    /// Term for which the write was sent.
     term: u64,
-    /// It may have left this server.
+    /// True if the write may have left this server.
     sent: bool,
-    verdict: oneshot::Sender<Verdict>,
+    failure: oneshot::Sender<ForwardFailure>,
 }
 
-/// A write on its way. Dropping it stops waiting for a verdict, and takes nothing back.
-pub(crate) struct Ticket {
-    waiting: Arc<Waiting>,
+/// Handle to a forwarded write. Dropping it stops waiting for a failure, but does not cancel the write.
+pub(crate) struct ForwardHandle {
+    in_flight: Arc<InFlightWrites>,
     sequence: u64,
-    verdict: oneshot::Receiver<Verdict>,
+    failure: oneshot::Receiver<ForwardFailure>,
 }
 
-impl Waiting {
+impl InFlightWrites {
     fn new() -> Arc<Self> {
         Arc::new(Self(Mutex::new(Some(HashMap::new()))))
     }
 
-    /// Waits for a verdict; not when the link has ended.
-    fn open(self: &Arc<Self>, term: u64, sequence: u64) -> Option<Ticket> {
-        let (sender, verdict) = oneshot::channel();
-        let open = Open {
+    /// Registers a write. Returns `None` if the stream has ended.
+    fn register(self: &Arc<Self>, term: u64, sequence: u64) -> Option<ForwardHandle> {
+        let (sender, failure) = oneshot::channel();
+        let open = InFlightWrite {
             term,
             sent: false,
-            verdict: sender,
+            failure: sender,
         };
         self.0.lock().as_mut()?.insert(sequence, open);
-        Some(Ticket {
-            waiting: Arc::clone(self),
+        Some(ForwardHandle {
+            in_flight: Arc::clone(self),
             sequence,
-            verdict,
+            failure,
         })
     }
 
-    fn close(&self, sequence: u64) {
+    fn unregister(&self, sequence: u64) {
         if let Some(open) = self.0.lock().as_mut() {
             open.remove(&sequence);
         }
     }
 
-    fn sent(&self, writes: &[pb::Forwarded]) {
+    fn mark_sent(&self, writes: &[pb::Forwarded]) {
         if let Some(open) = self.0.lock().as_mut() {
             for write in writes {
                 if let Some(open) = write.proposal.as_ref().and_then(|p| open.get_mut(&p.sequence)) {
@@ -116,75 +119,79 @@ impl Waiting {
         }
     }
 
-    fn judge(&self, verdicts: Vec<pb::Verdict>) {
+    fn handle_failures(&self, failures: Vec<pb::Verdict>) {
         for pb::Verdict {
             sequence,
-            verdict,
+            verdict: failure,
             term,
-        } in verdicts
+        } in failures
         {
-            let verdict = match verdict {
-                Some(Word::Refused(refused)) if refused.resigned => Verdict::Resigned,
-                Some(Word::Refused(refused)) => Verdict::Refused(refused.reason),
-                Some(Word::Unknown(unknown)) => Verdict::Lost(unknown.reason),
-                None => Verdict::Lost("an empty verdict".to_owned()),
+            let failure = match failure {
+                Some(Word::Refused(refused)) if refused.resigned => ForwardFailure::TransferringLeadership,
+                Some(Word::Refused(refused)) => ForwardFailure::Rejected(refused.reason),
+                Some(Word::Unknown(unknown)) => ForwardFailure::OutcomeUnknown(unknown.reason),
+                None => ForwardFailure::OutcomeUnknown("the leader sent an empty result".to_owned()),
             };
-            // The refusal of an earlier try, taken for that of this one, would have the write made twice.
+            // Ignore the rejection of an earlier attempt. Mistaking it for this attempt's would apply the write twice.
             if let Some(open) = self.0.lock().as_mut()
                 && let Entry::Occupied(found) = open.entry(sequence)
                 && (term == 0 || term == found.get().term)
             {
-                // Whoever gave up since needs no verdict.
-                found.remove().verdict.send(verdict).ok();
+                // The caller may have stopped waiting.
+                found.remove().failure.send(failure).ok();
             }
         }
     }
 
-    /// The link is no more: what never left this server is not proposed, of the rest nobody knows.
-    fn end(&self, reason: &str) {
+    /// Fails all in-flight writes. Unsent writes were certainly not proposed. The outcome of the others is unknown.
+    fn fail_all(&self, reason: &str) {
         for open in self.0.lock().take().into_iter().flat_map(HashMap::into_values) {
-            let verdict = if open.sent { Verdict::Lost } else { Verdict::Refused };
-            open.verdict.send(verdict(reason.to_owned())).ok();
+            let failure = if open.sent {
+                ForwardFailure::OutcomeUnknown
+            } else {
+                ForwardFailure::Rejected
+            };
+            open.failure.send(failure(reason.to_owned())).ok();
         }
     }
 
-    fn ended(&self) -> bool {
+    fn is_closed(&self) -> bool {
         self.0.lock().is_none()
     }
 }
 
-impl Ticket {
-    /// Waits for a verdict, which most writes never get. Cancel safe.
-    pub(crate) async fn verdict(&mut self) -> Verdict {
-        let verdict = (&mut self.verdict).await;
-        verdict.unwrap_or_else(|_| Verdict::Lost("nobody listens to the leader any more".to_owned()))
+impl ForwardHandle {
+    /// Waits for the write to fail. For a successful write this never completes. Cancel safe.
+    pub(crate) async fn failure(&mut self) -> ForwardFailure {
+        let failure = (&mut self.failure).await;
+        failure.unwrap_or_else(|_| ForwardFailure::OutcomeUnknown("the stream to the leader was dropped".to_owned()))
     }
 }
 
-impl Drop for Ticket {
+impl Drop for ForwardHandle {
     fn drop(&mut self) {
-        self.waiting.close(self.sequence);
+        self.in_flight.unregister(self.sequence);
     }
 }
 
-impl Link {
-    fn send(&self, term: u64, proposal: &Proposal) -> Result<Ticket, NotSent> {
-        let gone = || NotSent::Refused("the way to the leader has just ended".to_owned());
-        let ticket = self.waiting.open(term, proposal.id.sequence).ok_or_else(gone)?;
+impl LeaderStream {
+    fn send(&self, term: u64, proposal: &Proposal) -> Result<ForwardHandle, EnqueueError> {
+        let closed = || EnqueueError::Rejected("the stream to the leader has ended".to_owned());
+        let handle = self.in_flight.register(term, proposal.id.sequence).ok_or_else(closed)?;
         let write = pb::Forwarded {
             term,
             proposal: Some(codec::proposal_to_pb(proposal)),
         };
         match self.queue.try_send(write) {
-            Ok(()) => Ok(ticket),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(NotSent::Full),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(gone()),
+            Ok(()) => Ok(handle),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(EnqueueError::QueueFull),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(closed()),
         }
     }
 }
 
 impl Forwarder {
-    /// For `group`. No stream yet; the first write makes one.
+    /// Creates the forwarder for `group`. The first write opens the stream.
     pub fn new(group: GroupId, peers: Peers, supervisor: Supervisor, stop: CancellationToken) -> Self {
         Self {
             group,
@@ -195,85 +202,85 @@ impl Forwarder {
         }
     }
 
-    /// Puts a write on its way to the leader of `term`.
+    /// Queues a write for the leader of `term`.
     pub(crate) fn send(
         &self,
         (id, member): (NodeId, &Member),
         term: u64,
         proposal: &Proposal,
-    ) -> Result<Ticket, NotSent> {
-        let member = self.peers.locate(id, member);
-        let mut known = self.link.lock();
-        let fits = |link: &Link| link.leader == id && link.member == member && !link.waiting.ended();
-        if let Some(link) = known.as_ref().filter(|link| fits(link)) {
+    ) -> Result<ForwardHandle, EnqueueError> {
+        let member = self.peers.resolve(id, member);
+        let mut current = self.link.lock();
+        let is_usable = |link: &LeaderStream| link.leader == id && link.member == member && !link.in_flight.is_closed();
+        if let Some(link) = current.as_ref().filter(|link| is_usable(link)) {
             return link.send(term, proposal);
         }
         let link = self
-            .open(id, member)
-            .map_err(|error| NotSent::Refused(error.to_string()))?;
-        // The one before, if any, sends what waits in it, hears its verdicts and ends.
-        known.insert(link).send(term, proposal)
+            .open_stream(id, member)
+            .map_err(|error| EnqueueError::Rejected(error.to_string()))?;
+        // The previous stream, if any, sends its queued writes, receives their results and then ends.
+        current.insert(link).send(term, proposal)
     }
 
-    fn open(&self, leader: NodeId, member: Member) -> Result<Link, ConsensusError> {
-        let client = self.peers.client(leader, &member, Lane::Control)?;
-        let (queue, writes) = mpsc::channel(QUEUE);
-        let waiting = Waiting::new();
-        let requests = requests(self.group, writes, Arc::clone(&waiting));
-        let task = run(client, requests, Arc::clone(&waiting), self.stop.clone());
-        let name = format!("writes of {} to {}", group_name(self.group), member.name);
+    fn open_stream(&self, leader: NodeId, member: Member) -> Result<LeaderStream, ConsensusError> {
+        let client = self.peers.client(leader, &member, TrafficClass::Control)?;
+        let (queue, writes) = mpsc::channel(QUEUE_CAPACITY);
+        let in_flight = InFlightWrites::new();
+        let requests = requests(self.group, writes, Arc::clone(&in_flight));
+        let task = run(client, requests, Arc::clone(&in_flight), self.stop.clone());
+        let name = format!("forward {} writes to {}", group_name(self.group), member.name);
         self.supervisor.spawn(TaskKind::Consensus, name, task);
-        Ok(Link {
+        Ok(LeaderStream {
             leader,
             member,
             queue,
-            waiting,
+            in_flight,
         })
     }
 }
 
-/// Writes as messages: whatever waits when the connection has room goes into the next one.
+/// Batches writes into messages. Each message takes the writes that are queued when the connection is ready to send.
 fn requests(
     group: GroupId,
     writes: mpsc::Receiver<pb::Forwarded>,
-    waiting: Arc<Waiting>,
+    in_flight: Arc<InFlightWrites>,
 ) -> impl Stream<Item = pb::ForwardRequest> + Send + 'static {
     let size = |write: &pb::Forwarded| write.proposal.as_ref().map_or(0, |proposal| proposal.command.len());
-    futures::stream::unfold((writes, waiting), move |(mut queue, waiting)| async move {
+    futures::stream::unfold((writes, in_flight), move |(mut queue, in_flight)| async move {
         let first = queue.recv().await?;
         let mut bytes = size(&first);
         let mut writes = vec![first];
-        while writes.len() < MAX_WRITES && bytes < MAX_BYTES {
+        while writes.len() < MAX_BATCH_WRITES && bytes < MAX_BATCH_BYTES {
             let Ok(next) = queue.try_recv() else { break };
             bytes += size(&next);
             writes.push(next);
         }
-        waiting.sent(&writes);
-        Some((pb::ForwardRequest { group: group.0, writes }, (queue, waiting)))
+        in_flight.mark_sent(&writes);
+        Some((pb::ForwardRequest { group: group.0, writes }, (queue, in_flight)))
     })
 }
 
 async fn run(
     client: Client,
     requests: impl Stream<Item = pb::ForwardRequest> + Send + 'static,
-    waiting: Arc<Waiting>,
+    in_flight: Arc<InFlightWrites>,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
     let reason = tokio::select! {
         biased;
         () = stop.cancelled() => "this server is stopping".to_owned(),
-        reason = converse(client, requests, &waiting) => reason,
+        reason = receive_responses(client, requests, &in_flight) => reason,
     };
-    tracing::debug!(reason, "a way of writes to a leader ended");
-    waiting.end(&reason);
+    tracing::debug!(reason, "forwarding stream to the leader ended");
+    in_flight.fail_all(&reason);
     Ok(())
 }
 
-/// Until the stream ends; answers why it did.
-async fn converse(
+/// Processes responses until the stream ends. Returns the reason why it ended.
+async fn receive_responses(
     mut client: Client,
     requests: impl Stream<Item = pb::ForwardRequest> + Send + 'static,
-    waiting: &Waiting,
+    in_flight: &InFlightWrites,
 ) -> String {
     let mut replies = match client.forward(requests).await {
         Ok(replies) => replies.into_inner(),
@@ -281,7 +288,7 @@ async fn converse(
     };
     loop {
         match replies.message().await {
-            Ok(Some(reply)) => waiting.judge(reply.verdicts),
+            Ok(Some(reply)) => in_flight.handle_failures(reply.verdicts),
             Ok(None) => return "the leader has ended the stream".to_owned(),
             Err(status) => return status.to_string(),
         }
@@ -303,64 +310,64 @@ mod tests {
         }
     }
 
-    fn link(queue: usize) -> (Link, impl Stream<Item = pb::ForwardRequest>) {
+    fn link(queue: usize) -> (LeaderStream, impl Stream<Item = pb::ForwardRequest>) {
         let (sender, writes) = mpsc::channel(queue);
-        let waiting = Waiting::new();
-        let requests = requests(GroupId::TENANTS, writes, Arc::clone(&waiting));
-        let link = Link {
+        let in_flight = InFlightWrites::new();
+        let requests = requests(GroupId::TENANTS, writes, Arc::clone(&in_flight));
+        let link = LeaderStream {
             leader: 2,
             member: Member::default(),
             queue: sender,
-            waiting,
+            in_flight,
         };
         (link, requests)
     }
 
     #[tokio::test]
-    async fn writes_that_wait_travel_together_within_bounds() {
-        let (link, requests) = link(2 * MAX_WRITES);
+    async fn queued_writes_are_batched_within_limits() {
+        let (link, requests) = link(2 * MAX_BATCH_WRITES);
         let mut requests = std::pin::pin!(requests);
-        let _small: Vec<_> = (0..MAX_WRITES as u64 + 1)
+        let _small: Vec<_> = (0..MAX_BATCH_WRITES as u64 + 1)
             .map(|n| link.send(3, &proposal(n, 10)).unwrap())
             .collect();
-        for wanted in [MAX_WRITES, 1] {
-            assert_eq!(requests.next().await.unwrap().writes.len(), wanted);
+        for expected in [MAX_BATCH_WRITES, 1] {
+            assert_eq!(requests.next().await.unwrap().writes.len(), expected);
         }
         let _large: Vec<_> = (0..3)
-            .map(|n| link.send(3, &proposal(1000 + n, MAX_BYTES / 2 + 1)).unwrap())
+            .map(|n| link.send(3, &proposal(1000 + n, MAX_BATCH_BYTES / 2 + 1)).unwrap())
             .collect();
-        for wanted in [2, 1] {
-            assert_eq!(requests.next().await.unwrap().writes.len(), wanted);
+        for expected in [2, 1] {
+            assert_eq!(requests.next().await.unwrap().writes.len(), expected);
         }
         assert!(requests.next().now_or_never().is_none(), "nothing waits any more");
     }
 
     #[tokio::test]
-    async fn an_ended_link_has_lost_only_what_may_have_left() {
+    async fn only_sent_writes_have_an_unknown_outcome_when_the_stream_ends() {
         let (link, requests) = link(8);
         let mut requests = std::pin::pin!(requests);
-        let mut left = link.send(3, &proposal(1, 1)).unwrap();
+        let mut sent = link.send(3, &proposal(1, 1)).unwrap();
         requests.next().await.unwrap();
-        let mut kept = link.send(3, &proposal(2, 1)).unwrap();
-        link.waiting.end("broken");
-        assert_eq!(left.verdict().await, Verdict::Lost("broken".into()));
-        assert_eq!(kept.verdict().await, Verdict::Refused("broken".into()));
-        assert!(link.waiting.ended());
-        assert!(matches!(link.send(3, &proposal(3, 1)), Err(NotSent::Refused(_))));
+        let mut unsent = link.send(3, &proposal(2, 1)).unwrap();
+        link.in_flight.fail_all("broken");
+        assert_eq!(sent.failure().await, ForwardFailure::OutcomeUnknown("broken".into()));
+        assert_eq!(unsent.failure().await, ForwardFailure::Rejected("broken".into()));
+        assert!(link.in_flight.is_closed());
+        assert!(matches!(link.send(3, &proposal(3, 1)), Err(EnqueueError::Rejected(_))));
     }
 
     #[tokio::test]
-    async fn verdicts_find_their_writes_and_waiters_that_left_leave_nothing() {
+    async fn failures_reach_their_writes_and_dropped_handles_are_unregistered() {
         let (link, _requests) = link(2);
         let mut refused = link.send(3, &proposal(1, 1)).unwrap();
         drop(link.send(3, &proposal(2, 1)).unwrap());
-        assert!(matches!(link.send(3, &proposal(3, 1)), Err(NotSent::Full)));
-        assert_eq!(link.waiting.0.lock().as_ref().unwrap().len(), 1);
-        link.waiting.judge(vec![refusal(3, 1), refusal(3, 2)]);
-        assert_eq!(refused.verdict().await, Verdict::Refused("no".into()));
+        assert!(matches!(link.send(3, &proposal(3, 1)), Err(EnqueueError::QueueFull)));
+        assert_eq!(link.in_flight.0.lock().as_ref().unwrap().len(), 1);
+        link.in_flight.handle_failures(vec![rejection(3, 1), rejection(3, 2)]);
+        assert_eq!(refused.failure().await, ForwardFailure::Rejected("no".into()));
     }
 
-    fn refusal(term: u64, sequence: u64) -> pb::Verdict {
+    fn rejection(term: u64, sequence: u64) -> pb::Verdict {
         let refused = Refused {
             reason: "no".into(),
             resigned: false,
@@ -373,14 +380,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_late_refusal_is_not_that_of_the_next_try() {
+    async fn late_rejection_is_not_applied_to_a_retry() {
         let (link, _requests) = link(2);
         drop(link.send(3, &proposal(1, 1)).unwrap());
-        let mut again = link.send(5, &proposal(1, 1)).unwrap();
-        link.waiting.judge(vec![refusal(3, 1)]);
-        assert_eq!(again.verdict().now_or_never(), None);
-        // As an older server says it.
-        link.waiting.judge(vec![refusal(0, 1)]);
-        assert_eq!(again.verdict().await, Verdict::Refused("no".into()));
+        let mut retry = link.send(5, &proposal(1, 1)).unwrap();
+        link.in_flight.handle_failures(vec![rejection(3, 1)]);
+        assert_eq!(retry.failure().now_or_never(), None);
+        // An older server does not send the term.
+        link.in_flight.handle_failures(vec![rejection(0, 1)]);
+        assert_eq!(retry.failure().await, ForwardFailure::Rejected("no".into()));
     }
 }

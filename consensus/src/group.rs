@@ -1,21 +1,21 @@
-//! One Raft group on this server: what its parts share, who leads it, and how far it is.
+//! One Raft group on this server: its shared state, leadership and status.
 
-use crate::arrival::Arrivals;
-use crate::backing::Backing;
+use crate::arrival::SnapshotReceiver;
+use crate::backing::PreVoteTracker;
 use crate::codec::{self, pb};
 use crate::config::Settings;
-use crate::fair::Turns;
+use crate::fair::FlowController;
 use crate::forward::Forwarder;
-use crate::high_water::HighWater;
-use crate::log_ends::LogEnds;
-use crate::meters::ReadCounts;
+use crate::high_water::LogWatermark;
+use crate::log_ends::ProgressHints;
+use crate::meters::ReadMetrics;
 use crate::peers::Peers;
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::read_index::ReadWaiter;
-use crate::rounds::Question;
-use crate::state_machine::{Roll, StateMachine};
+use crate::rounds::ConfirmationRequest;
+use crate::state_machine::{AppliedMembership, StateMachine};
 use crate::types::{GroupId, Member, NodeId, StoredMembership, TypeConfig, Vote};
-use crate::witness::Witness;
+use crate::witness::PeerProgress;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::machine::Machine;
 use hanse_state::{KeySpace, Role, StoreStatus};
@@ -29,60 +29,60 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Raft of one group.
+/// The openraft instance of one group.
 pub type GroupRaft = Raft<TypeConfig, StateMachine>;
 
-/// Who leads a group, as this server knows it.
+/// This server's view of a group's leadership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The leader, if one is known.
     pub leader: Option<NodeId>,
-    /// How to reach it.
+    /// Name and address of the leader.
     pub member: Option<Arc<Member>>,
-    /// Another server that has this one's vote, and is not known to have won yet.
+    /// Another server that this one has voted for, and that is not yet known to have won.
     pub candidate: Option<(NodeId, Arc<Member>)>,
-    /// The term it leads, or the newest term seen.
+    /// The leader's term, or the latest term seen.
     pub term: u64,
-    /// Whether it is this server.
-    pub here: bool,
+    /// True if this server is the leader.
+    pub is_local: bool,
 }
 
-/// One group on this server.
+/// A Raft group on this server.
 pub struct Group {
-    /// Which.
+    /// ID of the group.
     pub id: GroupId,
-    /// This server.
+    /// This server's member ID.
     pub me: NodeId,
-    /// Its consensus.
+    /// The Raft instance.
     pub raft: GroupRaft,
-    /// Its state.
+    /// The replicated state.
     pub machine: Arc<Machine>,
-    /// Writes of this server that wait.
-    pub pending: Arc<Pending>,
-    /// Whose write is next.
-    pub turns: Turns<KeySpace>,
-    /// Where snapshots arrive.
-    pub arrivals: Arrivals,
-    /// Ways to the others.
+    /// Writes from this server that await their outcome.
+    pub pending: Arc<PendingWrites>,
+    /// Flow control for writes.
+    pub flow_control: FlowController<KeySpace>,
+    /// Receiver for snapshots.
+    pub snapshot_receiver: SnapshotReceiver,
+    /// Connections to the other servers.
     pub peers: Peers,
-    /// The way of writes to the leader.
+    /// Forwards writes to the leader.
     pub(crate) forwarder: Forwarder,
-    /// Who the members are, by what is applied here.
-    pub roll: watch::Receiver<Arc<Roll>>,
+    /// The membership as applied on this server.
+    pub applied_membership: watch::Receiver<Arc<AppliedMembership>>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) reads: mpsc::Sender<ReadWaiter>,
-    pub(crate) rounds: mpsc::Sender<Question>,
-    pub(crate) read_counts: ReadCounts,
-    /// How far this server's log is on disk.
-    pub(crate) on_disk: Arc<HighWater>,
-    /// Where the logs of those ended who elected this server.
-    pub(crate) log_ends: Arc<LogEnds>,
-    /// How far others' logs are on disk.
-    pub(crate) witness: Witness,
-    /// When the leader was last heard of, on the clock's `mono`, in milliseconds.
-    pub(crate) contact: AtomicU64,
-    /// When another server was last granted a pre-vote.
-    pub(crate) backing: Backing,
+    pub(crate) confirmations: mpsc::Sender<ConfirmationRequest>,
+    pub(crate) read_metrics: ReadMetrics,
+    /// Durable position of this server's log.
+    pub(crate) watermark: Arc<LogWatermark>,
+    /// Log positions that voters reported when they elected this server.
+    pub(crate) progress_hints: Arc<ProgressHints>,
+    /// Durable log positions that leaders have reported to this server.
+    pub(crate) peer_progress: PeerProgress,
+    /// Monotonic time of the last contact with the leader, in milliseconds.
+    pub(crate) last_contact_millis: AtomicU64,
+    /// The last pre-vote granted to another server.
+    pub(crate) pre_votes: PreVoteTracker,
 }
 
 impl fmt::Debug for Group {
@@ -96,124 +96,131 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl Group {
-    /// What the etcd API calls the cluster's id: constant over members and time.
+    /// Returns the cluster ID for the etcd API. It is the same on all members and never changes.
     pub fn cluster_id(&self) -> u64 {
         u64::from(self.id.0) + 1
     }
 
-    /// The clock of this server.
+    /// Returns this server's clock.
     pub fn clock(&self) -> &SharedClock {
         self.peers.clock()
     }
 
-    /// Its timing.
+    /// Returns this server's consensus settings.
     pub fn settings(&self) -> &Settings {
         self.peers.settings()
     }
 
-    /// The leader was heard of now.
-    pub fn note_contact(&self) {
-        self.contact.store(millis(self.clock().mono()), Ordering::Relaxed);
+    /// Records a contact with the leader.
+    pub fn record_contact(&self) {
+        self.last_contact_millis
+            .store(millis(self.clock().mono()), Ordering::Relaxed);
     }
 
-    /// For how long this server has heard of no leader, or as the leader of no majority.
-    pub fn silence(&self) -> Duration {
-        if !self.leadership.borrow().here {
+    /// Returns the time since the last contact with a leader. On the leader, returns the time since a quorum last
+    /// responded.
+    pub fn time_since_contact(&self) -> Duration {
+        if !self.leadership.borrow().is_local {
             let now = millis(self.clock().mono());
-            return Duration::from_millis(now.saturating_sub(self.contact.load(Ordering::Relaxed)));
+            return Duration::from_millis(now.saturating_sub(self.last_contact_millis.load(Ordering::Relaxed)));
         }
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        // Raft notes a quorum of one only when it writes.
-        let alone = seen.membership_config.voter_ids().all(|id| id == self.me);
-        let acked = seen.last_quorum_acked.filter(|_| !alone);
+        let observed = metrics.borrow_watched();
+        // With a single voter, openraft updates this time only on writes.
+        let alone = observed.membership_config.voter_ids().all(|id| id == self.me);
+        let acked = observed.last_quorum_acked.filter(|_| !alone);
         acked.map_or(Duration::ZERO, |at| at.elapsed())
     }
 
-    /// Whether there is a leader that this server hears of, or is.
+    /// Returns true if a leader is known and has been in contact recently. The leader may be this server.
     pub fn has_leader(&self) -> bool {
-        let known = Some(self.leadership.borrow()).is_some_and(|now| now.here || now.leader.is_some());
-        known && self.silence() <= self.settings().election_max * 2
+        let known = Some(self.leadership.borrow()).is_some_and(|now| now.is_local || now.leader.is_some());
+        known && self.time_since_contact() <= self.settings().election_max * 2
     }
 
-    /// Follows who leads, until Raft stops. An error means that Raft failed and this server must stop.
-    pub async fn follow_leadership(&self) -> Result<(), hanse_runtime::BoxError> {
-        // These change with vote, role and members only. The whole metrics change with every entry, and who follows them wakes as often.
+    /// Publishes leadership changes until Raft stops.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if Raft has failed. The server must then shut down.
+    pub async fn track_leadership(&self) -> Result<(), hanse_runtime::BoxError> {
+        // Server metrics change only with the vote, role and membership. The full metrics would wake this task for
+        // every entry.
         let mut changes = self.raft.server_metrics();
         loop {
             changes.borrow_and_update();
-            let look = |state: &RaftState<TypeConfig>| {
+            let read_state = |state: &RaftState<TypeConfig>| {
                 let members = Arc::clone(state.membership_state.effective());
                 (*state.vote_ref(), state.server_state, members)
             };
-            let (vote, role, members) = match self.raft.with_raft_state(look).await {
-                Ok(seen) => seen,
-                Err(fatal) => return self.why_stopped(fatal),
+            let (vote, role, members) = match self.raft.with_raft_state(read_state).await {
+                Ok(observed) => observed,
+                Err(fatal) => return self.stop_result(fatal),
             };
-            if self.id == GroupId::COUNCIL {
-                self.peers.learn(members.nodes());
+            if self.id == GroupId::MANAGEMENT {
+                self.peers.update_members(members.nodes());
             }
-            self.note_leadership(vote, role, &members);
+            self.update_leadership(vote, role, &members);
             if changes.changed().await.is_err() {
                 let state = self.raft.metrics().borrow_watched().running_state.clone();
-                return state.or_else(|fatal| self.why_stopped(fatal));
+                return state.or_else(|fatal| self.stop_result(fatal));
             }
         }
     }
 
-    fn why_stopped(&self, fatal: Fatal<TypeConfig>) -> Result<(), hanse_runtime::BoxError> {
+    fn stop_result(&self, fatal: Fatal<TypeConfig>) -> Result<(), hanse_runtime::BoxError> {
         match fatal {
             Fatal::Stopped => Ok(()),
             fatal => Err(format!("Raft group {} failed: {fatal}", self.id).into()),
         }
     }
 
-    fn note_leadership(&self, vote: Vote, role: ServerState, members: &StoredMembership) {
+    fn update_leadership(&self, vote: Vote, role: ServerState, members: &StoredMembership) {
         let leader = vote.committed.then_some(vote.leader_id.voted_for);
-        let here = leader == Some(self.me) && role == ServerState::Leader;
-        // A vote that names this server is not yet leadership here.
-        let leader = leader.filter(|id| *id != self.me || here);
+        let is_local = leader == Some(self.me) && role == ServerState::Leader;
+        // A committed vote for this server is not enough. It must also be in the leader state.
+        let leader = leader.filter(|id| *id != self.me || is_local);
         let member = |id| Some(Arc::new(members.get_node(&id)?.member.clone()));
         let candidate = Some(vote.leader_id.voted_for).filter(|id| !vote.committed && *id != self.me);
-        let now = Leadership {
+        let latest = Leadership {
             leader,
             member: leader.and_then(member),
             candidate: candidate.and_then(|id| Some((id, member(id)?))),
             term: vote.leader_id.term,
-            here,
+            is_local,
         };
-        self.leadership.send_if_modified(|known| {
-            let changed = *known != now;
+        self.leadership.send_if_modified(|published| {
+            let changed = *published != latest;
             if changed {
-                tracing::info!(group = %self.id, term = now.term, leader = ?now.leader, here, "leadership changed");
-                *known = now;
+                tracing::info!(group = %self.id, term = latest.term, leader = ?latest.leader, is_local, "leadership changed");
+                *published = latest;
             }
             changed
         });
     }
 
-    /// How this member is doing.
+    /// Returns this member's status.
     pub fn status(&self, db_size: u64) -> StoreStatus {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
+        let observed = metrics.borrow_watched();
         StoreStatus {
             cluster_id: self.cluster_id(),
             member_id: self.me,
-            role: role(seen.state),
-            term: seen.current_term,
+            role: role(observed.state),
+            term: observed.current_term,
             leader: self.leadership.borrow().leader,
-            last_index: seen.last_log_index.unwrap_or(0),
-            applied_index: seen.last_applied.as_ref().map_or(0, |id| id.index),
+            last_index: observed.last_log_index.unwrap_or(0),
+            applied_index: observed.last_applied.as_ref().map_or(0, |id| id.index),
             revision: self.machine.revision(),
             db_size,
         }
     }
 
-    /// The same as a message, with what only a leader knows.
+    /// Returns this member's status as a message for peers. A leader includes its followers' progress.
     pub fn status_message(&self) -> pb::GroupStatus {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        let matched: BTreeMap<u64, u64> = seen
+        let observed = metrics.borrow_watched();
+        let matched: BTreeMap<u64, u64> = observed
             .replication
             .iter()
             .flatten()
@@ -222,17 +229,17 @@ impl Group {
         let leader = self.leadership.borrow().leader;
         pb::GroupStatus {
             group: self.id.0,
-            role: role_name(role(seen.state)).to_owned(),
-            term: seen.current_term,
+            role: role_name(role(observed.state)).to_owned(),
+            term: observed.current_term,
             leader: leader.unwrap_or(0),
             has_leader: leader.is_some(),
-            applied_index: seen.last_applied.as_ref().map_or(0, |id| id.index),
+            applied_index: observed.last_applied.as_ref().map_or(0, |id| id.index),
             revision: self.machine.revision(),
-            last_index: seen.last_log_index.unwrap_or(0),
-            initialized: seen.last_log_index.is_some() || seen.last_applied.is_some(),
-            stored: self.witness.tell(seen.current_term, &matched),
+            last_index: observed.last_log_index.unwrap_or(0),
+            initialized: observed.last_log_index.is_some() || observed.last_applied.is_some(),
+            stored: self.peer_progress.report(observed.current_term, &matched),
             matched: matched.into_iter().collect(),
-            membership: Some(codec::membership_to_pb(seen.membership_config.membership())),
+            membership: Some(codec::membership_to_pb(observed.membership_config.membership())),
         }
     }
 }
@@ -246,7 +253,7 @@ fn role(state: ServerState) -> Role {
     }
 }
 
-/// A role as people read it.
+/// Returns the display name of a role.
 pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Leader => "Leader",

@@ -1,15 +1,19 @@
-//! A mark beside the engine that says: the log reached at least to here, and this server had voted in this term.
+//! The log watermark: a record, outside the engine, of the index that the log has reached and the term of the last
+//! vote.
 //!
-//! The engine's write-ahead log recovers a prefix after a crash. A torn tail was never acknowledged, but damage in the
-//! middle would silently drop everything after it, and Raft would count entries as stored that are gone, or vote twice in one
-//! term. A log that ends before the mark has lost entries, and the server refuses to start.
+//! After a crash the engine recovers a prefix of its write-ahead log. A torn tail was never acknowledged, but
+//! corruption in the middle silently drops everything after it. Raft would then count lost entries as stored, or vote
+//! twice in one term. If the log ends before the watermark, it has lost entries and the server refuses to start.
 //!
-//! Two files say it. One is synced: soon after many entries have come since the last time, every few seconds while some have, and at the
-//! end of the server. Never by the log writer: a file that is made, synced and renamed takes longer than the log's own sync, and every write
-//! would wait. The other has the entries of each sync and each vote at once, and is synced a moment later ([`crate::log_note`]). The higher one
-//! counts.
+//! The watermark is stored in two files, and the higher value counts:
+//!
+//! - The checkpoint file (`.mark`) is replaced atomically: soon after many new entries, every few seconds after a few,
+//!   and at shutdown. The log writer never does this, because creating, syncing and renaming a file is slower than the
+//!   log's own sync and would delay every write.
+//! - The live file (`.note`) is overwritten after every log sync and vote, and synced shortly afterwards
+//!   ([`crate::log_note`]).
 
-use crate::log_note::Note;
+use crate::log_note::LiveFile;
 use hanse_state::engine::small_file;
 use parking_lot::Mutex;
 use std::fs::File;
@@ -20,150 +24,167 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use hanse_state::engine::small_file::sync_dir;
 
-/// Entries since the last mark after which the next one is due.
-pub const STRIDE: u64 = 4096;
+/// Number of new entries after which a checkpoint is due.
+pub const CHECKPOINT_ENTRIES: u64 = 4096;
 
-/// First line of the file.
+/// First line of the checkpoint file.
 const HEADER: &str = "hanse log mark 1";
-/// What the third line begins with.
-const TERM: &str = "term ";
+/// Prefix of the third line.
+const TERM_PREFIX: &str = "term ";
 
-/// What must be there.
+/// Log position and vote term that are known to be durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
-    /// One more than the last entry; 0: nothing is known.
-    pub next: u64,
-    /// Of the newest vote.
+pub struct DurablePosition {
+    /// Index of the last entry plus one, or 0 if unknown.
+    pub next_index: u64,
+    /// Term of the latest vote.
     pub term: u64,
 }
 
-/// The mark of one group.
+/// The log watermark of one group.
 #[derive(Debug)]
-pub struct HighWater {
+pub struct LogWatermark {
     path: Option<PathBuf>,
-    /// Entries known to be on disk: last index + 1.
-    next: AtomicU64,
-    /// Term of the newest vote on disk.
+    /// Index of the last durable entry, plus one.
+    next_index: AtomicU64,
+    /// Term of the latest durable vote.
     term: AtomicU64,
-    /// What the file says. Held while it is written, which nobody who has no need to waits for.
-    written: Mutex<Mark>,
-    /// `next` in the file.
-    reached: AtomicU64,
-    /// What is known, at once. Held for a write without a sync.
-    note: Mutex<Option<Note>>,
+    /// Content of the checkpoint file. The lock is held while the file is written, so the write path must not take it.
+    checkpointed: Mutex<DurablePosition>,
+    /// Copy of the checkpoint's `next_index` that can be read without the lock.
+    checkpointed_next_index: AtomicU64,
+    /// The live file. The lock is held for a write, but normally not for a sync.
+    live_file: Mutex<Option<LiveFile>>,
 }
 
-impl HighWater {
-    /// Reads the mark at `path`; a missing file is a mark of zero. Without a path nothing is kept (tests).
+impl LogWatermark {
+    /// Opens the watermark at `path`. A missing file means zero. Without a path nothing is stored, which is useful in
+    /// tests.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a file cannot be opened or the checkpoint file is corrupt.
     pub fn open(path: Option<PathBuf>) -> io::Result<Self> {
-        let written = path.as_deref().map(read).transpose()?.unwrap_or_default();
-        let note = path.as_deref().map(|path| Note::open(&path.with_extension("note")));
-        let (note, noted) = note.transpose()?.unzip();
-        let noted = noted.unwrap_or_default();
+        let checkpointed = path.as_deref().map(read_checkpoint).transpose()?.unwrap_or_default();
+        let live_file = path.as_deref().map(|path| LiveFile::open(&path.with_extension("note")));
+        let (live_file, live) = live_file.transpose()?.unzip();
+        let live = live.unwrap_or_default();
         Ok(Self {
             path,
-            next: AtomicU64::new(written.next.max(noted.next)),
-            term: AtomicU64::new(written.term.max(noted.term)),
-            written: Mutex::new(written),
-            reached: AtomicU64::new(written.next),
-            note: Mutex::new(note),
+            next_index: AtomicU64::new(checkpointed.next_index.max(live.next_index)),
+            term: AtomicU64::new(checkpointed.term.max(live.term)),
+            checkpointed: Mutex::new(checkpointed),
+            checkpointed_next_index: AtomicU64::new(checkpointed.next_index),
+            live_file: Mutex::new(live_file),
         })
     }
 
-    /// What must be there.
-    pub fn mark(&self) -> Mark {
-        Mark {
-            next: self.next.load(Ordering::SeqCst),
+    /// Returns the current watermark.
+    pub fn position(&self) -> DurablePosition {
+        DurablePosition {
+            next_index: self.next_index.load(Ordering::SeqCst),
             term: self.term.load(Ordering::SeqCst),
         }
     }
 
-    /// Entry `last` is on disk. Written with the next note, and synced with the next mark.
+    /// Records in memory that entry `last` is durable. The files are updated later.
     pub fn advance(&self, last: u64) {
-        self.next.store(last + 1, Ordering::SeqCst);
+        self.next_index.store(last + 1, Ordering::SeqCst);
     }
 
-    /// Notes what is known to be on disk. Does not wait for the disk.
-    pub fn note(&self) {
-        // Read under the lock: who writes last has seen all that others knew.
-        if let Some(note) = self.note.lock().as_mut()
-            && let Err(error) = note.write(self.mark())
-            && !std::mem::replace(&mut note.failed, true)
+    /// Writes the current watermark to the live file, without syncing it.
+    pub fn update_live_file(&self) {
+        // Read the watermark under the lock, so that the last writer stores the latest value.
+        if let Some(live_file) = self.live_file.lock().as_mut()
+            && let Err(error) = live_file.write(self.position())
+            && !std::mem::replace(&mut live_file.failed, true)
         {
-            tracing::warn!(%error, "how far the log is cannot be noted at once, only every few seconds");
+            tracing::warn!(%error, "cannot update the live log watermark; falling back to a checkpoint every few seconds");
         }
     }
 
-    /// The note, if it changed since the last call. The caller syncs it, outside of the lock that the log writer takes.
-    pub(crate) fn take_unsynced_note(&self) -> Option<Arc<File>> {
-        self.note.lock().as_mut()?.take_unsynced()
+    /// Returns the live file if it has changed since the last call. The caller syncs it without holding the log
+    /// writer's lock.
+    pub(crate) fn take_unsynced_file(&self) -> Option<Arc<File>> {
+        self.live_file.lock().as_mut()?.take_unsynced()
     }
 
-    /// Whether so many entries came since the last mark that there should be another.
-    pub fn is_due(&self) -> bool {
-        let reached = self.reached.load(Ordering::SeqCst);
-        self.next.load(Ordering::SeqCst) >= reached.saturating_add(STRIDE)
+    /// Returns true if enough entries have been appended to warrant a new checkpoint.
+    pub fn is_checkpoint_due(&self) -> bool {
+        let checkpointed_next_index = self.checkpointed_next_index.load(Ordering::SeqCst);
+        self.next_index.load(Ordering::SeqCst) >= checkpointed_next_index.saturating_add(CHECKPOINT_ENTRIES)
     }
 
-    /// A vote in this term is on disk. Noted, and synced with the next mark.
-    pub fn voted(&self, term: u64) {
+    /// Records that a vote in `term` is durable, and updates the live file.
+    pub fn record_vote(&self, term: u64) {
         self.term.fetch_max(term, Ordering::SeqCst);
-        self.note();
+        self.update_live_file();
     }
 
-    /// Writes what is known to be on disk, if the file does not say it yet.
-    pub fn settle(&self) -> io::Result<()> {
-        let mut written = self.written.lock();
-        let now = Mark {
-            next: self.next.load(Ordering::SeqCst).max(written.next),
+    /// Writes the current watermark to the checkpoint file, if it has changed.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file cannot be written.
+    pub fn checkpoint(&self) -> io::Result<()> {
+        let mut checkpointed = self.checkpointed.lock();
+        let position = DurablePosition {
+            next_index: self.next_index.load(Ordering::SeqCst).max(checkpointed.next_index),
             term: self.term.load(Ordering::SeqCst),
         };
-        self.write(&mut written, now)
+        self.write_checkpoint(&mut checkpointed, position)
     }
 
-    /// The log is about to be cut so that it ends before `end`. Nothing may be on its way to the disk.
+    /// Lowers the watermark before the log is truncated at `end` (exclusive). No appends may be in flight.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a file cannot be written.
     pub fn lower(&self, end: u64) -> io::Result<()> {
-        let mut written = self.written.lock();
-        if self.next.fetch_min(end, Ordering::SeqCst) > end
-            && let Some(note) = self.note.lock().as_mut()
+        let mut checkpointed = self.checkpointed.lock();
+        if self.next_index.fetch_min(end, Ordering::SeqCst) > end
+            && let Some(live_file) = self.live_file.lock().as_mut()
         {
-            note.write(self.mark())?;
-            note.sync()?;
+            live_file.write(self.position())?;
+            live_file.sync()?;
         }
-        let now = Mark {
-            next: written.next.min(end),
-            ..*written
+        let position = DurablePosition {
+            next_index: checkpointed.next_index.min(end),
+            ..*checkpointed
         };
-        self.write(&mut written, now)
+        self.write_checkpoint(&mut checkpointed, position)
     }
 
-    fn write(&self, written: &mut Mark, now: Mark) -> io::Result<()> {
-        let Mark { next, term } = now;
-        if *written == now {
+    fn write_checkpoint(&self, checkpointed: &mut DurablePosition, position: DurablePosition) -> io::Result<()> {
+        let DurablePosition { next_index, term } = position;
+        if *checkpointed == position {
             return Ok(());
         }
         if let Some(path) = &self.path {
-            small_file::write(path, &format!("{HEADER}\n{next}\n{TERM}{term}\n"))?;
+            small_file::write(path, &format!("{HEADER}\n{next_index}\n{TERM_PREFIX}{term}\n"))?;
         }
-        *written = now;
-        self.reached.store(next, Ordering::SeqCst);
+        *checkpointed = position;
+        self.checkpointed_next_index.store(next_index, Ordering::SeqCst);
         Ok(())
     }
 }
 
-fn read(path: &Path) -> io::Result<Mark> {
+fn read_checkpoint(path: &Path) -> io::Result<DurablePosition> {
     let Some(text) = small_file::read(path)? else {
-        return Ok(Mark::default());
+        return Ok(DurablePosition::default());
     };
     let mut lines = text.lines();
-    let next = (lines.next() == Some(HEADER))
+    let next_index = (lines.next() == Some(HEADER))
         .then(|| lines.next().and_then(|line| line.parse().ok()))
         .flatten();
-    let next = next.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not a log mark, or a damaged one"))?;
-    // Earlier versions wrote none.
-    let term = lines.next().and_then(|line| line.strip_prefix(TERM)?.parse().ok());
-    Ok(Mark {
-        next,
+    let next_index =
+        next_index.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "invalid or damaged log watermark"))?;
+    // Earlier versions did not write a term.
+    let term = lines
+        .next()
+        .and_then(|line| line.strip_prefix(TERM_PREFIX)?.parse().ok());
+    Ok(DurablePosition {
+        next_index,
         term: term.unwrap_or(0),
     })
 }
@@ -174,89 +195,114 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_mark_survives_and_goes_down_before_a_cut() {
+    fn watermark_persists_and_is_lowered_before_truncation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("group-0.mark");
-        // What is there whatever the system still had in memory.
-        let synced = || read(&path).unwrap();
-        let next = || synced().next;
-        let mark = HighWater::open(Some(path.clone())).unwrap();
-        assert_eq!(mark.mark(), Mark::default());
+        // Reads only the checkpoint file, which survives a power loss.
+        let synced = || read_checkpoint(&path).unwrap();
+        let next_index = || synced().next_index;
+        let watermark = LogWatermark::open(Some(path.clone())).unwrap();
+        assert_eq!(watermark.position(), DurablePosition::default());
         let advance = |last: u64| {
-            mark.advance(last);
-            if mark.is_due() {
-                mark.settle().unwrap();
+            watermark.advance(last);
+            if watermark.is_checkpoint_due() {
+                watermark.checkpoint().unwrap();
             }
         };
-        advance(STRIDE - 2);
-        assert_eq!(next(), 0, "a stride is not full");
-        mark.advance(STRIDE - 1);
-        assert_eq!(next(), 0, "the log writer does not sync it");
-        advance(STRIDE - 1);
-        assert_eq!(next(), STRIDE);
-        mark.lower(STRIDE + 5).unwrap();
-        assert_eq!(next(), STRIDE, "a cut above the mark leaves it");
-        mark.lower(7).unwrap();
-        assert_eq!(next(), 7);
-        advance(7 + STRIDE);
-        assert_eq!(next(), 8 + STRIDE);
-        advance(20 + STRIDE);
-        mark.voted(9);
-        mark.voted(8);
-        assert_eq!(next(), 8 + STRIDE, "a stride is not full");
-        mark.settle().unwrap();
-        let settled = Mark {
-            next: 21 + STRIDE,
+        advance(CHECKPOINT_ENTRIES - 2);
+        assert_eq!(next_index(), 0, "no checkpoint is due yet");
+        watermark.advance(CHECKPOINT_ENTRIES - 1);
+        assert_eq!(next_index(), 0, "the log writer does not sync it");
+        advance(CHECKPOINT_ENTRIES - 1);
+        assert_eq!(next_index(), CHECKPOINT_ENTRIES);
+        watermark.lower(CHECKPOINT_ENTRIES + 5).unwrap();
+        assert_eq!(next_index(), CHECKPOINT_ENTRIES, "a cut above the mark leaves it");
+        watermark.lower(7).unwrap();
+        assert_eq!(next_index(), 7);
+        advance(7 + CHECKPOINT_ENTRIES);
+        assert_eq!(next_index(), 8 + CHECKPOINT_ENTRIES);
+        advance(20 + CHECKPOINT_ENTRIES);
+        watermark.record_vote(9);
+        watermark.record_vote(8);
+        assert_eq!(next_index(), 8 + CHECKPOINT_ENTRIES, "no checkpoint is due yet");
+        watermark.checkpoint().unwrap();
+        let expected = DurablePosition {
+            next_index: 21 + CHECKPOINT_ENTRIES,
             term: 9,
         };
-        assert_eq!(synced(), settled);
-        mark.lower(5).unwrap();
-        mark.settle().unwrap();
+        assert_eq!(synced(), expected);
+        watermark.lower(5).unwrap();
+        watermark.checkpoint().unwrap();
         assert_eq!(
             synced(),
-            Mark { next: 5, term: 9 },
-            "what was cut is not called for again"
+            DurablePosition { next_index: 5, term: 9 },
+            "truncated entries are not expected again"
         );
     }
 
     #[test]
-    fn what_a_process_knew_at_its_end_is_there_without_a_sync() {
+    fn live_file_survives_a_process_exit_without_sync() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("group-0.mark");
-        let open = || HighWater::open(Some(path.clone())).unwrap();
-        let mark = open();
-        mark.voted(3);
-        mark.advance(20);
-        mark.note();
-        assert_eq!(open().mark(), Mark { next: 21, term: 3 });
-        mark.lower(11).unwrap();
-        assert_eq!(open().mark(), Mark { next: 11, term: 3 });
-        open().settle().unwrap();
+        let open = || LogWatermark::open(Some(path.clone())).unwrap();
+        let watermark = open();
+        watermark.record_vote(3);
+        watermark.advance(20);
+        watermark.update_live_file();
+        assert_eq!(
+            open().position(),
+            DurablePosition {
+                next_index: 21,
+                term: 3
+            }
+        );
+        watermark.lower(11).unwrap();
+        assert_eq!(
+            open().position(),
+            DurablePosition {
+                next_index: 11,
+                term: 3
+            }
+        );
+        open().checkpoint().unwrap();
         fs::remove_file(path.with_extension("note")).unwrap();
-        assert_eq!(open().mark(), Mark { next: 11, term: 3 }, "by the synced one alone");
+        assert_eq!(
+            open().position(),
+            DurablePosition {
+                next_index: 11,
+                term: 3
+            },
+            "by the synced one alone"
+        );
     }
 
     #[test]
-    fn the_note_is_synced_once_for_what_is_new_and_not_while_the_log_rests() {
+    fn live_file_is_synced_only_after_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let mark = HighWater::open(Some(dir.path().join("group-0.mark"))).unwrap();
+        let watermark = LogWatermark::open(Some(dir.path().join("group-0.mark"))).unwrap();
         let synced_after = |last| {
-            mark.advance(last);
-            mark.note();
-            mark.take_unsynced_note().is_some()
+            watermark.advance(last);
+            watermark.update_live_file();
+            watermark.take_unsynced_file().is_some()
         };
         assert_eq!([1, 1, 2, 2].map(synced_after), [true, false, true, false]);
-        mark.voted(2);
+        watermark.record_vote(2);
         assert!(synced_after(2));
     }
 
     #[test]
-    fn marks_of_earlier_versions_are_read_and_damaged_ones_are_not() {
+    fn old_format_is_read_and_corrupt_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("group-0.mark");
         fs::write(&path, "hanse log mark 1\n77\n").unwrap();
-        let open = || HighWater::open(Some(path.clone()));
-        assert_eq!(open().unwrap().mark(), Mark { next: 77, term: 0 });
+        let open = || LogWatermark::open(Some(path.clone()));
+        assert_eq!(
+            open().unwrap().position(),
+            DurablePosition {
+                next_index: 77,
+                term: 0
+            }
+        );
         fs::write(&path, "garbage\n").unwrap();
         assert_eq!(open().unwrap_err().kind(), io::ErrorKind::InvalidData);
     }

@@ -1,10 +1,10 @@
-//! Who a server is: the id in its data directory, or the one that the running cluster has given to its address.
+//! Server identity: the ID stored in the data directory, and discovery of the ID that a running cluster has assigned.
 
-use crate::codec::{self, Applied};
+use crate::codec::{self, AppliedState};
 use crate::config::{NodeConfig, Settings};
 use crate::error::ConsensusError;
-use crate::peers::{Lane, Peers};
-use crate::roster::Roster;
+use crate::peers::{Peers, TrafficClass};
+use crate::roster::ClusterMembership;
 use crate::tls::{Tls, TlsPem};
 use crate::types::{GROUPS, GroupId, Member, NodeId};
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -18,22 +18,30 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The file, in the folder of marks and received snapshots.
-const FILE: &str = "server-id";
+/// Name of the ID file in the consensus data directory.
+const ID_FILE: &str = "server-id";
 /// First line of the file.
 const HEADER: &str = "hanse server id 1";
-/// Between two rounds of questions.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// Interval between discovery attempts.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-fn fault(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ConsensusError {
+fn file_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ConsensusError {
     let path = path.display().to_string();
-    move |source| ConsensusError::File { what, path, source }
+    move |source| ConsensusError::File {
+        operation,
+        path,
+        source,
+    }
 }
 
-/// The id that the data in `data_dir` ([`NodeConfig::data_dir`]) belongs to; nothing where no server has started yet.
+/// Returns the ID of the server that owns `data_dir` ([`NodeConfig::data_dir`]), or `None` for an unused directory.
+///
+/// # Errors
+///
+/// Returns an error if the ID file is unreadable or corrupt.
 pub fn stored_id(data_dir: &Path) -> Result<Option<NodeId>, ConsensusError> {
-    let path = data_dir.join(FILE);
-    let fault = ConsensusError::of_file("read the server's id in", &path);
+    let path = data_dir.join(ID_FILE);
+    let map_error = ConsensusError::from_file_error("read the server's id in", &path);
     let read = || -> io::Result<Option<NodeId>> {
         let Some(text) = small_file::read(&path)? else {
             return Ok(None);
@@ -41,13 +49,13 @@ pub fn stored_id(data_dir: &Path) -> Result<Option<NodeId>, ConsensusError> {
         let mut lines = text.lines();
         let id = (lines.next() == Some(HEADER)).then(|| lines.next()).flatten();
         let id = id.and_then(|line| NodeId::from_str_radix(line, 16).ok());
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it holds no server's id");
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the file does not contain a server ID");
         id.map(Some).ok_or_else(damaged)
     };
-    read().map_err(fault)
+    read().map_err(map_error)
 }
 
-/// Groups of which nothing is stored: neither entries nor state.
+/// Returns the groups that have neither log entries nor applied state.
 pub(crate) fn empty_groups(engine: &SharedEngine) -> Result<BTreeSet<GroupId>, ConsensusError> {
     let mut empty = BTreeSet::new();
     for id in GROUPS {
@@ -58,21 +66,25 @@ pub(crate) fn empty_groups(engine: &SharedEngine) -> Result<BTreeSet<GroupId>, C
         let last = engine
             .last(Cf::Log, &prefix, &prefix_end(&prefix))
             .map_err(StoreError::from)?;
-        if last.is_none() && Applied::decode(marker)?.last.is_none() {
+        if last.is_none() && AppliedState::decode(marker)?.last.is_none() {
             empty.insert(id);
         }
     }
     Ok(empty)
 }
 
-/// Whether this server was part of a cluster, and so needs nobody to tell it who the members are.
+/// Returns true if this server has been part of a cluster, and so already knows the membership.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read.
 pub fn has_data(engine: &SharedEngine) -> Result<bool, ConsensusError> {
-    Ok(!empty_groups(engine)?.contains(&GroupId::COUNCIL))
+    Ok(!empty_groups(engine)?.contains(&GroupId::MANAGEMENT))
 }
 
-/// Checks that the data directory is this server's; makes a new one, and marks it as such.
+/// Verifies that the data directory belongs to this server. Creates it and stores the ID on first use.
 pub(crate) fn claim(data_dir: &Path, id: NodeId) -> Result<(), ConsensusError> {
-    fs::create_dir_all(data_dir).map_err(fault("create the directory", data_dir))?;
+    fs::create_dir_all(data_dir).map_err(file_error("create the directory", data_dir))?;
     match stored_id(data_dir)? {
         Some(found) if found == id => return Ok(()),
         Some(found) => {
@@ -81,109 +93,115 @@ pub(crate) fn claim(data_dir: &Path, id: NodeId) -> Result<(), ConsensusError> {
         }
         None => {}
     }
-    let path = data_dir.join(FILE);
-    small_file::write(&path, &format!("{HEADER}\n{id:x}\n")).map_err(fault("write the server's id to", &path))
+    let path = data_dir.join(ID_FILE);
+    small_file::write(&path, &format!("{HEADER}\n{id:x}\n")).map_err(file_error("write the server's id to", &path))
 }
 
-/// A search for the id that a running cluster has given to this server's address.
+/// Looks up the ID that a running cluster has assigned to this server's address.
 #[derive(Debug)]
 pub struct Discovery {
     /// This server's name, as in its certificate.
     pub name: String,
-    /// Its address, as it was added.
+    /// This server's address, as it was added to the cluster.
     pub address: String,
     /// Addresses of running members.
     pub others: Vec<String>,
     /// Certificates and key.
     pub tls: TlsPem,
-    /// Timing, and how servers know each other.
+    /// Timeouts and peer authentication mode.
     pub settings: Settings,
 }
 
-/// What was found.
+/// The ID and membership with which a server joins a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinInfo {
     /// This server's id.
     pub id: NodeId,
-    /// All members, this one by its own name included.
+    /// All members, including this server under its own name.
     pub members: BTreeMap<NodeId, Member>,
 }
 
-/// This server among the members, if it is there. Pure.
-fn find(roster: &Roster, name: &str, address: &str) -> Option<Joined> {
-    let seats = roster.seats.iter().map(|(id, seat)| (*id, seat.member.clone()));
-    let mut members: BTreeMap<NodeId, Member> = seats.collect();
+/// Finds this server in `membership` by its address.
+fn find_self(membership: &ClusterMembership, name: &str, address: &str) -> Option<JoinInfo> {
+    let infos = membership.members.iter().map(|(id, info)| (*id, info.member.clone()));
+    let mut members: BTreeMap<NodeId, Member> = infos.collect();
     let (id, me) = members.iter_mut().find(|(_, member)| member.address == address)?;
     let id = *id;
     name.clone_into(&mut me.name);
-    // One that was added and never started has no name yet, and nothing to say.
+    // Skip members that were added but never started. They have no name yet and cannot respond.
     members.retain(|_, member| !member.name.is_empty());
-    Some(Joined { id, members })
+    Some(JoinInfo { id, members })
 }
 
 impl Discovery {
-    /// Asks the others until one has this server among its members, or `limit` has passed.
-    pub async fn run(&self, clock: &SharedClock, limit: Duration) -> Result<Joined, ConsensusError> {
+    /// Polls the other servers until one of them lists this server as a member.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the TLS configuration is invalid, or if no server lists this one within `limit`.
+    pub async fn run(&self, clock: &SharedClock, limit: Duration) -> Result<JoinInfo, ConsensusError> {
         let deadline = clock.mono() + limit;
-        let tls = Tls::by(&self.settings, &self.tls, &self.name)?;
-        let (numbered, config) = self.strangers();
+        let tls = Tls::from_settings(&self.settings, &self.tls, &self.name)?;
+        let (contacts, config) = self.contacts_with_temporary_ids();
         let peers = Peers::new(&config, tls, Arc::clone(clock));
         loop {
-            let mut answered = false;
-            for (id, member) in &numbered {
-                let Some(roster) = self.ask(&peers, *id, member).await else {
+            let mut any_responded = false;
+            for (id, member) in &contacts {
+                let Some(membership) = self.fetch_membership(&peers, *id, member).await else {
                     continue;
                 };
-                answered = true;
-                if let Some(found) = find(&roster, &self.name, &self.address) {
+                any_responded = true;
+                if let Some(found) = find_self(&membership, &self.name, &self.address) {
                     return Ok(found);
                 }
             }
             if clock.mono() >= deadline {
-                return Err(if answered {
+                return Err(if any_responded {
                     let address = self.address.clone();
                     ConsensusError::NotAdded { address }
                 } else {
                     ConsensusError::Timeout {
-                        group: GroupId::COUNCIL,
-                        what: "an answer of a running member",
+                        group: GroupId::MANAGEMENT,
+                        operation: "a response from a running member",
                         seconds: limit.as_secs(),
                     }
                 });
             }
-            clock.sleep(ASK_AGAIN).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Members whose ids are not known, numbered to tell them apart here.
-    fn strangers(&self) -> (BTreeMap<NodeId, Member>, NodeConfig) {
+    /// Assigns temporary IDs to the other servers, whose real IDs are unknown.
+    fn contacts_with_temporary_ids(&self) -> (BTreeMap<NodeId, Member>, NodeConfig) {
         let member = |address: &String| Member {
             name: String::new(),
             address: address.clone(),
         };
-        let numbered = (1..).zip(self.others.iter().map(member)).collect();
-        let config = NodeConfig::stranger(&self.name, &self.tls, &self.settings);
-        (numbered, config)
+        let contacts = (1..).zip(self.others.iter().map(member)).collect();
+        let config = NodeConfig::for_non_member(&self.name, &self.tls, &self.settings);
+        (contacts, config)
     }
 
-    async fn ask(&self, peers: &Peers, id: NodeId, member: &Member) -> Option<Roster> {
-        let mut client = peers.client(id, member, Lane::Control).ok()?;
+    async fn fetch_membership(&self, peers: &Peers, id: NodeId, member: &Member) -> Option<ClusterMembership> {
+        let mut client = peers.client(id, member, TrafficClass::Control).ok()?;
         let call = client.status(codec::pb::StatusRequest {});
         let reply = timeout(peers.clock().as_ref(), self.settings.status_timeout, call).await;
         let groups = reply.ok()?.ok()?.into_inner().groups;
-        let council = groups.into_iter().find(|status| status.group == GroupId::COUNCIL.0)?;
-        let membership = codec::membership_from_pb(council.membership?).ok()?;
-        Some(Roster::of(&membership)).filter(|roster| !roster.seats.is_empty())
+        let management = groups
+            .into_iter()
+            .find(|status| status.group == GroupId::MANAGEMENT.0)?;
+        let raft_membership = codec::membership_from_pb(management.membership?).ok()?;
+        Some(ClusterMembership::from_raft(&raft_membership)).filter(|membership| !membership.members.is_empty())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Seat;
+    use crate::types::MemberInfo;
 
     #[test]
-    fn a_directory_belongs_to_one_server() {
+    fn data_directory_belongs_to_one_server() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(stored_id(dir.path()).unwrap(), None);
         claim(dir.path(), 0xfeed).unwrap();
@@ -191,7 +209,7 @@ mod tests {
         claim(dir.path(), 0xfeed).unwrap();
         let error = claim(dir.path(), 7).unwrap_err().to_string();
         assert!(error.contains("feed") && error.contains("id 7"), "{error}");
-        fs::write(dir.path().join(FILE), "x\n").unwrap();
+        fs::write(dir.path().join(ID_FILE), "x\n").unwrap();
         assert!(
             stored_id(dir.path()).is_err(),
             "damage is not taken for a new directory"
@@ -199,24 +217,24 @@ mod tests {
     }
 
     #[test]
-    fn a_server_finds_itself_by_its_address() {
-        let seat = |name: &str, address: &str| {
-            Seat::of(Member {
+    fn server_finds_itself_by_address() {
+        let info = |name: &str, address: &str| {
+            MemberInfo::new(Member {
                 name: name.into(),
                 address: address.into(),
             })
         };
-        let roster = Roster {
-            seats: BTreeMap::from([(1, seat("a", "h:1")), (7, seat("", "h:7")), (9, seat("", "h:9"))]),
+        let membership = ClusterMembership {
+            members: BTreeMap::from([(1, info("a", "h:1")), (7, info("", "h:7")), (9, info("", "h:9"))]),
             voters: [1].into(),
             joint: false,
         };
-        let found = find(&roster, "b", "h:9").unwrap();
+        let found = find_self(&membership, "b", "h:9").unwrap();
         assert_eq!(
             (found.id, found.members[&9].name.as_str(), found.members.len()),
             (9, "b", 2),
             "without the one that was never started"
         );
-        assert_eq!(find(&roster, "b", "h:2"), None);
+        assert_eq!(find_self(&membership, "b", "h:2"), None);
     }
 }

@@ -1,17 +1,17 @@
-//! Raises the feature level of a group once every member's program knows the newer one.
+//! Raises a group's feature level once the binary of every member supports it.
 //!
-//! The leader asks all members, voters and learners, over the Raft port. One that does not answer counts as old: a level that a
-//! member does not know stops that member. A server that joins later with an older program is refused by the level itself: it
-//! stops when it reads the command or the snapshot that carries it.
+//! The leader queries all voters and learners. A member that does not respond is assumed to be old, because an
+//! unsupported level would stop it. A server that joins later with an older binary stops when it reads the command or
+//! snapshot that carries the level.
 
 use crate::codec::pb;
 use crate::group::Group;
-use crate::status::ask_all;
-use crate::types::{Member, NodeId, Seat};
+use crate::status::fetch_all_statuses;
+use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::BoxError;
 use hanse_state::KeySpace;
 use hanse_state::machine::Machine;
-use hanse_state::machine::level::{self, FIRST_LEVEL, LEVEL};
+use hanse_state::machine::level::{self, FIRST_LEVEL, MAX_LEVEL};
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -19,54 +19,63 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two times that the members are asked.
-const PAUSE: Duration = Duration::from_secs(2);
+/// Interval between attempts to raise the level.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The newest level that everybody knows; somebody who said nothing knows the first only. Pure.
-fn common<'a>(replies: impl IntoIterator<Item = Option<&'a pb::StatusReply>>) -> u32 {
-    let known = |reply: Option<&pb::StatusReply>| reply.map_or(FIRST_LEVEL, |reply| reply.level.max(FIRST_LEVEL));
-    replies.into_iter().map(known).min().unwrap_or(LEVEL).min(LEVEL)
+/// Returns the highest level that all members support. A member without a response counts as supporting only the first.
+fn common_level<'a>(replies: impl IntoIterator<Item = Option<&'a pb::StatusReply>>) -> u32 {
+    let supported = |reply: Option<&pb::StatusReply>| reply.map_or(FIRST_LEVEL, |reply| reply.level.max(FIRST_LEVEL));
+    replies
+        .into_iter()
+        .map(supported)
+        .min()
+        .unwrap_or(MAX_LEVEL)
+        .min(MAX_LEVEL)
 }
 
 impl Group {
-    fn seated(&self) -> BTreeMap<NodeId, Member> {
+    fn resolved_members(&self) -> BTreeMap<NodeId, Member> {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        let located = |(id, seat): (&NodeId, &Seat)| (*id, self.peers.locate(*id, &seat.member));
-        seen.membership_config.nodes().map(located).collect()
+        let observed = metrics.borrow_watched();
+        let located = |(id, info): (&NodeId, &MemberInfo)| (*id, self.peers.resolve(*id, &info.member));
+        observed.membership_config.nodes().map(located).collect()
     }
 
     async fn raise_level(&self) -> Result<(), BoxError> {
-        let members = self.seated();
-        let replies = ask_all(&self.peers, &members).await;
-        if common(replies.iter().map(|(_, reply)| reply.as_ref())) < LEVEL {
+        let members = self.resolved_members();
+        let replies = fetch_all_statuses(&self.peers, &members).await;
+        if common_level(replies.iter().map(|(_, reply)| reply.as_ref())) < MAX_LEVEL {
             return Ok(());
         }
         let command = Machine::command(0, &KeySpace::Registry, None, level::raise());
         self.propose(command.encode_to_vec().into()).await?;
-        tracing::info!(group = %self.id, level = LEVEL, "the feature level has risen");
+        tracing::info!(group = %self.id, level = MAX_LEVEL, "raised the feature level");
         Ok(())
     }
 }
 
-/// Raises the level whenever this server leads and it can be, until `stop`.
-pub async fn raise_for_ever(group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
+/// Tries to raise the level whenever this server is the leader, until that succeeds or `stop` is cancelled.
+///
+/// # Errors
+///
+/// Never fails. The result type is that of a supervised task.
+pub async fn run_level_upgrade(group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
     let mut leadership = group.leadership.subscribe();
-    while group.machine.level() < LEVEL {
-        let lead = async {
-            let leads = leadership.wait_for(|now| now.here).await.is_ok();
-            if leads {
+    while group.machine.level() < MAX_LEVEL {
+        let attempt = async {
+            let is_leader = leadership.wait_for(|now| now.is_local).await.is_ok();
+            if is_leader {
                 if let Err(error) = group.raise_level().await {
-                    tracing::debug!(group = %group.id, %error, "the feature level is raised later");
+                    tracing::debug!(group = %group.id, %error, "cannot raise the feature level; will retry");
                 }
-                group.clock().sleep(PAUSE).await;
+                group.clock().sleep(RETRY_INTERVAL).await;
             }
-            leads
+            is_leader
         };
         tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),
-            go_on = lead => if !go_on { return Ok(()) },
+            keep_running = attempt => if !keep_running { return Ok(()) },
         }
     }
     Ok(())
@@ -77,19 +86,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_level_rises_when_everybody_knows_it() {
+    fn level_rises_only_when_all_members_support_it() {
         let at = |level| pb::StatusReply {
             level,
             ..pb::StatusReply::default()
         };
-        let (new, newer, old) = (at(LEVEL), at(LEVEL + 5), at(0));
-        assert_eq!(common([]), LEVEL, "alone");
-        assert_eq!(common([Some(&new), Some(&newer)]), LEVEL);
-        assert_eq!(common([Some(&new), Some(&old)]), FIRST_LEVEL);
+        let (new, newer, old) = (at(MAX_LEVEL), at(MAX_LEVEL + 5), at(0));
+        assert_eq!(common_level([]), MAX_LEVEL, "alone");
+        assert_eq!(common_level([Some(&new), Some(&newer)]), MAX_LEVEL);
+        assert_eq!(common_level([Some(&new), Some(&old)]), FIRST_LEVEL);
         assert_eq!(
-            common([Some(&new), None]),
+            common_level([Some(&new), None]),
             FIRST_LEVEL,
-            "one that is away may be an old one"
+            "an unreachable member may be old"
         );
     }
 }

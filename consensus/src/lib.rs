@@ -1,23 +1,23 @@
-//! Consensus between Hanse's servers: every group's log, its leader, its snapshots, and [`ReplicatedStore`] on top.
+//! Raft consensus between Hanse servers: logs, leader election, snapshots, and the [`ReplicatedStore`] built on them.
 //!
-//! This is the only crate that names openraft. Group 0 (council) and group 1 (tenants) run over the same servers, engine,
-//! log writer, port and connections; nothing here assumes that there are two.
+//! This is the only crate that depends on openraft. The management group (0) and the tenant group (1) share the same
+//! servers, engine, log writer, port and connections. The code does not assume that there are exactly two groups.
 //!
-//! - [`node`]: starts it all, forms the cluster; [`status`] says how it is.
-//! - [`replicated_store`]: `state::Store` on any member; [`propose`] takes writes to the log, by way of [`forward`] when the leader
-//!   is another; [`read_index`] makes reads linearizable.
-//! - [`roster`]: which change of the members is allowed, and its steps; [`membership`] takes them, at the leaders;
-//!   [`admission`]: whether a server without data may take part; [`identity`]: who a server is; [`replace`], [`rejoin`]: how one
-//!   that lost log entries comes back as a new member.
-//! - [`log_store`], [`state_machine`], [`snapshot`], [`arrival`]: what Raft keeps, on the server's one engine; [`restore`]: where it begins
-//!   on content from a backup.
-//! - `purge`: how much of the logs stays; [`disk`]: what is refused when a disk fills up.
-//! - [`peers`], [`network`], [`snapshot_sender`], [`service`], [`peer_stream`], [`tls`]: the two sides of the Raft port.
-//! - `vacancy`: how a leader whose process is gone is followed by another at once; `backing`: without a duel; `log_ends`: why that one need not search long;
-//!   `standby`: nor dial.
-//! - [`fair`]: whose writes go into the log next, when there are many; [`level`]: which formats the members may use.
-//! - [`meters`]: what is counted.
-//! - [`codec`]: our own versioned records; openraft's serde forms are never stored or sent.
+//! - Lifecycle: [`node`] starts the groups and bootstraps the cluster. [`status`] reports member status.
+//! - Reads and writes: [`replicated_store`] implements `state::Store` on any member. [`propose`] submits writes,
+//!   through [`forward`] if another member is the leader. [`read_index`] makes reads linearizable.
+//! - Membership: [`roster`] validates changes and plans their steps. [`membership`] executes them on the leaders.
+//! - Data loss: [`admission`] checks at startup that a server may participate. [`identity`] stores and discovers the
+//!   server's ID. [`replace`] and [`rejoin`] let a member that lost log entries return under a new ID.
+//! - Storage: [`log_store`], [`state_machine`], [`snapshot`] and [`arrival`] store Raft's state in the server's engine.
+//!   [`restore`] initializes Raft on data from a backup. `purge` limits the log size. [`disk`] rejects writes when a
+//!   disk is nearly full.
+//! - Transport: [`peers`], [`network`] and [`snapshot_sender`] are the client side of the Raft port. [`service`] and
+//!   [`peer_stream`] are the server side. [`tls`] secures both.
+//! - Fast failover: `vacancy` detects a dead leader. `backing` avoids competing candidates. `log_ends` saves the new
+//!   leader from probing its followers' logs. `standby` opens connections in advance.
+//! - [`fair`] provides flow control between tenants. [`level`] raises the feature level. [`meters`] exports metrics.
+//! - [`codec`] defines the versioned record formats. openraft's serde formats are never stored or sent.
 
 pub mod admission;
 pub mod arrival;
@@ -74,11 +74,11 @@ pub use config::{NodeConfig, Settings};
 pub use disk::Disk;
 pub use error::ConsensusError;
 pub use group::Leadership;
-pub use identity::{Discovery, Joined};
-pub use node::{Node, NodeParts};
+pub use identity::{Discovery, JoinInfo};
+pub use node::{Node, NodeDeps};
 pub use rejoin::Rejoin;
 pub use replicated_store::ReplicatedStore;
-pub use roster::{Change, Refusal, Roster};
+pub use roster::{ClusterMembership, MembershipChange, MembershipRejection};
 pub use status::MemberStatus;
 pub use tls::{TlsPem, Trust};
-pub use types::{GROUPS, GroupId, Member, NodeId, Seat};
+pub use types::{GROUPS, GroupId, Member, MemberInfo, NodeId};

@@ -1,11 +1,13 @@
-//! What a new leader knows of its followers' logs from their votes.
+//! Uses vote responses to tell a new leader where its followers' logs end.
 //!
-//! openraft finds the end of a follower's log by bisection over all of it: a dozen round trips for 50,000 entries, in which nothing
-//! is committed, and it takes no write before a majority has answered once. But a granted vote says where that log ends, on disk, so probes
-//! up to that place are answered here, as the follower would. The first append that travels is one of new entries.
+//! openraft finds the end of a follower's log by binary search over the whole log. For 50,000 entries that takes a
+//! dozen round trips, during which nothing is committed, and openraft accepts no write until a majority has responded.
+//! A granted vote already reports the end of the voter's durable log, so probes up to that index are answered locally,
+//! as the follower would answer them. The first append that is actually sent carries new entries.
 //!
-//! Such an answer commits nothing, as it names an entry of an earlier term (Raft paper 5.4.2). But openraft takes it for a sign of life of
-//! this moment, which it is not: **a confirmation of the leadership during which one was given must not serve a read** ([`LogEnds::unaided`]).
+//! A local response commits nothing, because it refers to an entry of an earlier term (Raft paper, section 5.4.2).
+//! However, openraft treats it as proof that the follower is alive now, which it is not. **A leadership confirmation
+//! that overlaps a local response must not serve a read** ([`ProgressHints::without_hints`]).
 
 use crate::types::{LogId, NodeId, TypeConfig};
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
@@ -14,73 +16,82 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Of one group.
+/// Followers' log positions, as reported in their votes for this server, for one group.
 #[derive(Debug, Default)]
-pub(crate) struct LogEnds {
-    voters: Mutex<BTreeMap<NodeId, Known>>,
-    /// Answers so far; each is counted before openraft has it.
-    given: AtomicU64,
+pub(crate) struct ProgressHints {
+    voters: Mutex<BTreeMap<NodeId, VoterHint>>,
+    /// Number of local responses so far. Each one is counted before openraft sees it.
+    local_responses: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Known {
-    /// Of the vote.
+struct VoterHint {
+    /// Term of the vote.
     term: u64,
-    /// Indexes at which both logs are the same and that openraft was not told of. If it asks again, it has reason to doubt them.
-    untold: Range<u64>,
-    /// Whether entries had to be sent since.
-    travelled: bool,
+    /// Indexes at which both logs match and that have not been reported to openraft. Each is reported once: a repeated
+    /// probe means that openraft has reason to doubt it.
+    unreported: Range<u64>,
+    /// True once a request with entries has been sent to the follower.
+    entries_sent: bool,
 }
 
-impl LogEnds {
-    /// `voter` answered `asked` with `reply`.
-    pub(crate) fn note(&self, voter: NodeId, asked: &VoteRequest<TypeConfig>, reply: &VoteResponse<TypeConfig>) {
-        let (Some(ours), Some(theirs)) = (asked.last_log_id, reply.last_log_id) else {
+impl ProgressHints {
+    /// Records the log position in the `reply` of `voter` to `request`.
+    pub(crate) fn record_vote(
+        &self,
+        voter: NodeId,
+        request: &VoteRequest<TypeConfig>,
+        reply: &VoteResponse<TypeConfig>,
+    ) {
+        let (Some(ours), Some(theirs)) = (request.last_log_id, reply.last_log_id) else {
             return;
         };
-        // Of two logs that end in one term, the shorter is the beginning of the other (log matching, Raft paper 5.3).
+        // If two logs end in the same term, the shorter is a prefix of the longer (log matching, Raft paper, section
+        // 5.3).
         if reply.vote_granted && theirs.leader_id == ours.leader_id {
-            let (term, untold) = (asked.vote.leader_id.term, 0..theirs.index.min(ours.index) + 1);
+            let (term, unreported) = (request.vote.leader_id.term, 0..theirs.index.min(ours.index) + 1);
             self.voters.lock().insert(
                 voter,
-                Known {
+                VoterHint {
                     term,
-                    untold,
-                    travelled: false,
+                    unreported,
+                    entries_sent: false,
                 },
             );
         }
     }
 
-    /// The last entry of `probe` that `follower` is known to have.
-    pub(crate) fn answer(&self, follower: NodeId, probe: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    /// Returns the last entry of `probe` that `follower` is known to have, or `None` if the probe must be sent.
+    pub(crate) fn respond_locally(&self, follower: NodeId, probe: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
         let mut voters = self.voters.lock();
-        let known = voters.get_mut(&follower)?;
-        if known.term != probe.vote.leader_id.term {
+        let hint = voters.get_mut(&follower)?;
+        if hint.term != probe.vote.leader_id.term {
             return None;
         }
         let matched = if probe.entries.is_empty() {
-            // With each commit openraft puts such a request between two probes, and waits for its answer. The first new entries say the same.
-            let told = |id: &LogId| !known.travelled && id.index < known.untold.end;
-            probe.prev_log_id.filter(told)?
+            // After each commit openraft sends an empty request between two probes and waits for the response. It can
+            // be skipped, because the first new entries carry the same commit index.
+            let is_known = |id: &LogId| !hint.entries_sent && id.index < hint.unreported.end;
+            probe.prev_log_id.filter(is_known)?
         } else {
             let mut ids = probe.entries.iter().map(|entry| entry.log_id);
-            let matched = ids.rfind(|id| known.untold.contains(&id.index));
-            known.travelled |= matched.is_none();
-            known.untold.start = matched?.index + 1;
+            let matched = ids.rfind(|id| hint.unreported.contains(&id.index));
+            hint.entries_sent |= matched.is_none();
+            hint.unreported.start = matched?.index + 1;
             matched?
         };
-        self.given.fetch_add(1, Ordering::SeqCst);
+        self.local_responses.fetch_add(1, Ordering::SeqCst);
         Some(matched)
     }
 
-    /// What `ask` finds in a time in which nothing was answered here. It is asked again until then, which is a moment after an election.
-    pub(crate) async fn unaided<F: Future>(&self, ask: impl Fn() -> F) -> F::Output {
+    /// Repeats `operation` until it completes without a concurrent local response. Repeats occur only just after an
+    /// election.
+    pub(crate) async fn without_hints<F: Future>(&self, operation: impl Fn() -> F) -> F::Output {
         loop {
-            let before = self.given.load(Ordering::SeqCst);
-            let found = ask().await;
-            if self.given.load(Ordering::SeqCst) == before {
-                return found;
+            let before = self.local_responses.load(Ordering::SeqCst);
+            let result = operation().await;
+            if self.local_responses.load(Ordering::SeqCst) == before {
+                return result;
             }
         }
     }
@@ -97,15 +108,16 @@ mod tests {
         log_id_from_pb(pb::LogId { term, index })
     }
 
-    /// After server 2, whose log ends at `end`, was asked in term 5 by one whose log ends at entry 100 of term 4.
-    fn after_vote(end: LogId, granted: bool) -> LogEnds {
-        let (ends, vote) = (LogEnds::default(), Vote::new(5, 1));
-        ends.note(
+    /// Returns the hints after server 2, whose log ends at `end`, voted in term 5. The candidate's log ends at entry
+    /// 100 of term 4.
+    fn after_vote(end: LogId, granted: bool) -> ProgressHints {
+        let (hints, vote) = (ProgressHints::default(), Vote::new(5, 1));
+        hints.record_vote(
             2,
             &VoteRequest::new(vote, Some(id(4, 100))),
             &VoteResponse::new(vote, Some(end), granted),
         );
-        ends
+        hints
     }
 
     fn probe(term: u64, previous: u64) -> AppendEntriesRequest<TypeConfig> {
@@ -124,40 +136,46 @@ mod tests {
         }
     }
 
-    /// Otherwise a follower that died after its vote would seem to answer with every commit, and no read would ever be confirmed.
+    /// Otherwise a follower that died after voting would appear to respond to every commit, and no read would ever be
+    /// confirmed.
     #[test]
-    fn commits_are_kept_back_only_until_entries_have_to_be_sent() {
-        let ends = after_vote(id(4, 90), true);
-        let answers = [probe(5, 50), commit(58), probe(5, 95), commit(58)].map(|request| ends.answer(2, &request));
-        assert_eq!(answers, [Some(id(4, 58)), Some(id(4, 58)), None, None]);
+    fn commits_are_answered_locally_only_until_entries_are_sent() {
+        let hints = after_vote(id(4, 90), true);
+        let responses =
+            [probe(5, 50), commit(58), probe(5, 95), commit(58)].map(|request| hints.respond_locally(2, &request));
+        assert_eq!(responses, [Some(id(4, 58)), Some(id(4, 58)), None, None]);
     }
 
     #[test]
-    fn probes_up_to_the_end_are_answered_once() {
-        let ends = after_vote(id(4, 90), true);
-        let answers = [50, 50, 95, 90, 85, 70].map(|previous| ends.answer(2, &probe(5, previous)));
-        assert_eq!(answers, [Some(id(4, 58)), None, None, None, Some(id(4, 90)), None]);
+    fn probes_up_to_the_log_end_are_answered_locally_once() {
+        let hints = after_vote(id(4, 90), true);
+        let responses = [50, 50, 95, 90, 85, 70].map(|previous| hints.respond_locally(2, &probe(5, previous)));
+        assert_eq!(responses, [Some(id(4, 58)), None, None, None, Some(id(4, 90)), None]);
     }
 
     #[tokio::test]
-    async fn what_was_confirmed_with_an_answer_from_here_is_asked_again() {
-        let ends = after_vote(id(4, 90), true);
+    async fn confirmation_that_overlaps_a_local_response_is_repeated() {
+        let hints = after_vote(id(4, 90), true);
         let requests = Mutex::new([probe(5, 50), commit(58), probe(5, 95), probe(5, 60)].into_iter());
-        let ask = || async { ends.answer(2, &requests.lock().next().unwrap()) };
-        assert_eq!(ends.unaided(ask).await, None);
+        let operation = || async { hints.respond_locally(2, &requests.lock().next().unwrap()) };
+        assert_eq!(hints.without_hints(operation).await, None);
         assert_eq!(requests.lock().len(), 1);
     }
 
     #[test]
-    fn what_the_vote_does_not_prove_is_asked() {
-        for (why, end, granted, follower, probe) in [
+    fn probes_not_covered_by_the_vote_are_sent() {
+        for (case, end, granted, follower, probe) in [
             ("not granted", id(4, 90), false, 2, probe(5, 50)),
             ("the logs may have parted", id(3, 90), true, 2, probe(5, 50)),
             ("another server", id(4, 90), true, 3, probe(5, 50)),
             ("another term", id(4, 90), true, 2, probe(7, 50)),
             ("a commit after its end", id(4, 90), true, 2, commit(91)),
         ] {
-            assert_eq!(after_vote(end, granted).answer(follower, &probe), None, "{why}");
+            assert_eq!(
+                after_vote(end, granted).respond_locally(follower, &probe),
+                None,
+                "{case}"
+            );
         }
     }
 }

@@ -1,87 +1,89 @@
-//! How far a log is, to its last sync: a few bytes that are written over after each one, and synced themselves a moment later.
+//! The live file of the log watermark. It is overwritten after every log sync, and synced shortly afterwards.
 //!
-//! The system keeps them when the process ends, however it ends. After a loss of power they may be older than the log, never newer, as
-//! they are written after the log's sync. Where they are damaged, the mark beside them holds ([`crate::high_water`]).
+//! The page cache preserves it across any process exit. After a power loss it may lag behind the log, but it is never
+//! ahead, because it is written after the log's sync. If it is corrupt, the checkpoint file applies
+//! ([`crate::high_water`]).
 
-use crate::high_water::{Mark, sync_dir};
+use crate::high_water::{DurablePosition, sync_dir};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Index, term, and both again with every bit turned.
-const LEN: usize = 32;
+/// File size: the index and the term, followed by their bitwise complements.
+const FILE_BYTES: usize = 32;
 
-/// The open file.
+/// The open live file.
 #[derive(Debug)]
-pub(crate) struct Note {
+pub(crate) struct LiveFile {
     file: Arc<File>,
-    says: Mark,
+    stored: DurablePosition,
     unsynced: bool,
-    /// It could not be written once, and that was told.
+    /// True once a write has failed and the failure was logged.
     pub(crate) failed: bool,
 }
 
-fn encode(mark: Mark) -> [u8; LEN] {
-    let mut bytes = [0; LEN];
-    let words = [mark.next, mark.term, !mark.next, !mark.term];
-    for (place, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
-        *place = word.to_be_bytes();
+fn encode(position: DurablePosition) -> [u8; FILE_BYTES] {
+    let mut bytes = [0; FILE_BYTES];
+    let words = [position.next_index, position.term, !position.next_index, !position.term];
+    for (slot, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+        *slot = word.to_be_bytes();
     }
     bytes
 }
 
-/// Nothing if they are not as they were written. That is no reason to stop: the note is there to find damage elsewhere.
-fn decode(bytes: &[u8]) -> Option<Mark> {
+/// Returns `None` if the bytes are corrupt. That is not fatal, because this file only serves to detect corruption
+/// elsewhere.
+fn decode(bytes: &[u8]) -> Option<DurablePosition> {
     let &[next, term, _, _] = bytes.as_chunks().0 else {
         return None;
     };
-    let mark = Mark {
-        next: u64::from_be_bytes(next),
+    let position = DurablePosition {
+        next_index: u64::from_be_bytes(next),
         term: u64::from_be_bytes(term),
     };
-    (bytes == encode(mark)).then_some(mark)
+    (bytes == encode(position)).then_some(position)
 }
 
-impl Note {
-    /// Opens the note at `path`, or makes one, and says what is in it.
-    pub(crate) fn open(path: &Path) -> io::Result<(Self, Mark)> {
+impl LiveFile {
+    /// Opens or creates the file at `path`, and returns it with its content.
+    pub(crate) fn open(path: &Path) -> io::Result<(Self, DurablePosition)> {
         let is_new = !path.try_exists()?;
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
         if is_new {
             sync_dir(path)?;
         }
-        let mut found = Vec::new();
-        (&mut file).take(LEN as u64 + 1).read_to_end(&mut found)?;
-        let says = decode(&found).unwrap_or_default();
-        let note = Self {
+        let mut content = Vec::new();
+        (&mut file).take(FILE_BYTES as u64 + 1).read_to_end(&mut content)?;
+        let stored = decode(&content).unwrap_or_default();
+        let live_file = Self {
             file: Arc::new(file),
-            says,
-            // A killed process may have left it so.
+            stored,
+            // A killed process may have left it unsynced.
             unsynced: true,
             failed: false,
         };
-        Ok((note, says))
+        Ok((live_file, stored))
     }
 
-    /// Nothing is written where nothing is new: other groups' syncs lead here too.
-    pub(crate) fn write(&mut self, mark: Mark) -> io::Result<()> {
-        if mark != self.says {
-            self.file.write_all_at(&encode(mark), 0)?;
-            self.says = mark;
+    /// Writes `position` if it has changed. This is also called after the syncs of other groups.
+    pub(crate) fn write(&mut self, position: DurablePosition) -> io::Result<()> {
+        if position != self.stored {
+            self.file.write_all_at(&encode(position), 0)?;
+            self.stored = position;
             self.unsynced = true;
         }
         Ok(())
     }
 
-    /// The file, if it was written since the last call.
+    /// Returns the file if it has been written since the last call.
     pub(crate) fn take_unsynced(&mut self) -> Option<Arc<File>> {
         std::mem::take(&mut self.unsynced).then(|| Arc::clone(&self.file))
     }
 
-    /// Before less is true than was written.
+    /// Syncs the file. Required before the log is truncated below the stored position.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -93,24 +95,31 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_note_is_whole_or_says_nothing() {
+    fn corrupt_or_truncated_file_reads_as_zero() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("note");
-        let says = || Note::open(&path).unwrap().1;
-        assert_eq!(says(), Mark::default());
-        let mark = Mark { next: 70_000, term: 9 };
-        Note::open(&path).unwrap().0.write(Mark { next: 5, term: 3 }).unwrap();
-        Note::open(&path).unwrap().0.write(mark).unwrap();
-        assert_eq!(says(), mark);
-        for bit in 0..LEN * 8 {
-            let mut bytes = encode(mark);
+        let stored = || LiveFile::open(&path).unwrap().1;
+        assert_eq!(stored(), DurablePosition::default());
+        let position = DurablePosition {
+            next_index: 70_000,
+            term: 9,
+        };
+        LiveFile::open(&path)
+            .unwrap()
+            .0
+            .write(DurablePosition { next_index: 5, term: 3 })
+            .unwrap();
+        LiveFile::open(&path).unwrap().0.write(position).unwrap();
+        assert_eq!(stored(), position);
+        for bit in 0..FILE_BYTES * 8 {
+            let mut bytes = encode(position);
             bytes[bit / 8] ^= 1 << (bit % 8);
             fs::write(&path, bytes).unwrap();
-            assert_eq!(says(), Mark::default(), "bit {bit}");
+            assert_eq!(stored(), DurablePosition::default(), "bit {bit}");
         }
-        for end in 0..LEN {
-            fs::write(&path, &encode(mark)[..end]).unwrap();
-            assert_eq!(says(), Mark::default(), "cut at {end}");
+        for end in 0..FILE_BYTES {
+            fs::write(&path, &encode(position)[..end]).unwrap();
+            assert_eq!(stored(), DurablePosition::default(), "cut at {end}");
         }
     }
 }

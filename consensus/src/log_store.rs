@@ -1,19 +1,19 @@
-//! Raft's log and vote on the server's one engine, made durable by its one log writer.
+//! Stores the Raft log and vote in the server's engine. The shared log writer makes them durable.
 //!
-//! `append` is readable when it returns and answers its callback after the sync that covers it, so appends, replication and
-//! apply overlap. Votes go through the same queue: an order of vote and entries other than Raft's could lose acknowledged
-//! data. All groups share the engine; every key starts with the group.
+//! Appended entries are readable as soon as `append` returns, and its callback runs after the sync that covers them.
+//! Appending, replication and applying therefore overlap. Votes use the same queue, because reordering votes and
+//! entries could lose acknowledged data. All groups share the engine, and every key is prefixed with its group.
 
 use crate::codec;
 use crate::error::{CodecError, ConsensusError};
-use crate::high_water::{HighWater, Mark};
+use crate::high_water::{DurablePosition, LogWatermark};
 use crate::log_size::LogSize;
-use crate::log_tail::Tail;
+use crate::log_tail::EntryCache;
 use crate::types::{Entry, GroupId, LogId, TypeConfig, Vote, group_name};
 use bytes::Bytes;
 use futures::Stream;
 use hanse_state::StoreError;
-use hanse_state::engine::writer::Done;
+use hanse_state::engine::writer::WriteCallback;
 use hanse_state::engine::{Cf, EngineError, LogWriter, SharedEngine, WriteBatch};
 use hanse_state::keys::{meta_key, prefix_end};
 use openraft::entry::RaftEntry;
@@ -27,17 +27,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Most bytes of entries read at once, for a follower or for apply; a single larger entry goes alone.
+/// Maximum bytes of entries in one read, for replication or applying. A single larger entry is returned on its own.
 pub const MAX_READ_BYTES: usize = 4 * 1024 * 1024;
-/// Most entries read at once for apply.
+/// Maximum number of entries in one read for applying.
 const MAX_READ_ENTRIES: u64 = 1024;
-/// Bytes of the newest entries that each group keeps in memory: at full load, what a follower or the machine may lag.
-const TAIL_BYTES: usize = 4 * 1024 * 1024;
+/// Size of each group's cache of recent entries. It covers the lag of a follower or of the state machine at full load.
+const ENTRY_CACHE_BYTES: usize = 4 * 1024 * 1024;
 
-pub(crate) const VOTE: &[u8] = b"raft/vote";
-pub(crate) const PURGED: &[u8] = b"raft/purged";
+pub(crate) const VOTE_KEY: &[u8] = b"raft/vote";
+pub(crate) const PURGED_KEY: &[u8] = b"raft/purged";
 
-/// The log of one group. Clones are its readers.
+/// The log of one group. Clones serve as its readers.
 #[derive(Clone)]
 pub struct LogStore {
     inner: Arc<Inner>,
@@ -47,12 +47,12 @@ struct Inner {
     group: GroupId,
     engine: SharedEngine,
     writer: LogWriter,
-    mark: Arc<HighWater>,
-    /// Taken for a moment, never across a wait.
-    tail: Mutex<Tail>,
-    /// Likewise.
+    watermark: Arc<LogWatermark>,
+    /// The lock is held briefly, never across an await.
+    cache: Mutex<EntryCache>,
+    /// The lock is held briefly, never across an await.
     size: Mutex<LogSize>,
-    /// Bytes of the log, for who wants to know.
+    /// Size of the log in bytes, for metrics.
     bytes: Arc<AtomicU64>,
 }
 
@@ -72,22 +72,27 @@ fn log_key(group: GroupId, index: u64) -> Bytes {
     [group.prefix().as_slice(), &index.to_be_bytes()].concat().into()
 }
 
-/// Bytes that an entry takes, its key included.
+/// Returns the stored size of an entry, including its key.
 fn entry_bytes(value: usize) -> u64 {
     value as u64 + 12
 }
 
 impl LogStore {
-    /// Opens the log of `group`. With a data directory, a mark in it tells whether entries were lost.
+    /// Opens the log of `group`. If `data_dir` is given, the watermark in it is used to detect lost entries.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the log or the watermark cannot be read, or if entries or the vote have been lost.
     pub fn open(group: GroupId, writer: LogWriter, data_dir: Option<&Path>) -> Result<Self, ConsensusError> {
         let path = data_dir.map(|dir| dir.join(format!("log-{}.mark", group_name(group))));
-        let fault = ConsensusError::of_file("read the log mark", path.as_deref().unwrap_or(Path::new("")));
-        let mark = HighWater::open(path).map_err(fault)?;
-        let mark = Arc::new(mark);
-        let noted = Arc::downgrade(&mark);
+        let map_error =
+            ConsensusError::from_file_error("read the log watermark", path.as_deref().unwrap_or(Path::new("")));
+        let watermark = LogWatermark::open(path).map_err(map_error)?;
+        let watermark = Arc::new(watermark);
+        let weak_watermark = Arc::downgrade(&watermark);
         writer.after_sync(Box::new(move || {
-            if let Some(mark) = noted.upgrade() {
-                mark.note();
+            if let Some(watermark) = weak_watermark.upgrade() {
+                watermark.update_live_file();
             }
         }));
         let engine = Arc::clone(writer.engine());
@@ -96,25 +101,25 @@ impl LogStore {
                 group,
                 engine,
                 writer,
-                mark,
-                tail: Mutex::new(Tail::new(TAIL_BYTES)),
+                watermark,
+                cache: Mutex::new(EntryCache::new(ENTRY_CACHE_BYTES)),
                 size: Mutex::default(),
                 bytes: Arc::default(),
             }),
         };
-        store.check_complete()?;
-        store.measure()?;
+        store.verify_against_watermark()?;
+        store.measure_size()?;
         Ok(store)
     }
 
-    /// Finds out how large the log is, which is bounded by what purges leave.
-    fn measure(&self) -> Result<(), ConsensusError> {
+    /// Computes the size of the log by scanning it. Purging keeps the scan bounded.
+    fn measure_size(&self) -> Result<(), ConsensusError> {
         let Inner {
             group, engine, size, ..
         } = self.inner.as_ref();
         let prefix = group.prefix();
         let mut cursor = engine
-            .sweep(Cf::Log, &prefix, &prefix_end(&prefix))
+            .bulk_cursor(Cf::Log, &prefix, &prefix_end(&prefix))
             .map_err(StoreError::from)?;
         while let Some((key, value)) = cursor.current() {
             if let Some((_, index)) = key.split_last_chunk() {
@@ -122,54 +127,59 @@ impl LogStore {
             }
             cursor.advance().map_err(StoreError::from)?;
         }
-        self.resize(|_| ());
+        self.update_size(|_| ());
         Ok(())
     }
 
-    /// Bytes of the log, kept up to date.
+    /// Returns a shared counter of the log's size in bytes.
     pub(crate) fn bytes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.inner.bytes)
     }
 
-    /// How far the log is on disk, kept up to date.
-    pub(crate) fn mark(&self) -> Arc<HighWater> {
-        Arc::clone(&self.inner.mark)
+    /// Returns the log's watermark.
+    pub(crate) fn watermark(&self) -> Arc<LogWatermark> {
+        Arc::clone(&self.inner.watermark)
     }
 
-    fn resize(&self, change: impl FnOnce(&mut LogSize)) {
+    fn update_size(&self, change: impl FnOnce(&mut LogSize)) {
         let mut size = self.inner.size.lock();
         change(&mut size);
         self.inner.bytes.store(size.bytes(), Ordering::Relaxed);
     }
 
-    /// Asks how large the log is.
-    pub(crate) fn with_size<T>(&self, ask: impl FnOnce(&LogSize) -> T) -> T {
-        ask(&self.inner.size.lock())
+    /// Calls `f` with the log's size statistics.
+    pub(crate) fn with_size<T>(&self, f: impl FnOnce(&LogSize) -> T) -> T {
+        f(&self.inner.size.lock())
     }
 
-    /// The log must reach at least to where it was once known to be durable, and the vote be as new.
-    fn check_complete(&self) -> Result<(), ConsensusError> {
+    /// Verifies that the log and the vote have reached the watermark.
+    fn verify_against_watermark(&self) -> Result<(), ConsensusError> {
         let last = self.last_entry()?.max(self.purged()?);
-        self.check(last, self.vote_term()?, self.inner.mark.mark())
+        self.check(last, self.vote_term()?, self.inner.watermark.position())
     }
 
-    /// The same for what the others know of this log. `applied` may have come with a snapshot, and then was never in it.
-    pub(crate) fn check_known(&self, applied: Option<LogId>, known: Mark) -> Result<(), ConsensusError> {
+    /// Verifies the log against a position that a peer remembers. `applied` counts as present, because it may come from
+    /// a snapshot.
+    pub(crate) fn verify_against_peer(
+        &self,
+        applied: Option<LogId>,
+        reported: DurablePosition,
+    ) -> Result<(), ConsensusError> {
         let (last, term) = (self.last_entry()?.max(self.purged()?).max(applied), self.vote_term()?);
-        if known.term < term {
-            // A leader of a later term may have cut it since.
+        if reported.term < term {
+            // The leader of a later term may have truncated the log since then.
             return Ok(());
         }
-        self.check(last, term, known)
+        self.check(last, term, reported)
     }
 
-    fn check(&self, last: Option<LogId>, term: u64, expected: Mark) -> Result<(), ConsensusError> {
+    fn check(&self, last: Option<LogId>, term: u64, expected: DurablePosition) -> Result<(), ConsensusError> {
         let group = self.inner.group;
         let next = last.map_or(0, |id| id.index + 1);
-        if next < expected.next {
+        if next < expected.next_index {
             return Err(ConsensusError::LogLost {
                 group,
-                expected: expected.next - 1,
+                expected: expected.next_index - 1,
                 found: next.saturating_sub(1),
             });
         }
@@ -183,10 +193,14 @@ impl LogStore {
         Ok(())
     }
 
-    /// Notes how far the log is on disk, so that a later start can tell whether it is whole. Waits for the disk.
-    pub fn settle(&self) -> io::Result<()> {
-        self.inner.mark.settle()?;
-        self.inner.engine.settle().map_err(io_error)
+    /// Checkpoints the watermark, so that the next start can detect lost entries. Blocks on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the watermark or the engine cannot be written.
+    pub fn checkpoint(&self) -> io::Result<()> {
+        self.inner.watermark.checkpoint()?;
+        self.inner.engine.mark_manifest().map_err(io_error)
     }
 
     fn meta(&self, name: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -194,13 +208,13 @@ impl LogStore {
     }
 
     fn purged(&self) -> Result<Option<LogId>, ConsensusError> {
-        let bytes = self.meta(PURGED).map_err(StoreError::from)?;
-        Ok(bytes.map(codec::purged_from_record).transpose()?)
+        let bytes = self.meta(PURGED_KEY).map_err(StoreError::from)?;
+        Ok(bytes.map(codec::decode_purged).transpose()?)
     }
 
     fn vote(&self) -> Result<Option<Vote>, ConsensusError> {
-        let bytes = self.meta(VOTE).map_err(StoreError::from)?;
-        Ok(bytes.map(codec::vote_from_record).transpose()?)
+        let bytes = self.meta(VOTE_KEY).map_err(StoreError::from)?;
+        Ok(bytes.map(codec::decode_vote).transpose()?)
     }
 
     fn vote_term(&self) -> Result<u64, ConsensusError> {
@@ -220,14 +234,14 @@ impl LogStore {
             .map(|entry| entry.log_id))
     }
 
-    /// Entries of `[start, end)`, up to [`MAX_READ_BYTES`] if `bounded`.
+    /// Reads the entries in `[start, end)`, limited to [`MAX_READ_BYTES`] if `bounded`.
     fn read(&self, start: u64, end: u64, bounded: bool) -> Result<Vec<Entry>, ConsensusError> {
         let group = self.inner.group;
         if start >= end {
             return Ok(Vec::new());
         }
-        let most = if bounded { MAX_READ_BYTES } else { usize::MAX };
-        if let Some(entries) = self.inner.tail.lock().read(start, end, most) {
+        let max_bytes = if bounded { MAX_READ_BYTES } else { usize::MAX };
+        if let Some(entries) = self.inner.cache.lock().read(start, end, max_bytes) {
             return Ok(entries);
         }
         let (from, to) = (log_key(group, start), log_key(group, end));
@@ -239,7 +253,7 @@ impl LogStore {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while let Some((_, value)) = cursor.current() {
             bytes += value.len();
-            if bytes > most && !entries.is_empty() {
+            if bytes > max_bytes && !entries.is_empty() {
                 break;
             }
             entries.push(codec::entry_from_bytes(Bytes::copy_from_slice(value))?);
@@ -248,19 +262,19 @@ impl LogStore {
         Ok(entries)
     }
 
-    /// What to call once a batch that ends at `last` is durable.
-    fn on_flushed(&self, last: u64, callback: IOFlushed<TypeConfig>) -> Done {
-        let mark = Arc::clone(&self.inner.mark);
+    /// Returns the callback to run once a batch that ends at `last` is durable.
+    fn on_flushed(&self, last: u64, callback: IOFlushed<TypeConfig>) -> WriteCallback {
+        let watermark = Arc::clone(&self.inner.watermark);
         Box::new(move |result| {
             if result.is_ok() {
-                mark.advance(last);
+                watermark.advance(last);
             }
             callback.io_completed(result.map_err(io_error));
         })
     }
 }
 
-/// First and one past the last index of a range.
+/// Converts a range to a half-open pair of indexes.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
@@ -334,9 +348,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let mut batch = WriteBatch::new();
-        batch.put(Cf::Meta, meta_key(self.inner.group, VOTE), codec::vote_record(vote));
+        batch.put(Cf::Meta, meta_key(self.inner.group, VOTE_KEY), codec::encode_vote(vote));
         self.inner.writer.write(batch).await.map_err(io_error)?;
-        self.inner.mark.voted(vote.leader_id.term);
+        self.inner.watermark.record_vote(vote.leader_id.term);
         Ok(())
     }
 
@@ -359,13 +373,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             batch.put(Cf::Log, log_key(self.inner.group, entry.index()), value);
         }
         let done = self.on_flushed(last, callback);
-        // First, because whoever the callback wakes reads at once.
-        self.inner.tail.lock().append(entries);
-        self.resize(|size| sizes.into_iter().for_each(|(index, bytes)| size.append(index, bytes)));
+        // Update the cache first, because tasks woken by the callback read immediately.
+        self.inner.cache.lock().append(entries);
+        self.update_size(|size| sizes.into_iter().for_each(|(index, bytes)| size.append(index, bytes)));
         let appended = self.inner.writer.append(batch, done).await;
         if appended.is_err() {
-            self.inner.tail.lock().cut(first);
-            self.resize(|size| size.cut(first));
+            self.inner.cache.lock().truncate(first);
+            self.update_size(|size| size.truncate(first));
         }
         appended.map_err(io_error)
     }
@@ -375,23 +389,23 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             group,
             engine,
             writer,
-            mark,
-            tail,
+            watermark,
+            cache,
             ..
         } = self.inner.as_ref();
         let keep = last_log_id.map_or(0, |id| id.index + 1);
-        // Callbacks of earlier appends raise the mark; they must be through before it goes down.
+        // Callbacks of earlier appends raise the watermark, so they must finish before it is lowered.
         writer.write(WriteBatch::new()).await.map_err(io_error)?;
-        mark.lower(keep)?;
-        tail.lock().cut(keep);
-        self.resize(|size| size.cut(keep));
+        watermark.lower(keep)?;
+        cache.lock().truncate(keep);
+        self.update_size(|size| size.truncate(keep));
         let prefix = group.prefix();
         let last = engine.last(Cf::Log, &prefix, &prefix_end(&prefix)).map_err(io_error)?;
         let last = last
             .map(|(_, value)| codec::entry_from_bytes(value))
             .transpose()
             .map_err(io_error)?;
-        // Few entries are ever cut, and single deletes leave no range tombstone near the end of the log.
+        // Truncations are small, and point deletes avoid a range tombstone near the end of the log.
         let mut batch = WriteBatch::new();
         for index in keep..last.map_or(keep, |entry| entry.index() + 1) {
             batch.delete(Cf::Log, log_key(*group, index));
@@ -401,12 +415,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let group = self.inner.group;
-        self.inner.tail.lock().purge(log_id.index + 1);
-        self.resize(|size| size.purge(log_id.index + 1));
+        self.inner.cache.lock().purge(log_id.index + 1);
+        self.update_size(|size| size.purge(log_id.index + 1));
         let mut batch = WriteBatch::new();
-        batch.put(Cf::Meta, meta_key(group, PURGED), codec::purged_record(&log_id));
+        batch.put(Cf::Meta, meta_key(group, PURGED_KEY), codec::encode_purged(&log_id));
         batch.delete_range(Cf::Log, log_key(group, 0), log_key(group, log_id.index + 1));
-        // No sync: a purge that a crash undoes is done again. The order of writes keeps it behind what was applied.
+        // No sync is needed: a purge lost in a crash is repeated. Write ordering keeps it after the applied state.
         self.inner.engine.write(batch, false).map_err(io_error)
     }
 }

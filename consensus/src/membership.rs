@@ -1,17 +1,21 @@
-//! Changes of the members, at the leaders.
+//! Executes membership changes on the group leaders.
 //!
-//! The council's membership is the truth. A change is decided and made there, at its leader, one at a time; the leader of every
-//! other group brings its group to what the council's members are. So a change that a crash cut short is ended by whoever leads
-//! next, and a repeated one does no harm. A change begins only when all groups have followed the one before, and is done when
-//! they have followed it: otherwise two removals in a row could take the quorum of a group that is behind.
+//! The management group's membership is the source of truth. Its leader validates and applies one change at a time, and
+//! the leader of every other group reconciles its group with the result. A change that is interrupted by a crash is
+//! therefore completed by the next leader, and repeating a change is harmless. A change starts only after all groups
+//! have converged on the previous one, and completes when they have converged on it. Otherwise two consecutive removals
+//! could cost a lagging group its quorum.
 
 use crate::codec::{self, pb};
 use crate::error::ConsensusError;
 use crate::group::{Group, role_name};
-use crate::peers::{Lane, Peers, never_left};
-use crate::replace::{Returning, replace, successor};
-use crate::roster::{Change, MAX_BEHIND, Refusal, Roster, Seen, Step, decide, next_step, tend};
-use crate::status::{About, ask_all};
+use crate::peers::{Peers, TrafficClass, failed_before_send};
+use crate::replace::{RejoinCandidate, replace, successor};
+use crate::roster::{
+    ClusterMembership, MAX_PROMOTION_LAG, MembershipChange, MembershipRejection, MembershipStep, ObservedState,
+    next_step, reconcile, validate_change,
+};
+use crate::status::{LocalStatus, fetch_all_statuses};
 use crate::types::{GroupId, LogId, Member, NodeId, TypeConfig};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
@@ -25,109 +29,123 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Wait before a step is tried again, and between two looks at whether the groups have followed.
-const RETRY: Duration = Duration::from_millis(50);
-/// Looks before it is believed that a member does not answer, and the pause between two.
-const LOOKS: usize = 3;
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// How many times as long as a write a change may take: it is several of them, and leadership may have to move.
-const CHANGE: u32 = 4;
-/// How often a leader looks whether something is to be noted of the members.
-const TICK: Duration = Duration::from_millis(500);
-/// For handing leadership over.
-pub(crate) const HANDOVER: Duration = Duration::from_secs(3);
+/// Delay before a step is retried, and between convergence checks.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of status checks before a member is considered unreachable.
+const MAX_STATUS_CHECKS: usize = 3;
+/// Delay between these status checks.
+const STATUS_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout of a change, as a multiple of the request timeout. A change takes several writes and may need a leadership
+/// transfer.
+const CHANGE_TIMEOUT_FACTOR: u32 = 4;
+/// Interval at which a leader reconciles the membership.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout for a leadership transfer.
+pub(crate) const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a change was not made here.
+/// Error from a membership change on one server.
 #[derive(Debug)]
-pub(crate) enum Fault {
-    /// It is not allowed.
-    Refused(Refusal),
-    /// Somebody else may do it, or later; `begun`: part of it may be done.
-    Elsewhere { reason: String, begun: bool },
+pub(crate) enum MembershipError {
+    /// The change is not allowed.
+    Rejected(MembershipRejection),
+    /// The change may be retried later or on another server. `maybe_applied` is true if part of it may have taken
+    /// effect.
+    Retryable { reason: String, maybe_applied: bool },
 }
 
-fn elsewhere(reason: impl Into<String>) -> Fault {
-    Fault::Elsewhere {
+fn retryable(reason: impl Into<String>) -> MembershipError {
+    MembershipError::Retryable {
         reason: reason.into(),
-        begun: false,
+        maybe_applied: false,
     }
 }
 
-impl Fault {
-    fn begun(self) -> Self {
+impl MembershipError {
+    fn mark_maybe_applied(self) -> Self {
         match self {
-            Self::Elsewhere { reason, .. } => Self::Elsewhere { reason, begun: true },
-            refused @ Self::Refused(_) => refused,
+            Self::Retryable { reason, .. } => Self::Retryable {
+                reason,
+                maybe_applied: true,
+            },
+            refused @ Self::Rejected(_) => refused,
         }
     }
 }
 
-/// What somebody asks a leader for.
+/// A request to the leader to change the membership.
 #[derive(Clone, Copy, Debug)]
-enum Wish<'a> {
-    /// A change; `again`: an earlier try of it may have been carried out.
-    Change { change: &'a Change, again: bool },
-    /// A member that lost log entries comes back as a new one.
-    Return(Returning<'a>),
+enum MembershipRequest<'a> {
+    /// A regular change. `is_retry` is true if an earlier attempt may have taken effect.
+    Change {
+        change: &'a MembershipChange,
+        is_retry: bool,
+    },
+    /// A member that lost log entries rejoins under a new ID.
+    Rejoin(RejoinCandidate<'a>),
 }
 
-impl Wish<'_> {
-    fn decide(&self, now: &Roster, seen: &Seen, me: NodeId) -> Result<Roster, Refusal> {
+impl MembershipRequest<'_> {
+    fn decide(
+        &self,
+        current: &ClusterMembership,
+        observed: &ObservedState,
+        me: NodeId,
+    ) -> Result<ClusterMembership, MembershipRejection> {
         match self {
-            Self::Change { change, again } => decide(now, seen, me, change, *again),
-            Self::Return(asks) => replace(now, seen, *asks),
+            Self::Change { change, is_retry } => validate_change(current, observed, me, change, *is_retry),
+            Self::Rejoin(rejoin) => replace(current, observed, *rejoin),
         }
     }
 }
 
-/// The members as a leader sees them.
+/// The state of the cluster, assembled from status responses.
 #[derive(Debug, Default)]
-struct View {
-    seen: Seen,
-    /// What members call themselves.
+struct ClusterView {
+    observed: ObservedState,
+    /// The name that each member reports.
     names: BTreeMap<NodeId, String>,
-    /// What each group's leader says of its group.
+    /// Status of each group, as reported by its leader.
     groups: BTreeMap<GroupId, pb::GroupStatus>,
 }
 
-/// Puts the answers together. A member is as far behind as in the group where it is most, by its leader's count. Pure.
-fn view(replies: &[pb::StatusReply]) -> View {
-    let mut view = View::default();
+/// Combines status responses. A member's lag is its maximum over all groups, as measured by each group's leader.
+fn build_view(replies: &[pb::StatusReply]) -> ClusterView {
+    let mut view = ClusterView::default();
     for reply in replies {
-        view.seen.live.insert(reply.id);
-        view.seen.removed.extend(&reply.removed);
+        view.observed.live.insert(reply.id);
+        view.observed.removed.extend(&reply.removed);
         view.names.insert(reply.id, reply.name.clone());
     }
     let statuses = replies
         .iter()
         .flat_map(|reply| reply.groups.iter().map(|status| (reply.id, status)));
     let groups: BTreeSet<GroupId> = statuses.clone().map(|(_, status)| GroupId(status.group)).collect();
-    let mut behind: BTreeMap<NodeId, Option<u64>> = view.seen.live.iter().map(|id| (*id, Some(0))).collect();
+    let mut behind: BTreeMap<NodeId, Option<u64>> = view.observed.live.iter().map(|id| (*id, Some(0))).collect();
     for group in groups {
         let leaders = statuses.clone().filter(|(_, status)| GroupId(status.group) == group);
         let leaders = leaders.filter(|(_, status)| status.role == role_name(Role::Leader));
         let leader = leaders.max_by_key(|(_, status)| status.term);
         for (id, worst) in &mut behind {
-            let here = leader.and_then(|(leads, status)| match status.matched.get(id) {
-                _ if leads == *id => Some(0),
+            let lag = leader.and_then(|(leader_id, status)| match status.matched.get(id) {
+                _ if leader_id == *id => Some(0),
                 matched => matched.map(|matched| status.last_index.saturating_sub(*matched)),
             });
-            *worst = worst.zip(here).map(|(worst, here)| worst.max(here));
+            *worst = worst.zip(lag).map(|(worst, lag)| worst.max(lag));
         }
         if let Some((_, status)) = leader {
             view.groups.insert(group, status.clone());
         }
     }
-    view.seen.behind = behind.into_iter().filter_map(|(id, n)| Some((id, n?))).collect();
+    view.observed.behind = behind.into_iter().filter_map(|(id, n)| Some((id, n?))).collect();
     view
 }
 
-type RaftRefusal = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+type RaftChangeError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-/// Whether the leader may take the step in a moment: the step before is not committed yet, or somebody else was faster.
-fn passing(refusal: &RaftRefusal) -> bool {
+/// Returns true if the step can be retried shortly: the previous step is uncommitted, or a concurrent change won.
+fn is_transient(rejection: &RaftChangeError) -> bool {
     use openraft::errors::ChangeMembershipError as E;
-    match refusal {
+    match rejection {
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
             !matches!(error, E::EmptyMembership(_) | E::LearnerNotFound(_))
         }
@@ -138,45 +156,50 @@ fn passing(refusal: &RaftRefusal) -> bool {
 }
 
 impl Group {
-    /// The members by the newest entry here, and where that stands.
-    pub(crate) fn roster(&self) -> (Roster, Option<LogId>) {
+    /// Returns the latest membership in the local log, and the ID of its entry.
+    pub(crate) fn membership(&self) -> (ClusterMembership, Option<LogId>) {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        let stored = &seen.membership_config;
-        (Roster::of(stored.membership()), *stored.log_id())
+        let observed = metrics.borrow_watched();
+        let stored = &observed.membership_config;
+        (ClusterMembership::from_raft(stored.membership()), *stored.log_id())
     }
 
-    /// Whether the last step is not committed yet.
+    /// Returns true if the latest membership entry is not committed yet.
     fn is_changing(&self) -> bool {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        seen.membership_config.log_id() != seen.committed_membership_config.log_id()
+        let observed = metrics.borrow_watched();
+        observed.membership_config.log_id() != observed.committed_membership_config.log_id()
     }
 
-    fn leads(&self) -> bool {
-        self.leadership.borrow().here
+    fn is_leader(&self) -> bool {
+        self.leadership.borrow().is_local
     }
 
-    /// Takes a step from the membership that stands at `at`.
-    async fn take(&self, step: Step, at: Option<LogId>) -> Result<(), RaftRefusal> {
-        tracing::info!(group = %self.id, ?step, "the members change");
-        // Voters that leave are not to stay as learners.
+    /// Applies `step`, provided that the latest membership entry is still `at`.
+    async fn apply_step(&self, step: MembershipStep, at: Option<LogId>) -> Result<(), RaftChangeError> {
+        tracing::info!(group = %self.id, ?step, "applying a membership change step");
+        // Removed voters are not retained as learners.
         let change = match step {
-            Step::Finish => ChangeMembers::AddVoterIds(BTreeSet::new()),
-            Step::Seat(seats) => ChangeMembers::SetNodes(seats),
-            Step::Replace { id, seat, old, voted } => {
-                let (new, old) = (BTreeMap::from([(id, seat)]), BTreeSet::from([old]));
-                let leaves = if voted {
+            MembershipStep::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
+            MembershipStep::SetMembers(infos) => ChangeMembers::SetNodes(infos),
+            MembershipStep::Replace {
+                id,
+                info,
+                old,
+                was_voter: voted,
+            } => {
+                let (new, old) = (BTreeMap::from([(id, info)]), BTreeSet::from([old]));
+                let removal = if voted {
                     ChangeMembers::RemoveVoters(old)
                 } else {
                     ChangeMembers::RemoveNodes(old)
                 };
-                ChangeMembers::Batch(vec![ChangeMembers::SetNodes(new), leaves])
+                ChangeMembers::Batch(vec![ChangeMembers::SetNodes(new), removal])
             }
-            Step::Vote(ids) => ChangeMembers::AddVoterIds(ids),
-            Step::Retire(ids) => ChangeMembers::RemoveVoters(ids),
-            Step::Drop(ids) => ChangeMembers::RemoveNodes(ids),
-            Step::HandOver | Step::Await(_) => return Ok(()),
+            MembershipStep::AddVoters(ids) => ChangeMembers::AddVoterIds(ids),
+            MembershipStep::RemoveVoters(ids) => ChangeMembers::RemoveVoters(ids),
+            MembershipStep::RemoveLearners(ids) => ChangeMembers::RemoveNodes(ids),
+            MembershipStep::TransferLeadership | MembershipStep::AwaitCatchUp(_) => return Ok(()),
         };
         let unchanged = Precondition::LastMembershipLogId {
             last_membership_log_id: at,
@@ -187,125 +210,147 @@ impl Group {
             .map(|_| ())
     }
 
-    /// The other voters and how far each is, if this server leads.
-    pub(crate) fn followers(&self) -> BTreeMap<NodeId, Option<u64>> {
+    /// Returns the matched index of every other voter. The map is empty unless this server is the leader.
+    pub(crate) fn follower_progress(&self) -> BTreeMap<NodeId, Option<u64>> {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        if seen.state != ServerState::Leader {
+        let observed = metrics.borrow_watched();
+        if observed.state != ServerState::Leader {
             return BTreeMap::new();
         }
-        let voters: BTreeSet<NodeId> = seen.membership_config.voter_ids().filter(|id| *id != self.me).collect();
-        let matched = seen.replication.iter().flatten().filter(|(id, _)| voters.contains(id));
+        let voters: BTreeSet<NodeId> = observed
+            .membership_config
+            .voter_ids()
+            .filter(|id| *id != self.me)
+            .collect();
+        let matched = observed
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(id, _)| voters.contains(id));
         matched
             .map(|(id, matched)| (*id, matched.as_ref().map(|id| id.index)))
             .collect()
     }
 
-    /// Members that have acknowledged entries to this leader, and the leader.
-    fn acked(&self) -> BTreeSet<NodeId> {
+    /// Returns this leader and the members that have acknowledged entries to it.
+    fn acknowledging_members(&self) -> BTreeSet<NodeId> {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        let acked = seen
+        let observed = metrics.borrow_watched();
+        let acknowledging_members = observed
             .replication
             .iter()
             .flatten()
             .filter(|(_, matched)| matched.is_some());
-        acked.map(|(id, _)| *id).chain([self.me]).collect()
+        acknowledging_members.map(|(id, _)| *id).chain([self.me]).collect()
     }
 
-    /// Members that are at most [`MAX_BEHIND`] entries behind this leader.
-    fn ready(&self) -> BTreeSet<NodeId> {
+    /// Returns this leader and the members that lag at most [`MAX_PROMOTION_LAG`] entries behind it.
+    fn caught_up_members(&self) -> BTreeSet<NodeId> {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        let last = seen.last_log_index.unwrap_or(0);
-        let near = |matched: &Option<LogId>| matched.is_some_and(|id| last.saturating_sub(id.index) <= MAX_BEHIND);
-        let ready = seen.replication.iter().flatten().filter(|(_, matched)| near(matched));
+        let observed = metrics.borrow_watched();
+        let last = observed.last_log_index.unwrap_or(0);
+        let near =
+            |matched: &Option<LogId>| matched.is_some_and(|id| last.saturating_sub(id.index) <= MAX_PROMOTION_LAG);
+        let ready = observed
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(_, matched)| near(matched));
         ready.map(|(id, _)| *id).chain([self.me]).collect()
     }
 
-    /// Hands leadership over to one of `among`; says whether another leads now.
-    pub(crate) async fn hand_over_to(&self, among: &BTreeSet<NodeId>) -> bool {
-        let Some(to) = best_of(&self.followers(), among.iter().copied()) else {
-            tracing::warn!(group = %self.id, "no other server can lead; leadership is not handed over");
+    /// Transfers leadership to the most up-to-date voter in `candidates`. Returns true if another server is now the
+    /// leader.
+    pub(crate) async fn transfer_leadership_to(&self, candidates: &BTreeSet<NodeId>) -> bool {
+        let Some(to) = most_up_to_date(&self.follower_progress(), candidates.iter().copied()) else {
+            tracing::warn!(group = %self.id, "cannot transfer leadership: no other voter is available");
             return false;
         };
         if let Err(error) = self.raft.trigger().transfer_leader(to).await {
-            tracing::warn!(group = %self.id, %error, "leadership could not be handed over");
+            tracing::warn!(group = %self.id, %error, "cannot transfer leadership");
             return false;
         }
         let mut leadership = self.leadership.subscribe();
-        let gone = leadership.wait_for(|now| !now.here && now.leader.is_some());
-        let taken = timeout(self.clock().as_ref(), HANDOVER, gone).await.is_ok();
-        if !taken {
-            tracing::warn!(group = %self.id, to, "nobody took leadership over in time");
+        let transferred = leadership.wait_for(|current| !current.is_local && current.leader.is_some());
+        let succeeded = timeout(self.clock().as_ref(), LEADERSHIP_TRANSFER_TIMEOUT, transferred)
+            .await
+            .is_ok();
+        if !succeeded {
+            tracing::warn!(group = %self.id, to, "leadership transfer timed out");
         }
-        taken
+        succeeded
     }
 }
 
-/// Of those that are alive the one with the most entries. Pure.
-pub(crate) fn best_of(matched: &BTreeMap<NodeId, Option<u64>>, alive: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+/// Returns the live voter with the longest log.
+pub(crate) fn most_up_to_date(
+    matched: &BTreeMap<NodeId, Option<u64>>,
+    alive: impl Iterator<Item = NodeId>,
+) -> Option<NodeId> {
     alive
         .filter_map(|id| matched.get(&id).map(|index| (*index, id)))
         .max()
         .map(|(_, id)| id)
 }
 
-/// What changes the members on this server.
+/// Coordinates membership changes on this server.
 #[derive(Debug)]
-pub struct Changes {
-    about: Arc<About>,
+pub struct MembershipManager {
+    local_status: Arc<LocalStatus>,
     peers: Peers,
-    council: Arc<Group>,
-    /// One change at a time.
-    one: tokio::sync::Mutex<()>,
+    management: Arc<Group>,
+    /// Serializes changes.
+    change_lock: tokio::sync::Mutex<()>,
 }
 
-impl Changes {
-    pub(crate) fn new(about: Arc<About>, peers: Peers, council: Arc<Group>) -> Self {
-        let one = tokio::sync::Mutex::new(());
+impl MembershipManager {
+    pub(crate) fn new(local_status: Arc<LocalStatus>, peers: Peers, management: Arc<Group>) -> Self {
+        let change_lock = tokio::sync::Mutex::new(());
         Self {
-            about,
+            local_status,
             peers,
-            council,
-            one,
+            management,
+            change_lock,
         }
     }
 
-    async fn look(&self) -> View {
-        let (roster, _) = self.council.roster();
-        let members = roster.seats.into_iter().map(|(id, seat)| (id, seat.member));
+    async fn fetch_view(&self) -> ClusterView {
+        let (membership, _) = self.management.membership();
+        let members = membership.members.into_iter().map(|(id, info)| (id, info.member));
         let members: BTreeMap<NodeId, Member> = members.collect();
-        let answers = ask_all(&self.peers, &members).await.into_iter();
-        let mut replies: Vec<_> = answers.filter_map(|(_, reply)| reply).collect();
-        replies.push(self.about.reply());
-        view(&replies)
+        let responses = fetch_all_statuses(&self.peers, &members).await.into_iter();
+        let mut replies: Vec<_> = responses.filter_map(|(_, reply)| reply).collect();
+        replies.push(self.local_status.reply());
+        build_view(&replies)
     }
 
-    /// Makes a change wherever the leader is. Completes when all groups have followed.
-    pub(crate) async fn change(&self, change: &Change) -> Result<(), ConsensusError> {
-        let council = &self.council;
-        let limit = council.settings().request_timeout * CHANGE;
-        let deadline = council.clock().mono() + limit;
-        let mut leadership = council.leadership.subscribe();
-        let mut again = false;
+    /// Applies a change, forwarding it to the leader if necessary. Returns when all groups have converged.
+    pub(crate) async fn change(&self, change: &MembershipChange) -> Result<(), ConsensusError> {
+        let management = &self.management;
+        let limit = management.settings().request_timeout * CHANGE_TIMEOUT_FACTOR;
+        let deadline = management.clock().mono() + limit;
+        let mut leadership = management.leadership.subscribe();
+        let mut is_retry = false;
         loop {
             let leader = leadership.borrow_and_update().clone();
             let done = match (leader.leader, &leader.member) {
-                _ if leader.here => self.change_here(Wish::Change { change, again }, deadline).await,
-                (Some(id), Some(member)) => self.forward((id, member), change, again, deadline).await,
-                _ => Err(elsewhere("no leader")),
+                _ if leader.is_local => {
+                    self.change_as_leader(MembershipRequest::Change { change, is_retry }, deadline)
+                        .await
+                }
+                (Some(id), Some(member)) => self.forward((id, member), change, is_retry, deadline).await,
+                _ => Err(retryable("no leader")),
             };
             match done {
                 Ok(()) => return Ok(()),
-                Err(Fault::Refused(refusal)) => return Err(ConsensusError::Refused(refusal)),
-                Err(Fault::Elsewhere { reason, begun }) => {
-                    again |= begun;
-                    tracing::info!(reason, again, "a change of the members is tried again");
-                    if !council.pause(&mut leadership, deadline).await {
+                Err(MembershipError::Rejected(rejection)) => return Err(ConsensusError::ChangeRejected(rejection)),
+                Err(MembershipError::Retryable { reason, maybe_applied }) => {
+                    is_retry |= maybe_applied;
+                    tracing::info!(reason, is_retry, "retrying the membership change");
+                    if !management.wait_before_retry(&mut leadership, deadline).await {
                         return Err(ConsensusError::Timeout {
-                            group: council.id,
-                            what: "the change of the members",
+                            group: management.id,
+                            operation: "the membership change",
                             seconds: limit.as_secs(),
                         });
                     }
@@ -317,215 +362,269 @@ impl Changes {
     async fn forward(
         &self,
         (id, member): (NodeId, &Member),
-        change: &Change,
-        again: bool,
+        change: &MembershipChange,
+        is_retry: bool,
         deadline: Duration,
-    ) -> Result<(), Fault> {
-        let client = self.peers.client(id, member, Lane::Control);
-        let mut client = client.map_err(|error| elsewhere(error.to_string()))?;
-        let left = deadline.saturating_sub(self.council.clock().mono());
-        let call = client.change(codec::change_to_pb(change, again));
+    ) -> Result<(), MembershipError> {
+        let client = self.peers.client(id, member, TrafficClass::Control);
+        let mut client = client.map_err(|error| retryable(error.to_string()))?;
+        let remaining = deadline.saturating_sub(self.management.clock().mono());
+        let call = client.change(codec::change_to_pb(change, is_retry));
         use pb::change_reply::Result as R;
-        match timeout(self.council.clock().as_ref(), left, call).await {
-            Err(elapsed) => Err(elsewhere(elapsed.to_string()).begun()),
-            Ok(Err(status)) if never_left(&status) => Err(elsewhere(status.message())),
-            Ok(Err(status)) => Err(elsewhere(status.message()).begun()),
+        match timeout(self.management.clock().as_ref(), remaining, call).await {
+            Err(elapsed) => Err(retryable(elapsed.to_string()).mark_maybe_applied()),
+            Ok(Err(status)) if failed_before_send(&status) => Err(retryable(status.message())),
+            Ok(Err(status)) => Err(retryable(status.message()).mark_maybe_applied()),
             Ok(Ok(reply)) => match reply.into_inner().result {
                 Some(R::Done(_)) => Ok(()),
-                Some(R::Refused(refused)) => Err(Fault::Refused(codec::refusal_from_pb(refused))),
-                Some(R::Elsewhere(there)) => Err(Fault::Elsewhere {
-                    reason: there.reason,
-                    begun: there.begun,
+                Some(R::Refused(refused)) => Err(MembershipError::Rejected(codec::rejection_from_pb(refused))),
+                Some(R::Elsewhere(retry)) => Err(MembershipError::Retryable {
+                    reason: retry.reason,
+                    maybe_applied: retry.begun,
                 }),
-                None => Err(elsewhere("an empty answer").begun()),
+                None => Err(retryable("empty response").mark_maybe_applied()),
             },
         }
     }
 
-    /// Answers a member that forwards a change.
-    pub(crate) async fn change_for(&self, request: pb::ChangeRequest) -> Result<pb::ChangeReply, tonic::Status> {
+    /// Handles a change that another member has forwarded.
+    pub(crate) async fn handle_change(&self, request: pb::ChangeRequest) -> Result<pb::ChangeReply, tonic::Status> {
         use pb::change_reply::{Done, Elsewhere, Result as R};
-        let (change, again) = codec::change_from_pb(request)?;
-        let deadline = self.council.clock().mono() + self.council.settings().request_timeout * (CHANGE - 1);
-        let wish = Wish::Change { change: &change, again };
-        let result = match self.change_here(wish, deadline).await {
+        let (change, is_retry) = codec::change_from_pb(request)?;
+        let deadline =
+            self.management.clock().mono() + self.management.settings().request_timeout * (CHANGE_TIMEOUT_FACTOR - 1);
+        let membership_request = MembershipRequest::Change {
+            change: &change,
+            is_retry,
+        };
+        let result = match self.change_as_leader(membership_request, deadline).await {
             Ok(()) => R::Done(Done {}),
-            Err(Fault::Refused(refusal)) => R::Refused(codec::refusal_to_pb(&refusal)),
-            Err(Fault::Elsewhere { reason, begun }) => R::Elsewhere(Elsewhere { reason, begun }),
+            Err(MembershipError::Rejected(rejection)) => R::Refused(codec::rejection_to_pb(&rejection)),
+            Err(MembershipError::Retryable { reason, maybe_applied }) => R::Elsewhere(Elsewhere {
+                reason,
+                begun: maybe_applied,
+            }),
         };
         Ok(pb::ChangeReply { result: Some(result) })
     }
 
-    /// Answers a member that lost log entries, whose certificate says `name`. It may start under the new id when it has that: all groups
-    /// have followed then, so nobody can take its first vote for one of the old member.
-    pub(crate) async fn replace_for(&self, name: &str, old: NodeId) -> pb::RejoinReply {
+    /// Handles a rejoin request from the member whose certificate names `name`.
+    ///
+    /// The response is sent after all groups have converged. The member can then start under its new ID, and its first
+    /// vote cannot be mistaken for one from the old ID.
+    pub(crate) async fn handle_rejoin(&self, name: &str, old: NodeId) -> pb::RejoinReply {
         use pb::change_reply::Elsewhere;
         use pb::rejoin_reply::{Done, Result as R};
-        let deadline = self.council.clock().mono() + self.council.settings().request_timeout * (CHANGE - 1);
+        let deadline =
+            self.management.clock().mono() + self.management.settings().request_timeout * (CHANGE_TIMEOUT_FACTOR - 1);
         tracing::warn!(
             name,
             old,
-            "a member lost log entries, and asks to come back as a new one"
+            "a member lost log entries and requests to rejoin under a new ID"
         );
-        let seat = self.council.roster().0.seats.get(&old).cloned();
-        let address = seat.map(|seat| self.council.peers.public_address(old, &seat));
-        let asks = Returning {
+        let info = self.management.membership().0.members.get(&old).cloned();
+        let address = info.map(|info| self.management.peers.public_address(old, &info));
+        let rejoin = RejoinCandidate {
             old,
             name,
             address: address.as_deref(),
         };
-        let done = self.change_here(Wish::Return(asks), deadline).await;
+        let done = self.change_as_leader(MembershipRequest::Rejoin(rejoin), deadline).await;
         let result = match done {
-            Ok(()) => match successor(&self.council.roster().0, old) {
+            Ok(()) => match successor(&self.management.membership().0, old) {
                 Some(id) => {
-                    tracing::warn!(name, old, id, "a member that lost log entries comes back as a new one");
+                    tracing::warn!(name, old, id, "a member that lost log entries rejoins under a new ID");
                     R::Done(Done { id })
                 }
-                None => R::Refused(codec::refusal_to_pb(&Refusal::Gone { id: old })),
+                None => R::Refused(codec::rejection_to_pb(&MembershipRejection::Gone { id: old })),
             },
-            Err(Fault::Refused(refusal)) => {
-                tracing::warn!(name, old, %refusal, "a member that lost log entries may not come back now");
-                R::Refused(codec::refusal_to_pb(&refusal))
+            Err(MembershipError::Rejected(rejection)) => {
+                tracing::warn!(name, old, %rejection, "rejected the rejoin request of a member that lost log entries");
+                R::Refused(codec::rejection_to_pb(&rejection))
             }
-            Err(Fault::Elsewhere { reason, begun }) => R::Elsewhere(Elsewhere { reason, begun }),
+            Err(MembershipError::Retryable { reason, maybe_applied }) => R::Elsewhere(Elsewhere {
+                reason,
+                begun: maybe_applied,
+            }),
         };
         pb::RejoinReply { result: Some(result) }
     }
 
-    /// Makes a change, if this server leads the council.
-    async fn change_here(&self, wish: Wish<'_>, deadline: Duration) -> Result<(), Fault> {
-        let council = &self.council;
-        let left = deadline.saturating_sub(council.clock().mono());
-        let Ok(_one) = timeout(council.clock().as_ref(), left, self.one.lock()).await else {
-            return Err(elsewhere("another change is under way"));
+    /// Applies a change if this server leads the management group.
+    async fn change_as_leader(
+        &self,
+        request: MembershipRequest<'_>,
+        deadline: Duration,
+    ) -> Result<(), MembershipError> {
+        let management = &self.management;
+        let remaining = deadline.saturating_sub(management.clock().mono());
+        let Ok(_guard) = timeout(management.clock().as_ref(), remaining, self.change_lock.lock()).await else {
+            return Err(retryable("another membership change is in progress"));
         };
-        self.settle(deadline).await?;
-        // A leader that was replaced without knowing it must not refuse by what was, nor a new one by what it has not applied yet: an
-        // id that was just removed would be given again.
-        let leads = timeout(council.clock().as_ref(), left, council.lead_with_all()).await;
-        if !council.leads() || !leads.unwrap_or(false) {
-            return Err(elsewhere("this server does not lead"));
+        self.wait_for_convergence(deadline).await?;
+        // Confirm leadership and apply all committed entries first. A deposed or newly elected leader could otherwise
+        // decide on stale state, and for example reuse an ID that was just removed.
+        let is_leader = timeout(
+            management.clock().as_ref(),
+            remaining,
+            management.confirm_leader_and_catch_up(),
+        )
+        .await;
+        if !management.is_leader() || !is_leader.unwrap_or(false) {
+            return Err(retryable("this server is not the leader"));
         }
-        let (wanted, live) = self.decided(wish).await.map_err(Fault::Refused)?;
-        tracing::info!(?wish, "the members are to change");
-        self.drive(&wanted, &live, deadline).await.map_err(Fault::begun)?;
-        self.settle(deadline).await.map_err(Fault::begun)
+        let (desired, live) = self
+            .validate_request(request)
+            .await
+            .map_err(MembershipError::Rejected)?;
+        tracing::info!(?request, "starting a membership change");
+        self.drive_to(&desired, &live, deadline)
+            .await
+            .map_err(MembershipError::mark_maybe_applied)?;
+        self.wait_for_convergence(deadline)
+            .await
+            .map_err(MembershipError::mark_maybe_applied)
     }
 
-    /// What the members shall be, and who answers. That too few answer, or that the one who asks for another's place does not, is
-    /// believed only when it is seen again and again: a busy one may be slow, and a connection may have to be made anew.
-    async fn decided(&self, wish: Wish<'_>) -> Result<(Roster, BTreeSet<NodeId>), Refusal> {
-        let council = &self.council;
-        let mut looks = 0;
+    /// Validates the request. Returns the desired membership and the reachable members.
+    ///
+    /// The check is repeated before concluding that too few members are reachable, or that the old ID of a rejoining
+    /// member is down. A busy member may be slow, and a connection may have to be reopened.
+    async fn validate_request(
+        &self,
+        request: MembershipRequest<'_>,
+    ) -> Result<(ClusterMembership, BTreeSet<NodeId>), MembershipRejection> {
+        let management = &self.management;
+        let mut checks = 0;
         loop {
-            looks += 1;
-            let seen = self.look().await.seen;
-            let (now, _) = council.roster();
-            match wish.decide(&now, &seen, council.me) {
-                Ok(_) if matches!(wish, Wish::Return(_)) && looks < LOOKS => {}
-                Ok(wanted) => return Ok((wanted, seen.live)),
-                Err(Refusal::Unreachable { .. } | Refusal::Unstarted { .. }) if looks < LOOKS => {}
-                Err(refusal) => return Err(refusal),
+            checks += 1;
+            let observed = self.fetch_view().await.observed;
+            let (current, _) = management.membership();
+            match request.decide(&current, &observed, management.me) {
+                Ok(_) if matches!(request, MembershipRequest::Rejoin(_)) && checks < MAX_STATUS_CHECKS => {}
+                Ok(desired) => return Ok((desired, observed.live)),
+                Err(MembershipRejection::TooFewReachable { .. } | MembershipRejection::TooFewStarted { .. })
+                    if checks < MAX_STATUS_CHECKS => {}
+                Err(rejection) => return Err(rejection),
             }
-            council.clock().sleep(LOOK_AGAIN).await;
+            management.clock().sleep(STATUS_CHECK_INTERVAL).await;
         }
     }
 
-    /// Brings the council to `wanted`, step by step.
-    async fn drive(&self, wanted: &Roster, live: &BTreeSet<NodeId>, deadline: Duration) -> Result<(), Fault> {
-        let council = &self.council;
-        let ready = wanted.voters.clone();
+    /// Moves the management group to the `desired` membership, one step at a time.
+    async fn drive_to(
+        &self,
+        desired: &ClusterMembership,
+        live: &BTreeSet<NodeId>,
+        deadline: Duration,
+    ) -> Result<(), MembershipError> {
+        let management = &self.management;
+        let ready = desired.voters.clone();
         loop {
-            let (now, at) = council.roster();
-            let Some(step) = next_step(&now, wanted, council.me, &ready) else {
+            let (current, at) = management.membership();
+            let Some(step) = next_step(&current, desired, management.me, &ready) else {
                 return Ok(());
             };
-            if step == Step::HandOver {
-                let among = wanted.voters.intersection(live).copied().collect();
-                council.hand_over_to(&among).await;
-                return Err(elsewhere("the leader leaves and hands over"));
+            if step == MembershipStep::TransferLeadership {
+                let candidates = desired.voters.intersection(live).copied().collect();
+                management.transfer_leadership_to(&candidates).await;
+                return Err(retryable("the leader is being removed and is transferring leadership"));
             }
-            self.take(council, step, at, deadline).await?;
+            self.try_step(management, step, at, deadline).await?;
         }
     }
 
-    /// Takes a step, or waits a moment where it may be taken then.
-    async fn take(&self, group: &Group, step: Step, at: Option<LogId>, deadline: Duration) -> Result<(), Fault> {
-        let left = deadline.saturating_sub(group.clock().mono());
-        // openraft would refuse the step as well, but log an error each time; with far members that is the rule.
-        if group.leads() && group.is_changing() && !left.is_zero() {
-            group.clock().sleep(RETRY).await;
+    /// Applies a step. If that is not possible yet, waits briefly and returns, so that the caller retries.
+    async fn try_step(
+        &self,
+        group: &Group,
+        step: MembershipStep,
+        at: Option<LogId>,
+        deadline: Duration,
+    ) -> Result<(), MembershipError> {
+        let remaining = deadline.saturating_sub(group.clock().mono());
+        // openraft would also reject the step, but it logs an error each time. With distant members this case is
+        // common.
+        if group.is_leader() && group.is_changing() && !remaining.is_zero() {
+            group.clock().sleep(RETRY_INTERVAL).await;
             return Ok(());
         }
-        match timeout(group.clock().as_ref(), left, group.take(step, at)).await {
+        match timeout(group.clock().as_ref(), remaining, group.apply_step(step, at)).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(refusal)) if passing(&refusal) && !left.is_zero() => {
-                group.clock().sleep(RETRY).await;
+            Ok(Err(rejection)) if is_transient(&rejection) && !remaining.is_zero() => {
+                group.clock().sleep(RETRY_INTERVAL).await;
                 Ok(())
             }
-            Ok(Err(refusal)) => Err(elsewhere(refusal.to_string())),
-            Err(elapsed) => Err(elsewhere(elapsed.to_string())),
+            Ok(Err(rejection)) => Err(retryable(rejection.to_string())),
+            Err(elapsed) => Err(retryable(elapsed.to_string())),
         }
     }
 
-    /// Waits until no change is under way in the council and the other groups have its members.
-    async fn settle(&self, deadline: Duration) -> Result<(), Fault> {
+    /// Waits until the management group has no change in progress and all other groups have the same members.
+    async fn wait_for_convergence(&self, deadline: Duration) -> Result<(), MembershipError> {
         loop {
-            if !self.council.leads() {
-                return Err(elsewhere("this server does not lead"));
+            if !self.management.is_leader() {
+                return Err(retryable("this server is not the leader"));
             }
-            let (now, at) = self.council.roster();
-            let late = if now.joint {
-                self.take(&self.council, Step::Finish, at, deadline).await?;
-                Some(self.council.id)
+            let (current, at) = self.management.membership();
+            let lagging_group = if current.joint {
+                self.try_step(&self.management, MembershipStep::LeaveJoint, at, deadline)
+                    .await?;
+                Some(self.management.id)
             } else {
-                self.late(&now).await
+                self.lagging_group(&current).await
             };
-            let Some(group) = late else { return Ok(()) };
-            if self.council.clock().mono() >= deadline {
-                return Err(elsewhere(format!(
-                    "Raft group {group} has not followed the last change yet"
+            let Some(group) = lagging_group else { return Ok(()) };
+            if self.management.clock().mono() >= deadline {
+                return Err(retryable(format!(
+                    "Raft group {group} has not applied the last membership change yet"
                 )));
             }
-            self.council.clock().sleep(RETRY).await;
+            self.management.clock().sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// A group whose leader has other members than `wanted`, or that has no leader.
-    async fn late(&self, wanted: &Roster) -> Option<GroupId> {
-        let view = self.look().await;
-        let others = self.about.groups.keys().filter(|id| **id != self.council.id);
+    /// Returns a group that has no leader or whose members differ from `desired`.
+    async fn lagging_group(&self, desired: &ClusterMembership) -> Option<GroupId> {
+        let view = self.fetch_view().await;
+        let others = self.local_status.groups.keys().filter(|id| **id != self.management.id);
         let has = |id: &GroupId| {
             let membership = view.groups.get(id).and_then(|status| status.membership.clone());
             let membership = membership.and_then(|record| codec::membership_from_pb(record).ok());
-            membership.is_some_and(|membership| Roster::of(&membership).has_members_of(wanted))
+            membership.is_some_and(|membership| ClusterMembership::from_raft(&membership).has_same_members(desired))
         };
         others.copied().find(|id| !has(id))
     }
 
-    /// Does at the leader of `group` what is due, for as long as this server leads it; until `stop`.
-    pub(crate) async fn tend(self: Arc<Self>, group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
-        let (mut leadership, mut roll) = (group.leadership.subscribe(), self.council.roll.clone());
+    /// Reconciles the membership of `group` whenever this server leads it, until `stop` is cancelled.
+    pub(crate) async fn run_reconciler(
+        self: Arc<Self>,
+        group: Arc<Group>,
+        stop: CancellationToken,
+    ) -> Result<(), BoxError> {
+        let (mut leadership, mut applied_membership) =
+            (group.leadership.subscribe(), self.management.applied_membership.clone());
         loop {
             let round = async {
-                if leadership.wait_for(|now| now.here).await.is_err() {
+                if leadership.wait_for(|current| current.is_local).await.is_err() {
                     return false;
                 }
-                let done = if group.id == self.council.id {
-                    self.note().await
+                let done = if group.id == self.management.id {
+                    self.reconcile_management().await
                 } else {
-                    self.follow(&group).await
+                    self.reconcile_group(&group).await
                 };
                 match done {
                     Ok(true) => {}
                     Ok(false) => {
-                        let changed = timeout(group.clock().as_ref(), TICK, roll.changed()).await;
+                        let changed =
+                            timeout(group.clock().as_ref(), RECONCILE_INTERVAL, applied_membership.changed()).await;
                         return !matches!(changed, Ok(Err(_)));
                     }
-                    Err(Fault::Refused(_)) => group.clock().sleep(TICK).await,
-                    Err(Fault::Elsewhere { reason, .. }) => {
-                        tracing::debug!(group = %group.id, reason, "the members are looked after again in a moment");
-                        group.clock().sleep(RETRY).await;
+                    Err(MembershipError::Rejected(_)) => group.clock().sleep(RECONCILE_INTERVAL).await,
+                    Err(MembershipError::Retryable { reason, .. }) => {
+                        tracing::debug!(group = %group.id, reason, "membership reconciliation failed; will retry");
+                        group.clock().sleep(RETRY_INTERVAL).await;
                     }
                 }
                 true
@@ -533,63 +632,69 @@ impl Changes {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
-                go_on = round => if !go_on { return Ok(()) },
+                keep_running = round => if !keep_running { return Ok(()) },
             }
         }
     }
 
-    /// Notes in the council what its leader has learned of the members. Says whether there was anything.
-    async fn note(&self) -> Result<bool, Fault> {
-        let Ok(_one) = self.one.try_lock() else {
+    /// Records member updates and automatic promotions in the management group. Returns true if it attempted a step.
+    async fn reconcile_management(&self) -> Result<bool, MembershipError> {
+        let Ok(_guard) = self.change_lock.try_lock() else {
             return Ok(false);
         };
-        let (now, at) = self.council.roster();
-        let open = |(id, seat): (&NodeId, &crate::types::Seat)| {
-            seat.member.name.is_empty() || (seat.awaits_vote && !now.voters.contains(id))
+        let (current, at) = self.management.membership();
+        let needs_update = |(id, info): (&NodeId, &crate::types::MemberInfo)| {
+            info.member.name.is_empty() || (info.promoting && !current.voters.contains(id))
         };
-        let view = if now.seats.iter().any(open) {
-            self.look().await
+        let view = if current.members.iter().any(needs_update) {
+            self.fetch_view().await
         } else {
-            View::default()
+            ClusterView::default()
         };
-        let wanted = tend(&now, &view.seen, &self.council.acked(), &view.names);
-        let Some(step) = next_step(&now, &wanted, self.council.me, &wanted.voters) else {
+        let desired = reconcile(
+            &current,
+            &view.observed,
+            &self.management.acknowledging_members(),
+            &view.names,
+        );
+        let Some(step) = next_step(&current, &desired, self.management.me, &desired.voters) else {
             return Ok(false);
         };
-        let deadline = self.council.clock().mono() + self.council.settings().request_timeout;
-        self.take(&self.council, step, at, deadline).await?;
+        let deadline = self.management.clock().mono() + self.management.settings().request_timeout;
+        self.try_step(&self.management, step, at, deadline).await?;
         Ok(true)
     }
 
-    /// Brings a group that this server leads one step nearer to the council's members. Says whether there was one.
-    async fn follow(&self, group: &Group) -> Result<bool, Fault> {
-        let wanted = || {
-            let stored = self.council.roll.borrow().membership.clone();
-            Some(Roster::of(stored.membership()).plain()).filter(|roster| !roster.joint && !roster.voters.is_empty())
+    /// Moves `group` one step toward the management group's membership. Returns true if it attempted a step.
+    async fn reconcile_group(&self, group: &Group) -> Result<bool, MembershipError> {
+        let desired = || {
+            let stored = self.management.applied_membership.borrow().membership.clone();
+            Some(ClusterMembership::from_raft(stored.membership()).without_management_flags())
+                .filter(|membership| !membership.joint && !membership.voters.is_empty())
         };
-        if !self.council.has_leader() {
-            let seen = self.look().await.seen;
-            // The council has this server no more, and so does not tell it either.
-            return Ok(seen.removed.contains(&group.me) && group.hand_over_to(&seen.live).await);
+        if !self.management.has_leader() {
+            let observed = self.fetch_view().await.observed;
+            // This server may have been removed from the management group, which then no longer replicates to it.
+            return Ok(observed.removed.contains(&group.me) && group.transfer_leadership_to(&observed.live).await);
         }
-        let (now, at) = group.roster();
-        if !now.joint && wanted().is_none_or(|wanted| now == wanted) {
+        let (current, at) = group.membership();
+        if !current.joint && desired().is_none_or(|desired| current == desired) {
             return Ok(false);
         }
-        // This member may be behind in the council, and must not bring back what was.
-        let current = self.council.linearize().await;
-        current.map_err(|error| elsewhere(error.to_string()))?;
-        let Some(wanted) = wanted() else { return Ok(false) };
+        // This member may lag in the management group, and must not restore an outdated membership.
+        let linearized = self.management.linearize().await;
+        linearized.map_err(|error| retryable(error.to_string()))?;
+        let Some(desired) = desired() else { return Ok(false) };
         let deadline = group.clock().mono() + group.settings().request_timeout;
-        match next_step(&now, &wanted, group.me, &group.ready()) {
-            None | Some(Step::Await(_)) => Ok(false),
-            Some(Step::HandOver) => {
-                let live = self.look().await.seen.live;
+        match next_step(&current, &desired, group.me, &group.caught_up_members()) {
+            None | Some(MembershipStep::AwaitCatchUp(_)) => Ok(false),
+            Some(MembershipStep::TransferLeadership) => {
+                let live = self.fetch_view().await.observed.live;
                 Ok(group
-                    .hand_over_to(&wanted.voters.intersection(&live).copied().collect())
+                    .transfer_leadership_to(&desired.voters.intersection(&live).copied().collect())
                     .await)
             }
-            Some(step) => self.take(group, step, at, deadline).await.map(|()| true),
+            Some(step) => self.try_step(group, step, at, deadline).await.map(|()| true),
         }
     }
 }
@@ -599,21 +704,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leadership_goes_to_the_most_advanced_server_that_answers() {
+    fn leadership_goes_to_the_most_up_to_date_live_voter() {
         let matched = BTreeMap::from([(2, Some(9)), (3, Some(7)), (4, None)]);
-        assert_eq!(best_of(&matched, [2, 3, 4].into_iter()), Some(2));
-        assert_eq!(best_of(&matched, [3, 4].into_iter()), Some(3));
-        assert_eq!(best_of(&matched, [4].into_iter()), Some(4));
-        // Server 5 answers, but is no voter.
-        assert_eq!(best_of(&matched, [5].into_iter()), None);
-        assert_eq!(best_of(&matched, std::iter::empty()), None);
+        assert_eq!(most_up_to_date(&matched, [2, 3, 4].into_iter()), Some(2));
+        assert_eq!(most_up_to_date(&matched, [3, 4].into_iter()), Some(3));
+        assert_eq!(most_up_to_date(&matched, [4].into_iter()), Some(4));
+        // Server 5 is reachable but is not a voter.
+        assert_eq!(most_up_to_date(&matched, [5].into_iter()), None);
+        assert_eq!(most_up_to_date(&matched, std::iter::empty()), None);
     }
 
-    /// Group, role, term, last entry, and how far others are.
-    type Part<'a> = (u32, Role, u64, u64, &'a [(NodeId, u64)]);
+    /// Group, role, term, last index, and the followers' matched indexes.
+    type GroupFixture<'a> = (u32, Role, u64, u64, &'a [(NodeId, u64)]);
 
-    fn reply(id: NodeId, groups: &[Part<'_>]) -> pb::StatusReply {
-        let status = |(group, role, term, last_index, matched): &Part<'_>| pb::GroupStatus {
+    fn reply(id: NodeId, groups: &[GroupFixture<'_>]) -> pb::StatusReply {
+        let status = |(group, role, term, last_index, matched): &GroupFixture<'_>| pb::GroupStatus {
             group: *group,
             role: role_name(*role).to_owned(),
             term: *term,
@@ -630,9 +735,9 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_as_far_behind_as_in_the_group_where_it_is_most() {
+    fn member_lag_is_the_maximum_over_all_groups() {
         let replies = [
-            // Leads the council, and believes to lead the other group.
+            // Leads the management group, and is a stale leader of the other group.
             reply(
                 1,
                 &[
@@ -651,9 +756,9 @@ mod tests {
             // Has acknowledged nothing yet.
             reply(4, &[(0, Role::Learner, 0, 0, &[])]),
         ];
-        let view = view(&replies);
-        assert_eq!(view.seen.live, BTreeSet::from([1, 2, 3, 4]));
-        assert_eq!(view.seen.behind, BTreeMap::from([(1, 1), (2, 10), (3, 50)]));
+        let view = build_view(&replies);
+        assert_eq!(view.observed.live, BTreeSet::from([1, 2, 3, 4]));
+        assert_eq!(view.observed.behind, BTreeMap::from([(1, 1), (2, 10), (3, 50)]));
         assert_eq!(view.groups[&GroupId(1)].term, 3);
         assert_eq!(view.names[&4], "s4");
     }

@@ -1,81 +1,81 @@
-//! What a group counts of itself on this member, shown under etcd's names where etcd has one.
+//! Metrics of a Raft group on this member. They use etcd's metric names where etcd has an equivalent.
 
 use crate::group::Group;
 use crate::group::Leadership;
 use crate::types::NodeId;
 use hanse_runtime::BoxError;
 use hanse_runtime::meter::{Family, Histogram, Stopwatch};
-use hanse_state::meters::{Count, InFlight};
+use hanse_state::meters::{Counter, InFlight};
 use openraft::async_runtime::WatchReceiver;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Snapshots of one group, there and back, and its log.
+/// Snapshot and log size metrics of one group.
 #[derive(Debug, Default)]
-pub struct SnapshotMeters {
+pub struct SnapshotMetrics {
     pub(crate) sending: InFlight,
-    pub(crate) sent_bytes: Count,
+    pub(crate) sent_bytes: Counter,
     pub(crate) receiving: InFlight,
-    pub(crate) received_bytes: Count,
-    /// Of the last snapshot that came in, as far as it came.
-    pub(crate) held_bytes: AtomicU64,
-    /// Transfers from here that went on after a break.
-    pub(crate) resumed: Count,
+    pub(crate) received_bytes: Counter,
+    /// Bytes received so far of the most recent snapshot.
+    pub(crate) spooled_bytes: AtomicU64,
+    /// Number of outgoing transfers that were resumed after an interruption.
+    pub(crate) resumed: Counter,
     pub(crate) installing: InFlight,
-    pub(crate) installed_bytes: Count,
-    pub(crate) installed: Count,
-    /// Bytes of the log.
+    pub(crate) installed_bytes: Counter,
+    pub(crate) installed: Counter,
+    /// Size of the log in bytes.
     pub(crate) log_bytes: OnceLock<Arc<AtomicU64>>,
 }
 
-/// Linearizable reads of one group at this member.
+/// Linearizable read metrics of one group.
 #[derive(Debug, Default)]
-pub struct ReadCounts {
-    pub(crate) reads: Count,
-    pub(crate) rounds: Count,
+pub struct ReadMetrics {
+    pub(crate) reads: Counter,
+    pub(crate) rounds: Counter,
 }
 
-/// Proposals and leaders of one group.
+/// Proposal and leadership metrics of one group.
 #[derive(Debug)]
-pub struct GroupMeters {
+pub struct GroupMetrics {
     pub(crate) stopwatch: Stopwatch,
-    /// From the proposal of a write at this member to its outcome here.
+    /// Time from proposing a write on this member until its outcome is known here.
     pub(crate) commit: Histogram,
-    pub(crate) failed: Count,
-    leader_changes: Count,
+    pub(crate) failed: Counter,
+    leader_changes: Counter,
 }
 
-impl Default for GroupMeters {
+impl Default for GroupMetrics {
     fn default() -> Self {
         Self {
             stopwatch: Stopwatch::default(),
             commit: Histogram::of_disk(),
-            failed: Count::default(),
-            leader_changes: Count::default(),
+            failed: Counter::default(),
+            leader_changes: Counter::default(),
         }
     }
 }
 
-impl GroupMeters {
-    /// Counts the leaders that this member sees, until `stop`. One that was away and comes back counts once if nobody led
-    /// meanwhile, as with etcd.
-    pub(crate) async fn count_leaders(
+impl GroupMetrics {
+    /// Counts leader changes until `stop` is cancelled. As in etcd, regaining contact with the same leader is not a
+    /// change.
+    pub(crate) async fn count_leader_changes(
         self: Arc<Self>,
         mut leadership: watch::Receiver<Leadership>,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
-        let mut known: Option<(NodeId, u64)> = None;
+        let mut last: Option<(NodeId, u64)> = None;
         loop {
             let (leader, term) = {
                 let now = leadership.borrow_and_update();
                 (now.leader, now.term)
             };
             if let Some(leader) = leader
-                && known != Some((leader, term))
+                && last != Some((leader, term))
             {
-                known = Some((leader, term));
+                last = Some((leader, term));
                 self.leader_changes.add(1);
             }
             tokio::select! {
@@ -87,8 +87,8 @@ impl GroupMeters {
     }
 }
 
-/// Everything that is counted of a group on this member.
-pub(crate) fn families(group: &Group, meters: &GroupMeters) -> Vec<Family> {
+/// Returns all metrics of a group on this member.
+pub(crate) fn families(group: &Group, metrics: &GroupMetrics) -> Vec<Family> {
     let committed = group
         .raft
         .metrics()
@@ -96,106 +96,106 @@ pub(crate) fn families(group: &Group, meters: &GroupMeters) -> Vec<Family> {
         .local_committed
         .as_ref()
         .map_or(0, |id| id.index);
-    let snapshots = group.arrivals.spool().meters();
-    let mut families = group.machine.families();
+    let snapshots = group.snapshot_receiver.spool().metrics();
+    let mut families = group.machine.metric_families();
     families.extend([
         Family::gauge(
             "etcd_server_proposals_committed_total",
-            "Last index that this member knows to be on a quorum.",
+            "Highest log index that this member knows to be committed.",
             committed,
         ),
         Family::gauge(
             "etcd_server_proposals_pending",
-            "Writes of this member that wait for their outcome.",
+            "Number of writes from this member that await their outcome.",
             group.pending.len() as u64,
         ),
         Family::counter(
             "etcd_server_proposals_failed_total",
-            "Writes of this member that ended without an outcome.",
-            meters.failed.get(),
+            "Number of writes from this member that failed without an outcome.",
+            metrics.failed.get(),
         ),
         Family::counter(
             "etcd_server_leader_changes_seen_total",
-            "Leaders that this member saw take over.",
-            meters.leader_changes.get(),
+            "Number of leader changes seen by this member.",
+            metrics.leader_changes.get(),
         ),
         Family::gauge(
             "hanse_store_feature_level",
-            "Newest formats that are in use; rises when every member knows them.",
+            "Feature level in use. It rises once all members support a higher one.",
             u64::from(group.machine.level()),
         ),
         Family::counter(
             "hanse_store_linearizable_reads_total",
-            "Reads of this member that had to see everything acknowledged before them.",
-            group.read_counts.reads.get(),
+            "Number of linearizable reads on this member.",
+            group.read_metrics.reads.get(),
         ),
         Family::counter(
             "hanse_store_read_rounds_total",
-            "Questions to the leader how far such reads must see; reads that come together share one.",
-            group.read_counts.rounds.get(),
+            "Number of ReadIndex requests. Concurrent linearizable reads share one.",
+            group.read_metrics.rounds.get(),
         ),
         Family::histogram(
             "hanse_store_commit_duration_seconds",
-            "Time from the proposal of a write at this member to its outcome.",
+            "Time from proposing a write on this member until its outcome is known.",
             Vec::new(),
-            &meters.commit,
+            &metrics.commit,
         ),
     ]);
-    families.extend(of_snapshots(snapshots));
+    families.extend(snapshot_families(snapshots));
     families
 }
 
-fn of_snapshots(meters: &SnapshotMeters) -> [Family; 10] {
+fn snapshot_families(metrics: &SnapshotMetrics) -> [Family; 10] {
     [
         Family::gauge(
             "hanse_store_log_bytes",
-            "Bytes of the log on this member.",
-            meters.log_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Relaxed)),
+            "Size of the Raft log on this member in bytes.",
+            metrics.log_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Relaxed)),
         ),
         Family::gauge(
             "etcd_server_snapshot_apply_in_progress_total",
-            "Snapshots that are being installed.",
-            meters.installing.get(),
+            "Number of snapshots being installed.",
+            metrics.installing.get(),
         ),
         Family::gauge(
             "hanse_store_snapshots_sending",
-            "Snapshots on their way out.",
-            meters.sending.get(),
+            "Number of snapshots being sent.",
+            metrics.sending.get(),
         ),
         Family::gauge(
             "hanse_store_snapshots_receiving",
-            "Snapshots on their way in.",
-            meters.receiving.get(),
+            "Number of snapshots being received.",
+            metrics.receiving.get(),
         ),
         Family::counter(
             "hanse_store_snapshot_sent_bytes_total",
-            "Bytes of snapshots that were read to be sent.",
-            meters.sent_bytes.get(),
+            "Snapshot bytes read for sending.",
+            metrics.sent_bytes.get(),
         ),
         Family::counter(
             "hanse_store_snapshot_received_bytes_total",
-            "Bytes of snapshots that came in.",
-            meters.received_bytes.get(),
+            "Snapshot bytes received.",
+            metrics.received_bytes.get(),
         ),
         Family::gauge(
             "hanse_store_snapshot_held_bytes",
-            "Bytes of the last snapshot that came in, as far as it came.",
-            meters.held_bytes.load(Ordering::Relaxed),
+            "Bytes received so far of the most recent snapshot.",
+            metrics.spooled_bytes.load(Ordering::Relaxed),
         ),
         Family::counter(
             "hanse_store_snapshots_resumed_total",
-            "Transfers of snapshots from this member that went on after a break.",
-            meters.resumed.get(),
+            "Number of outgoing snapshot transfers that were resumed after an interruption.",
+            metrics.resumed.get(),
         ),
         Family::counter(
             "hanse_store_snapshot_installed_bytes_total",
-            "Bytes of snapshots that were put in place.",
-            meters.installed_bytes.get(),
+            "Snapshot bytes installed.",
+            metrics.installed_bytes.get(),
         ),
         Family::counter(
             "hanse_store_snapshots_installed_total",
-            "Snapshots that were put in place.",
-            meters.installed.get(),
+            "Number of snapshots installed.",
+            metrics.installed.get(),
         ),
     ]
 }
@@ -206,41 +206,41 @@ mod tests {
     use hanse_runtime::meter;
 
     #[tokio::test]
-    async fn a_leader_counts_when_it_takes_over() {
-        let meters = Arc::new(GroupMeters::default());
-        let (says, hears) = watch::channel(Leadership::default());
+    async fn each_new_leader_or_term_is_counted_once() {
+        let metrics = Arc::new(GroupMetrics::default());
+        let (sender, receiver) = watch::channel(Leadership::default());
         let stop = CancellationToken::new();
-        let counting = Arc::clone(&meters).count_leaders(hears, stop.clone());
-        let told = async {
-            for (leader, term, wanted) in [
+        let counting = Arc::clone(&metrics).count_leader_changes(receiver, stop.clone());
+        let publish = async {
+            for (leader, term, expected) in [
                 (Some(1), 1, 1),
                 (None, 2, 1),
                 (Some(1), 1, 1),
                 (Some(1), 3, 2),
                 (Some(2), 4, 3),
             ] {
-                says.send_replace(Leadership {
+                sender.send_replace(Leadership {
                     leader,
                     term,
                     ..Leadership::default()
                 });
-                while meters.leader_changes.get() != wanted {
+                while metrics.leader_changes.get() != expected {
                     tokio::task::yield_now().await;
                 }
                 tokio::task::yield_now().await;
             }
             stop.cancel();
         };
-        let (done, ()) = tokio::join!(counting, told);
+        let (done, ()) = tokio::join!(counting, publish);
         done.unwrap();
-        assert_eq!(meters.leader_changes.get(), 3);
+        assert_eq!(metrics.leader_changes.get(), 3);
     }
 
     #[test]
-    fn what_is_under_way_shows() {
-        let meters = SnapshotMeters::default();
-        let _under_way = meters.installing.begin();
-        let text = meter::text(&of_snapshots(&meters));
+    fn snapshot_installation_in_progress_is_exported() {
+        let metrics = SnapshotMetrics::default();
+        let _in_flight = metrics.installing.begin();
+        let text = meter::text(&snapshot_families(&metrics));
         assert!(
             text.contains("etcd_server_snapshot_apply_in_progress_total 1\n"),
             "{text}"

@@ -1,16 +1,16 @@
-//! Raft's RPCs to the other servers.
+//! Client side of the Raft RPCs.
 //!
-//! Replication is one long-lived stream per follower and group, answers in request order;
-//! openraft-multi's adapter sends one request per round trip instead, so its connection sharing is done in [`crate::peers`].
+//! Replication uses one long-lived, pipelined stream per follower and group. openraft-multi's adapter sends only one
+//! request per round trip, so it is not used, and [`crate::peers`] shares the connections instead.
 
 use crate::codec::{self, pb};
-use crate::exchange::{Exchange, Unanswered};
-use crate::high_water::HighWater;
-use crate::log_ends::LogEnds;
-use crate::peers::{Lane, Peers, RECONNECT, RaftClient};
-use crate::snapshot::{Pace, SnapshotData, Transfer};
-use crate::snapshot_sender::{Sender, Snapshots, stands_still};
-use crate::types::{GroupId, Member, NodeId, Seat, TypeConfig, Vote};
+use crate::exchange::{InFlightRequests, ReusableStream};
+use crate::high_water::LogWatermark;
+use crate::log_ends::ProgressHints;
+use crate::peers::{Peers, RECONNECT_BACKOFF, RaftClient, TrafficClass};
+use crate::snapshot::{Pacer, SnapshotData, SnapshotTransfer};
+use crate::snapshot_sender::{SnapshotContext, SnapshotSender, wait_for_stall};
+use crate::types::{GroupId, Member, MemberInfo, NodeId, TypeConfig, Vote};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
@@ -30,44 +30,44 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
-/// Makes Raft's clients for one group.
+/// Creates the Raft clients of one group.
 #[derive(Clone, Debug)]
 pub struct NetworkFactory {
     peers: Peers,
     group: GroupId,
-    on_disk: Arc<HighWater>,
-    ends: Arc<LogEnds>,
-    snapshots: Snapshots,
+    watermark: Arc<LogWatermark>,
+    progress_hints: Arc<ProgressHints>,
+    snapshot_context: SnapshotContext,
 }
 
 impl NetworkFactory {
-    /// For `group`, over the shared connections. `on_disk` says how far this server's own log is.
-    pub fn new(peers: Peers, group: GroupId, on_disk: Arc<HighWater>, snapshots: Snapshots) -> Self {
+    /// Creates the factory for `group` on the shared connections. `watermark` is the durable position of the local log.
+    pub fn new(peers: Peers, group: GroupId, watermark: Arc<LogWatermark>, snapshot_context: SnapshotContext) -> Self {
         Self {
             peers,
             group,
-            on_disk,
-            ends: Arc::default(),
-            snapshots,
+            watermark,
+            progress_hints: Arc::default(),
+            snapshot_context,
         }
     }
 
-    /// What its clients know from votes.
-    pub(crate) fn ends(&self) -> Arc<LogEnds> {
-        Arc::clone(&self.ends)
+    /// Returns the log positions that the clients have learned from vote responses.
+    pub(crate) fn progress_hints(&self) -> Arc<ProgressHints> {
+        Arc::clone(&self.progress_hints)
     }
 
-    fn network(&self, target: NodeId, member: &Member, lane: Lane) -> PeerNetwork {
+    fn network(&self, target: NodeId, member: &Member, class: TrafficClass) -> PeerNetwork {
         PeerNetwork {
             peers: self.peers.clone(),
             group: self.group,
             target,
             member: member.clone(),
-            lane,
-            on_disk: Arc::clone(&self.on_disk),
-            ends: Arc::clone(&self.ends),
-            beats: Arc::default(),
-            snapshots: self.snapshots.clone(),
+            class,
+            watermark: Arc::clone(&self.watermark),
+            progress_hints: Arc::clone(&self.progress_hints),
+            heartbeat_stream: Arc::default(),
+            snapshot_context: self.snapshot_context.clone(),
         }
     }
 }
@@ -75,44 +75,44 @@ impl NetworkFactory {
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = PeerNetwork;
 
-    async fn new_client(&mut self, target: NodeId, node: &Seat) -> PeerNetwork {
-        self.network(target, &node.member, Lane::Bulk)
+    async fn new_client(&mut self, target: NodeId, node: &MemberInfo) -> PeerNetwork {
+        self.network(target, &node.member, TrafficClass::Bulk)
     }
 
-    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Seat) -> PeerNetwork {
-        self.network(target, &node.member, Lane::Control)
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &MemberInfo) -> PeerNetwork {
+        self.network(target, &node.member, TrafficClass::Control)
     }
 }
 
-/// Raft's way to one follower of one group.
+/// Raft client for one peer in one group.
 #[derive(Clone, Debug)]
 pub struct PeerNetwork {
     peers: Peers,
     group: GroupId,
     target: NodeId,
     member: Member,
-    lane: Lane,
-    on_disk: Arc<HighWater>,
-    ends: Arc<LogEnds>,
-    /// openraft makes a stream for every heartbeat; they all go over this one.
-    beats: Arc<Exchange<pb::AppendRequest, tonic::Streaming<pb::AppendReply>>>,
-    snapshots: Snapshots,
+    class: TrafficClass,
+    watermark: Arc<LogWatermark>,
+    progress_hints: Arc<ProgressHints>,
+    /// Shared stream for heartbeats. openraft would otherwise open a new stream for each one.
+    heartbeat_stream: Arc<ReusableStream<pb::AppendRequest, tonic::Streaming<pb::AppendReply>>>,
+    snapshot_context: SnapshotContext,
 }
 
-type Rpc = RPCError<TypeConfig>;
+type RaftRpcError = RPCError<TypeConfig>;
 
 impl PeerNetwork {
-    fn client(&self, lane: Lane) -> Result<RaftClient, Rpc> {
+    fn client(&self, class: TrafficClass) -> Result<RaftClient, RaftRpcError> {
         self.peers
-            .raft_client(self.target, &self.member, lane)
+            .raft_client(self.target, &self.member, class)
             .map_err(|error| unreachable(&error))
     }
 
     fn append_message(&self, request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
-        codec::append_to_pb(self.group.0, request, self.on_disk.mark().next)
+        codec::append_to_pb(self.group.0, request, self.watermark.position().next_index)
     }
 
-    fn timed_out(&self, action: RPCTypes, after: Duration) -> Rpc {
+    fn timed_out(&self, action: RPCTypes, after: Duration) -> RaftRpcError {
         RPCError::Timeout(Timeout {
             action,
             id: self.peers.me(),
@@ -121,14 +121,14 @@ impl PeerNetwork {
         })
     }
 
-    /// Runs one call within `limit`. The future owns what it needs: one that borrowed `self` could not cross threads inside
-    /// openraft's boxed futures.
+    /// Runs one RPC with a timeout. The future owns its data, because one that borrowed `self` would not be `Send`
+    /// inside openraft's boxed futures.
     fn call<T, F>(
         &self,
         action: RPCTypes,
         limit: Duration,
         call: F,
-    ) -> impl Future<Output = Result<T, Rpc>> + Send + use<T, F>
+    ) -> impl Future<Output = Result<T, RaftRpcError>> + Send + use<T, F>
     where
         T: Send,
         F: Future<Output = Result<tonic::Response<T>, Status>> + Send,
@@ -137,22 +137,26 @@ impl PeerNetwork {
         async move {
             match timeout(network.peers.clock().as_ref(), limit, call).await {
                 Ok(Ok(reply)) => Ok(reply.into_inner()),
-                Ok(Err(status)) => Err(network.refused(action, limit, &status)),
+                Ok(Err(status)) => Err(network.status_to_error(action, limit, &status)),
                 Err(_) => Err(network.timed_out(action, limit)),
             }
         }
     }
 
-    /// One request whose answer is all that is wanted of it.
-    async fn beat(&self, request: AppendEntriesRequest<TypeConfig>, limit: Duration) -> Result<pb::AppendReply, Rpc> {
-        let mut client = self.client(self.lane)?;
+    /// Sends a single append request on the heartbeat stream.
+    async fn send_heartbeat(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+        limit: Duration,
+    ) -> Result<pb::AppendReply, RaftRpcError> {
+        let mut client = self.client(self.class)?;
         let open = |requests| async move { client.append(requests).await };
-        let ask = self.beats.ask(self.append_message(&request), open);
-        let ask = async { ask.await.map(tonic::Response::new) };
-        self.call(RPCTypes::AppendEntries, limit, ask).await
+        let pending_response = self.heartbeat_stream.send_request(self.append_message(&request), open);
+        let pending_response = async { pending_response.await.map(tonic::Response::new) };
+        self.call(RPCTypes::AppendEntries, limit, pending_response).await
     }
 
-    fn refused(&self, action: RPCTypes, limit: Duration, status: &Status) -> Rpc {
+    fn status_to_error(&self, action: RPCTypes, limit: Duration, status: &Status) -> RaftRpcError {
         match status.code() {
             Code::DeadlineExceeded => self.timed_out(action, limit),
             _ => unreachable(status),
@@ -160,15 +164,16 @@ impl PeerNetwork {
     }
 }
 
-/// Everything but a deadline backs off before the next try: a server that refuses us will not change its mind at once.
-fn unreachable<E: std::error::Error + 'static>(error: &E) -> Rpc {
-    // The chain says why (refused, certificate, reset); openraft keeps only the text.
-    RPCError::Unreachable(Unreachable::from_string(hanse_runtime::supervisor::chain(error)))
+/// Maps an error to `Unreachable`, which makes openraft back off. Used for everything but timeouts, because an
+/// immediate retry would fail too.
+fn unreachable<E: std::error::Error + 'static>(error: &E) -> RaftRpcError {
+    // openraft keeps only the text, so include the causes (connection refused, certificate, reset).
+    RPCError::Unreachable(Unreachable::from_string(hanse_runtime::supervisor::error_chain(error)))
 }
 
 impl NetBackoff<TypeConfig> for PeerNetwork {
     fn backoff(&self) -> Option<Backoff> {
-        let (first, longest) = RECONNECT;
+        let (first, longest) = RECONNECT_BACKOFF;
         Some(Backoff::new(std::iter::successors(Some(first), move |wait| {
             Some((*wait * 2).min(longest))
         })))
@@ -176,14 +181,18 @@ impl NetBackoff<TypeConfig> for PeerNetwork {
 }
 
 impl NetVote<TypeConfig> for PeerNetwork {
-    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        let mut client = self.client(Lane::Control)?;
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RaftRpcError> {
+        let mut client = self.client(TrafficClass::Control)?;
         let request = codec::vote_request_to_pb(self.group.0, &rpc);
         let reply = self
             .call(RPCTypes::Vote, option.soft_ttl(), client.vote(request))
             .await?;
         let reply = codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))?;
-        self.ends.note(self.target, &rpc, &reply);
+        self.progress_hints.record_vote(self.target, &rpc, &reply);
         Ok(reply)
     }
 
@@ -191,8 +200,8 @@ impl NetVote<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        let mut client = self.client(Lane::Control)?;
+    ) -> Result<VoteResponse<TypeConfig>, RaftRpcError> {
+        let mut client = self.client(TrafficClass::Control)?;
         let request = codec::vote_request_to_pb(self.group.0, &rpc);
         let reply = self
             .call(RPCTypes::Vote, option.soft_ttl(), client.pre_vote(request))
@@ -206,8 +215,8 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, Rpc> {
-        let mut client = self.client(Lane::Control)?;
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RaftRpcError> {
+        let mut client = self.client(TrafficClass::Control)?;
         let request = codec::transfer_to_pb(self.group.0, &req);
         let reply = self
             .call(
@@ -219,7 +228,7 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
         if reply.refused.is_empty() {
             return Ok(Ok(()));
         }
-        tracing::info!(group = %self.group, target = self.target, reason = reply.refused, "leadership was not taken over");
+        tracing::info!(group = %self.group, target = self.target, reason = reply.refused, "the target rejected the leadership transfer");
         let expected = *req.from_leader();
         Ok(Err(TransferLeaderError::VoteChanged {
             expected,
@@ -238,26 +247,26 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let number = self.snapshots.number();
-        let transfer = Transfer::new(self.group, number, &vote, &snapshot.meta, snapshot.snapshot);
-        let nothing = || StreamingError::from(unreachable(&StoreError::Stopped));
-        let transfer = transfer.ok_or_else(nothing)?;
+        let transfer_id = self.snapshot_context.next_transfer_id();
+        let transfer = SnapshotTransfer::new(self.group, transfer_id, &vote, &snapshot.meta, snapshot.snapshot);
+        let no_data = || StreamingError::from(unreachable(&StoreError::Stopped));
+        let transfer = transfer.ok_or_else(no_data)?;
         let (clock, limit) = (Arc::clone(self.peers.clock()), option.soft_ttl());
-        let moved = watch::Sender::new(());
-        let stuck = stands_still(Arc::clone(&clock), limit, moved.subscribe());
-        let sender = Sender {
-            client: self.client(Lane::Bulk)?,
-            to: (self.group, self.target),
+        let progress = watch::Sender::new(());
+        let stalled = wait_for_stall(Arc::clone(&clock), limit, progress.subscribe());
+        let sender = SnapshotSender {
+            client: self.client(TrafficClass::Bulk)?,
+            target: (self.group, self.target),
             peers: self.peers.clone(),
-            snapshots: self.snapshots.clone(),
+            context: self.snapshot_context.clone(),
             transfer,
-            moved: moved.subscribe(),
-            pace: Pace::new(clock, self.peers.settings().snapshot_rate, moved),
+            progress: progress.subscribe(),
+            pacer: Pacer::new(clock, self.peers.settings().snapshot_rate, progress),
         };
         let action = RPCTypes::InstallSnapshot;
         let reply = tokio::select! {
-            reply = sender.send() => reply.map_err(|status| self.refused(action, limit, &status))?.into_inner(),
-            () = stuck => return Err(self.timed_out(action, limit).into()),
+            reply = sender.send() => reply.map_err(|status| self.status_to_error(action, limit, &status))?.into_inner(),
+            () = stalled => return Err(self.timed_out(action, limit).into()),
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
         let vote = codec::required_vote(reply.vote).map_err(|error| StreamingError::from(unreachable(&error)))?;
@@ -270,51 +279,51 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Rpc>>, Rpc>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RaftRpcError>>, RaftRpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let network = self.clone();
         let mut input = input;
         Box::pin(async move {
-            // openraft waits its backoff out where it makes requests. Dialing before the first one is there would go round
-            // without any wait while the other server is down.
+            // openraft applies its backoff before it produces a request. Connecting before the first request exists
+            // would spin while the peer is down.
             let Some(first) = input.next().await else {
-                let nothing: BoxStream<'s, _> = Box::pin(futures::stream::empty());
-                return Ok(nothing);
+                let empty: BoxStream<'s, _> = Box::pin(futures::stream::empty());
+                return Ok(empty);
             };
-            // A follower answers after its disk has; that may take longer than a heartbeat's share of the time.
+            // A follower responds only after its disk sync, which may take longer than the heartbeat timeout.
             let limit = option.soft_ttl().max(network.peers.settings().append_timeout);
-            if network.lane == Lane::Control {
-                let reply = network.beat(first, limit).await?;
-                let answer: BoxStream<'s, _> = Box::pin(futures::stream::iter([append_result(reply)]));
-                return Ok(answer);
+            if network.class == TrafficClass::Control {
+                let reply = network.send_heartbeat(first, limit).await?;
+                let response: BoxStream<'s, _> = Box::pin(futures::stream::iter([append_result(reply)]));
+                return Ok(response);
             }
-            if let Some(matched) = network.ends.answer(network.target, &first) {
+            if let Some(matched) = network.progress_hints.respond_locally(network.target, &first) {
                 return Ok(futures::stream::iter([Ok(Ok(Some(matched)))]).boxed());
             }
             let input = futures::stream::iter([first]).chain(input);
-            let mut client = network.client(network.lane)?;
-            let unanswered = Unanswered::default();
-            let (sent, sender) = (unanswered.clone(), network.clone());
+            let mut client = network.client(network.class)?;
+            let in_flight = InFlightRequests::default();
+            let (sent, sender) = (in_flight.clone(), network.clone());
             let requests = input.map(move |request| {
-                sent.sent(sender.peers.clock().mono());
+                sent.record_sent(sender.peers.clock().mono());
                 sender.append_message(&request)
             });
             let replies = network
                 .call(RPCTypes::AppendEntries, limit, client.append(requests))
                 .await?;
-            let session = Session {
+            let stream = ReplicationStream {
                 network: network.clone(),
                 replies,
-                unanswered,
+                in_flight,
                 limit,
             };
-            let results = futures::stream::unfold(Some(session), |session| async move {
-                let mut session = session?;
-                let result = session.next().await?;
-                let go_on = matches!(result, Ok(Ok(_)));
-                Some((result, go_on.then_some(session)))
+            let results = futures::stream::unfold(Some(stream), |stream| async move {
+                let mut stream = stream?;
+                let result = stream.next().await?;
+                let keep_running = matches!(result, Ok(Ok(_)));
+                Some((result, keep_running.then_some(stream)))
             });
             let results: BoxStream<'s, _> = Box::pin(results);
             Ok(results)
@@ -323,31 +332,31 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
 }
 
 /// One replication stream.
-struct Session {
+struct ReplicationStream {
     network: PeerNetwork,
     replies: tonic::Streaming<pb::AppendReply>,
-    unanswered: Unanswered,
+    in_flight: InFlightRequests,
     limit: Duration,
 }
 
-impl Session {
-    /// The next answer; nothing when the stream has ended. A request that stays unanswered for the limit is an error:
-    /// a path that swallows answers must not hold replication up for ever.
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, Rpc>> {
+impl ReplicationStream {
+    /// Returns the next response, or `None` if the stream has ended. Fails if a request times out, so that a connection
+    /// that drops responses cannot stall replication forever.
+    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RaftRpcError>> {
         let clock = self.network.peers.clock();
         let action = RPCTypes::AppendEntries;
         loop {
             tokio::select! {
                 biased;
                 reply = self.replies.next() => {
-                    self.unanswered.answered();
+                    self.in_flight.record_response();
                     return match reply? {
                         Ok(reply) => Some(append_result(reply)),
-                        Err(status) => Some(Err(self.network.refused(action, self.limit, &status))),
+                        Err(status) => Some(Err(self.network.status_to_error(action, self.limit, &status))),
                     };
                 }
                 () = clock.sleep(self.limit) => {
-                    let waited = self.unanswered.oldest().map(|sent| clock.mono().saturating_sub(sent));
+                    let waited = self.in_flight.oldest().map(|sent| clock.mono().saturating_sub(sent));
                     if waited.is_some_and(|waited| waited >= self.limit) {
                         return Some(Err(self.network.timed_out(action, self.limit)));
                     }
@@ -357,7 +366,7 @@ impl Session {
     }
 }
 
-fn append_result(reply: pb::AppendReply) -> Result<StreamAppendResult<TypeConfig>, Rpc> {
+fn append_result(reply: pb::AppendReply) -> Result<StreamAppendResult<TypeConfig>, RaftRpcError> {
     use pb::append_reply::Result as R;
     match reply.result {
         Some(R::Matched(matched)) => Ok(Ok(matched.log_id.map(codec::log_id_from_pb))),
@@ -377,11 +386,11 @@ mod tests {
     use hanse_runtime::clock::SystemClock;
     use std::collections::BTreeMap;
 
-    /// openraft calls again at once when replication has nothing to send and ended well; that must not reach the network. It
-    /// did: a dead follower was dialed without any pause, on one core's whole time.
+    /// Regression test. openraft calls again immediately when replication has nothing to send. That must not reach the
+    /// network, or a dead follower is dialed in a busy loop.
     #[tokio::test]
-    async fn a_dead_server_is_not_dialed_while_there_is_nothing_to_send() {
-        // Bound and let go: nobody listens there.
+    async fn dead_peer_is_not_dialed_while_there_is_nothing_to_send() {
+        // Bind and release a port to get an address without a listener.
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         drop(listener);
@@ -389,47 +398,47 @@ mod tests {
             name: "dead".into(),
             address,
         };
-        let nothing = String::new;
+        let empty = String::new;
         let pem = TlsPem {
-            ca: nothing(),
-            cert: nothing(),
-            key: nothing(),
+            ca: empty(),
+            cert: empty(),
+            key: empty(),
         };
         let settings = Settings {
             trust: Trust::Open,
             ..Settings::default()
         };
-        let tls = Tls::by(&settings, &pem, "here").unwrap();
+        let tls = Tls::from_settings(&settings, &pem, "here").unwrap();
         let config = NodeConfig {
             id: 1,
             name: "here".into(),
-            listen: nothing(),
+            listen: empty(),
             data_dir: std::path::PathBuf::new(),
             tls: pem,
             members: BTreeMap::new(),
             addresses: BTreeMap::new(),
             settings,
-            version: nothing(),
+            version: empty(),
         };
         let peers = Peers::new(&config, tls, SystemClock::shared());
-        let log = Arc::new(HighWater::open(None).unwrap());
-        let factory = NetworkFactory::new(peers, GroupId::COUNCIL, log, Snapshots::new(1, Arc::default()));
-        let mut network = factory.network(2, &member, Lane::Bulk);
+        let log = Arc::new(LogWatermark::open(None).unwrap());
+        let factory = NetworkFactory::new(peers, GroupId::MANAGEMENT, log, SnapshotContext::new(1, Arc::default()));
+        let mut network = factory.network(2, &member, TrafficClass::Bulk);
         let option = || RPCOption::new(Duration::from_secs(5));
         let idle = futures::stream::empty();
-        let mut answers = network.stream_append(idle, option()).await.unwrap();
+        let mut responses = network.stream_append(idle, option()).await.unwrap();
         assert!(
-            answers.next().await.is_none(),
+            responses.next().await.is_none(),
             "nothing was sent, so nothing is answered"
         );
-        drop(answers);
+        drop(responses);
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
-        let refused = network.stream_append(futures::stream::iter([request]), option()).await;
-        assert!(matches!(refused, Err(RPCError::Unreachable(_))), "a request is tried");
+        let result = network.stream_append(futures::stream::iter([request]), option()).await;
+        assert!(matches!(result, Err(RPCError::Unreachable(_))), "a request is tried");
     }
 }

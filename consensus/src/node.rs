@@ -1,39 +1,42 @@
-//! A server's consensus: all Raft groups over one engine, one log writer, one port.
+//! The consensus node of a server. It runs all Raft groups on one engine, one log writer and one port.
 
-use crate::admission::{Admission, Entrance, Gate, check_with_others, is_out, replies, turn_away, watch_removal};
-use crate::arrival::Arrivals;
-use crate::backing::Backing;
+use crate::admission::{
+    StartupCheck, StartupDecision, StartupGate, fetch_statuses, is_fully_removed, reject_connections,
+    verify_logs_with_peers, watch_removal,
+};
+use crate::arrival::SnapshotReceiver;
+use crate::backing::PreVoteTracker;
 use crate::config::NodeConfig;
 use crate::disk::Disk;
 use crate::error::ConsensusError;
-use crate::fair::Turns;
+use crate::fair::FlowController;
 use crate::forward::Forwarder;
 use crate::group::{Group, GroupRaft, Leadership};
 use crate::identity;
 use crate::level;
 use crate::log_store::LogStore;
 use crate::mark_sync;
-use crate::membership::Changes;
-use crate::meters::ReadCounts;
+use crate::membership::MembershipManager;
+use crate::meters::ReadMetrics;
 use crate::network::NetworkFactory;
 use crate::peers::Peers;
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::purge;
 use crate::read_index::MAX_WAITING_READS;
 use crate::replicated_store::ReplicatedStore;
-use crate::roster::{Change, Roster};
-use crate::rounds::MAX_QUESTIONS;
+use crate::roster::{ClusterMembership, MembershipChange};
+use crate::rounds::MAX_QUEUED_CONFIRMATIONS;
 use crate::service::{Server, Service};
-use crate::snapshot_sender::Snapshots;
+use crate::snapshot_sender::SnapshotContext;
 use crate::spool::Spool;
 use crate::standby;
 use crate::state_machine::StateMachine;
-use crate::status::{About, MemberStatus, ask_all, member_statuses};
+use crate::status::{LocalStatus, MemberStatus, fetch_all_statuses, member_statuses};
 use crate::timers;
 use crate::tls::Tls;
-use crate::types::{GROUPS, GroupId, Member, NodeId, Seat, group_name};
+use crate::types::{GROUPS, GroupId, Member, MemberInfo, NodeId, group_name};
 use crate::vacancy;
-use crate::witness::Witness;
+use crate::witness::PeerProgress;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::meter::{self, Family};
@@ -53,26 +56,26 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks at something that is awaited.
-const POLL: Duration = Duration::from_millis(20);
+/// Polling interval while waiting for a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a node runs on.
-pub struct NodeParts {
-    /// The one log writer, on the server's one engine.
+/// Dependencies of a node.
+pub struct NodeDeps {
+    /// The log writer for the server's engine.
     pub writer: LogWriter,
-    /// Runs its tasks.
+    /// Supervisor for the node's tasks.
     pub supervisor: Supervisor,
-    /// Its clock.
+    /// Source of time.
     pub clock: SharedClock,
-    /// Its source of random numbers.
+    /// Source of random numbers.
     pub rng: SharedRng,
-    /// A listener that is already bound; otherwise `NodeConfig::listen` is.
+    /// An already bound listener. If `None`, the node binds `NodeConfig::listen`.
     pub listener: Option<TcpListener>,
 }
 
-impl fmt::Debug for NodeParts {
+impl fmt::Debug for NodeDeps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeParts")
+        f.debug_struct("NodeDeps")
             .field("writer", &self.writer)
             .finish_non_exhaustive()
     }
@@ -87,14 +90,14 @@ pub struct Node {
 struct Inner {
     config: NodeConfig,
     groups: Arc<BTreeMap<GroupId, Arc<Group>>>,
-    about: Arc<About>,
+    local_status: Arc<LocalStatus>,
     stores: BTreeMap<GroupId, Arc<ReplicatedStore>>,
-    changes: Arc<Changes>,
-    entrance: Arc<Entrance>,
+    membership_manager: Arc<MembershipManager>,
+    startup_check: Arc<StartupCheck>,
     peers: Peers,
     clock: SharedClock,
     writer: LogWriter,
-    /// Whether Raft was stopped; held while it is being stopped.
+    /// True once Raft has been stopped. The lock is held during shutdown.
     stopped: tokio::sync::Mutex<bool>,
 }
 
@@ -115,52 +118,57 @@ impl fmt::Debug for Node {
     }
 }
 
-fn raft_fault<E: fmt::Display>(group: GroupId, what: &'static str) -> impl FnOnce(E) -> ConsensusError {
+fn raft_error<E: fmt::Display>(group: GroupId, operation: &'static str) -> impl FnOnce(E) -> ConsensusError {
     move |error| ConsensusError::Raft {
         group,
-        what,
-        fault: error.to_string(),
+        operation,
+        reason: error.to_string(),
     }
 }
 
 impl Node {
-    /// Opens the groups, starts Raft and listens for the other servers. [`Node::initialize`] comes next.
-    pub async fn start(config: NodeConfig, parts: NodeParts) -> Result<Self, ConsensusError> {
-        config.check()?;
+    /// Opens the groups, starts Raft and listens for peers. Call [`Node::initialize`] or [`Node::join`] next.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the configuration is invalid, the port cannot be bound, local data is lost or belongs to
+    /// another server, or this server was removed.
+    pub async fn start(config: NodeConfig, deps: NodeDeps) -> Result<Self, ConsensusError> {
+        config.validate()?;
         identity::claim(&config.data_dir, config.id)?;
-        // Before anything runs: one that lost entries of a group must not vote in another either.
-        let logs = open_logs(&config, &parts.writer)?;
-        let tls = Tls::by(&config.settings, &config.tls, &config.name)?;
-        let NodeParts {
+        // Open all logs first: a server that lost entries in one group must not vote in any other.
+        let logs = open_logs(&config, &deps.writer)?;
+        let tls = Tls::from_settings(&config.settings, &config.tls, &config.name)?;
+        let NodeDeps {
             writer,
             supervisor,
             clock,
             rng,
             listener,
-        } = parts;
+        } = deps;
         let listener = match listener {
             Some(listener) => listener,
             None => listen(&config.listen).await?,
         };
         let peers = Peers::new(&config, tls.clone(), Arc::clone(&clock));
-        let starting = Starting {
+        let context = StartupContext {
             config: &config,
             peers: &peers,
             writer: &writer,
             rng: &rng,
             supervisor: &supervisor,
         };
-        starting.ask_others(&logs, &listener).await?;
-        let entrance = starting.entrance().await?;
-        let groups = Arc::new(starting.groups(logs).await?);
-        let about = Arc::new(About::new(
+        context.verify_with_peers(&logs, &listener).await?;
+        let startup_check = context.startup_check().await?;
+        let groups = Arc::new(context.groups(logs).await?);
+        let local_status = Arc::new(LocalStatus::new(
             &config,
             Arc::clone(&groups),
-            entrance.gate.clone(),
+            startup_check.gate.clone(),
             Arc::default(),
         ));
-        let changes = starting.changes(&about)?;
-        let service = Service::new(Arc::clone(&about), Arc::clone(&changes));
+        let membership_manager = context.membership_manager(&local_status)?;
+        let service = Service::new(Arc::clone(&local_status), Arc::clone(&membership_manager));
         let shutdown = supervisor.shutdown_token();
         let server = Server {
             listener,
@@ -170,37 +178,38 @@ impl Node {
             supervisor: supervisor.clone(),
             stop: shutdown.phase(Phase::Flush),
         };
-        // The port stays open until leadership was handed over: its phase is that of apply, not that of listeners.
+        // The port must stay open for the leadership transfer, so it closes in the apply phase, after the other
+        // listeners.
         supervisor.spawn(TaskKind::Apply, "raft port", server.run(service));
-        let stores = starting.stores(&about);
+        let stores = context.stores(&local_status);
         let stopped = tokio::sync::Mutex::new(false);
-        if !entrance.gate.is_open() {
-            let task = Arc::clone(&entrance).wait(shutdown.phase(Phase::Consensus));
-            supervisor.spawn(TaskKind::Consensus, "admission", task);
+        if !startup_check.gate.is_open() {
+            let task = Arc::clone(&startup_check).wait_until_member(shutdown.phase(Phase::Consensus));
+            supervisor.spawn(TaskKind::Consensus, "startup check", task);
         }
         let node = Self {
             inner: Arc::new(Inner {
                 config,
                 groups,
-                about,
+                local_status,
                 stores,
-                changes,
-                entrance,
+                membership_manager,
+                startup_check,
                 peers,
                 clock,
                 writer,
                 stopped,
             }),
         };
-        node.end_with(&supervisor);
+        node.register_shutdown(&supervisor);
         Ok(node)
     }
 
-    /// Ends watches, then Raft, when the supervisor's shutdown comes to them.
-    fn end_with(&self, supervisor: &Supervisor) {
+    /// Ties the node to the supervisor's shutdown, which first closes watches and then stops Raft.
+    fn register_shutdown(&self, supervisor: &Supervisor) {
         let shutdown = supervisor.shutdown_token();
         let (watched, drain) = (self.clone(), shutdown.phase(Phase::Drain));
-        supervisor.spawn(TaskKind::Request, "end of watches", async move {
+        supervisor.spawn(TaskKind::Request, "close watches", async move {
             drain.cancelled().await;
             for group in watched.inner.groups.values() {
                 group.machine.close_watches();
@@ -214,162 +223,186 @@ impl Node {
         });
     }
 
-    /// This server's id.
+    /// Returns this server's member ID.
     pub fn id(&self) -> NodeId {
         self.inner.config.id
     }
 
-    /// The replicated store of a group; none for a group that this version does not have.
+    /// Returns the store of a group, or `None` if this version has no such group.
     pub fn store(&self, group: GroupId) -> Option<Arc<ReplicatedStore>> {
         self.inner.stores.get(&group).cloned()
     }
 
-    /// The store of group 0.
-    pub fn council(&self) -> Arc<ReplicatedStore> {
-        self.known(GroupId::COUNCIL)
+    /// Returns the store of the management group.
+    pub fn management(&self) -> Arc<ReplicatedStore> {
+        self.builtin_store(GroupId::MANAGEMENT)
     }
 
-    /// The store of group 1.
+    /// Returns the store of the tenant group.
     pub fn tenants(&self) -> Arc<ReplicatedStore> {
-        self.known(GroupId::TENANTS)
+        self.builtin_store(GroupId::TENANTS)
     }
 
-    fn known(&self, group: GroupId) -> Arc<ReplicatedStore> {
-        // `start` makes every group of `GROUPS`, and these are its members.
+    fn builtin_store(&self, group: GroupId) -> Arc<ReplicatedStore> {
+        // `start` creates a store for every group in `GROUPS`, and callers pass only those.
         #[expect(clippy::expect_used, reason = "every group of GROUPS has a store")]
         self.store(group).expect("a group of GROUPS")
     }
 
-    /// Follows who leads a group.
+    /// Subscribes to the leadership of a group.
     pub fn leadership(&self, group: GroupId) -> Option<watch::Receiver<Leadership>> {
         self.inner.groups.get(&group).map(|group| group.leadership.subscribe())
     }
 
-    /// Forms the cluster of the configured members, or joins the one they have formed. Every server calls it at every start; it
-    /// changes nothing in a cluster that exists. Completes when this server is part of every group.
+    /// Bootstraps a cluster of the configured members, or joins it if they already have. Returns when this server is
+    /// part of every group. It is safe to call at every start, and does not affect an existing cluster.
     ///
-    /// A server without data starts a cluster only when most members are up and none has data: one that lost its data while
-    /// the others are down must not begin anew.
+    /// A server without data bootstraps only if a majority of the members is up and none of them has data. This
+    /// prevents a server that lost its data from starting a new cluster while the others are down.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `limit` elapses, or if this server has lost its data or was removed.
     pub async fn initialize(&self, limit: Duration) -> Result<(), ConsensusError> {
-        self.become_part(limit, true).await
+        self.bootstrap_or_join(limit, true).await
     }
 
-    /// Becomes part of a cluster that has, or is about to have, this server among its members. Never forms one.
+    /// Joins a cluster that lists this server as a member, or soon will. Never bootstraps a cluster.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `limit` elapses, or if this server has lost its data or was removed.
     pub async fn join(&self, limit: Duration) -> Result<(), ConsensusError> {
-        self.become_part(limit, false).await
+        self.bootstrap_or_join(limit, false).await
     }
 
-    async fn become_part(&self, limit: Duration, found: bool) -> Result<(), ConsensusError> {
+    async fn bootstrap_or_join(&self, limit: Duration, may_bootstrap: bool) -> Result<(), ConsensusError> {
         let deadline = self.inner.clock.mono() + limit;
         for (id, group) in self.inner.groups.iter() {
             while !group
                 .raft
                 .is_initialized()
                 .await
-                .map_err(raft_fault(*id, "say whether it is initialized"))?
+                .map_err(raft_error(*id, "check whether it is initialized"))?
             {
-                let (admission, unformed) = self.inner.entrance.ask().await?;
-                if found && admission == Admission::Fresh {
-                    self.inner.entrance.gate.open();
+                let (decision, unformed) = self.inner.startup_check.evaluate().await?;
+                if may_bootstrap && decision == StartupDecision::NewCluster {
+                    self.inner.startup_check.gate.open();
                 }
-                if found && self.inner.entrance.gate.is_open() && unformed.contains(id) && self.most_are_up().await {
-                    self.form(group).await?;
+                if may_bootstrap
+                    && self.inner.startup_check.gate.is_open()
+                    && unformed.contains(id)
+                    && self.majority_is_up().await
+                {
+                    self.bootstrap(group).await?;
                 } else if self.inner.clock.mono() >= deadline {
-                    let what = "becoming part of the cluster (are most of the other servers up?)";
+                    let operation = "this server to join the cluster (is a majority of the servers up?)";
                     return Err(ConsensusError::Timeout {
                         group: *id,
-                        what,
+                        operation,
                         seconds: limit.as_secs(),
                     });
                 } else {
-                    self.inner.clock.sleep(POLL).await;
+                    self.inner.clock.sleep(POLL_INTERVAL).await;
                 }
             }
         }
         Ok(())
     }
 
-    async fn most_are_up(&self) -> bool {
+    async fn majority_is_up(&self) -> bool {
         let members = &self.inner.config.members;
-        let replies = ask_all(&self.inner.peers, members).await;
+        let replies = fetch_all_statuses(&self.inner.peers, members).await;
         let up = 1 + replies.iter().filter(|(_, reply)| reply.is_some()).count();
         up > members.len() / 2
     }
 
-    async fn form(&self, group: &Group) -> Result<(), ConsensusError> {
+    async fn bootstrap(&self, group: &Group) -> Result<(), ConsensusError> {
         let members = self.inner.config.members.clone().into_iter();
-        let seats: BTreeMap<NodeId, Seat> = members.map(|(id, member)| (id, Seat::of(member))).collect();
-        match group.raft.initialize(seats).await {
-            // The others may have been faster: then this server has their first entry already.
+        let infos: BTreeMap<NodeId, MemberInfo> = members.map(|(id, member)| (id, MemberInfo::new(member))).collect();
+        match group.raft.initialize(infos).await {
+            // `NotAllowed` means that another member bootstrapped first and has already replicated the first entry.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(raft_fault(group.id, "form the cluster")(error)),
+            Err(error) => Err(raft_error(group.id, "bootstrap the cluster")(error)),
         }
     }
 
-    /// Waits until every group has a leader that this server hears of.
+    /// Waits until this server is in contact with a leader of every group.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `limit` elapses.
     pub async fn wait_for_leaders(&self, limit: Duration) -> Result<(), ConsensusError> {
         let deadline = self.inner.clock.mono() + limit;
         for (id, group) in self.inner.groups.iter() {
             while !group.has_leader() {
                 if self.inner.clock.mono() >= deadline {
-                    let what = "the election of a leader";
+                    let operation = "the election of a leader";
                     return Err(ConsensusError::Timeout {
                         group: *id,
-                        what,
+                        operation,
                         seconds: limit.as_secs(),
                     });
                 }
-                self.inner.clock.sleep(POLL).await;
+                self.inner.clock.sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// What the server's other parts tell of this server in every answer to the question how it is. The first call counts.
-    pub fn tell(&self, extra: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
-        self.inner.about.tell(extra);
+    /// Sets the provider of the opaque data that is included in every status response. Only the first call has an
+    /// effect.
+    pub fn set_status_extra(&self, extra: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
+        self.inner.local_status.set_extra(extra);
     }
 
-    /// Refuses what grows, with etcd's words, while a server of the cluster that watches its disk has less than `limit` bytes
-    /// free: so that there is room for what is under way, and for making room. The first call counts.
+    /// Rejects writes that add data, with etcd's `NOSPACE` error, while any monitored server has less than `limit`
+    /// bytes free. The reserve leaves space for in-flight writes and for compaction. Only the first call sets the disk
+    /// and the limit.
     pub fn watch_disk(&self, disk: impl Disk, limit: u64, supervisor: &Supervisor) {
-        self.inner.about.disks.watch(Box::new(disk), limit);
+        self.inner.local_status.disk_monitor.watch(Box::new(disk), limit);
         let (node, stop) = (self.clone(), supervisor.shutdown_token().phase(Phase::Consensus));
-        supervisor.spawn(TaskKind::Consensus, "free space", async move {
-            let Inner { about, peers, .. } = node.inner.as_ref();
-            about.disks.keep_looking(peers, || node.members(), stop).await
+        supervisor.spawn(TaskKind::Consensus, "disk monitor", async move {
+            let Inner {
+                local_status, peers, ..
+            } = node.inner.as_ref();
+            local_status.disk_monitor.run(peers, || node.members(), stop).await
         });
     }
 
-    /// What this server counts of its groups, by their names, and of what they share.
+    /// Returns the metrics of all groups, labelled by group name, and those of the shared components.
     pub fn families(&self) -> Vec<Family> {
         let stores = self.inner.stores.iter();
         let mut families =
-            meter::labelled(stores.map(|(id, store)| (("group", group_name(*id)), store.own_families())));
-        families.extend(self.inner.writer.meters().families());
-        families.extend(self.inner.about.disks.families());
+            meter::labelled(stores.map(|(id, store)| (("group", group_name(*id)), store.group_families())));
+        families.extend(self.inner.writer.metrics().metric_families());
+        families.extend(self.inner.local_status.disk_monitor.families());
         families
     }
 
-    /// How all servers are doing. Those that do not answer within the configured time are marked as offline.
+    /// Returns the status of every member. Members that do not respond in time are reported as offline.
     pub async fn cluster_status(&self) -> Vec<MemberStatus> {
         let members = self.members();
-        let mut answers: BTreeMap<_, _> = ask_all(&self.inner.peers, &members).await.into_iter().collect();
-        answers.insert(self.id(), Some(self.inner.about.reply()));
-        member_statuses(&members, &answers)
+        let mut responses: BTreeMap<_, _> = fetch_all_statuses(&self.inner.peers, &members)
+            .await
+            .into_iter()
+            .collect();
+        responses.insert(self.id(), Some(self.inner.local_status.reply()));
+        member_statuses(&members, &responses)
     }
 
-    /// The members of the council as this server knows them, which are those of every group.
+    /// Returns the members of the management group as this server knows them. All groups have the same members.
     pub fn members(&self) -> BTreeMap<NodeId, Member> {
         let found: BTreeMap<NodeId, Member> =
             self.inner
                 .groups
-                .get(&GroupId::COUNCIL)
+                .get(&GroupId::MANAGEMENT)
                 .map_or_else(BTreeMap::new, |group| {
                     let metrics = group.raft.metrics();
-                    let seen = metrics.borrow_watched();
-                    let located = |(id, seat): (&NodeId, &Seat)| (*id, self.inner.peers.locate(*id, &seat.member));
-                    seen.membership_config.nodes().map(located).collect()
+                    let observed = metrics.borrow_watched();
+                    let located =
+                        |(id, info): (&NodeId, &MemberInfo)| (*id, self.inner.peers.resolve(*id, &info.member));
+                    observed.membership_config.nodes().map(located).collect()
                 });
         if found.is_empty() {
             self.inner.config.members.clone()
@@ -378,44 +411,56 @@ impl Node {
         }
     }
 
-    /// Who the members of the council are and who of them votes, by the newest entry here.
-    pub fn roster(&self) -> Roster {
+    /// Returns the latest membership of the management group in the local log.
+    pub fn membership(&self) -> ClusterMembership {
         self.inner
             .groups
-            .get(&GroupId::COUNCIL)
-            .map_or_else(Roster::default, |group| group.roster().0)
+            .get(&GroupId::MANAGEMENT)
+            .map_or_else(ClusterMembership::default, |group| group.membership().0)
     }
 
-    /// Servers that were members once, by what is applied here. Their ids are never used again.
+    /// Returns the IDs of removed members, as applied on this server. These IDs are never reused.
     pub fn removed(&self) -> BTreeSet<NodeId> {
-        self.inner.about.removed()
+        self.inner.local_status.removed()
     }
 
-    /// Whether a server is out of all groups: it was removed, and the leaders have it no more.
-    pub async fn is_out(&self, id: NodeId) -> bool {
-        let mut replies = replies(&self.inner.peers, &self.members()).await;
-        replies.push(self.inner.about.reply());
-        is_out(id, self.inner.groups.keys().copied(), &replies)
+    /// Returns true if the server was removed and no group leader lists it any longer.
+    pub async fn is_fully_removed(&self, id: NodeId) -> bool {
+        let mut replies = fetch_statuses(&self.inner.peers, &self.members()).await;
+        replies.push(self.inner.local_status.reply());
+        is_fully_removed(id, self.inner.groups.keys().copied(), &replies)
     }
 
-    /// Listens from now on to no server with one of these keys
-    /// ([`hanse_runtime::pki::cert_key_sha256`]), whatever its certificate says, and to all others.
+    /// Replaces the set of revoked keys ([`hanse_runtime::pki::cert_key_sha256`]). Peers with one of these keys are
+    /// rejected even if their certificates are valid.
     pub fn revoke(&self, keys: BTreeSet<String>) {
         self.inner.peers.revoke(keys);
     }
 
-    /// Changes the members of all groups, wherever their leaders are. Completes when all groups have followed; may be asked for
-    /// again when it is not known whether it was done.
-    pub async fn change(&self, change: Change) -> Result<(), ConsensusError> {
-        self.inner.changes.change(&change).await
+    /// Changes the membership of all groups, and returns when they have converged. It may be called on any member, and
+    /// retried if the outcome is unknown.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the change is rejected or times out.
+    pub async fn change_membership(&self, change: MembershipChange) -> Result<(), ConsensusError> {
+        self.inner.membership_manager.change(&change).await
     }
 
-    /// Waits until what was acknowledged anywhere before the call is known here.
+    /// Waits until this server has applied every management write that was acknowledged before the call.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if no leader confirms the read index in time, or if Raft has stopped.
     pub async fn catch_up(&self) -> Result<(), ConsensusError> {
-        Ok(self.group(GroupId::COUNCIL)?.linearize().await?)
+        Ok(self.group(GroupId::MANAGEMENT)?.linearize().await?)
     }
 
-    /// The same, of every group.
+    /// Like [`Node::catch_up`], but for every group.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if no leader confirms the read index in time, or if Raft has stopped.
     pub async fn catch_up_all(&self) -> Result<(), ConsensusError> {
         for group in self.inner.groups.values() {
             group.linearize().await?;
@@ -425,55 +470,70 @@ impl Node {
 
     fn group(&self, group: GroupId) -> Result<&Group, ConsensusError> {
         let found = self.inner.groups.get(&group).map(Arc::as_ref);
-        found.ok_or_else(|| raft_fault(group, "be found")("this version has no such group"))
+        found.ok_or_else(|| raft_error(group, "find the group")("this version has no such group"))
     }
 
-    /// Hands the leadership of a group over to `to`. Nothing happens if this server does not lead it.
+    /// Starts a leadership transfer to `to`. Has no effect unless this server leads the group.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the group does not exist or Raft has stopped.
     pub async fn transfer_leadership(&self, group: GroupId, to: NodeId) -> Result<(), ConsensusError> {
         self.group(group)?
             .raft
             .trigger()
             .transfer_leader(to)
             .await
-            .map_err(raft_fault(group, "hand leadership over"))
+            .map_err(raft_error(group, "transfer leadership"))
     }
 
-    /// Hands leadership over where this server has it, then stops Raft. Happens by itself when the supervisor's shutdown comes
-    /// to consensus; may be called again.
+    /// Transfers leadership of the groups that this server leads, then stops Raft. The supervisor's shutdown calls this
+    /// automatically. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if Raft cannot be stopped or the final sync fails.
     pub async fn shutdown(&self) -> Result<(), ConsensusError> {
         let mut stopped = self.inner.stopped.lock().await;
         if std::mem::replace(&mut *stopped, true) {
             return Ok(());
         }
-        futures::future::join_all(self.inner.groups.values().map(|group| self.hand_over(group))).await;
+        futures::future::join_all(
+            self.inner
+                .groups
+                .values()
+                .map(|group| self.transfer_before_shutdown(group)),
+        )
+        .await;
         for (id, group) in self.inner.groups.iter() {
-            group.raft.shutdown().await.map_err(raft_fault(*id, "stop"))?;
+            group.raft.shutdown().await.map_err(raft_error(*id, "stop"))?;
         }
-        // Nothing is queued behind an empty write: whatever Raft wrote is on disk when it is done.
+        // The empty write is a barrier: when it completes, all earlier Raft writes are durable.
         let last = self.inner.writer.write(WriteBatch::new()).await;
-        last.map_err(raft_fault(GroupId::COUNCIL, "write its last entries"))?;
+        last.map_err(raft_error(GroupId::MANAGEMENT, "sync the last log entries"))?;
         Ok(())
     }
 
-    async fn hand_over(&self, group: &Group) {
-        if group.followers().is_empty() {
+    async fn transfer_before_shutdown(&self, group: &Group) {
+        if group.follower_progress().is_empty() {
             return;
         }
-        // One that is gone already would let everybody wait for nothing, as when all servers are stopped one by one.
-        let answers = ask_all(&self.inner.peers, &self.members()).await;
-        let alive = answers.iter().filter_map(|(id, reply)| reply.as_ref().map(|_| *id));
-        group.hand_over_to(&alive.collect()).await;
+        // Consider only live members. A transfer to a stopped server would just time out, as when all servers are
+        // stopped in turn.
+        let responses = fetch_all_statuses(&self.inner.peers, &self.members()).await;
+        let alive = responses.iter().filter_map(|(id, reply)| reply.as_ref().map(|_| *id));
+        group.transfer_leadership_to(&alive.collect()).await;
     }
 }
 
-/// The logs of all groups; an error if one of them lost entries.
+/// Opens the logs of all groups. Fails if any of them has lost entries.
 fn open_logs(config: &NodeConfig, writer: &LogWriter) -> Result<BTreeMap<GroupId, LogStore>, ConsensusError> {
     let open = |id: GroupId| Ok((id, LogStore::open(id, writer.clone(), Some(&config.data_dir))?));
     GROUPS.into_iter().map(open).collect()
 }
 
-/// What a start works with.
-struct Starting<'a> {
+/// Shared context for the steps of [`Node::start`].
+struct StartupContext<'a> {
     config: &'a NodeConfig,
     peers: &'a Peers,
     writer: &'a LogWriter,
@@ -481,7 +541,7 @@ struct Starting<'a> {
     supervisor: &'a Supervisor,
 }
 
-impl Starting<'_> {
+impl StartupContext<'_> {
     async fn groups(&self, logs: BTreeMap<GroupId, LogStore>) -> Result<BTreeMap<GroupId, Arc<Group>>, ConsensusError> {
         let mut groups = BTreeMap::new();
         for (id, log) in logs {
@@ -490,98 +550,115 @@ impl Starting<'_> {
         Ok(groups)
     }
 
-    /// Fails if the others know that this server had more on disk. Who asks it meanwhile is not kept waiting.
-    async fn ask_others(
+    /// Fails if a peer remembers a longer log than this server has. Rejects incoming connections meanwhile, so that
+    /// peers do not wait.
+    async fn verify_with_peers(
         &self,
         logs: &BTreeMap<GroupId, LogStore>,
         listener: &TcpListener,
     ) -> Result<(), ConsensusError> {
         tokio::select! {
-            checked = check_with_others(self.peers, self.config, (self.writer.engine(), logs)) => checked,
-            () = turn_away(listener, self.peers.clock()) => Ok(()),
+            checked = verify_logs_with_peers(self.peers, self.config, (self.writer.engine(), logs)) => checked,
+            () = reject_connections(listener, self.peers.clock()) => Ok(()),
         }
     }
 
-    /// The stores on top of the groups.
-    fn stores(&self, about: &About) -> BTreeMap<GroupId, Arc<ReplicatedStore>> {
+    /// Creates the store of each group.
+    fn stores(&self, local_status: &LocalStatus) -> BTreeMap<GroupId, Arc<ReplicatedStore>> {
         let store = |group: &Arc<Group>| {
             ReplicatedStore::new(
                 Arc::clone(group),
                 self.writer.clone(),
                 Arc::clone(self.rng),
-                Arc::clone(&about.disks),
+                Arc::clone(&local_status.disk_monitor),
                 self.supervisor.clone(),
             )
         };
-        let stores = about.groups.iter().map(|(id, group)| (*id, store(group))).collect();
-        self.count_leaders(&about.groups, &stores);
+        let stores = local_status
+            .groups
+            .iter()
+            .map(|(id, group)| (*id, store(group)))
+            .collect();
+        self.spawn_leader_counters(&local_status.groups, &stores);
         stores
     }
 
-    fn count_leaders(&self, groups: &BTreeMap<GroupId, Arc<Group>>, stores: &BTreeMap<GroupId, Arc<ReplicatedStore>>) {
+    fn spawn_leader_counters(
+        &self,
+        groups: &BTreeMap<GroupId, Arc<Group>>,
+        stores: &BTreeMap<GroupId, Arc<ReplicatedStore>>,
+    ) {
         let stop = self.supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
         for (group, store) in groups.values().zip(stores.values()) {
-            let count = Arc::clone(store.meters()).count_leaders(group.leadership.subscribe(), stop.clone());
-            let name = format!("count of leaders of {}", group_name(group.id));
+            let count = Arc::clone(store.metrics()).count_leader_changes(group.leadership.subscribe(), stop.clone());
+            let name = format!("leader change counter of {}", group_name(group.id));
             self.supervisor.spawn(TaskKind::BestEffort, name, count);
         }
     }
 
-    /// What asks the others whether this server may take part; an error if they know already that it may not.
-    async fn entrance(&self) -> Result<Arc<Entrance>, ConsensusError> {
+    /// Creates the startup check. Fails if the peers already know that this server must not participate.
+    async fn startup_check(&self) -> Result<Arc<StartupCheck>, ConsensusError> {
         let empty = identity::empty_groups(self.writer.engine())?;
-        let entrance = Entrance {
+        let startup_check = StartupCheck {
             peers: self.peers.clone(),
             members: self.config.members.clone(),
-            gate: Gate::new(!empty.contains(&GroupId::COUNCIL)),
+            gate: StartupGate::new(!empty.contains(&GroupId::MANAGEMENT)),
             empty,
             started: AtomicBool::new(false),
         };
-        if !entrance.empty.is_empty() {
-            entrance.ask().await?;
+        if !startup_check.empty.is_empty() {
+            startup_check.evaluate().await?;
         }
-        entrance.started.store(true, Ordering::Relaxed);
-        Ok(Arc::new(entrance))
+        startup_check.started.store(true, Ordering::Relaxed);
+        Ok(Arc::new(startup_check))
     }
 
-    /// What changes the members, and looks after them while this server leads.
-    fn changes(&self, about: &Arc<About>) -> Result<Arc<Changes>, ConsensusError> {
-        let council = about.groups.get(&GroupId::COUNCIL);
-        let council =
-            council.ok_or_else(|| raft_fault(GroupId::COUNCIL, "be found")("this version has no such group"))?;
-        let changes = Arc::new(Changes::new(Arc::clone(about), self.peers.clone(), Arc::clone(council)));
+    /// Creates the membership manager and starts its background tasks.
+    fn membership_manager(&self, local_status: &Arc<LocalStatus>) -> Result<Arc<MembershipManager>, ConsensusError> {
+        let management = local_status.groups.get(&GroupId::MANAGEMENT);
+        let management = management
+            .ok_or_else(|| raft_error(GroupId::MANAGEMENT, "find the group")("this version has no such group"))?;
+        let membership_manager = Arc::new(MembershipManager::new(
+            Arc::clone(local_status),
+            self.peers.clone(),
+            Arc::clone(management),
+        ));
         let stop = self.supervisor.shutdown_token().phase(Phase::Consensus);
-        for (id, group) in about.groups.iter() {
-            let task = Arc::clone(&changes).tend(Arc::clone(group), stop.clone());
-            let name = format!("members of {}", group_name(*id));
+        for (id, group) in local_status.groups.iter() {
+            let task = Arc::clone(&membership_manager).run_reconciler(Arc::clone(group), stop.clone());
+            let name = format!("membership reconciler of {}", group_name(*id));
             self.supervisor.spawn(TaskKind::Consensus, name, task);
         }
-        let task = watch_removal(Arc::clone(about), Arc::clone(council), stop);
-        self.supervisor.spawn(TaskKind::Consensus, "removal", task);
-        Ok(changes)
+        let task = watch_removal(Arc::clone(local_status), Arc::clone(management), stop);
+        self.supervisor.spawn(TaskKind::Consensus, "removal check", task);
+        Ok(membership_manager)
     }
 
     async fn group(&self, id: GroupId, log: LogStore) -> Result<Arc<Group>, ConsensusError> {
         let engine = Arc::clone(self.writer.engine());
-        let pending = Pending::new(self.rng.as_ref());
+        let pending = PendingWrites::new(self.rng.as_ref());
         let spool = Spool::new(&self.config.data_dir, id);
         let machine = Arc::new(Machine::open(id, Arc::clone(&engine))?);
         let state_machine = StateMachine::open(id, Arc::clone(&machine), engine, Arc::clone(&pending), spool.clone())?;
         let settings = &self.config.settings;
-        let turns = Turns::new(settings.turns, settings.request_timeout, Arc::clone(self.peers.clock()));
-        let state_machine = state_machine.telling(turns.clone());
-        let config = Arc::new(settings.raft(format!("hanse-{}", group_name(id)))?);
-        let mut first = [0; 8];
-        self.rng.fill(&mut first);
-        let snapshots = Snapshots::new(u64::from_le_bytes(first), Arc::clone(spool.meters()));
-        let (kept, on_disk) = (log.clone(), log.mark());
-        let network = NetworkFactory::new(self.peers.clone(), id, log.mark(), snapshots);
-        spool.meters().log_bytes.get_or_init(|| log.bytes());
-        let (roll, log_ends) = (state_machine.roll(), network.ends());
+        let flow_control = FlowController::new(
+            settings.flow_control,
+            settings.request_timeout,
+            Arc::clone(self.peers.clock()),
+        );
+        let state_machine = state_machine.with_flow_control(flow_control.clone());
+        let config = Arc::new(settings.to_raft_config(format!("hanse-{}", group_name(id)))?);
+        let mut seed = [0; 8];
+        self.rng.fill(&mut seed);
+        let snapshots = SnapshotContext::new(u64::from_le_bytes(seed), Arc::clone(spool.metrics()));
+        let (log_reader, watermark) = (log.clone(), log.watermark());
+        let network = NetworkFactory::new(self.peers.clone(), id, log.watermark(), snapshots);
+        spool.metrics().log_bytes.get_or_init(|| log.bytes());
+        let (applied_membership, progress_hints) = (state_machine.applied_membership(), network.progress_hints());
         let raft = GroupRaft::new(self.config.id, config, network, log, state_machine).await;
-        let raft = raft.map_err(raft_fault(id, "start"))?;
+        let raft = raft.map_err(raft_error(id, "start"))?;
         let (reads, queue) = mpsc::channel(MAX_WAITING_READS);
-        let (rounds, questions) = mpsc::channel(MAX_QUESTIONS);
+        let (confirmations, requests) = mpsc::channel(MAX_QUEUED_CONFIRMATIONS);
         let (name, stop) = (group_name(id), self.supervisor.shutdown_token().phase(Phase::Consensus));
         let forwarder = Forwarder::new(id, self.peers.clone(), self.supervisor.clone(), stop.clone());
         let group = Arc::new(Group {
@@ -590,46 +667,63 @@ impl Starting<'_> {
             raft,
             machine,
             pending,
-            turns,
-            arrivals: Arrivals::new(spool, self.supervisor.clone()),
+            flow_control,
+            snapshot_receiver: SnapshotReceiver::new(spool, self.supervisor.clone()),
             peers: self.peers.clone(),
             forwarder,
-            roll,
+            applied_membership,
             leadership: watch::Sender::new(Leadership::default()),
             reads,
-            rounds,
-            read_counts: ReadCounts::default(),
-            on_disk,
-            log_ends,
-            witness: Witness::default(),
-            contact: AtomicU64::new(0),
-            backing: Backing::default(),
+            confirmations,
+            read_metrics: ReadMetrics::default(),
+            watermark,
+            progress_hints,
+            peer_progress: PeerProgress::default(),
+            last_contact_millis: AtomicU64::new(0),
+            pre_votes: PreVoteTracker::default(),
         });
-        let follower = Arc::clone(&group);
-        let task = async move { follower.follow_leadership().await };
+        let tracked = Arc::clone(&group);
+        let task = async move { tracked.track_leadership().await };
         self.supervisor.spawn(TaskKind::Apply, format!("raft {name}"), task);
         self.start_task("reads", id, Arc::clone(&group).run_reads(queue, stop.clone()));
-        self.start_task("rounds", id, Arc::clone(&group).run_rounds(questions, stop.clone()));
-        self.look_after(&group, kept, &stop);
+        self.start_task(
+            "leadership confirmation",
+            id,
+            Arc::clone(&group).run_confirmations(requests, stop.clone()),
+        );
+        self.spawn_background_tasks(&group, log_reader, &stop);
         Ok(group)
     }
 
-    /// Starts what a group does without being asked.
-    fn look_after(&self, group: &Arc<Group>, log: LogStore, stop: &CancellationToken) {
+    /// Starts the background tasks of a group.
+    fn spawn_background_tasks(&self, group: &Arc<Group>, log: LogStore, stop: &CancellationToken) {
         let (id, group, stop) = (group.id, || Arc::clone(group), || stop.clone());
-        self.start_task("succession", id, vacancy::watch(group(), Arc::clone(self.rng), stop()));
+        self.start_task(
+            "leader failure detector",
+            id,
+            vacancy::run_failure_detector(group(), Arc::clone(self.rng), stop()),
+        );
         self.start_task("leases", id, timers::expire_leases(group(), stop()));
-        self.start_task("marks", id, mark_sync::keep_synced(group(), log.clone(), stop()));
-        self.start_task("purge", id, purge::keep_short(group(), log, stop()));
-        self.start_task("feature level", id, level::raise_for_ever(group(), stop()));
-        self.start_task("upkeep", id, timers::keep_house(group(), stop()));
-        if id == GroupId::COUNCIL {
+        self.start_task(
+            "watermark sync",
+            id,
+            mark_sync::run_watermark_sync(group(), log.clone(), stop()),
+        );
+        self.start_task("purge", id, purge::run_log_purge(group(), log, stop()));
+        self.start_task("feature level", id, level::run_level_upgrade(group(), stop()));
+        self.start_task("maintenance", id, timers::run_maintenance(group(), stop()));
+        if id == GroupId::MANAGEMENT {
             self.start_task("connections", id, standby::keep_connected(group(), stop()));
         }
     }
 
-    fn start_task(&self, what: &str, of: GroupId, task: impl Future<Output = Result<(), BoxError>> + Send + 'static) {
-        let name = format!("{what} of {}", group_name(of));
+    fn start_task(
+        &self,
+        task_name: &str,
+        group: GroupId,
+        task: impl Future<Output = Result<(), BoxError>> + Send + 'static,
+    ) {
+        let name = format!("{task_name} of {}", group_name(group));
         self.supervisor.spawn(TaskKind::Consensus, name, task);
     }
 }

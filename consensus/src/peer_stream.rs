@@ -1,4 +1,4 @@
-//! A connection of another server to the Raft port: through TLS, or in the clear where that was asked for.
+//! An incoming connection on the Raft port, with TLS or, if so configured, in plaintext.
 
 use crate::peers::Peers;
 use crate::revoked::Caller;
@@ -12,56 +12,70 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-/// The connection. When it is gone, [`Peers::losses`] counts it.
+/// A connection from a peer. Dropping it notifies the subscribers of [`Peers::disconnects`].
 #[derive(Debug)]
 pub struct PeerStream {
-    wire: Wire,
+    transport: Transport,
     caller: Caller,
     peers: Peers,
 }
 
 #[derive(Debug)]
-enum Wire {
-    /// Encrypted, the caller known by its certificate.
-    Secure(Box<TlsStream<TcpStream>>),
-    /// In the clear.
-    Open(TcpStream),
+enum Transport {
+    /// TLS. The caller is identified by its certificate.
+    Tls(Box<TlsStream<TcpStream>>),
+    /// Plaintext.
+    Plaintext(TcpStream),
 }
 
 impl PeerStream {
-    /// TLS has checked who signed the certificate; here we check that it is a server's.
-    pub fn secure(stream: TlsStream<TcpStream>, trust: Trust, peers: Peers) -> Result<Self, BoxError> {
+    /// Wraps a TLS connection. The handshake has verified the issuer. This verifies that the certificate belongs to a
+    /// server.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the client's certificate is missing, revoked, or does not name a server when `trust`
+    /// requires it.
+    pub fn from_tls(stream: TlsStream<TcpStream>, trust: Trust, peers: Peers) -> Result<Self, BoxError> {
         let certs = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let named = certs
+        let server_name = certs
             .first()
             .and_then(tls::server_name)
             .filter(|_| trust == Trust::Names);
         match (trust, certs.first()) {
-            (Trust::Names, _) if named.is_none() => {
-                Err("a client without a server's certificate wanted to use the Raft port".into())
+            (Trust::Names, _) if server_name.is_none() => {
+                Err("rejected a client on the Raft port: its certificate does not name a server".into())
             }
-            (_, None) => Err("a client without a certificate wanted to use the Raft port".into()),
+            (_, None) => Err("rejected a client on the Raft port: it presented no certificate".into()),
             (_, Some(_)) => {
-                let caller = Caller::of(certs, named, peers.revoked())?;
-                if let Some(holder) = caller.revoked() {
-                    return Err(format!("a member was refused: its certificate was revoked ({holder})").into());
+                let caller = Caller::from_certs(certs, server_name, peers.revoked())?;
+                if let Some(holder) = caller.revoked_chain() {
+                    return Err(format!("rejected a member: its certificate was revoked ({holder})").into());
                 }
-                let wire = Wire::Secure(Box::new(stream));
-                Ok(Self { wire, caller, peers })
+                let transport = Transport::Tls(Box::new(stream));
+                Ok(Self {
+                    transport,
+                    caller,
+                    peers,
+                })
             }
         }
     }
 
-    /// In the clear, where that was asked for.
-    pub fn open(stream: TcpStream, peers: Peers) -> Self {
-        let (wire, caller) = (Wire::Open(stream), Caller::anybody());
-        Self { wire, caller, peers }
+    /// Wraps a plaintext connection.
+    pub fn from_plaintext(stream: TcpStream, peers: Peers) -> Self {
+        let (transport, caller) = (Transport::Plaintext(stream), Caller::anonymous());
+        Self {
+            transport,
+            caller,
+            peers,
+        }
     }
 }
 
 impl Drop for PeerStream {
     fn drop(&mut self) {
-        self.peers.note_loss();
+        self.peers.record_disconnect();
     }
 }
 
@@ -75,18 +89,18 @@ impl Connected for PeerStream {
 
 impl AsyncRead for PeerStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().wire {
-            Wire::Secure(stream) => Pin::new(stream).poll_read(cx, buf),
-            Wire::Open(stream) => Pin::new(stream).poll_read(cx, buf),
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
 }
 
 impl AsyncWrite for PeerStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        match &mut self.get_mut().wire {
-            Wire::Secure(stream) => Pin::new(stream).poll_write(cx, buf),
-            Wire::Open(stream) => Pin::new(stream).poll_write(cx, buf),
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_write(cx, buf),
         }
     }
 
@@ -95,30 +109,30 @@ impl AsyncWrite for PeerStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.get_mut().wire {
-            Wire::Secure(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Wire::Open(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.wire {
-            Wire::Secure(stream) => stream.is_write_vectored(),
-            Wire::Open(stream) => stream.is_write_vectored(),
+        match &self.transport {
+            Transport::Tls(stream) => stream.is_write_vectored(),
+            Transport::Plaintext(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().wire {
-            Wire::Secure(stream) => Pin::new(stream).poll_flush(cx),
-            Wire::Open(stream) => Pin::new(stream).poll_flush(cx),
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().wire {
-            Wire::Secure(stream) => Pin::new(stream).poll_shutdown(cx),
-            Wire::Open(stream) => Pin::new(stream).poll_shutdown(cx),
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }
 }

@@ -1,14 +1,14 @@
 //! Connections to the other servers, shared by all groups.
 //!
-//! Two go to every server: one for what must never wait (heartbeats, votes, reads, forwarded writes), one for log replication and
-//! snapshots. A third is made when a leader seems gone.
+//! Each peer has two connections: one for latency-sensitive traffic (heartbeats, votes, reads and forwarded writes) and
+//! one for log replication and snapshots. A third is opened to probe a leader that seems to have died.
 
 use crate::codec::pb;
 use crate::config::{NodeConfig, Settings};
 use crate::error::ConsensusError;
-use crate::revoked::Revoked;
+use crate::revoked::Revocations;
 use crate::tls::Tls;
-use crate::types::{Member, NodeId, Seat};
+use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::clock::SharedClock;
 use parking_lot::Mutex;
 use pb::consensus_client::ConsensusClient;
@@ -22,28 +22,28 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-/// Largest message between servers: a full append of [`crate::log_store::MAX_READ_BYTES`] and one more entry.
+/// Maximum size of a message between servers. It fits [`crate::log_store::MAX_READ_BYTES`] of entries plus one more.
 pub const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 /// HTTP/2 window of a stream: at least bandwidth x round trip (1 Gbit/s x 80 ms = 10 MB).
 pub const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 /// HTTP/2 window of a connection.
 pub const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
-/// Pings on an idle connection, so that a dead path is noticed.
+/// Interval between pings on an idle connection, to detect a dead path.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// A ping without answer for so long closes the connection.
+/// Time without a ping response after which the connection is closed.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Waits between tries to reach a server that is down: first, and longest.
-pub(crate) const RECONNECT: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+/// Initial and maximum backoff between attempts to reach a peer that is down.
+pub(crate) const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 
-/// What a connection is for.
+/// Kind of traffic, which selects the connection to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Lane {
-    /// Small and urgent.
+pub enum TrafficClass {
+    /// Small, latency-sensitive requests.
     Control,
-    /// Large, may be slow.
+    /// Large transfers.
     Bulk,
-    /// To find out whether the server is there. Calls on a lost connection dial one after the other, a round trip each, so this
-    /// question must not queue behind the writes and reads that want a dead leader.
+    /// Liveness probes. Calls on a broken connection reconnect one after another, at one round trip each, so a probe
+    /// must not queue behind the reads and writes for a dead leader.
     Probe,
 }
 
@@ -65,14 +65,15 @@ struct Inner {
     tls: Tls,
     clock: SharedClock,
     settings: Settings,
-    /// Members as this server's own configuration has them.
+    /// Members from this server's configuration.
     configured: BTreeMap<NodeId, Member>,
     addresses: BTreeMap<NodeId, String>,
-    /// Members that were moved through the log. Raft's replication streams outlive such a change, and look here.
-    moved: Mutex<BTreeMap<NodeId, Member>>,
+    /// Members whose address was updated by a membership change. Replication streams outlive such a change and look the
+    /// address up here.
+    updated: Mutex<BTreeMap<NodeId, Member>>,
     peers: Mutex<HashMap<NodeId, Peer>>,
-    /// Counts connections from other servers that are gone.
-    losses: watch::Sender<u64>,
+    /// Number of incoming peer connections that have closed.
+    disconnects: watch::Sender<u64>,
 }
 
 impl fmt::Debug for Peers {
@@ -85,25 +86,26 @@ impl fmt::Debug for Peers {
 
 /// A client on one connection.
 pub type Client = ConsensusClient<Channel>;
-/// The same for calls of Raft, which say which member they are for.
-pub(crate) type RaftClient = ConsensusClient<InterceptedService<Channel, To>>;
+/// A client for Raft RPCs, which carry the ID of the target member.
+pub(crate) type RaftClient = ConsensusClient<InterceptedService<Channel, TargetIdInterceptor>>;
 
-/// Who a call is for, in its metadata: a server may come back under another id at the same address, and must not answer for the old one.
-pub(crate) const TO: &str = "hanse-to";
+/// Metadata key for the target member's ID. A server may rejoin under a new ID at the same address, and must not
+/// respond for the old ID.
+pub(crate) const TARGET_ID_HEADER: &str = "hanse-to";
 
-/// Writes on calls who they are for.
+/// Interceptor that adds the target member's ID to each request.
 #[derive(Clone, Debug)]
-pub(crate) struct To(MetadataValue<Ascii>);
+pub(crate) struct TargetIdInterceptor(MetadataValue<Ascii>);
 
-impl Interceptor for To {
+impl Interceptor for TargetIdInterceptor {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
-        request.metadata_mut().insert(TO, self.0.clone());
+        request.metadata_mut().insert(TARGET_ID_HEADER, self.0.clone());
         Ok(request)
     }
 }
 
 impl Peers {
-    /// No connection yet; they are made when used.
+    /// Creates the connection pool. Connections are opened on first use.
     pub fn new(config: &NodeConfig, tls: Tls, clock: SharedClock) -> Self {
         Self {
             inner: Arc::new(Inner {
@@ -113,30 +115,30 @@ impl Peers {
                 settings: config.settings.clone(),
                 configured: config.members.clone(),
                 addresses: config.addresses.clone(),
-                moved: Mutex::default(),
+                updated: Mutex::default(),
                 peers: Mutex::default(),
-                losses: watch::Sender::new(0),
+                disconnects: watch::Sender::new(0),
             }),
         }
     }
 
-    /// Takes in who the members are, by the log.
-    pub fn learn<'a>(&self, seats: impl Iterator<Item = (&'a NodeId, &'a Seat)>) {
-        let seats: BTreeMap<&NodeId, &Seat> = seats.collect();
-        let moved = seats.iter().filter(|(_, seat)| seat.moved);
-        *self.inner.moved.lock() = moved.map(|(id, seat)| (**id, seat.member.clone())).collect();
-        if !seats.is_empty() {
+    /// Updates the address overrides from the membership in the log, and drops connections to former members.
+    pub fn update_members<'a>(&self, infos: impl Iterator<Item = (&'a NodeId, &'a MemberInfo)>) {
+        let infos: BTreeMap<&NodeId, &MemberInfo> = infos.collect();
+        let updated = infos.iter().filter(|(_, info)| info.address_updated);
+        *self.inner.updated.lock() = updated.map(|(id, info)| (**id, info.member.clone())).collect();
+        if !infos.is_empty() {
             let configured = &self.inner.configured;
             let mut peers = self.inner.peers.lock();
-            peers.retain(|id, _| seats.contains_key(id) || configured.contains_key(id));
+            peers.retain(|id, _| infos.contains_key(id) || configured.contains_key(id));
         }
     }
 
-    /// How to reach a member that the log knows as `member`: as this server's configuration says, if it means the same server and
-    /// that was not moved through the log.
-    pub fn locate(&self, id: NodeId, member: &Member) -> Member {
-        if let Some(moved) = self.inner.moved.lock().get(&id) {
-            return moved.clone();
+    /// Resolves the address of `member`. An address that was updated by a membership change takes precedence. Otherwise
+    /// this server's configuration applies, if it names the same server.
+    pub fn resolve(&self, id: NodeId, member: &Member) -> Member {
+        if let Some(updated) = self.inner.updated.lock().get(&id) {
+            return updated.clone();
         }
         let mut found = self.configured(id, member);
         if let Some(address) = self.inner.addresses.get(&id) {
@@ -145,78 +147,87 @@ impl Peers {
         found
     }
 
-    /// The same without the addresses that only this server uses.
+    /// Resolves `member` by the configured member list, ignoring this server's private address overrides.
     fn configured(&self, id: NodeId, member: &Member) -> Member {
         let configured = self.inner.configured.get(&id);
         let same = configured.filter(|configured| configured.name == member.name);
         same.unwrap_or(member).clone()
     }
 
-    /// Where everybody reaches a member that the log knows as `seat`.
-    pub(crate) fn public_address(&self, id: NodeId, seat: &Seat) -> String {
-        if seat.moved {
-            return seat.member.address.clone();
+    /// Returns the address at which all servers reach a member.
+    pub(crate) fn public_address(&self, id: NodeId, info: &MemberInfo) -> String {
+        if info.address_updated {
+            return info.member.address.clone();
         }
-        self.configured(id, &seat.member).address
+        self.configured(id, &info.member).address
     }
 
-    /// A connection from another server is gone.
-    pub(crate) fn note_loss(&self) {
-        self.inner.losses.send_modify(|count| *count += 1);
+    /// Records that an incoming peer connection has closed.
+    pub(crate) fn record_disconnect(&self) {
+        self.inner.disconnects.send_modify(|count| *count += 1);
     }
 
-    /// How many connections from other servers are gone, from now on.
-    pub(crate) fn losses(&self) -> watch::Receiver<u64> {
-        self.inner.losses.subscribe()
+    /// Subscribes to the closing of incoming peer connections.
+    pub(crate) fn disconnects(&self) -> watch::Receiver<u64> {
+        self.inner.disconnects.subscribe()
     }
 
-    /// Refuses these keys from now on, on new connections and old ones.
+    /// Replaces the set of revoked keys. It applies to both new and existing connections.
     pub(crate) fn revoke(&self, keys: BTreeSet<String>) {
         self.revoked().set(keys);
     }
 
-    /// The keys that are refused.
-    pub(crate) fn revoked(&self) -> &Revoked {
+    /// Returns the revoked keys and certificates.
+    pub(crate) fn revoked(&self) -> &Revocations {
         self.inner.tls.revoked()
     }
 
-    /// This server.
+    /// Returns this server's member ID.
     pub fn me(&self) -> NodeId {
         self.inner.me
     }
 
-    /// The clock that deadlines go by.
+    /// Returns the clock used for timeouts.
     pub fn clock(&self) -> &SharedClock {
         &self.inner.clock
     }
 
-    /// The timing of this server.
+    /// Returns this server's consensus settings.
     pub fn settings(&self) -> &Settings {
         &self.inner.settings
     }
 
-    /// A client to `member`. Does not connect: the first call does, and every call after a loss again.
-    pub fn client(&self, id: NodeId, member: &Member, lane: Lane) -> Result<Client, ConsensusError> {
-        let client = ConsensusClient::new(self.channel(id, member, lane)?);
+    /// Returns a client for `member`. It connects on the first call, and reconnects after a failure.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the member's address or the TLS configuration is invalid.
+    pub fn client(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Client, ConsensusError> {
+        let client = ConsensusClient::new(self.channel(id, member, class)?);
         Ok(client
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
-    /// The same for what only the member with this id may answer.
-    pub(crate) fn raft_client(&self, id: NodeId, member: &Member, lane: Lane) -> Result<RaftClient, ConsensusError> {
-        let channel = self.channel(id, member, lane)?;
-        let client = ConsensusClient::with_interceptor(channel, To(MetadataValue::from(id)));
+    /// Returns a client whose requests are accepted only by the member with this ID.
+    pub(crate) fn raft_client(
+        &self,
+        id: NodeId,
+        member: &Member,
+        class: TrafficClass,
+    ) -> Result<RaftClient, ConsensusError> {
+        let channel = self.channel(id, member, class)?;
+        let client = ConsensusClient::with_interceptor(channel, TargetIdInterceptor(MetadataValue::from(id)));
         Ok(client
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
-    fn channel(&self, id: NodeId, member: &Member, lane: Lane) -> Result<Channel, ConsensusError> {
-        let member = &self.locate(id, member);
+    fn channel(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Channel, ConsensusError> {
+        let member = &self.resolve(id, member);
         let mut peers = self.inner.peers.lock();
-        let known = peers.get(&id).is_some_and(|peer| peer.member == *member);
-        if !known {
+        let is_current = peers.get(&id).is_some_and(|peer| peer.member == *member);
+        if !is_current {
             let connect = || self.endpoint(member).map(|endpoint| endpoint.connect_lazy());
             peers.insert(
                 id,
@@ -228,18 +239,18 @@ impl Peers {
                 },
             );
         }
-        let channel = peers.get(&id).map(|peer| match lane {
-            Lane::Control => peer.control.clone(),
-            Lane::Bulk => peer.bulk.clone(),
-            Lane::Probe => peer.probe.clone(),
+        let channel = peers.get(&id).map(|peer| match class {
+            TrafficClass::Control => peer.control.clone(),
+            TrafficClass::Bulk => peer.bulk.clone(),
+            TrafficClass::Probe => peer.probe.clone(),
         });
-        channel.ok_or_else(|| no_address(member, "was just added"))
+        channel.ok_or_else(|| invalid_address(member, "was just added"))
     }
 
     fn endpoint(&self, member: &Member) -> Result<Endpoint, ConsensusError> {
         let url = format!("{}://{}", self.inner.tls.scheme(), member.address);
         let endpoint = Endpoint::from_shared(url)
-            .map_err(|error| no_address(member, &error.to_string()))?
+            .map_err(|error| invalid_address(member, &error.to_string()))?
             .connect_timeout(self.inner.settings.connect_timeout)
             .tcp_nodelay(true)
             .tcp_keepalive(Some(KEEPALIVE_INTERVAL))
@@ -249,23 +260,23 @@ impl Peers {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
-        self.inner.tls.secure(endpoint, &member.name)
+        self.inner.tls.configure_endpoint(endpoint, &member.name)
     }
 }
 
-fn no_address(member: &Member, fault: &str) -> ConsensusError {
-    let fault = format!(
-        "address {:?} of server {} is not usable ({fault}): write host:port",
+fn invalid_address(member: &Member, reason: &str) -> ConsensusError {
+    let reason = format!(
+        "address {:?} of server {} is not usable ({reason}): write host:port",
         member.address, member.name
     );
     ConsensusError::Config {
         field: "members",
-        fault,
+        reason,
     }
 }
 
-/// Whether a call failed before anything of it was sent.
-pub(crate) fn never_left(status: &tonic::Status) -> bool {
+/// Returns true if the call failed while connecting, so that no part of the request was sent.
+pub(crate) fn failed_before_send(status: &tonic::Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
         if error.is::<tonic::ConnectError>() {
@@ -281,9 +292,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_failed_connection_is_known_not_to_have_sent() {
-        assert!(!never_left(&tonic::Status::unavailable("connection reset")));
+    fn only_connect_errors_count_as_not_sent() {
+        assert!(!failed_before_send(&tonic::Status::unavailable("connection reset")));
         let source: Box<dyn std::error::Error + Send + Sync> = Box::new(tonic::ConnectError("refused".into()));
-        assert!(never_left(&tonic::Status::from_error(source)));
+        assert!(failed_before_send(&tonic::Status::from_error(source)));
     }
 }

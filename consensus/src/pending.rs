@@ -1,8 +1,8 @@
-//! Writes of this member that wait for their outcome.
+//! Tracks the writes of this member that await their outcome.
 //!
-//! A proposal carries a name that only its proposer knows, and every member applies every entry. So the proposer learns the
-//! outcome from its own apply, whatever happens to the leader meanwhile; and once an entry of a later term is applied here, a
-//! proposal made in an earlier term that has not shown up never will, and may be made again.
+//! Each proposal has an ID that is unique to its proposer, and every member applies every entry. The proposer therefore
+//! learns the outcome by applying the entry, whatever happens to the leader. Once it has applied an entry of a later
+//! term, a proposal from an earlier term that has not appeared never will, and can safely be proposed again.
 
 use crate::types::{Proposal, ProposalId};
 use bytes::Bytes;
@@ -14,36 +14,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{oneshot, watch};
 
-/// How far this member has applied.
+/// Apply progress of this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// Entries applied: last index + 1.
-    pub next: u64,
+pub struct ApplyProgress {
+    /// Index of the last applied entry, plus one.
+    pub next_index: u64,
     /// Term of the last applied entry.
     pub term: u64,
-    /// Snapshots installed since the start: each may have hidden entries from this member.
-    pub installs: u64,
+    /// Number of snapshots installed since startup. Each one may contain entries that this member never applied itself.
+    pub snapshots_installed: u64,
 }
 
-/// The waiting writes of one group on one member.
+/// The pending writes of one group on one member.
 #[derive(Debug)]
-pub struct Pending {
+pub struct PendingWrites {
     origin: u64,
     sequence: AtomicU64,
     waiting: Mutex<HashMap<u64, oneshot::Sender<Outcome>>>,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<ApplyProgress>,
 }
 
-/// A write that waits. Dropping it gives up waiting, not the write.
+/// Handle to a pending write. Dropping it stops waiting, but does not cancel the write.
 #[derive(Debug)]
 pub struct Waiter {
-    pending: Arc<Pending>,
+    pending: Arc<PendingWrites>,
     id: ProposalId,
     outcome: oneshot::Receiver<Outcome>,
 }
 
-impl Pending {
-    /// Nothing waits yet.
+impl PendingWrites {
+    /// Creates an empty tracker with a random origin.
     pub fn new(rng: &dyn Rng) -> Arc<Self> {
         let mut origin = [0; 8];
         rng.fill(&mut origin);
@@ -51,11 +51,11 @@ impl Pending {
             origin: u64::from_le_bytes(origin),
             sequence: AtomicU64::new(0),
             waiting: Mutex::default(),
-            progress: watch::Sender::new(Progress::default()),
+            progress: watch::Sender::new(ApplyProgress::default()),
         })
     }
 
-    /// Names a write and waits for it.
+    /// Assigns an ID to a new write and returns a handle to await it.
     pub fn register(self: &Arc<Self>) -> Waiter {
         let id = ProposalId {
             origin: self.origin,
@@ -70,22 +70,22 @@ impl Pending {
         }
     }
 
-    /// How many writes wait.
+    /// Returns the number of pending writes.
     pub fn len(&self) -> usize {
         self.waiting.lock().len()
     }
 
-    /// Whether no write waits.
+    /// Returns true if no write is pending.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether this process proposed it.
+    /// Returns true if this process created the proposal.
     pub(crate) const fn is_own(&self, id: ProposalId) -> bool {
         id.origin == self.origin
     }
 
-    /// Hands the outcome of an applied entry to its waiter; gives it back when nobody here waits for it.
+    /// Delivers the outcome of an applied entry to its waiter. Returns the outcome if there is no local waiter.
     pub fn resolve(&self, id: ProposalId, outcome: Outcome) -> Option<Outcome> {
         if !self.is_own(id) {
             return Some(outcome);
@@ -96,68 +96,70 @@ impl Pending {
         }
     }
 
-    /// Entries up to this one are applied, and their waiters resolved.
-    pub fn applied(&self, term: u64, index: u64) {
+    /// Records that entries up to `index` are applied and their waiters resolved.
+    pub fn record_applied(&self, term: u64, index: u64) {
         self.progress.send_modify(|progress| {
-            progress.next = index + 1;
+            progress.next_index = index + 1;
             progress.term = term;
         });
     }
 
-    /// The state was replaced by that of a snapshot.
-    pub fn installed(&self, term: u64, index: u64) {
+    /// Records that a snapshot has replaced the state.
+    pub fn record_snapshot(&self, term: u64, index: u64) {
         self.progress.send_modify(|progress| {
-            *progress = Progress {
-                next: index + 1,
+            *progress = ApplyProgress {
+                next_index: index + 1,
                 term,
-                installs: progress.installs + 1,
+                snapshots_installed: progress.snapshots_installed + 1,
             };
         });
     }
 
-    /// Follows how far this member has applied.
-    pub fn progress(&self) -> watch::Receiver<Progress> {
+    /// Subscribes to this member's apply progress.
+    pub fn progress(&self) -> watch::Receiver<ApplyProgress> {
         self.progress.subscribe()
     }
 }
 
-/// What became of a write whose proposal got lost on the way.
+/// Outcome of a proposal that was lost in transit.
 #[derive(Debug)]
-pub enum Fate {
-    /// It was applied.
+pub enum ProposalOutcome {
+    /// The proposal was applied.
     Applied(Outcome),
-    /// It never will be; it may be proposed again.
-    Dead,
-    /// Nobody here can tell.
+    /// The proposal will never be applied, and may be retried.
+    Discarded,
+    /// This member cannot determine the outcome.
     Unknown,
 }
 
 impl Waiter {
-    /// The write as an entry.
+    /// Builds the proposal for this write.
     pub fn proposal(&self, command: Bytes) -> Proposal {
         Proposal { id: self.id, command }
     }
 
-    /// Its outcome, once applied here. Cancel safe.
+    /// Waits until the write is applied on this member, and returns its outcome. Cancel safe.
     pub async fn outcome(&mut self) -> Option<Outcome> {
         (&mut self.outcome).await.ok()
     }
 
-    /// Waits until it is certain what became of a proposal made in `term`. `installs` is the count from before the proposal.
-    pub async fn fate(&mut self, term: u64, installs: u64) -> Fate {
+    /// Waits until the outcome of a proposal made in `term` is decided. `snapshots_installed` is the count from before
+    /// the proposal.
+    pub async fn final_outcome(&mut self, term: u64, snapshots_installed: u64) -> ProposalOutcome {
         let mut progress = self.pending.progress();
-        let decided = progress.wait_for(|now| now.term > term || now.installs > installs);
+        let decided = progress.wait_for(|now| now.term > term || now.snapshots_installed > snapshots_installed);
         tokio::select! {
             biased;
-            outcome = &mut self.outcome => outcome.map_or(Fate::Unknown, Fate::Applied),
+            outcome = &mut self.outcome => outcome.map_or(ProposalOutcome::Unknown, ProposalOutcome::Applied),
             now = decided => match now.map(|now| *now) {
-                // Apply resolves its waiters before it reports progress, so what is not there now is not in the log.
+                // Waiters are resolved before progress is published, so an outcome that is missing now is not in the
+                // log.
                 Ok(now) => match self.outcome.try_recv() {
-                    Ok(outcome) => Fate::Applied(outcome),
-                    Err(_) if now.installs > installs => Fate::Unknown,
-                    Err(_) => Fate::Dead,
+                    Ok(outcome) => ProposalOutcome::Applied(outcome),
+                    Err(_) if now.snapshots_installed > snapshots_installed => ProposalOutcome::Unknown,
+                    Err(_) => ProposalOutcome::Discarded,
                 },
-                Err(_) => Fate::Unknown,
+                Err(_) => ProposalOutcome::Unknown,
             },
         }
     }
@@ -174,62 +176,62 @@ mod tests {
     use super::*;
     use hanse_runtime::rng::SeededRng;
 
-    fn pending() -> Arc<Pending> {
-        Pending::new(&SeededRng::new(1))
+    fn pending() -> Arc<PendingWrites> {
+        PendingWrites::new(&SeededRng::new(1))
     }
 
     #[tokio::test]
-    async fn an_applied_write_finds_its_waiter_only_at_its_proposer() {
-        let (here, there) = (pending(), Pending::new(&SeededRng::new(2)));
-        let mut waiter = here.register();
+    async fn outcome_is_delivered_only_on_the_proposer() {
+        let (local, remote) = (pending(), PendingWrites::new(&SeededRng::new(2)));
+        let mut waiter = local.register();
         assert!(
-            there.resolve(waiter.id, Outcome::default()).is_some(),
+            remote.resolve(waiter.id, Outcome::default()).is_some(),
             "another member's"
         );
-        assert!(here.resolve(waiter.id, Outcome::default()).is_none());
+        assert!(local.resolve(waiter.id, Outcome::default()).is_none());
         assert!(waiter.outcome().await.is_some());
         assert!(
-            here.resolve(waiter.id, Outcome::default()).is_some(),
-            "nobody waits any more"
+            local.resolve(waiter.id, Outcome::default()).is_some(),
+            "the waiter is already resolved"
         );
         drop(waiter);
-        assert!(here.is_empty());
-        drop(here.register());
-        assert!(here.is_empty(), "a waiter that gave up leaves nothing behind");
+        assert!(local.is_empty());
+        drop(local.register());
+        assert!(local.is_empty(), "a waiter that gave up leaves nothing behind");
     }
 
     #[tokio::test]
-    async fn a_later_term_settles_what_did_not_show_up() {
-        let here = pending();
-        let mut waiter = here.register();
-        here.applied(3, 10);
+    async fn later_term_discards_a_missing_proposal() {
+        let local = pending();
+        let mut waiter = local.register();
+        local.record_applied(3, 10);
         assert!(
-            futures::FutureExt::now_or_never(waiter.fate(3, 0)).is_none(),
+            futures::FutureExt::now_or_never(waiter.final_outcome(3, 0)).is_none(),
             "the same term may still bring it"
         );
-        here.applied(4, 11);
-        assert!(matches!(waiter.fate(3, 0).await, Fate::Dead));
+        local.record_applied(4, 11);
+        assert!(matches!(waiter.final_outcome(3, 0).await, ProposalOutcome::Discarded));
     }
 
     #[tokio::test]
-    async fn an_outcome_wins_over_the_later_term() {
-        let here = pending();
-        let mut waiter = here.register();
-        here.resolve(waiter.id, Outcome::default());
-        here.applied(4, 11);
-        assert!(matches!(waiter.fate(3, 0).await, Fate::Applied(_)));
+    async fn applied_outcome_takes_precedence_over_a_later_term() {
+        let local = pending();
+        let mut waiter = local.register();
+        local.resolve(waiter.id, Outcome::default());
+        local.record_applied(4, 11);
+        assert!(matches!(waiter.final_outcome(3, 0).await, ProposalOutcome::Applied(_)));
     }
 
     #[tokio::test]
-    async fn a_snapshot_hides_what_it_contains() {
-        let here = pending();
-        let mut waiter = here.register();
-        here.installed(9, 100);
-        assert!(matches!(waiter.fate(3, 0).await, Fate::Unknown));
-        let mut later = here.register();
-        here.applied(10, 101);
+    async fn snapshot_makes_earlier_proposals_unknown() {
+        let local = pending();
+        let mut waiter = local.register();
+        local.record_snapshot(9, 100);
+        assert!(matches!(waiter.final_outcome(3, 0).await, ProposalOutcome::Unknown));
+        let mut later = local.register();
+        local.record_applied(10, 101);
         assert!(
-            matches!(later.fate(9, 1).await, Fate::Dead),
+            matches!(later.final_outcome(9, 1).await, ProposalOutcome::Discarded),
             "a proposal made after the snapshot is not in it"
         );
     }

@@ -1,17 +1,17 @@
-//! Writes: from any member to the leader, and back to the caller with their outcome.
+//! The write path: sends a command from any member to the leader and returns its outcome.
 //!
-//! A command is never proposed again while an earlier proposal of it may still be committed. Each proposal is for one term
-//! only. When it gets lost on the way (the leader died, the connection broke), the proposer waits for what its own apply
-//! says: the outcome, if the entry was committed; or an entry of a later term, after which the lost proposal can never be
-//! committed and is made again. If neither comes in time, the caller hears that the outcome is unknown.
+//! A command is never proposed again while an earlier proposal of it may still commit. Each proposal is valid for one
+//! term. If it is lost because the leader died or the connection broke, the proposer watches its own state machine.
+//! Either the entry is applied, or an entry of a later term is, after which the lost proposal can never commit and is
+//! retried. If neither happens in time, the caller gets an error that says that the outcome is unknown.
 //!
-//! During an election, writes go to the candidate that this member voted for, beside the vote. It keeps them until it has won, which saves them
-//! the round trip in which its victory would become known here and they would get there.
+//! During an election, writes are sent to the candidate that this member voted for. The candidate buffers them until it
+//! has won. That saves the round trip in which this member would learn the result and then forward them.
 
 use crate::codec::{self, pb};
-use crate::forward::{NotSent, Ticket, Verdict};
+use crate::forward::{EnqueueError, ForwardFailure, ForwardHandle};
 use crate::group::{Group, Leadership};
-use crate::pending::{Fate, Waiter};
+use crate::pending::{ProposalOutcome, Waiter};
 use crate::types::{Member, NodeId, Proposal, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -30,105 +30,122 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Forwarded writes of one member that this one has under way; it reads no more of them until some are through.
-const UNDER_WAY: usize = 16_384;
-/// Verdicts in one answer.
-const MAX_VERDICTS: usize = 512;
+/// Maximum number of in-flight forwarded writes per member. At the limit, its stream is not read until some complete.
+const MAX_FORWARDED_IN_FLIGHT: usize = 16_384;
+/// Maximum number of failures in one response.
+const MAX_FAILURES_PER_RESPONSE: usize = 512;
 
-/// Whom a write is given to, and for which term.
+/// The server that a write is sent to, and the term for which it is valid.
 #[derive(Debug, PartialEq, Eq)]
-struct Addressee {
-    server: Server,
+struct ProposalTarget {
+    server: TargetServer,
     term: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Server {
-    This,
-    Other(NodeId, Arc<Member>),
+enum TargetServer {
+    Local,
+    Remote(NodeId, Arc<Member>),
     None,
 }
 
-impl Addressee {
-    /// The leader; without one the candidate, which uses `hopeful` up.
-    fn of(now: &Leadership, hopeful: &mut bool) -> Self {
-        let server = match (now.leader, &now.member, &now.candidate) {
-            _ if now.here => Server::This,
-            (Some(id), Some(member), _) => Server::Other(id, Arc::clone(member)),
-            (_, _, Some((id, member))) if std::mem::take(hopeful) => Server::Other(*id, Arc::clone(member)),
-            _ => Server::None,
+impl ProposalTarget {
+    /// Selects the leader. If there is none, selects the candidate, but only once: this clears `may_try_candidate`.
+    fn select(current: &Leadership, may_try_candidate: &mut bool) -> Self {
+        let server = match (current.leader, &current.member, &current.candidate) {
+            _ if current.is_local => TargetServer::Local,
+            (Some(id), Some(member), _) => TargetServer::Remote(id, Arc::clone(member)),
+            (_, _, Some((id, member))) if std::mem::take(may_try_candidate) => {
+                TargetServer::Remote(*id, Arc::clone(member))
+            }
+            _ => TargetServer::None,
         };
-        Self { server, term: now.term }
+        Self {
+            server,
+            term: current.term,
+        }
     }
 
-    /// Whether another server has won its term. A term has one leader at most, so this one proposes nothing in it.
-    fn is_beaten(&self, now: &Leadership) -> bool {
-        let other = |leader| matches!(self.server, Server::Other(id, _) if id != leader);
-        now.term == self.term && now.leader.is_some_and(other)
+    /// Returns true if another server has won the target's term. A term has at most one leader, so the target cannot
+    /// propose in it.
+    fn has_lost_election(&self, current: &Leadership) -> bool {
+        let other = |leader| matches!(self.server, TargetServer::Remote(id, _) if id != leader);
+        current.term == self.term && current.leader.is_some_and(other)
     }
 }
 
-/// What became of one try.
+/// Result of one attempt to propose a write.
 #[derive(Debug)]
-enum Attempt {
-    /// Applied here.
-    Done(Outcome),
-    /// Not proposed, and never will be.
-    Refused(String),
-    /// The same, by a leader that is handing over.
-    Resigned,
-    /// Perhaps proposed.
-    Lost(String),
-    /// Not proposed: too many writes are on their way.
+enum AttemptResult {
+    /// The write was applied on this member.
+    Applied(Outcome),
+    /// The write was not proposed and never will be.
+    Rejected(String),
+    /// The write was not proposed, because the leader is transferring leadership.
+    TransferringLeadership,
+    /// The write may have been proposed.
+    OutcomeUnknown(String),
+    /// The write was not proposed, because too many writes are in flight.
     Overloaded,
     /// This server is stopping.
     Stopped,
 }
 
 impl Group {
-    /// Puts a command through the log and answers its outcome.
+    /// Replicates a command through the log and returns its outcome.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoLeader` or `Overloaded` if the command was not proposed. After `Timeout`, `LeaderChanged` or
+    /// `Stopped`, it may still be applied.
     pub async fn propose(&self, command: Bytes) -> Result<Outcome, StoreError> {
         let clock = self.clock();
         let deadline = clock.mono() + self.settings().request_timeout;
-        let left = || deadline.saturating_sub(clock.mono());
+        let remaining = || deadline.saturating_sub(clock.mono());
         let mut waiter = self.pending.register();
         let mut leadership = self.leadership.subscribe();
         let proposal = waiter.proposal(command);
-        // One candidate at most: where elections go on and on, the caller is to hear that nothing was proposed.
-        let mut hopeful = true;
+        // Try at most one candidate, so that during repeated elections the caller learns that nothing was proposed.
+        let mut may_try_candidate = true;
         loop {
-            let installs = self.pending.progress().borrow().installs;
-            let to = Addressee::of(&leadership.borrow_and_update(), &mut hopeful);
-            let attempt = timeout(clock.as_ref(), left(), self.attempt(&mut waiter, &to, &proposal)).await;
-            match attempt.unwrap_or_else(|elapsed| Attempt::Lost(elapsed.to_string())) {
-                Attempt::Done(outcome) => return Ok(outcome),
-                Attempt::Stopped => return Err(StoreError::Stopped),
-                Attempt::Overloaded => return Err(StoreError::Overloaded),
-                Attempt::Resigned => {
-                    // To ask there again would keep the write on that way while the next leader is ready for it.
-                    let next = leadership.wait_for(|now| now.term > to.term);
-                    if timeout(clock.as_ref(), left(), next).await.is_err() {
+            let snapshots_installed = self.pending.progress().borrow().snapshots_installed;
+            let target = ProposalTarget::select(&leadership.borrow_and_update(), &mut may_try_candidate);
+            let attempt = timeout(
+                clock.as_ref(),
+                remaining(),
+                self.attempt(&mut waiter, &target, &proposal),
+            )
+            .await;
+            match attempt.unwrap_or_else(|elapsed| AttemptResult::OutcomeUnknown(elapsed.to_string())) {
+                AttemptResult::Applied(outcome) => return Ok(outcome),
+                AttemptResult::Stopped => return Err(StoreError::Stopped),
+                AttemptResult::Overloaded => return Err(StoreError::Overloaded),
+                AttemptResult::TransferringLeadership => {
+                    // Wait for the next term. Retrying at the old leader would delay the write when the new leader is
+                    // already available.
+                    let next = leadership.wait_for(|current| current.term > target.term);
+                    if timeout(clock.as_ref(), remaining(), next).await.is_err() {
                         return Err(StoreError::NoLeader);
                     }
                 }
-                Attempt::Refused(reason) => {
-                    tracing::debug!(group = %self.id, term = to.term, reason, "a write waits for a leader");
-                    if !self.pause(&mut leadership, deadline).await {
+                AttemptResult::Rejected(reason) => {
+                    tracing::debug!(group = %self.id, term = target.term, reason, "write rejected; waiting for a leader");
+                    if !self.wait_before_retry(&mut leadership, deadline).await {
                         return Err(StoreError::NoLeader);
                     }
                 }
-                Attempt::Lost(reason) => {
-                    tracing::debug!(group = %self.id, term = to.term, reason, "a write got lost on its way");
-                    let fate = async {
+                AttemptResult::OutcomeUnknown(reason) => {
+                    tracing::debug!(group = %self.id, term = target.term, reason, "write was lost in transit; waiting for its outcome");
+                    let final_outcome = async {
                         tokio::select! {
-                            fate = waiter.fate(to.term, installs) => fate,
-                            Ok(_) = leadership.wait_for(|now| to.is_beaten(now)) => Fate::Dead,
+                            final_outcome = waiter.final_outcome(target.term, snapshots_installed) => final_outcome,
+                            Ok(_) = leadership.wait_for(|current| target.has_lost_election(current)) => ProposalOutcome::Discarded,
                         }
                     };
-                    match timeout(clock.as_ref(), left(), fate).await {
-                        Ok(Fate::Applied(outcome)) => return Ok(outcome),
-                        Ok(Fate::Dead) => {}
-                        Ok(Fate::Unknown) => return Err(StoreError::LeaderChanged),
+                    match timeout(clock.as_ref(), remaining(), final_outcome).await {
+                        Ok(ProposalOutcome::Applied(outcome)) => return Ok(outcome),
+                        Ok(ProposalOutcome::Discarded) => {}
+                        Ok(ProposalOutcome::Unknown) => return Err(StoreError::LeaderChanged),
                         Err(_) => return Err(StoreError::Timeout),
                     }
                 }
@@ -136,110 +153,125 @@ impl Group {
         }
     }
 
-    /// Waits for a change of leadership, or a little while. False: the deadline has come.
-    pub(crate) async fn pause(&self, leadership: &mut watch::Receiver<Leadership>, deadline: Duration) -> bool {
+    /// Waits for a leadership change or for the retry delay. Returns false if the deadline has passed.
+    pub(crate) async fn wait_before_retry(
+        &self,
+        leadership: &mut watch::Receiver<Leadership>,
+        deadline: Duration,
+    ) -> bool {
         let clock = self.clock();
-        let left = deadline.saturating_sub(clock.mono());
-        if left.is_zero() {
+        let remaining = deadline.saturating_sub(clock.mono());
+        if remaining.is_zero() {
             return false;
         }
-        // Elapsed or changed: either way the next try looks anew.
-        let pause = left.min(self.settings().retry_pause);
+        // In both cases the next attempt reads the leadership again.
+        let pause = remaining.min(self.settings().retry_pause);
         let _changed = timeout(clock.as_ref(), pause, leadership.changed()).await.is_ok();
         true
     }
 
-    async fn attempt(&self, waiter: &mut Waiter, to: &Addressee, proposal: &Proposal) -> Attempt {
-        match &to.server {
-            Server::This => self.propose_to_myself(waiter, to.term, proposal).await,
-            Server::Other(id, member) => match self.forwarder.send((*id, member), to.term, proposal) {
-                Ok(ticket) => self.follow(waiter, to, ticket).await,
-                Err(NotSent::Full) => Attempt::Overloaded,
-                Err(NotSent::Refused(reason)) => Attempt::Refused(reason),
+    async fn attempt(&self, waiter: &mut Waiter, target: &ProposalTarget, proposal: &Proposal) -> AttemptResult {
+        match &target.server {
+            TargetServer::Local => self.attempt_locally(waiter, target.term, proposal).await,
+            TargetServer::Remote(id, member) => match self.forwarder.send((*id, member), target.term, proposal) {
+                Ok(handle) => self.await_forwarded(waiter, target, handle).await,
+                Err(EnqueueError::QueueFull) => AttemptResult::Overloaded,
+                Err(EnqueueError::Rejected(reason)) => AttemptResult::Rejected(reason),
             },
-            Server::None => Attempt::Refused("no leader".to_owned()),
+            TargetServer::None => AttemptResult::Rejected("no leader".to_owned()),
         }
     }
 
-    async fn propose_to_myself(&self, waiter: &mut Waiter, term: u64, proposal: &Proposal) -> Attempt {
-        let raft = self.propose_here(term, proposal.clone());
+    async fn attempt_locally(&self, waiter: &mut Waiter, term: u64, proposal: &Proposal) -> AttemptResult {
+        let raft = self.propose_as_leader(term, proposal.clone());
         tokio::select! {
             biased;
-            outcome = waiter.outcome() => outcome.map_or(Attempt::Stopped, Attempt::Done),
+            outcome = waiter.outcome() => outcome.map_or(AttemptResult::Stopped, AttemptResult::Applied),
             result = raft => match result {
-                Here::Applied => match waiter.outcome().await {
-                    Some(outcome) => Attempt::Done(outcome),
-                    None => Attempt::Stopped,
+                ProposeResult::Applied => match waiter.outcome().await {
+                    Some(outcome) => AttemptResult::Applied(outcome),
+                    None => AttemptResult::Stopped,
                 },
-                Here::Refused(reason) => Attempt::Refused(reason),
-                Here::Resigned => Attempt::Resigned,
-                Here::Unknown(reason) => Attempt::Lost(reason),
-                Here::Stopped => Attempt::Stopped,
+                ProposeResult::Rejected(reason) => AttemptResult::Rejected(reason),
+                ProposeResult::TransferringLeadership => AttemptResult::TransferringLeadership,
+                ProposeResult::OutcomeUnknown(reason) => AttemptResult::OutcomeUnknown(reason),
+                ProposeResult::Stopped => AttemptResult::Stopped,
             },
         }
     }
 
-    /// Waits for what becomes of a forwarded write.
-    async fn follow(&self, waiter: &mut Waiter, to: &Addressee, mut ticket: Ticket) -> Attempt {
-        // A leader that fell silent says nothing. One that lives does, and sooner than the log of the next term.
-        let over = async {
+    /// Waits for the result of a forwarded write.
+    async fn await_forwarded(
+        &self,
+        waiter: &mut Waiter,
+        target: &ProposalTarget,
+        mut handle: ForwardHandle,
+    ) -> AttemptResult {
+        // A dead leader sends no response. A live one responds before entries of the next term are applied here.
+        let term_ended = async {
             let mut leadership = self.leadership.subscribe();
-            let decided = leadership.wait_for(|now| now.term > to.term || to.is_beaten(now));
-            // Only now: whoever follows the progress wakes with every entry.
-            if decided.await.is_ok_and(|now| now.term > to.term) {
-                self.pending.progress().wait_for(|now| now.term > to.term).await.ok();
+            let decided =
+                leadership.wait_for(|current| current.term > target.term || target.has_lost_election(current));
+            // Subscribe to progress only now, because it wakes this task for every entry.
+            if decided.await.is_ok_and(|current| current.term > target.term) {
+                self.pending
+                    .progress()
+                    .wait_for(|current| current.term > target.term)
+                    .await
+                    .ok();
             }
         };
         tokio::select! {
             biased;
-            outcome = waiter.outcome() => outcome.map_or(Attempt::Stopped, Attempt::Done),
-            verdict = ticket.verdict() => match verdict {
-                Verdict::Refused(reason) => Attempt::Refused(reason),
-                Verdict::Resigned => Attempt::Resigned,
-                Verdict::Lost(reason) => Attempt::Lost(reason),
+            outcome = waiter.outcome() => outcome.map_or(AttemptResult::Stopped, AttemptResult::Applied),
+            failure = handle.failure() => match failure {
+                ForwardFailure::Rejected(reason) => AttemptResult::Rejected(reason),
+                ForwardFailure::TransferringLeadership => AttemptResult::TransferringLeadership,
+                ForwardFailure::OutcomeUnknown(reason) => AttemptResult::OutcomeUnknown(reason),
             },
-            () = over => Attempt::Lost("another server leads".to_owned()),
+            () = term_ended => AttemptResult::OutcomeUnknown("the leader has changed".to_owned()),
         }
     }
 
-    /// Proposes at this server, if it leads `term` or is about to. The leader stamps the time: members' clocks differ.
-    pub(crate) async fn propose_here(&self, term: u64, proposal: Proposal) -> Here {
+    /// Proposes on this server if it leads `term` or is about to. The leader sets the timestamp, because members'
+    /// clocks differ.
+    pub(crate) async fn propose_as_leader(&self, term: u64, proposal: Proposal) -> ProposeResult {
         let stamped = || Proposal {
             id: proposal.id,
-            command: stamped(&proposal.command, self.clock().wall().as_millis()),
+            command: with_timestamp(&proposal.command, self.clock().wall().as_millis()),
         };
-        let mut tried = self.propose_once(term, stamped()).await;
-        if tried.is_err() && self.has_begun(term).await {
-            tried = self.propose_once(term, stamped()).await;
+        let mut result = self.propose_once(term, stamped()).await;
+        if result.is_err() && self.wait_for_term_start(term).await {
+            result = self.propose_once(term, stamped()).await;
         }
-        tried.unwrap_or_else(|OutOfOffice(reason)| Here::Refused(format!("{reason:?}")))
+        result.unwrap_or_else(|NotLeader(reason)| ProposeResult::Rejected(format!("{reason:?}")))
     }
 
-    /// Waits until the election of `term` is decided and, if this server won, Raft takes writes: those that come a moment before are better kept
-    /// here than sent back. False: the term is not new, so nothing is to be waited for, or that does not come.
-    async fn has_begun(&self, term: u64) -> bool {
+    /// Waits until the election of `term` is decided and, if this server won, until Raft accepts writes. Buffering
+    /// early writes is faster than rejecting them. Returns false if the term is not new or the wait times out.
+    async fn wait_for_term_start(&self, term: u64) -> bool {
         let mut progress = self.pending.progress();
         if progress.borrow().term >= term {
             return false;
         }
-        let is_decided = |seen: &RaftMetrics<TypeConfig>| {
-            let followed = seen.vote.leader_id.voted_for != self.me || seen.last_quorum_acked.is_some();
-            seen.current_term > term || (seen.current_term == term && seen.vote.committed && followed)
+        let is_decided = |observed: &RaftMetrics<TypeConfig>| {
+            let followed = observed.vote.leader_id.voted_for != self.me || observed.last_quorum_acked.is_some();
+            observed.current_term > term || (observed.current_term == term && observed.vote.committed && followed)
         };
         let mut metrics = self.raft.metrics();
         let decided = async { while !is_decided(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {} };
-        let begun = async {
+        let started = async {
             tokio::select! {
                 () = decided => {}
-                _ = progress.wait_for(|now| now.term >= term) => {}
+                _ = progress.wait_for(|current| current.term >= term) => {}
             }
         };
-        timeout(self.clock().as_ref(), self.settings().election_min, begun)
+        timeout(self.clock().as_ref(), self.settings().election_min, started)
             .await
             .is_ok()
     }
 
-    async fn propose_once(&self, term: u64, proposal: Proposal) -> Result<Here, OutOfOffice> {
+    async fn propose_once(&self, term: u64, proposal: Proposal) -> Result<ProposeResult, NotLeader> {
         type Responder = ProgressResponder<TypeConfig, ClientWriteResult<TypeConfig>>;
         let (responder, result) = Responder::complete_only();
         let write = self
@@ -248,22 +280,22 @@ impl Group {
             .with_leader(CommittedLeaderIdOf::<TypeConfig>::new(term))
             .responder(responder);
         if write.await.is_err() {
-            return Ok(Here::Stopped);
+            return Ok(ProposeResult::Stopped);
         }
         Ok(match result.await {
-            Err(_) => Here::Stopped,
-            Ok(Ok(_)) => Here::Applied,
+            Err(_) => ProposeResult::Stopped,
+            Ok(Ok(_)) => ProposeResult::Applied,
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => match forward.reason {
-                ForwardReason::LeadershipTransfer => Here::Resigned,
-                reason @ (ForwardReason::NotLeader | ForwardReason::LeaseExpired) => return Err(OutOfOffice(reason)),
+                ForwardReason::LeadershipTransfer => ProposeResult::TransferringLeadership,
+                reason @ (ForwardReason::NotLeader | ForwardReason::LeaseExpired) => return Err(NotLeader(reason)),
             },
-            Ok(Err(error @ ClientWriteError::LogEntryDiscarded(_))) => Here::Unknown(error.to_string()),
-            Ok(Err(error)) => Here::Refused(error.to_string()),
+            Ok(Err(error @ ClientWriteError::LogEntryDiscarded(_))) => ProposeResult::OutcomeUnknown(error.to_string()),
+            Ok(Err(error)) => ProposeResult::Rejected(error.to_string()),
         })
     }
 
-    /// Proposes what other members forward; answers what must be said about it.
-    pub(crate) fn take_forwarded(
+    /// Proposes writes that another member forwards, and streams back the failures.
+    pub(crate) fn handle_forwarded(
         self: Arc<Self>,
         requests: impl Stream<Item = pb::ForwardRequest> + Send + 'static,
     ) -> impl Stream<Item = pb::ForwardReply> + Send + 'static {
@@ -271,64 +303,64 @@ impl Group {
             .flat_map(|request| futures::stream::iter(request.writes))
             .map(move |write| {
                 let group = Arc::clone(&self);
-                async move { group.take_one(write).await }
+                async move { group.handle_forwarded_write(write).await }
             })
-            .buffer_unordered(UNDER_WAY)
+            .buffer_unordered(MAX_FORWARDED_IN_FLIGHT)
             .filter_map(futures::future::ready)
-            .ready_chunks(MAX_VERDICTS)
-            .map(|verdicts| pb::ForwardReply { verdicts })
+            .ready_chunks(MAX_FAILURES_PER_RESPONSE)
+            .map(|failures| pb::ForwardReply { verdicts: failures })
     }
 
-    async fn take_one(&self, write: pb::Forwarded) -> Option<pb::Verdict> {
+    async fn handle_forwarded_write(&self, write: pb::Forwarded) -> Option<pb::Verdict> {
         let pb::Forwarded { term, proposal } = write;
-        // Nobody waits for a write without a name.
+        // A write without a proposal has no ID, so no caller can be waiting for it.
         let proposal = codec::proposal_from_pb(proposal?);
         let sequence = proposal.id.sequence;
-        let verdict = match self.propose_here(term, proposal).await {
-            Here::Applied => return None,
-            Here::Refused(reason) => Word::Refused(Refused {
+        let failure = match self.propose_as_leader(term, proposal).await {
+            ProposeResult::Applied => return None,
+            ProposeResult::Rejected(reason) => Word::Refused(Refused {
                 reason,
                 resigned: false,
             }),
-            Here::Resigned => Word::Refused(Refused {
-                reason: "the leader is handing over".to_owned(),
+            ProposeResult::TransferringLeadership => Word::Refused(Refused {
+                reason: "the leader is transferring leadership".to_owned(),
                 resigned: true,
             }),
-            Here::Unknown(reason) => Word::Unknown(Unknown { reason }),
-            Here::Stopped => Word::Unknown(Unknown {
+            ProposeResult::OutcomeUnknown(reason) => Word::Unknown(Unknown { reason }),
+            ProposeResult::Stopped => Word::Unknown(Unknown {
                 reason: "the leader is stopping".to_owned(),
             }),
         };
-        let verdict = Some(verdict);
+        let failure = Some(failure);
         Some(pb::Verdict {
             sequence,
-            verdict,
+            verdict: failure,
             term,
         })
     }
 }
 
-/// What a proposal at this server came to.
+/// Result of proposing a write on this server.
 #[derive(Debug)]
-pub(crate) enum Here {
-    /// Applied.
+pub(crate) enum ProposeResult {
+    /// The write was applied.
     Applied,
-    /// Not proposed.
-    Refused(String),
-    /// Not proposed: this server is handing over.
-    Resigned,
-    /// Proposed, fate unknown.
-    Unknown(String),
-    /// Raft stopped.
+    /// The write was not proposed.
+    Rejected(String),
+    /// The write was not proposed, because this server is transferring leadership.
+    TransferringLeadership,
+    /// The write was proposed, but its outcome is unknown.
+    OutcomeUnknown(String),
+    /// Raft has stopped.
     Stopped,
 }
 
-/// This server does not lead that term, or no majority follows it: not yet, or not any more. Nothing was proposed.
-struct OutOfOffice(ForwardReason);
+/// This server does not lead the term, or currently has no quorum. Nothing was proposed.
+struct NotLeader(ForwardReason);
 
-/// An encoded command with another time. Of a field that occurs twice, protobuf takes the last, so the stamp is appended
-/// and nothing is decoded.
-fn stamped(command: &Bytes, at_millis: i64) -> Bytes {
+/// Sets the timestamp of an encoded command without decoding it. The field is appended, because protobuf uses the last
+/// occurrence.
+fn with_timestamp(command: &Bytes, at_millis: i64) -> Bytes {
     let stamp = Command {
         at_millis,
         ..Command::default()
@@ -350,13 +382,13 @@ mod tests {
             member: leader.map(|_| Arc::default()),
             candidate: candidate.map(|id| (id, Arc::default())),
             term,
-            here: false,
+            is_local: false,
         }
     }
 
     #[test]
-    fn a_write_tries_one_candidate_and_every_leader() {
-        let mut hopeful = true;
+    fn write_tries_one_candidate_and_every_leader() {
+        let mut may_try_candidate = true;
         let views = [
             (None, None),
             (Some(1), None),
@@ -364,32 +396,31 @@ mod tests {
             (None, Some(3)),
             (Some(3), None),
         ];
-        let asked =
-            views.map(
-                |(leader, candidate)| match Addressee::of(&in_term(5, leader, candidate), &mut hopeful).server {
-                    Server::Other(id, _) => Some(id),
-                    Server::This | Server::None => None,
-                },
-            );
-        assert_eq!(asked, [None, Some(1), Some(2), None, Some(3)]);
+        let targets = views.map(|(leader, candidate)| {
+            match ProposalTarget::select(&in_term(5, leader, candidate), &mut may_try_candidate).server {
+                TargetServer::Remote(id, _) => Some(id),
+                TargetServer::Local | TargetServer::None => None,
+            }
+        });
+        assert_eq!(targets, [None, Some(1), Some(2), None, Some(3)]);
     }
 
-    /// Whoever is taken for beaten and is not has its write made twice.
+    /// If the target were wrongly considered to have lost, the write would be applied twice.
     #[test]
-    fn a_candidate_is_beaten_only_by_another_leader_of_its_own_term() {
-        let to = Addressee::of(&in_term(5, None, Some(2)), &mut true);
+    fn candidate_has_lost_only_if_another_server_leads_its_term() {
+        let target = ProposalTarget::select(&in_term(5, None, Some(2)), &mut true);
         let views = [(5, None), (5, Some(2)), (5, Some(3)), (6, Some(3)), (4, Some(3))];
-        let beaten = views.map(|(term, leader)| to.is_beaten(&in_term(term, leader, None)));
+        let beaten = views.map(|(term, leader)| target.has_lost_election(&in_term(term, leader, None)));
         assert_eq!(beaten, [false, false, true, false, false]);
     }
 
     #[test]
-    fn the_leader_stamps_the_time_and_changes_nothing_else() {
+    fn timestamp_is_set_without_changing_other_fields() {
         let op = Op::Compact(Compact { revision: 7 });
         for at in [0, 1, 1_790_000_000_000] {
             let command = Machine::command(5, &KeySpace::Tenant("t".into()), Some(3), op.clone());
-            let stamped = Command::decode(stamped(&command.encode_to_vec().into(), at)).unwrap();
-            let wanted = if at == 0 {
+            let stamped = Command::decode(with_timestamp(&command.encode_to_vec().into(), at)).unwrap();
+            let expected = if at == 0 {
                 command
             } else {
                 Command {
@@ -397,7 +428,7 @@ mod tests {
                     ..command
                 }
             };
-            assert_eq!(stamped, wanted);
+            assert_eq!(stamped, expected);
         }
     }
 }

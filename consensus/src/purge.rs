@@ -1,8 +1,8 @@
-//! How much of a group's log stays.
+//! Log retention: decides how much of a group's log to purge.
 //!
-//! A member keeps some entries and bytes that its state has in it already, so that another one that was away for a moment replays
-//! instead of taking a snapshot. A leader keeps more while a follower or a learner is behind, because a snapshot costs far more,
-//! but not without end: one that never comes back must not fill the others' disks. Each member looks every second.
+//! Every member retains some applied entries, so that a briefly absent member can catch up without a snapshot. A leader
+//! retains more while a follower or learner lags, because a snapshot is much more expensive. That is bounded too, so
+//! that a member that never returns cannot fill the other members' disks. Each member checks once per second.
 
 use crate::config::Settings;
 use crate::error::ConsensusError;
@@ -16,78 +16,84 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks.
-const TICK: Duration = Duration::from_secs(1);
-/// So many times the usual entries stay for a member that is behind. What openraft purges by itself is beyond them.
-pub(crate) const HOLD: u64 = 4;
+/// Interval between retention checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum entries retained for a lagging member, as a multiple of `keep_entries`. openraft itself purges only beyond
+/// that.
+pub(crate) const LAGGING_RETENTION_FACTOR: u64 = 4;
 
-/// Where a log is.
+/// The log indexes that determine how much can be purged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Place {
-    /// Last entry that is applied here.
+struct LogPosition {
+    /// Index of the last applied entry.
     applied: u64,
-    /// Last entry that was purged; 0: none.
+    /// Index of the last purged entry, or 0.
     purged: u64,
-    /// What the member furthest behind has; none: nobody needs entries from here.
+    /// Matched index of the slowest follower, or `None` if this member replicates to no other.
     slowest: Option<u64>,
 }
 
-/// Up to where to purge, if there is enough to purge. Pure.
-fn upto(settings: &Settings, log: &LogSize, place: Place) -> Option<u64> {
-    let Place {
+/// Returns the index up to which to purge, or `None` if there is too little to purge.
+fn purge_index(settings: &Settings, log: &LogSize, position: LogPosition) -> Option<u64> {
+    let LogPosition {
         applied,
         purged,
         slowest,
-    } = place;
-    let by_bytes = |keep: u64| log.beyond(keep).unwrap_or(0);
-    let usual = applied
+    } = position;
+    let by_bytes = |keep: u64| log.purge_index_for(keep).unwrap_or(0);
+    let normal = applied
         .saturating_sub(settings.keep_entries)
         .max(by_bytes(settings.keep_bytes));
-    let held = slowest.map_or(usual, |slowest| usual.min(slowest));
-    let last_resort = applied
-        .saturating_sub(settings.keep_entries.saturating_mul(HOLD))
+    let for_slowest = slowest.map_or(normal, |slowest| normal.min(slowest));
+    let hard_limit = applied
+        .saturating_sub(settings.keep_entries.saturating_mul(LAGGING_RETENTION_FACTOR))
         .max(by_bytes(settings.hold_bytes));
-    let upto = held.max(last_resort).min(applied);
-    // Bytes may be many in few entries, so a purge for them is never too small.
-    let worth_it = upto >= purged.saturating_add(settings.purge_stride) || log.bytes() > settings.keep_bytes;
-    (upto > purged && worth_it).then_some(upto)
+    let purge_index = for_slowest.max(hard_limit).min(applied);
+    // A few entries can be large, so a purge that enforces the size limit is never too small.
+    let worth_it = purge_index >= purged.saturating_add(settings.purge_stride) || log.bytes() > settings.keep_bytes;
+    (purge_index > purged && worth_it).then_some(purge_index)
 }
 
-async fn look(group: &Group, log: &LogStore) -> Result<(), ConsensusError> {
-    let (place, snapshot) = {
+async fn purge_if_needed(group: &Group, log: &LogStore) -> Result<(), ConsensusError> {
+    let (position, snapshot) = {
         let metrics = group.raft.metrics();
-        let seen = metrics.borrow_watched();
+        let observed = metrics.borrow_watched();
         let matched = |matched: &Option<LogId>| matched.as_ref().map_or(0, |id| id.index);
-        let others = seen.replication.iter().flatten().filter(|(id, _)| **id != group.me);
-        let place = Place {
-            applied: seen.last_applied.as_ref().map_or(0, |id| id.index),
-            purged: seen.purged.as_ref().map_or(0, |id| id.index),
+        let others = observed.replication.iter().flatten().filter(|(id, _)| **id != group.me);
+        let position = LogPosition {
+            applied: observed.last_applied.as_ref().map_or(0, |id| id.index),
+            purged: observed.purged.as_ref().map_or(0, |id| id.index),
             slowest: others.map(|(_, id)| matched(id)).min(),
         };
-        (place, seen.snapshot.as_ref().map_or(0, |id| id.index))
+        (position, observed.snapshot.as_ref().map_or(0, |id| id.index))
     };
-    let Some(upto) = log.with_size(|size| upto(group.settings(), size, place)) else {
+    let Some(purge_index) = log.with_size(|size| purge_index(group.settings(), size, position)) else {
         return Ok(());
     };
-    let fault = |error: openraft::errors::Fatal<TypeConfig>| ConsensusError::Raft {
+    let map_error = |error: openraft::errors::Fatal<TypeConfig>| ConsensusError::Raft {
         group: group.id,
-        what: "purge its log",
-        fault: error.to_string(),
+        operation: "purge the log",
+        reason: error.to_string(),
     };
-    // What is purged must be in a snapshot, which costs nothing here: the state on disk is one.
-    if snapshot < upto {
-        return group.raft.trigger().snapshot().await.map_err(fault);
+    // openraft purges only entries that a snapshot covers. Taking one is free, because the state on disk is the
+    // snapshot.
+    if snapshot < purge_index {
+        return group.raft.trigger().snapshot().await.map_err(map_error);
     }
-    tracing::debug!(group = %group.id, upto, "purging the log");
-    group.raft.trigger().purge_log(upto).await.map_err(fault)
+    tracing::debug!(group = %group.id, purge_index, "purging the log");
+    group.raft.trigger().purge_log(purge_index).await.map_err(map_error)
 }
 
-/// Keeps the log short, until `stop`.
-pub(crate) async fn keep_short(group: Arc<Group>, log: LogStore, stop: CancellationToken) -> Result<(), BoxError> {
-    while stop.run_until_cancelled(group.clock().sleep(TICK)).await.is_some() {
-        if let Err(error) = look(&group, &log).await {
-            // Raft has stopped; whoever waits for that says why.
-            tracing::debug!(group = %group.id, %error, "the log is not looked at any more");
+/// Purges the log periodically until `stop` is cancelled.
+pub(crate) async fn run_log_purge(group: Arc<Group>, log: LogStore, stop: CancellationToken) -> Result<(), BoxError> {
+    while stop
+        .run_until_cancelled(group.clock().sleep(CHECK_INTERVAL))
+        .await
+        .is_some()
+    {
+        if let Err(error) = purge_if_needed(&group, &log).await {
+            // Raft has stopped. The task that monitors it reports the cause.
+            tracing::debug!(group = %group.id, %error, "stopping log purges");
             return Ok(());
         }
     }
@@ -100,8 +106,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A hundred entries of a mebibyte.
-    fn hundred() -> LogSize {
+    /// Returns a log of 100 entries of 1 MiB each.
+    fn hundred_entries() -> LogSize {
         let mut log = LogSize::default();
         (1..=100).for_each(|index| log.append(index, MIB));
         log
@@ -117,8 +123,8 @@ mod tests {
         }
     }
 
-    fn at(applied: u64, slowest: Option<u64>) -> Place {
-        Place {
+    fn at(applied: u64, slowest: Option<u64>) -> LogPosition {
+        LogPosition {
             applied,
             purged: 0,
             slowest,
@@ -126,15 +132,15 @@ mod tests {
     }
 
     #[test]
-    fn entries_and_bytes_bound_the_log_and_the_slowest_member_holds_it_for_a_while() {
-        let log = hundred();
-        let purge = |settings: Settings, place| upto(&settings, &log, place);
+    fn log_is_bounded_and_retained_longer_for_the_slowest_member() {
+        let log = hundred_entries();
+        let purge = |settings: Settings, position| purge_index(&settings, &log, position);
         assert_eq!(purge(settings(30, 1000, 2000), at(100, None)), Some(70), "by entries");
         assert_eq!(purge(settings(1000, 20, 2000), at(100, None)), Some(80), "by bytes");
         assert_eq!(
             purge(settings(1000, 20, 2000), at(100, Some(95))),
             Some(80),
-            "nobody is behind"
+            "no member is lagging"
         );
         assert_eq!(
             purge(settings(1000, 20, 2000), at(100, Some(40))),
@@ -165,17 +171,17 @@ mod tests {
     }
 
     #[test]
-    fn a_little_is_not_worth_a_purge() {
-        let log = hundred();
-        let place = Place {
+    fn small_purges_are_skipped() {
+        let log = hundred_entries();
+        let position = LogPosition {
             purged: 65,
             ..at(100, None)
         };
-        assert_eq!(upto(&settings(30, 1000, 2000), &log, place), None);
-        let place = Place {
+        assert_eq!(purge_index(&settings(30, 1000, 2000), &log, position), None);
+        let position = LogPosition {
             purged: 60,
             ..at(100, None)
         };
-        assert_eq!(upto(&settings(30, 1000, 2000), &log, place), Some(70));
+        assert_eq!(purge_index(&settings(30, 1000, 2000), &log, position), Some(70));
     }
 }

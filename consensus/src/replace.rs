@@ -1,91 +1,107 @@
-//! A member that lost log entries comes back as a new one: who the members shall be then, or why it may not. Pure.
+//! Validates a rejoin request and computes the resulting membership.
 //!
-//! What it had acknowledged may be needed by a quorum, so its vote must never count again. It goes and comes back under an id that was
-//! never used, in one transition: the new member follows without data and without a vote, and gets that only when it has caught up
-//! ([`crate::roster::tend`]). For Raft it is a server that died and another one that was added.
+//! A quorum may depend on entries that the member acknowledged and then lost, so its vote must never count again. One
+//! transition removes it and adds it under a new ID, as a learner without data. It is promoted once it has caught up
+//! ([`crate::roster::reconcile`]). To Raft, one server has died and another was added.
 
-use crate::roster::{Refusal, Roster, Seen, answering, quorum};
-use crate::types::{NodeId, Seat};
+use crate::roster::{ClusterMembership, MembershipRejection, ObservedState, count_reachable, quorum};
+use crate::types::{MemberInfo, NodeId};
 
-/// Who asks to come back.
+/// A member's request to rejoin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Returning<'a> {
-    /// Its id.
+pub struct RejoinCandidate<'a> {
+    /// The member's old ID.
     pub old: NodeId,
-    /// The server that its certificate names.
+    /// The server name in its certificate.
     pub name: &'a str,
-    /// Where it is reached if that is not where the log says: nobody's configuration knows the new id.
+    /// Its current address, if known. It must be recorded in the log, because no server's configuration has the new ID.
     pub address: Option<&'a str>,
 }
 
-/// The member that `old` has come back as.
-pub fn successor(now: &Roster, old: NodeId) -> Option<NodeId> {
-    let mut seats = now.seats.iter().filter(|(_, seat)| old != 0 && seat.replaces == old);
-    seats.next().map(|(id, _)| *id)
+/// Returns the ID under which the member `old` has rejoined.
+pub fn successor(current: &ClusterMembership, old: NodeId) -> Option<NodeId> {
+    let mut infos = current
+        .members
+        .iter()
+        .filter(|(_, info)| old != 0 && info.replaces == old);
+    infos.next().map(|(id, _)| *id)
 }
 
-/// Who the members shall be, with [`successor`] in the place of the one that asks. May be asked for again by a server that did not get
-/// the answer, until it has been up under its new id.
-pub fn replace(now: &Roster, seen: &Seen, asks: Returning<'_>) -> Result<Roster, Refusal> {
-    let id = asks.old;
-    let Some(seat) = now.seats.get(&id) else {
-        return again(now, seen, asks);
+/// Returns the membership in which a [`successor`] replaces the requesting member. The request is idempotent until the
+/// member has started under its new ID, so a lost response can be retried.
+///
+/// # Errors
+///
+/// Returns an error if the requester is not that member, the ID is still in use or gone, or too few voters are
+/// reachable.
+pub fn replace(
+    current: &ClusterMembership,
+    observed: &ObservedState,
+    request: RejoinCandidate<'_>,
+) -> Result<ClusterMembership, MembershipRejection> {
+    let id = request.old;
+    let Some(info) = current.members.get(&id) else {
+        return retry_replace(current, observed, request);
     };
-    if seat.member.name != asks.name {
-        return Err(Refusal::Foreign { id });
+    if info.member.name != request.name {
+        return Err(MembershipRejection::WrongIdentity { id });
     }
-    if seen.live.contains(&id) {
-        return Err(Refusal::Alive { id });
+    if observed.live.contains(&id) {
+        return Err(MembershipRejection::StillRunning { id });
     }
-    let mut wanted = now.clone();
-    wanted.seats.remove(&id);
-    if wanted.voters.remove(&id) {
-        // The change needs a quorum of those who vote now, too, and the lost vote is none of it.
-        let (voters, needed) = (wanted.voters.len(), quorum(now.voters.len()));
-        let present = answering(seen, &wanted.voters);
+    let mut desired = current.clone();
+    desired.members.remove(&id);
+    if desired.voters.remove(&id) {
+        // The change also needs a quorum of the current voters, and the lost vote does not count toward it.
+        let (voters, needed) = (desired.voters.len(), quorum(current.voters.len()));
+        let present = count_reachable(observed, &desired.voters);
         if present < needed {
-            return Err(Refusal::Unreachable {
+            return Err(MembershipRejection::TooFewReachable {
                 voters,
                 present,
                 needed,
             });
         }
     }
-    let known = now.seats.keys().chain(&seen.removed).max();
-    let fresh = known.map_or(1, |known| known.saturating_add(1));
-    if now.seats.contains_key(&fresh) || seen.removed.contains(&fresh) {
-        return Err(Refusal::IdUsed { id: fresh });
+    let highest = current.members.keys().chain(&observed.removed).max();
+    let new_id = highest.map_or(1, |highest| highest.saturating_add(1));
+    if current.members.contains_key(&new_id) || observed.removed.contains(&new_id) {
+        return Err(MembershipRejection::IdUsed { id: new_id });
     }
-    let mut seat = Seat {
-        held: false,
-        awaits_vote: now.voting().contains(&id),
+    let mut info = MemberInfo {
+        has_acknowledged: false,
+        promoting: current.voters_and_promoting().contains(&id),
         replaces: id,
-        ..seat.clone()
+        ..info.clone()
     };
-    if let Some(address) = asks.address {
-        address.clone_into(&mut seat.member.address);
+    if let Some(address) = request.address {
+        address.clone_into(&mut info.member.address);
     }
-    wanted.seats.insert(fresh, seat);
-    Ok(wanted)
+    desired.members.insert(new_id, info);
+    Ok(desired)
 }
 
-/// The same for a member that has gone: its place is still free for it if nobody has been up there.
-fn again(now: &Roster, seen: &Seen, asks: Returning<'_>) -> Result<Roster, Refusal> {
-    let gone = Refusal::Gone { id: asks.old };
-    let place = successor(now, asks.old).and_then(|id| Some((id, now.seats.get(&id)?)));
-    let Some((id, seat)) = place else {
+/// Handles a retry after the old ID was removed. It succeeds as long as the successor has never been started.
+fn retry_replace(
+    current: &ClusterMembership,
+    observed: &ObservedState,
+    request: RejoinCandidate<'_>,
+) -> Result<ClusterMembership, MembershipRejection> {
+    let gone = MembershipRejection::Gone { id: request.old };
+    let found = successor(current, request.old).and_then(|id| Some((id, current.members.get(&id)?)));
+    let Some((id, info)) = found else {
         return Err(gone);
     };
-    if seat.member.name != asks.name {
-        return Err(Refusal::Foreign { id: asks.old });
+    if info.member.name != request.name {
+        return Err(MembershipRejection::WrongIdentity { id: request.old });
     }
-    if seat.held || now.voters.contains(&id) {
+    if info.has_acknowledged || current.voters.contains(&id) {
         return Err(gone);
     }
-    if seen.live.contains(&id) {
-        return Err(Refusal::Alive { id });
+    if observed.live.contains(&id) {
+        return Err(MembershipRejection::StillRunning { id });
     }
-    Ok(now.clone())
+    Ok(current.clone())
 }
 
 #[cfg(test)]
@@ -94,70 +110,74 @@ mod tests {
     use crate::types::Member;
     use std::collections::{BTreeMap, BTreeSet};
 
-    fn seat(id: NodeId) -> Seat {
-        Seat {
-            held: true,
-            ..Seat::of(Member {
+    fn member_info(id: NodeId) -> MemberInfo {
+        MemberInfo {
+            has_acknowledged: true,
+            ..MemberInfo::new(Member {
                 name: format!("s{id}"),
                 address: format!("10.0.0.{id}:1"),
             })
         }
     }
 
-    fn roster(voters: &[NodeId], learners: &[NodeId]) -> Roster {
-        let seats: BTreeMap<_, _> = voters.iter().chain(learners).map(|id| (*id, seat(*id))).collect();
-        Roster {
-            seats,
+    fn membership(voters: &[NodeId], learners: &[NodeId]) -> ClusterMembership {
+        let infos: BTreeMap<_, _> = voters
+            .iter()
+            .chain(learners)
+            .map(|id| (*id, member_info(*id)))
+            .collect();
+        ClusterMembership {
+            members: infos,
             voters: voters.iter().copied().collect(),
             joint: false,
         }
     }
 
-    fn seen(live: &[NodeId], removed: &[NodeId]) -> Seen {
-        Seen {
+    fn observed_state(live: &[NodeId], removed: &[NodeId]) -> ObservedState {
+        ObservedState {
             live: live.iter().copied().collect(),
             removed: removed.iter().copied().collect(),
-            ..Seen::default()
+            ..ObservedState::default()
         }
     }
 
-    const S3: Returning<'_> = Returning {
+    const S3: RejoinCandidate<'_> = RejoinCandidate {
         old: 3,
         name: "s3",
         address: None,
     };
 
     #[test]
-    fn it_comes_back_without_a_vote_under_an_id_that_was_never_used() {
-        let now = roster(&[1, 2, 3], &[]);
-        let wanted = replace(&now, &seen(&[1, 2], &[4, 9]), S3).unwrap();
+    fn member_rejoins_as_a_learner_under_an_unused_id() {
+        let current = membership(&[1, 2, 3], &[]);
+        let desired = replace(&current, &observed_state(&[1, 2], &[4, 9]), S3).unwrap();
         assert_eq!(
-            wanted.voters,
+            desired.voters,
             BTreeSet::from([1, 2]),
             "the lost vote is out, and no new one in"
         );
-        assert_eq!(wanted.seats.keys().copied().collect::<Vec<_>>(), [1, 2, 10]);
-        let seat = &wanted.seats[&10];
-        assert_eq!((seat.replaces, seat.awaits_vote, seat.held), (3, true, false));
-        assert_eq!(seat.member, now.seats[&3].member);
-        assert_eq!(successor(&wanted, 3), Some(10));
-        assert_eq!(successor(&wanted, 0), None, "of most seats it is not said");
-        let moved = Returning {
+        assert_eq!(desired.members.keys().copied().collect::<Vec<_>>(), [1, 2, 10]);
+        let info = &desired.members[&10];
+        assert_eq!((info.replaces, info.promoting, info.has_acknowledged), (3, true, false));
+        assert_eq!(info.member, current.members[&3].member);
+        assert_eq!(successor(&desired, 3), Some(10));
+        assert_eq!(successor(&desired, 0), None, "0 means that a member replaces none");
+        let moved = RejoinCandidate {
             address: Some("10.9.9.9:1"),
             ..S3
         };
-        let wanted = replace(&now, &seen(&[1, 2], &[]), moved).unwrap();
-        assert_eq!(wanted.seats[&4].member.address, "10.9.9.9:1");
-        let learner = replace(&roster(&[1], &[3]), &seen(&[1], &[]), S3).unwrap();
-        assert!(!learner.seats[&4].awaits_vote, "one that only followed goes on as such");
+        let desired = replace(&current, &observed_state(&[1, 2], &[]), moved).unwrap();
+        assert_eq!(desired.members[&4].member.address, "10.9.9.9:1");
+        let learner = replace(&membership(&[1], &[3]), &observed_state(&[1], &[]), S3).unwrap();
+        assert!(!learner.members[&4].promoting, "a learner stays a learner");
     }
 
     #[test]
-    fn it_is_refused_where_it_would_cost_the_quorum() {
-        // Voters besides 3, those of them that answer, how many are needed.
+    fn rejoin_is_rejected_without_a_quorum() {
+        // The voters other than 3, the reachable ones, and the quorum to report (0 if the request succeeds).
         let cases: [(&[NodeId], &[NodeId], usize); 7] = [
             (&[1, 2], &[1, 2], 0),
-            // Two lost entries at once: one of them is as if it were down.
+            // Two members lost entries at once. The other one counts as down.
             (&[1, 2], &[1], 2),
             (&[1], &[1], 2),
             (&[], &[], 1),
@@ -167,71 +187,77 @@ mod tests {
         ];
         for (others, live, needed) in cases {
             let voters: Vec<NodeId> = others.iter().copied().chain([3]).collect();
-            let outcome = replace(&roster(&voters, &[]), &seen(live, &[]), S3);
-            let refused = Refusal::Unreachable {
+            let outcome = replace(&membership(&voters, &[]), &observed_state(live, &[]), S3);
+            let rejected = MembershipRejection::TooFewReachable {
                 voters: others.len(),
                 present: live.len(),
                 needed,
             };
-            let expected = if needed == 0 { None } else { Some(refused) };
+            let expected = if needed == 0 { None } else { Some(rejected) };
             assert_eq!(outcome.err(), expected, "{others:?}, of whom {live:?} answer");
         }
     }
 
     #[test]
-    fn of_five_two_come_back_one_after_the_other() {
+    fn two_of_five_members_can_rejoin_in_turn() {
         let live = &[1, 2, 4];
-        let first = replace(&roster(&[1, 2, 3, 4, 5], &[]), &seen(live, &[]), S3).unwrap();
-        let fifth = Returning {
+        let first = replace(&membership(&[1, 2, 3, 4, 5], &[]), &observed_state(live, &[]), S3).unwrap();
+        let fifth = RejoinCandidate {
             old: 5,
             name: "s5",
             ..S3
         };
-        let second = replace(&first, &seen(live, &[3]), fifth).unwrap();
+        let second = replace(&first, &observed_state(live, &[3]), fifth).unwrap();
         assert_eq!(second.voters, BTreeSet::from([1, 2, 4]));
         assert_eq!((successor(&second, 3), successor(&second, 5)), (Some(6), Some(7)));
     }
 
     #[test]
-    fn only_the_one_itself_may_ask_and_not_while_it_runs() {
-        let now = roster(&[1, 2, 3], &[]);
-        let thief = Returning { name: "s2", ..S3 };
+    fn rejoin_requires_the_same_name_and_a_stopped_member() {
+        let current = membership(&[1, 2, 3], &[]);
+        let impostor = RejoinCandidate { name: "s2", ..S3 };
         assert_eq!(
-            replace(&now, &seen(&[1, 2], &[]), thief),
-            Err(Refusal::Foreign { id: 3 })
+            replace(&current, &observed_state(&[1, 2], &[]), impostor),
+            Err(MembershipRejection::WrongIdentity { id: 3 })
         );
-        assert_eq!(replace(&now, &seen(&[1, 2, 3], &[]), S3), Err(Refusal::Alive { id: 3 }));
-        let stranger = Returning {
+        assert_eq!(
+            replace(&current, &observed_state(&[1, 2, 3], &[]), S3),
+            Err(MembershipRejection::StillRunning { id: 3 })
+        );
+        let unknown = RejoinCandidate {
             old: 7,
             name: "s7",
             ..S3
         };
         assert_eq!(
-            replace(&now, &seen(&[1, 2], &[7]), stranger),
-            Err(Refusal::Gone { id: 7 })
+            replace(&current, &observed_state(&[1, 2], &[7]), unknown),
+            Err(MembershipRejection::Gone { id: 7 })
         );
     }
 
     #[test]
-    fn an_answer_that_was_lost_is_given_again_until_the_new_one_was_up() {
-        let done = replace(&roster(&[1, 2, 3], &[]), &seen(&[1, 2], &[]), S3).unwrap();
-        let ask = |now: &Roster, live: &[NodeId]| replace(now, &seen(live, &[3]), S3);
-        assert_eq!(ask(&done, &[1, 2]).as_ref(), Ok(&done));
-        assert_eq!(ask(&done, &[1, 2, 4]), Err(Refusal::Alive { id: 4 }));
-        let thief = Returning { name: "s1", ..S3 };
+    fn rejoin_is_idempotent_until_the_new_member_has_started() {
+        let done = replace(&membership(&[1, 2, 3], &[]), &observed_state(&[1, 2], &[]), S3).unwrap();
+        let retry = |current: &ClusterMembership, live: &[NodeId]| replace(current, &observed_state(live, &[3]), S3);
+        assert_eq!(retry(&done, &[1, 2]).as_ref(), Ok(&done));
         assert_eq!(
-            replace(&done, &seen(&[1, 2], &[3]), thief),
-            Err(Refusal::Foreign { id: 3 })
+            retry(&done, &[1, 2, 4]),
+            Err(MembershipRejection::StillRunning { id: 4 })
+        );
+        let impostor = RejoinCandidate { name: "s1", ..S3 };
+        assert_eq!(
+            replace(&done, &observed_state(&[1, 2], &[3]), impostor),
+            Err(MembershipRejection::WrongIdentity { id: 3 })
         );
         let mut up = done.clone();
-        up.seats.get_mut(&4).unwrap().held = true;
+        up.members.get_mut(&4).unwrap().has_acknowledged = true;
         assert_eq!(
-            ask(&up, &[1, 2]),
-            Err(Refusal::Gone { id: 3 }),
+            retry(&up, &[1, 2]),
+            Err(MembershipRejection::Gone { id: 3 }),
             "the old id never comes back"
         );
         let mut left = done;
-        left.seats.remove(&4);
-        assert_eq!(ask(&left, &[1, 2]), Err(Refusal::Gone { id: 3 }));
+        left.members.remove(&4);
+        assert_eq!(retry(&left, &[1, 2]), Err(MembershipRejection::Gone { id: 3 }));
     }
 }

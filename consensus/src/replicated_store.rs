@@ -1,12 +1,12 @@
-//! `state::Store` of one group, on any of its members.
+//! Implementation of `state::Store` for one Raft group, usable on any member.
 //!
-//! Writes go through the log, wherever the leader is. Reads are of this member's applied state, after asking the leader how far
-//! that must be; serializable reads and watches do not ask.
+//! Writes go through the leader's log. Reads are served from this member's applied state, after it has caught up with
+//! the leader's read index. Serializable reads and watches skip that step.
 
-use crate::disk::Disks;
-use crate::fair::{Turn, Whose};
+use crate::disk::DiskMonitor;
+use crate::fair::{Permit, WriteClass};
 use crate::group::Group;
-use crate::meters::{self, GroupMeters};
+use crate::meters::{self, GroupMetrics};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -17,7 +17,7 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::engine::LogWriter;
 use hanse_state::machine::limits::limits_command;
-use hanse_state::machine::{Machine, check_audited, check_range, check_txn, grows, is_read_only, is_serializable};
+use hanse_state::machine::{Machine, check_audited, check_range, check_txn, is_read_only, is_serializable, may_grow};
 use hanse_state::pb::command::command::Op;
 use hanse_state::pb::command::outcome::Answer;
 use hanse_state::pb::{self, Outcome, command};
@@ -32,13 +32,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// A group's store on this member.
+/// The store of one group on this member.
 pub struct ReplicatedStore {
     group: Arc<Group>,
     writer: LogWriter,
     rng: SharedRng,
-    meters: Arc<GroupMeters>,
-    disks: Arc<Disks>,
+    metrics: Arc<GroupMetrics>,
+    disk_monitor: Arc<DiskMonitor>,
     supervisor: Supervisor,
 }
 
@@ -50,21 +50,21 @@ impl fmt::Debug for ReplicatedStore {
     }
 }
 
-/// The log applied a command, but answered something that does not belong to it: members run different programs.
-fn mismatch() -> StoreError {
-    StoreError::Corrupt("a command was answered with the answer to another one".to_owned())
+/// Returns the error for an outcome that does not match its command. It means that members run incompatible binaries.
+fn outcome_mismatch() -> StoreError {
+    StoreError::Corrupt("the outcome of a command does not match its type".to_owned())
 }
 
-fn revision_of(answer: &Answer) -> Result<i64, StoreError> {
-    match answer {
+fn revision_of(response: &Answer) -> Result<i64, StoreError> {
+    match response {
         Answer::Revision(revision) => Ok(*revision),
-        _ => Err(mismatch()),
+        _ => Err(outcome_mismatch()),
     }
 }
 
-/// Whether a command waits for its space's turn. What is done about a tenant does not: a fence must not wait behind the writes
-/// that it is to end, nor new limits behind those that they are to bound.
-const fn takes_turn(op: &Op) -> bool {
+/// Returns true if `op` is subject to flow control. Administrative commands are exempt: a fence or a new limit must not
+/// queue behind the writes that it is meant to stop.
+const fn needs_permit(op: &Op) -> bool {
     match op {
         Op::Txn(_)
         | Op::AuditedTxn(_)
@@ -83,14 +83,14 @@ const fn takes_turn(op: &Op) -> bool {
     }
 }
 
-/// A write in the log's hands. It goes on when nobody waits for it any more, and so keeps its turn: else whoever gives up at once
-/// could have any number under way.
-struct Proposed {
+/// A proposed write. If dropped, it continues in the background and keeps its permit. Otherwise a client that cancels
+/// immediately could have any number of writes in flight.
+struct InFlightProposal {
     outcome: Option<BoxFuture<'static, Result<Outcome, StoreError>>>,
     supervisor: Supervisor,
 }
 
-impl Future for Proposed {
+impl Future for InFlightProposal {
     type Output = Result<Outcome, StoreError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -103,22 +103,24 @@ impl Future for Proposed {
     }
 }
 
-impl Drop for Proposed {
+impl Drop for InFlightProposal {
     fn drop(&mut self) {
-        // Outside of a runtime this process is on its way out.
+        // Without a runtime, the process is exiting.
         if let Some(outcome) = self.outcome.take()
             && Handle::try_current().is_ok()
         {
-            // A server that stops needs its turns no more, and the last one of a system would wait for a quorum that has gone.
+            // Stop at shutdown. Permits no longer matter then, and the last server of a cluster would wait for a quorum
+            // that is gone.
             let stop = self.supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
-            let rest = async move {
+            let completion = async move {
                 tokio::select! {
-                    _nobody_asks = outcome => {}
+                    _unobserved = outcome => {}
                     () = stop.cancelled() => {}
                 }
                 Ok(())
             };
-            self.supervisor.spawn(TaskKind::BestEffort, "an abandoned write", rest);
+            self.supervisor
+                .spawn(TaskKind::BestEffort, "abandoned write", completion);
         }
     }
 }
@@ -128,109 +130,109 @@ impl ReplicatedStore {
         group: Arc<Group>,
         writer: LogWriter,
         rng: SharedRng,
-        disks: Arc<Disks>,
+        disk_monitor: Arc<DiskMonitor>,
         supervisor: Supervisor,
     ) -> Arc<Self> {
-        let meters = Arc::default();
+        let metrics = Arc::default();
         Arc::new(Self {
             group,
             writer,
             rng,
-            meters,
-            disks,
+            metrics,
+            disk_monitor,
             supervisor,
         })
     }
 
-    pub(crate) fn meters(&self) -> &Arc<GroupMeters> {
-        &self.meters
+    pub(crate) fn metrics(&self) -> &Arc<GroupMetrics> {
+        &self.metrics
     }
 
-    /// What is counted of the group here, without what its members on this server share.
-    pub(crate) fn own_families(&self) -> Vec<Family> {
-        let mut families = meters::families(&self.group, &self.meters);
-        families.extend(self.group.turns.families());
+    /// Returns the metrics of this group, without those of components that all groups share.
+    pub(crate) fn group_families(&self) -> Vec<Family> {
+        let mut families = meters::families(&self.group, &self.metrics);
+        families.extend(self.group.flow_control.families());
         families
     }
 
-    fn check(&self, space: &KeySpace) -> Result<(), StoreError> {
+    fn check_space(&self, space: &KeySpace) -> Result<(), StoreError> {
         space.check()?;
-        let asked = space.group();
-        if asked == self.group.id {
+        let requested = space.group();
+        if requested == self.group.id {
             Ok(())
         } else {
             Err(StoreError::WrongGroup {
-                asked,
-                here: self.group.id,
+                requested,
+                actual: self.group.id,
             })
         }
     }
 
-    /// Puts a command through the log.
-    async fn change(&self, space: &KeySpace, epoch: Option<u64>, op: Op) -> Result<Answer, StoreError> {
-        self.check(space)?;
-        if self.disks.refuses(self.group.id) && grows(&op) {
+    /// Replicates a command through the log and returns its result.
+    async fn write(&self, space: &KeySpace, epoch: Option<u64>, op: Op) -> Result<Answer, StoreError> {
+        self.check_space(space)?;
+        if self.disk_monitor.rejects_writes(self.group.id) && may_grow(&op) {
             return Err(StoreError::NoSpace);
         }
-        // The leader stamps the time.
-        let in_turn = takes_turn(&op);
-        let whose = match op {
-            Op::RestoreSpace(_) => Whose::Operators,
-            _ => Whose::Tenants {
-                per_second: self.rate(space),
+        // The timestamp is left at 0, because the leader sets it.
+        let flow_controlled = needs_permit(&op);
+        let class = match op {
+            Op::RestoreSpace(_) => WriteClass::Admin,
+            _ => WriteClass::Tenant {
+                per_second: self.write_rate_limit(space),
             },
         };
         let command = Machine::command(0, space, epoch, op).encode_to_vec();
-        let turn = if in_turn {
-            Some(self.group.turns.take(space, command.len(), whose).await?)
+        let permit = if flow_controlled {
+            Some(self.group.flow_control.acquire(space, command.len(), class).await?)
         } else {
             None
         };
-        let GroupMeters {
+        let GroupMetrics {
             stopwatch,
             commit,
             failed,
             ..
-        } = self.meters.as_ref();
-        let proposed = stopwatch.time_async(commit, self.propose(command.into(), turn));
-        let Outcome { answer } = proposed.await.inspect_err(|_| failed.add(1))?;
-        match answer {
-            Some(Answer::Refusal(refusal)) => Err(StoreError::from_refusal(refusal)),
-            Some(answer) => Ok(answer),
-            None => Err(mismatch()),
+        } = self.metrics.as_ref();
+        let proposed = stopwatch.time_async(commit, self.propose(command.into(), permit));
+        let Outcome { answer: response } = proposed.await.inspect_err(|_| failed.add(1))?;
+        match response {
+            Some(Answer::Refusal(rejection)) => Err(StoreError::from_refusal(rejection)),
+            Some(response) => Ok(response),
+            None => Err(outcome_mismatch()),
         }
     }
 
-    /// Writes per second that a space is limited to; 0: not limited.
-    fn rate(&self, space: &KeySpace) -> u32 {
+    /// Returns the key space's limit in writes per second, or 0 if it has none.
+    fn write_rate_limit(&self, space: &KeySpace) -> u32 {
         let access = Access {
             space: space.clone(),
             epoch: None,
         };
-        // A space that is gone refuses by itself.
+        // If the key space is gone, the state machine rejects the write.
         self.machine()
             .limits(&access)
             .map_or(0, |limits| limits.writes_per_second)
     }
 
-    fn propose(&self, command: Bytes, turn: Option<Turn<KeySpace>>) -> Proposed {
+    fn propose(&self, command: Bytes, permit: Option<Permit<KeySpace>>) -> InFlightProposal {
         let group = Arc::clone(&self.group);
         let outcome = async move {
-            let _until_its_fate_is_known = turn;
+            let _permit = permit;
             group.propose(command).await
         };
-        Proposed {
+        InFlightProposal {
             outcome: Some(outcome.boxed()),
             supervisor: self.supervisor.clone(),
         }
     }
 
-    async fn change_as(&self, access: &Access, op: Op) -> Result<Answer, StoreError> {
-        self.change(&access.space, access.epoch, op).await
+    async fn write_as(&self, access: &Access, op: Op) -> Result<Answer, StoreError> {
+        self.write(&access.space, access.epoch, op).await
     }
 
-    /// An id for a lease; positive, because etcd's clients read 0 as none.
-    fn lease_id(&self) -> i64 {
+    /// Returns a random lease ID. It is positive, because etcd clients treat 0 as no lease.
+    fn new_lease_id(&self) -> i64 {
         let mut bytes = [0; 8];
         self.rng.fill(&mut bytes);
         (i64::from_le_bytes(bytes) & i64::MAX).max(1)
@@ -240,7 +242,7 @@ impl ReplicatedStore {
 #[async_trait]
 impl Store for ReplicatedStore {
     async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
-        self.check(&access.space)?;
+        self.check_space(&access.space)?;
         check_range(&req)?;
         if !req.serializable {
             self.group.linearize().await?;
@@ -249,7 +251,7 @@ impl Store for ReplicatedStore {
     }
 
     async fn txn(&self, access: &Access, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
-        self.check(&access.space)?;
+        self.check_space(&access.space)?;
         check_txn(&req)?;
         if is_read_only(&req) {
             if !is_serializable(&req) {
@@ -257,24 +259,24 @@ impl Store for ReplicatedStore {
             }
             return self.machine().read_txn(access, &req);
         }
-        match self.change_as(access, Op::Txn(req)).await? {
+        match self.write_as(access, Op::Txn(req)).await? {
             Answer::Txn(response) => Ok(response),
-            _ => Err(mismatch()),
+            _ => Err(outcome_mismatch()),
         }
     }
 
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError> {
         let audited = check_audited(req, events)?;
-        match self.change_as(&Access::registry(), Op::AuditedTxn(audited)).await? {
+        match self.write_as(&Access::registry(), Op::AuditedTxn(audited)).await? {
             Answer::Txn(response) => Ok(response),
-            _ => Err(mismatch()),
+            _ => Err(outcome_mismatch()),
         }
     }
 
     async fn compact(&self, access: &Access, revision: i64) -> Result<i64, StoreError> {
         revision_of(
             &self
-                .change_as(access, Op::Compact(command::Compact { revision }))
+                .write_as(access, Op::Compact(command::Compact { revision }))
                 .await?,
         )
     }
@@ -285,31 +287,31 @@ impl Store for ReplicatedStore {
         id: i64,
         ttl_seconds: i64,
     ) -> Result<pb::LeaseGrantResponse, StoreError> {
-        let id = if id == 0 { self.lease_id() } else { id };
+        let id = if id == 0 { self.new_lease_id() } else { id };
         match self
-            .change_as(access, Op::LeaseGrant(command::LeaseGrant { id, ttl_seconds }))
+            .write_as(access, Op::LeaseGrant(command::LeaseGrant { id, ttl_seconds }))
             .await?
         {
             Answer::LeaseGrant(response) => Ok(response),
-            _ => Err(mismatch()),
+            _ => Err(outcome_mismatch()),
         }
     }
 
     async fn lease_revoke(&self, access: &Access, id: i64) -> Result<i64, StoreError> {
         revision_of(
             &self
-                .change_as(access, Op::LeaseRevoke(command::LeaseRevoke { id }))
+                .write_as(access, Op::LeaseRevoke(command::LeaseRevoke { id }))
                 .await?,
         )
     }
 
     async fn lease_keep_alive(&self, access: &Access, id: i64) -> Result<pb::LeaseKeepAliveResponse, StoreError> {
         match self
-            .change_as(access, Op::LeaseKeepAlive(command::LeaseKeepAlive { id }))
+            .write_as(access, Op::LeaseKeepAlive(command::LeaseKeepAlive { id }))
             .await?
         {
             Answer::LeaseKeepAlive(response) => Ok(response),
-            _ => Err(mismatch()),
+            _ => Err(outcome_mismatch()),
         }
     }
 
@@ -319,26 +321,26 @@ impl Store for ReplicatedStore {
         id: i64,
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, StoreError> {
-        self.check(&access.space)?;
+        self.check_space(&access.space)?;
         self.group.linearize().await?;
         let now = self.group.clock().wall().as_millis();
         self.machine().lease_time_to_live(access, id, keys, now)
     }
 
     async fn leases(&self, access: &Access) -> Result<Vec<i64>, StoreError> {
-        self.check(&access.space)?;
+        self.check_space(&access.space)?;
         self.group.linearize().await?;
         self.machine().leases(access)
     }
 
     async fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError> {
-        self.check(&access.space)?;
+        self.check_space(&access.space)?;
         self.machine().watch(access, req)
     }
 
     async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
         let space = KeySpace::Tenant(tenant.to_owned());
-        self.change(&space, None, Op::SetFence(command::SetFence { epoch }))
+        self.write(&space, None, Op::SetFence(command::SetFence { epoch }))
             .await
             .map(|_| ())
     }
@@ -347,26 +349,26 @@ impl Store for ReplicatedStore {
         let space = KeySpace::Tenant(tenant.to_owned());
         let op = Op::SetLimits(limits_command(limits));
         self.machine().check_level(&op)?;
-        self.change(&space, None, op).await.map(|_| ())
+        self.write(&space, None, op).await.map(|_| ())
     }
 
     async fn restore(&self, tenant: &str, step: command::RestoreSpace) -> Result<i64, StoreError> {
         let space = KeySpace::Tenant(tenant.to_owned());
         let op = Op::RestoreSpace(step);
         self.machine().check_level(&op)?;
-        revision_of(&self.change(&space, None, op).await?)
+        revision_of(&self.write(&space, None, op).await?)
     }
 
     async fn drop_space(&self, tenant: &str) -> Result<(), StoreError> {
         let space = KeySpace::Tenant(tenant.to_owned());
-        self.change(&space, None, Op::DropSpace(command::DropSpace {}))
+        self.write(&space, None, Op::DropSpace(command::DropSpace {}))
             .await
             .map(|_| ())
     }
 
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError> {
-        let change = command::SetAlarm { member, kind, raised };
-        self.change_as(access, Op::SetAlarm(change)).await.map(|_| ())
+        let command = command::SetAlarm { member, kind, raised };
+        self.write_as(access, Op::SetAlarm(command)).await.map(|_| ())
     }
 
     fn machine(&self) -> &Arc<Machine> {
@@ -374,7 +376,7 @@ impl Store for ReplicatedStore {
     }
 
     async fn hash(&self, access: &Access) -> Result<SpaceHash, StoreError> {
-        self.check(&access.space)?;
+        self.check_space(&access.space)?;
         let (group, access) = (Arc::clone(&self.group), access.clone());
         let work = move || group.machine.hash(&access);
         tokio::task::spawn_blocking(work)
@@ -390,8 +392,8 @@ impl Store for ReplicatedStore {
         self.group.has_leader()
     }
 
-    fn silence(&self) -> Duration {
-        self.group.silence()
+    fn staleness(&self) -> Duration {
+        self.group.time_since_contact()
     }
 
     fn header(&self) -> pb::ResponseHeader {
@@ -407,9 +409,9 @@ impl Store for ReplicatedStore {
         self.group.status(self.writer.engine().size())
     }
 
-    fn families(&self) -> Vec<Family> {
-        let mut families = self.own_families();
-        families.extend(self.writer.meters().families());
+    fn metric_families(&self) -> Vec<Family> {
+        let mut families = self.group_families();
+        families.extend(self.writer.metrics().metric_families());
         families
     }
 }

@@ -1,108 +1,112 @@
-//! Keys of servers that were removed: nobody listens to those any more, whatever their certificates say.
+//! Rejects the keys of removed servers, even if their certificates are still valid.
 //!
-//! Which keys these are stands in the registry, above the log; who runs the node tells it ([`crate::Node::revoke`]). A removed
-//! server may still ask how the others are: that is how it learns that it was removed.
+//! The revoked keys are stored in the registry, above the Raft layer, and passed down with [`crate::Node::revoke`]. A
+//! removed server may still send status requests, which is how it learns of its removal.
 //!
-//! Where members are known by their authority alone (`hanse store`), that may revoke certificates, too, by a list in a file. Holders of
-//! those are not let in at all.
+//! If members are authenticated by their CA alone (`hanse store`), a revocation list file can also revoke certificates.
+//! Connections with such a certificate are rejected entirely.
 
 use hanse_runtime::pki::{PkiError, cert_key_sha256};
-use hanse_runtime::revocation::{Holder, RevocationList};
+use hanse_runtime::revocation::{RevocationCheck, RevocationList};
 use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::{Request, Status};
 
-/// What is refused. Cheap to clone: all clones are one list.
+/// Revoked keys and certificates. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Revoked {
-    /// Hashes ([`cert_key_sha256`]) of keys.
+pub struct Revocations {
+    /// Hashes ([`cert_key_sha256`]) of the revoked keys.
     keys: Arc<RwLock<BTreeSet<String>>>,
-    /// Certificates, by their authority's word.
-    listed: Option<RevocationList>,
+    /// Certificates revoked by the CA.
+    revocation_list: Option<RevocationList>,
 }
 
-impl Revoked {
-    /// No keys yet, and the certificates that the authority revokes.
-    pub(crate) fn by(listed: Option<RevocationList>) -> Self {
+impl Revocations {
+    /// Creates a set with no revoked keys and the given certificate revocation list.
+    pub(crate) fn new(revocation_list: Option<RevocationList>) -> Self {
         let keys = Arc::default();
-        Self { keys, listed }
+        Self { keys, revocation_list }
     }
 
-    /// The certificates that the authority revokes, if it may.
-    pub(crate) fn listed(&self) -> Option<&RevocationList> {
-        self.listed.as_ref()
+    /// Returns the certificate revocation list, if one is configured.
+    pub(crate) fn revocation_list(&self) -> Option<&RevocationList> {
+        self.revocation_list.as_ref()
     }
 
-    /// From now on these, and no others.
+    /// Replaces the set of revoked keys.
     pub fn set(&self, keys: BTreeSet<String>) {
-        let known = *self.keys.read() == keys;
-        if !known {
+        let unchanged = *self.keys.read() == keys;
+        if !unchanged {
             *self.keys.write() = keys;
         }
     }
 
-    /// Whether a certificate is for one of them. One whose key cannot be read is nobody's.
-    pub fn has(&self, cert: &CertificateDer<'_>) -> bool {
+    /// Returns true if the certificate's key is revoked. Returns false if the key cannot be parsed.
+    pub fn contains_key_of(&self, cert: &CertificateDer<'_>) -> bool {
         cert_key_sha256(cert).is_ok_and(|key| self.keys.read().contains(&key))
     }
 }
 
-/// Who calls over a connection.
+/// Identity of the peer on a connection.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Nothing where the port is open to anybody.
+    /// Hash of the peer's key, or `None` if the port is unauthenticated.
     key: Option<Arc<str>>,
-    /// The server that its certificate names, where certificates name servers.
+    /// Server name from the certificate, if certificates carry names.
     name: Option<Arc<str>>,
-    revoked: Revoked,
-    /// Its certificates, where the authority may revoke them.
-    holder: Option<Holder>,
+    revoked: Revocations,
+    /// The peer's certificate chain, if a revocation list is configured.
+    holder: Option<RevocationCheck>,
 }
 
 impl Caller {
-    /// The holder of a certificate, which is the first of `chain` and names the server `name`.
-    pub(crate) fn of(chain: &[CertificateDer<'_>], name: Option<String>, revoked: &Revoked) -> Result<Self, PkiError> {
+    /// Creates the identity for a certificate `chain`, whose leaf names the server `name`.
+    pub(crate) fn from_certs(
+        chain: &[CertificateDer<'_>],
+        name: Option<String>,
+        revoked: &Revocations,
+    ) -> Result<Self, PkiError> {
         let key = chain.first().map(cert_key_sha256).transpose()?;
         Ok(Self {
             key: key.map(Into::into),
             name: name.map(Into::into),
             revoked: revoked.clone(),
-            holder: revoked.listed().map(|list| list.holder(chain)),
+            holder: revoked.revocation_list().map(|list| list.check_for(chain)),
         })
     }
 
-    /// Anybody.
-    pub(crate) fn anybody() -> Self {
+    /// Returns the identity of an unauthenticated peer.
+    pub(crate) fn anonymous() -> Self {
         Self {
             key: None,
             name: None,
-            revoked: Revoked::default(),
+            revoked: Revocations::default(),
             holder: None,
         }
     }
 
-    /// The server that it is, by its certificate.
+    /// Returns the server name from the certificate.
     pub(crate) fn name(&self) -> Option<&str> {
         self.name.as_deref()
     }
 
-    /// The certificates by which he is not let in any more.
-    pub(crate) fn revoked(&self) -> Option<&Holder> {
+    /// Returns the peer's certificate chain if it has been revoked.
+    pub(crate) fn revoked_chain(&self) -> Option<&RevocationCheck> {
         self.holder.as_ref().filter(|holder| holder.is_revoked())
     }
 
-    /// Whether he is still listened to.
-    pub(crate) fn is_heard(&self) -> bool {
+    /// Returns true if neither the peer's key nor its certificate is revoked.
+    pub(crate) fn is_authorized(&self) -> bool {
         let key = self.key.as_deref();
         let removed = key.is_some_and(|key| self.revoked.keys.read().contains(key));
-        !removed && self.revoked().is_none()
+        !removed && self.revoked_chain().is_none()
     }
 
-    /// The same, as an answer.
+    /// Fails with `PermissionDenied` unless the peer is authorized.
     pub(crate) fn check(&self) -> Result<(), Status> {
-        if self.is_heard() {
+        if self.is_authorized() {
             return Ok(());
         }
         Err(Status::permission_denied(
@@ -111,10 +115,10 @@ impl Caller {
     }
 }
 
-/// Who makes a call, if he is listened to. Connections outlive a removal, so every call asks.
-pub(crate) fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
+/// Returns the authorized caller of a request. Every call is checked, because connections outlive a member's removal.
+pub(crate) fn authorized_caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     let caller = request.extensions().get::<Caller>();
-    let caller = caller.ok_or_else(|| Status::internal("it is not known who calls"))?;
+    let caller = caller.ok_or_else(|| Status::internal("the request has no caller identity"))?;
     caller.check()?;
     Ok(caller.clone())
 }

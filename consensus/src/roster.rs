@@ -1,452 +1,511 @@
-//! Who the members are, which change of them is allowed, and the next step towards it. Pure.
+//! Membership rules: validates changes and plans the steps that apply them. This module does no I/O.
 //!
-//! The rules of [`decide`] are etcd's, where etcd has one. A member that was added with a vote follows as a learner until it has
-//! the data ([`Seat::awaits_vote`]), so that adding it never costs the quorum; for the rules it counts as a voter from the start.
+//! [`validate_change`] follows etcd's rules where etcd has one. A member that is added as a voter starts as a learner
+//! until it has caught up ([`MemberInfo::promoting`]), so adding it never costs the quorum. For validation it counts as
+//! a voter from the start.
 
-use crate::types::{Member, Membership, NodeId, Seat};
+use crate::types::{Member, MemberInfo, Membership, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Learners without a claim to a vote that there may be; etcd's number.
+/// Maximum number of learners that are not being promoted. This is etcd's default.
 pub const MAX_LEARNERS: usize = 1;
-/// Log entries that a learner may be behind when it gets a vote: what it makes up for while the change is replicated.
-pub const MAX_BEHIND: u64 = 1000;
+/// Maximum lag, in entries, at which a learner may be promoted. It can catch up that much while the change replicates.
+pub const MAX_PROMOTION_LAG: u64 = 1000;
 
-/// The members of a group.
+/// The members of a group and their voting rights.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roster {
-    /// All of them.
-    pub seats: BTreeMap<NodeId, Seat>,
-    /// Those whose votes count. While a change is under way, those that will count after it.
+pub struct ClusterMembership {
+    /// All voters and learners.
+    pub members: BTreeMap<NodeId, MemberInfo>,
+    /// The voters. During joint consensus, the voters of the new configuration.
     pub voters: BTreeSet<NodeId>,
-    /// Whether a change is under way.
+    /// True during joint consensus.
     pub joint: bool,
 }
 
-impl Roster {
-    /// As the log has it.
-    pub fn of(membership: &Membership) -> Self {
+impl ClusterMembership {
+    /// Converts from openraft's membership.
+    pub fn from_raft(membership: &Membership) -> Self {
         let configs = membership.get_joint_config();
         Self {
-            seats: membership.nodes().map(|(id, seat)| (*id, seat.clone())).collect(),
+            members: membership.nodes().map(|(id, info)| (*id, info.clone())).collect(),
             voters: configs.last().cloned().unwrap_or_default(),
             joint: configs.len() > 1,
         }
     }
 
-    /// Voters and those that will be voters.
-    pub fn voting(&self) -> BTreeSet<NodeId> {
-        let awaiting = self.seats.iter().filter(|(_, seat)| seat.awaits_vote);
-        let awaiting = awaiting.map(|(id, _)| *id);
-        self.voters.iter().copied().chain(awaiting).collect()
+    /// Returns the voters and the learners that are being promoted.
+    pub fn voters_and_promoting(&self) -> BTreeSet<NodeId> {
+        let promoting = self.members.iter().filter(|(_, info)| info.promoting);
+        let promoting = promoting.map(|(id, _)| *id);
+        self.voters.iter().copied().chain(promoting).collect()
     }
 
-    /// The same without what only the council needs to know: the other groups get these members.
-    pub fn plain(mut self) -> Self {
-        for seat in self.seats.values_mut() {
-            seat.held = false;
-            seat.awaits_vote = false;
+    /// Clears the flags that only the management group tracks. The result is the membership of the other groups.
+    pub fn without_management_flags(mut self) -> Self {
+        for info in self.members.values_mut() {
+            info.has_acknowledged = false;
+            info.promoting = false;
         }
         self
     }
 
-    /// [`Roster::plain`] without whom a seat replaces: a program from before there was that keeps the members without, for ever, and
-    /// has them all the same.
-    pub fn has_members_of(&self, other: &Self) -> bool {
-        let bare = |roster: &Self| {
-            let mut bare = roster.clone().plain();
-            bare.seats.values_mut().for_each(|seat| seat.replaces = 0);
+    /// Compares memberships, ignoring the management flags and `replaces`. Older binaries drop that field, so their
+    /// copy would never be equal.
+    pub fn has_same_members(&self, other: &Self) -> bool {
+        let bare = |membership: &Self| {
+            let mut bare = membership.clone().without_management_flags();
+            bare.members.values_mut().for_each(|info| info.replaces = 0);
             bare
         };
         bare(self) == bare(other)
     }
 
-    fn address_taken(&self, by_other_than: NodeId, address: &str) -> bool {
-        let mut others = self.seats.iter().filter(|(id, _)| **id != by_other_than);
-        others.any(|(_, seat)| seat.member.address == address)
+    fn address_taken(&self, except: NodeId, address: &str) -> bool {
+        let mut others = self.members.iter().filter(|(id, _)| **id != except);
+        others.any(|(_, info)| info.member.address == address)
     }
 }
 
-/// A change that somebody asks for.
+/// A requested membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// A new server, with an id that was never used.
+pub enum MembershipChange {
+    /// Adds a server under an ID that has never been used.
     Add {
-        /// Its id.
+        /// ID of the new member.
         id: NodeId,
-        /// Its name and address.
+        /// Name and address of the new member.
         member: Member,
-        /// Whether it is to follow only.
+        /// True if the member should remain a learner.
         learner: bool,
     },
-    /// A vote for a learner.
+    /// Promotes a learner to voter.
     Promote(NodeId),
-    /// A server leaves for good.
+    /// Removes a member permanently.
     Remove(NodeId),
-    /// A server has moved.
+    /// Updates a member's address.
     Update {
-        /// Its id.
+        /// ID of the member.
         id: NodeId,
-        /// Where it is reached now.
+        /// The new address.
         address: String,
     },
 }
 
-/// What the leader knows of the members when it decides.
+/// The leader's observations of the members, used to validate a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
-    /// Those that answer; the leader itself among them.
+pub struct ObservedState {
+    /// Reachable members, including the leader.
     pub live: BTreeSet<NodeId>,
-    /// How many entries a member is behind, in the group where it is most; nothing if it never acknowledged any.
+    /// Each member's lag in entries, as the maximum over all groups. Absent if it has acknowledged none.
     pub behind: BTreeMap<NodeId, u64>,
-    /// Those that were members once.
+    /// IDs of removed members.
     pub removed: BTreeSet<NodeId>,
 }
 
-/// Why a change is not allowed.
+/// Reason why a membership change is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum MembershipRejection {
     /// There is no such member.
     #[error("no member has the id {id:x}")]
     NoSuchMember {
-        /// The id.
+        /// The requested ID.
         id: NodeId,
     },
-    /// The id is, or was, another's.
-    #[error("the id {id:x} is in use or was once: a new server needs an id that was never used")]
+    /// The ID is in use or has been used before.
+    #[error("the id {id:x} is or has been in use: a new server needs an id that was never used")]
     IdUsed {
-        /// The id.
+        /// The requested ID.
         id: NodeId,
     },
-    /// The address is another member's.
+    /// Another member has this address.
     #[error("another member has the address {address}")]
     AddressTaken {
-        /// The address.
+        /// The requested address.
         address: String,
     },
-    /// Only learners are promoted.
-    #[error("member {id:x} is no learner")]
+    /// Only a learner can be promoted.
+    #[error("member {id:x} is not a learner")]
     NotLearner {
-        /// The id.
+        /// ID of the member.
         id: NodeId,
     },
-    /// It does not have the data yet.
-    #[error("member {id:x} does not have the data yet ({}): wait until it has caught up", told(*behind))]
-    Behind {
-        /// The id.
+    /// The learner has not caught up yet.
+    #[error("member {id:x} does not have the data yet ({}): wait until it has caught up", describe_lag(*behind))]
+    NotCaughtUp {
+        /// ID of the learner.
         id: NodeId,
-        /// By how many entries; nothing if it does not answer or has acknowledged none.
+        /// Its lag in entries, or `None` if it is unreachable or has acknowledged none.
         behind: Option<u64>,
     },
-    /// There are as many learners as there may be.
+    /// The maximum number of learners is reached.
     #[error("there is a learner already: promote or remove it first")]
     TooManyLearners,
-    /// It was a member once, or has come back under another id.
-    #[error("the member {id:x} is none any more: it was removed, or has come back under another id already")]
+    /// The member was removed, or has already rejoined under another ID.
+    #[error("{id:x} is no longer a member: it was removed, or has already rejoined under another id")]
     Gone {
-        /// The id.
+        /// The old ID.
         id: NodeId,
     },
-    /// A server with this id runs.
-    #[error("a server with the id {id:x} answers the others: stop it first, two must not run with one name")]
-    Alive {
-        /// The id.
-        id: NodeId,
-    },
-    /// Somebody asks for another member.
-    #[error("the certificate is not that of the member {id:x}: a server can speak for itself only")]
-    Foreign {
-        /// The id.
-        id: NodeId,
-    },
-    /// Too many of the voters have never been up.
+    /// A server is still running under this ID.
     #[error(
-        "of {voters} voters after the change {needed} would be needed, but only {present} were ever started: {} too few",
+        "a server with the id {id:x} is still running: stop it first, because two servers must not run under one name"
+    )]
+    StillRunning {
+        /// The ID in use.
+        id: NodeId,
+    },
+    /// The caller's certificate belongs to another member.
+    #[error("the certificate does not belong to member {id:x}: a server can only rejoin as itself")]
+    WrongIdentity {
+        /// ID of the member that the request was for.
+        id: NodeId,
+    },
+    /// Too many voters have never been started.
+    #[error(
+        "a quorum needs {needed} of the {voters} voters after the change, but only {present} were ever started: {} \
+         too few",
         needed.saturating_sub(*present)
     )]
-    Unstarted {
-        /// Voters after the change.
+    TooFewStarted {
+        /// Number of voters after the change.
         voters: usize,
-        /// Those of them that were started.
+        /// Number of these voters that have been started.
         present: usize,
-        /// The quorum.
+        /// The quorum size.
         needed: usize,
     },
-    /// Too many of the voters do not answer.
+    /// Too many voters are unreachable.
     #[error(
-        "of {voters} voters after the change {needed} would be needed, but only {present} answer: {} too few",
+        "a quorum needs {needed} of the {voters} voters after the change, but only {present} are reachable: {} too \
+         few",
         needed.saturating_sub(*present)
     )]
-    Unreachable {
-        /// Voters after the change.
+    TooFewReachable {
+        /// Number of voters after the change.
         voters: usize,
-        /// Those of them that answer.
+        /// Number of these voters that are reachable.
         present: usize,
-        /// The quorum.
+        /// The quorum size.
         needed: usize,
     },
 }
 
-fn told(behind: Option<u64>) -> String {
+fn describe_lag(behind: Option<u64>) -> String {
     behind.map_or_else(
-        || "it does not answer".to_owned(),
+        || "it is unreachable".to_owned(),
         |n| format!("it is {n} entries behind"),
     )
 }
 
-/// Votes that it takes.
+/// Returns the quorum size for this number of voters.
 pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Who the members shall be after `change`, or why not. With `again`, an earlier try of the same request may have been carried
-/// out: what is as wanted is then no fault. `me` leads, and so answers.
-pub fn decide(now: &Roster, seen: &Seen, me: NodeId, change: &Change, again: bool) -> Result<Roster, Refusal> {
+/// Validates `change` on the leader `me` and returns the resulting membership. If `is_retry` is set, an earlier attempt
+/// may have taken effect, so a change that is already in place succeeds.
+///
+/// # Errors
+///
+/// Returns the rule that the change would violate.
+pub fn validate_change(
+    current: &ClusterMembership,
+    observed: &ObservedState,
+    me: NodeId,
+    change: &MembershipChange,
+    is_retry: bool,
+) -> Result<ClusterMembership, MembershipRejection> {
     match change {
-        Change::Add { id, member, learner } => add(now, seen, (*id, member, *learner), again),
-        Change::Promote(id) => promote(now, seen, *id, again),
-        Change::Remove(id) => remove(now, seen, me, *id, again),
-        Change::Update { id, address } => update(now, *id, address),
+        MembershipChange::Add { id, member, learner } => add(current, observed, (*id, member, *learner), is_retry),
+        MembershipChange::Promote(id) => promote(current, observed, *id, is_retry),
+        MembershipChange::Remove(id) => remove(current, observed, me, *id, is_retry),
+        MembershipChange::Update { id, address } => update(current, *id, address),
     }
 }
 
-fn started(now: &Roster, seen: &Seen, voters: &BTreeSet<NodeId>) -> usize {
-    let held = |id: &NodeId| now.seats.get(id).is_some_and(|seat| seat.held);
-    voters.iter().filter(|id| held(id) || seen.live.contains(id)).count()
+fn count_started(current: &ClusterMembership, observed: &ObservedState, voters: &BTreeSet<NodeId>) -> usize {
+    let has_data = |id: &NodeId| current.members.get(id).is_some_and(|info| info.has_acknowledged);
+    voters
+        .iter()
+        .filter(|id| has_data(id) || observed.live.contains(id))
+        .count()
 }
 
-pub(crate) fn answering(seen: &Seen, voters: &BTreeSet<NodeId>) -> usize {
-    voters.intersection(&seen.live).count()
+pub(crate) fn count_reachable(observed: &ObservedState, voters: &BTreeSet<NodeId>) -> usize {
+    voters.intersection(&observed.live).count()
 }
 
 fn add(
-    now: &Roster,
-    seen: &Seen,
+    current: &ClusterMembership,
+    observed: &ObservedState,
     (id, member, learner): (NodeId, &Member, bool),
-    again: bool,
-) -> Result<Roster, Refusal> {
-    if again
-        && now
-            .seats
+    is_retry: bool,
+) -> Result<ClusterMembership, MembershipRejection> {
+    if is_retry
+        && current
+            .members
             .get(&id)
-            .is_some_and(|seat| seat.member.address == member.address)
+            .is_some_and(|info| info.member.address == member.address)
     {
-        return Ok(now.clone());
+        return Ok(current.clone());
     }
-    let voting = now.voting();
+    let voting = current.voters_and_promoting();
     let (voters, needed) = (voting.len() + 1, quorum(voting.len() + 1));
-    // A single server may always take a second one in.
+    // A single-member cluster may always add a second member.
     if voting.len() > 1 {
-        let present = started(now, seen, &voting);
+        let present = count_started(current, observed, &voting);
         if !learner && present < needed {
-            return Err(Refusal::Unstarted {
+            return Err(MembershipRejection::TooFewStarted {
                 voters,
                 present,
                 needed,
             });
         }
-        let present = answering(seen, &voting);
+        let present = count_reachable(observed, &voting);
         if present < needed {
-            return Err(Refusal::Unreachable {
+            return Err(MembershipRejection::TooFewReachable {
                 voters,
                 present,
                 needed,
             });
         }
     }
-    if now.seats.contains_key(&id) || seen.removed.contains(&id) {
-        return Err(Refusal::IdUsed { id });
+    if current.members.contains_key(&id) || observed.removed.contains(&id) {
+        return Err(MembershipRejection::IdUsed { id });
     }
-    if now.address_taken(id, &member.address) {
+    if current.address_taken(id, &member.address) {
         let address = member.address.clone();
-        return Err(Refusal::AddressTaken { address });
+        return Err(MembershipRejection::AddressTaken { address });
     }
-    if learner && now.seats.len() - voting.len() >= MAX_LEARNERS {
-        return Err(Refusal::TooManyLearners);
+    if learner && current.members.len() - voting.len() >= MAX_LEARNERS {
+        return Err(MembershipRejection::TooManyLearners);
     }
-    let mut wanted = now.clone();
-    let seat = Seat {
-        awaits_vote: !learner,
-        ..Seat::of(member.clone())
+    let mut desired = current.clone();
+    let info = MemberInfo {
+        promoting: !learner,
+        ..MemberInfo::new(member.clone())
     };
-    wanted.seats.insert(id, seat);
-    Ok(wanted)
+    desired.members.insert(id, info);
+    Ok(desired)
 }
 
-fn promote(now: &Roster, seen: &Seen, id: NodeId, again: bool) -> Result<Roster, Refusal> {
-    if !now.seats.contains_key(&id) {
-        return Err(Refusal::NoSuchMember { id });
+fn promote(
+    current: &ClusterMembership,
+    observed: &ObservedState,
+    id: NodeId,
+    is_retry: bool,
+) -> Result<ClusterMembership, MembershipRejection> {
+    if !current.members.contains_key(&id) {
+        return Err(MembershipRejection::NoSuchMember { id });
     }
-    if again && now.voters.contains(&id) {
-        return Ok(now.clone());
+    if is_retry && current.voters.contains(&id) {
+        return Ok(current.clone());
     }
-    let voting = now.voting();
-    if !voting.contains(&id) && !caught_up(seen, id) {
-        let behind = seen.behind.get(&id).copied().filter(|_| seen.live.contains(&id));
-        return Err(Refusal::Behind { id, behind });
+    let voting = current.voters_and_promoting();
+    if !voting.contains(&id) && !caught_up(observed, id) {
+        let behind = observed
+            .behind
+            .get(&id)
+            .copied()
+            .filter(|_| observed.live.contains(&id));
+        return Err(MembershipRejection::NotCaughtUp { id, behind });
     }
-    let (voters, present) = (voting.len() + 1, started(now, seen, &voting) + 1);
+    let (voters, present) = (voting.len() + 1, count_started(current, observed, &voting) + 1);
     let needed = quorum(voters);
     if present < needed {
-        return Err(Refusal::Unstarted {
+        return Err(MembershipRejection::TooFewStarted {
             voters,
             present,
             needed,
         });
     }
     if voting.contains(&id) {
-        return Err(Refusal::NotLearner { id });
+        return Err(MembershipRejection::NotLearner { id });
     }
-    let mut wanted = now.clone();
-    wanted.voters.insert(id);
-    Ok(wanted)
+    let mut desired = current.clone();
+    desired.voters.insert(id);
+    Ok(desired)
 }
 
-fn remove(now: &Roster, seen: &Seen, me: NodeId, id: NodeId, again: bool) -> Result<Roster, Refusal> {
-    if again && seen.removed.contains(&id) {
-        return Ok(now.clone());
+fn remove(
+    current: &ClusterMembership,
+    observed: &ObservedState,
+    me: NodeId,
+    id: NodeId,
+    is_retry: bool,
+) -> Result<ClusterMembership, MembershipRejection> {
+    if is_retry && observed.removed.contains(&id) {
+        return Ok(current.clone());
     }
-    let mut wanted = now.clone();
-    wanted.seats.remove(&id);
-    wanted.voters.remove(&id);
-    let (before, after) = (now.voting(), wanted.voting());
-    let learner = now.seats.contains_key(&id) && !before.contains(&id);
+    let mut desired = current.clone();
+    desired.members.remove(&id);
+    desired.voters.remove(&id);
+    let (before, after) = (current.voters_and_promoting(), desired.voters_and_promoting());
+    let learner = current.members.contains_key(&id) && !before.contains(&id);
     if learner {
-        return Ok(wanted);
+        return Ok(desired);
     }
     let (voters, needed) = (after.len(), quorum(after.len()));
-    let present = started(now, seen, &after);
+    let present = count_started(current, observed, &after);
     if present < needed {
-        return Err(Refusal::Unstarted {
+        return Err(MembershipRejection::TooFewStarted {
             voters,
             present,
             needed,
         });
     }
-    if !now.seats.contains_key(&id) {
-        return Err(Refusal::NoSuchMember { id });
+    if !current.members.contains_key(&id) {
+        return Err(MembershipRejection::NoSuchMember { id });
     }
-    // One that is down is missed by nobody; unless it only seems so, because the others' votes do not make a quorum without it.
-    let present = answering(seen, &after);
-    let counts = id == me || seen.live.contains(&id) || answering(seen, &now.voters) < quorum(now.voters.len());
-    if counts && present < needed {
-        return Err(Refusal::Unreachable {
+    // Removing a member that is down is safe. The exception is when the reachable voters are not a quorum, because the
+    // member may then only appear to be down.
+    let present = count_reachable(observed, &after);
+    let must_check_quorum = id == me
+        || observed.live.contains(&id)
+        || count_reachable(observed, &current.voters) < quorum(current.voters.len());
+    if must_check_quorum && present < needed {
+        return Err(MembershipRejection::TooFewReachable {
             voters,
             present,
             needed,
         });
     }
-    Ok(wanted)
+    Ok(desired)
 }
 
-fn update(now: &Roster, id: NodeId, address: &str) -> Result<Roster, Refusal> {
-    let mut wanted = now.clone();
-    let Some(seat) = wanted.seats.get_mut(&id) else {
-        return Err(Refusal::NoSuchMember { id });
+fn update(current: &ClusterMembership, id: NodeId, address: &str) -> Result<ClusterMembership, MembershipRejection> {
+    let mut desired = current.clone();
+    let Some(info) = desired.members.get_mut(&id) else {
+        return Err(MembershipRejection::NoSuchMember { id });
     };
-    if now.address_taken(id, address) {
+    if current.address_taken(id, address) {
         let address = address.to_owned();
-        return Err(Refusal::AddressTaken { address });
+        return Err(MembershipRejection::AddressTaken { address });
     }
-    if seat.member.address != address {
-        address.clone_into(&mut seat.member.address);
-        seat.moved = true;
+    if info.member.address != address {
+        address.clone_into(&mut info.member.address);
+        info.address_updated = true;
     }
-    Ok(wanted)
+    Ok(desired)
 }
 
-fn caught_up(seen: &Seen, id: NodeId) -> bool {
-    seen.live.contains(&id) && seen.behind.get(&id).is_some_and(|behind| *behind <= MAX_BEHIND)
+fn caught_up(observed: &ObservedState, id: NodeId) -> bool {
+    observed.live.contains(&id)
+        && observed
+            .behind
+            .get(&id)
+            .is_some_and(|behind| *behind <= MAX_PROMOTION_LAG)
 }
 
-/// What the leader writes down of the members unasked: who has acknowledged entries (`acked`), how those are called that were
-/// added without a name, and a vote for one that awaits it and has the data.
-pub fn tend(now: &Roster, seen: &Seen, acked: &BTreeSet<NodeId>, names: &BTreeMap<NodeId, String>) -> Roster {
-    let mut wanted = now.clone();
-    for (id, seat) in &mut wanted.seats {
-        seat.held |= acked.contains(id);
-        if let Some(name) = names.get(id).filter(|_| seat.member.name.is_empty()) {
-            seat.member.name.clone_from(name);
+/// Returns the membership with the leader's automatic updates. It marks the members in `acked` as having data, fills in
+/// missing names, and promotes one learner that has caught up.
+pub fn reconcile(
+    current: &ClusterMembership,
+    observed: &ObservedState,
+    acked: &BTreeSet<NodeId>,
+    names: &BTreeMap<NodeId, String>,
+) -> ClusterMembership {
+    let mut desired = current.clone();
+    for (id, info) in &mut desired.members {
+        info.has_acknowledged |= acked.contains(id);
+        if let Some(name) = names.get(id).filter(|_| info.member.name.is_empty()) {
+            info.member.name.clone_from(name);
         }
     }
-    let due = now.seats.iter().find(|(id, seat)| {
-        let live = answering(seen, &now.voters) + 1;
-        seat.awaits_vote && !now.voters.contains(id) && caught_up(seen, **id) && live >= quorum(now.voters.len() + 1)
+    let due = current.members.iter().find(|(id, info)| {
+        let live = count_reachable(observed, &current.voters) + 1;
+        info.promoting
+            && !current.voters.contains(id)
+            && caught_up(observed, **id)
+            && live >= quorum(current.voters.len() + 1)
     });
-    wanted.voters.extend(due.map(|(id, _)| *id));
-    wanted
+    desired.voters.extend(due.map(|(id, _)| *id));
+    desired
 }
 
-/// One step of a group towards other members. Each is one change in Raft's sense.
+/// One step toward a desired membership. Each step is at most one Raft membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// End the change that is under way.
-    Finish,
-    /// Put seats in, or change what is known of them.
-    Seat(BTreeMap<NodeId, Seat>),
-    /// A member goes and comes back under another id, in one transition.
+pub enum MembershipStep {
+    /// Leaves joint consensus.
+    LeaveJoint,
+    /// Adds members as learners, or updates their information.
+    SetMembers(BTreeMap<NodeId, MemberInfo>),
+    /// Replaces a member with its successor in one transition.
     Replace {
-        /// The new id.
+        /// ID of the successor.
         id: NodeId,
-        /// Its seat.
-        seat: Seat,
-        /// Who goes.
+        /// Information about the successor.
+        info: MemberInfo,
+        /// ID of the replaced member.
         old: NodeId,
-        /// Whether that one's vote counts.
-        voted: bool,
+        /// True if the replaced member is a voter.
+        was_voter: bool,
     },
-    /// Votes for members that have them not.
-    Vote(BTreeSet<NodeId>),
-    /// The leader is to leave: somebody else must lead first.
-    HandOver,
-    /// Voters leave.
-    Retire(BTreeSet<NodeId>),
-    /// Learners leave.
-    Drop(BTreeSet<NodeId>),
-    /// A member that is to vote does not have the data yet.
-    Await(NodeId),
+    /// Promotes learners to voters.
+    AddVoters(BTreeSet<NodeId>),
+    /// Transfers leadership, because the leader itself is being removed.
+    TransferLeadership,
+    /// Removes voters.
+    RemoveVoters(BTreeSet<NodeId>),
+    /// Removes learners.
+    RemoveLearners(BTreeSet<NodeId>),
+    /// Waits for a learner to catch up before its promotion.
+    AwaitCatchUp(NodeId),
 }
 
-/// The next step from `now` to `wanted` at the leader `me`; nothing if there is none left. Only members that are `ready` get a
-/// vote.
-pub fn next_step(now: &Roster, wanted: &Roster, me: NodeId, ready: &BTreeSet<NodeId>) -> Option<Step> {
-    if now.joint {
-        return Some(Step::Finish);
+/// Returns the next step from `current` to `desired` on the leader `me`, or `None` if they are equal. Only members in
+/// `ready` are promoted.
+pub fn next_step(
+    current: &ClusterMembership,
+    desired: &ClusterMembership,
+    me: NodeId,
+    ready: &BTreeSet<NodeId>,
+) -> Option<MembershipStep> {
+    if current.joint {
+        return Some(MembershipStep::LeaveJoint);
     }
-    let changed = wanted.seats.iter().filter(|(id, seat)| now.seats.get(id) != Some(seat));
-    let changed: BTreeMap<NodeId, Seat> = changed.map(|(id, seat)| (*id, seat.clone())).collect();
-    let back = changed.iter().find(|(id, seat)| {
-        let old = &seat.replaces;
-        !now.seats.contains_key(id) && now.seats.contains_key(old) && !wanted.seats.contains_key(old) && *old != me
+    let changed = desired
+        .members
+        .iter()
+        .filter(|(id, info)| current.members.get(id) != Some(info));
+    let changed: BTreeMap<NodeId, MemberInfo> = changed.map(|(id, info)| (*id, info.clone())).collect();
+    let successor = changed.iter().find(|(id, info)| {
+        let old = &info.replaces;
+        !current.members.contains_key(id)
+            && current.members.contains_key(old)
+            && !desired.members.contains_key(old)
+            && *old != me
     });
-    if let Some((id, seat)) = back {
-        return Some(Step::Replace {
+    if let Some((id, info)) = successor {
+        return Some(MembershipStep::Replace {
             id: *id,
-            seat: seat.clone(),
-            old: seat.replaces,
-            voted: now.voters.contains(&seat.replaces),
+            info: info.clone(),
+            old: info.replaces,
+            was_voter: current.voters.contains(&info.replaces),
         });
     }
     if !changed.is_empty() {
-        return Some(Step::Seat(changed));
+        return Some(MembershipStep::SetMembers(changed));
     }
-    let newcomers: BTreeSet<NodeId> = wanted.voters.difference(&now.voters).copied().collect();
-    if let Some(id) = newcomers.iter().find(|id| !ready.contains(id)) {
-        return Some(Step::Await(*id));
+    let new_voters: BTreeSet<NodeId> = desired.voters.difference(&current.voters).copied().collect();
+    if let Some(id) = new_voters.iter().find(|id| !ready.contains(id)) {
+        return Some(MembershipStep::AwaitCatchUp(*id));
     }
-    if !newcomers.is_empty() {
-        return Some(Step::Vote(newcomers));
+    if !new_voters.is_empty() {
+        return Some(MembershipStep::AddVoters(new_voters));
     }
-    let mut leavers: BTreeSet<NodeId> = now.voters.difference(&wanted.voters).copied().collect();
-    if leavers.contains(&me) && !wanted.voters.is_empty() {
-        return Some(Step::HandOver);
+    let mut removed_voters: BTreeSet<NodeId> = current.voters.difference(&desired.voters).copied().collect();
+    if removed_voters.contains(&me) && !desired.voters.is_empty() {
+        return Some(MembershipStep::TransferLeadership);
     }
-    leavers.remove(&me);
-    if !leavers.is_empty() {
-        return Some(Step::Retire(leavers));
+    removed_voters.remove(&me);
+    if !removed_voters.is_empty() {
+        return Some(MembershipStep::RemoveVoters(removed_voters));
     }
-    let gone = now.seats.keys().filter(|id| !wanted.seats.contains_key(id));
+    let gone = current.members.keys().filter(|id| !desired.members.contains_key(id));
     let gone: BTreeSet<NodeId> = gone.copied().collect();
-    (!gone.is_empty()).then_some(Step::Drop(gone))
+    (!gone.is_empty()).then_some(MembershipStep::RemoveLearners(gone))
 }
 
 #[cfg(test)]
@@ -460,52 +519,63 @@ mod tests {
         }
     }
 
-    fn seat(id: NodeId) -> Seat {
-        Seat {
-            held: true,
-            ..Seat::of(member(id))
+    fn member_info(id: NodeId) -> MemberInfo {
+        MemberInfo {
+            has_acknowledged: true,
+            ..MemberInfo::new(member(id))
         }
     }
 
-    /// Voters and learners that have been up, and members that await their vote and have not.
-    fn roster(voters: &[NodeId], learners: &[NodeId], awaiting: &[NodeId]) -> Roster {
-        let mut seats: BTreeMap<_, _> = voters.iter().chain(learners).map(|id| (*id, seat(*id))).collect();
+    /// Builds a membership of started voters and learners, plus promoting members that were never started.
+    fn membership(voters: &[NodeId], learners: &[NodeId], promoting: &[NodeId]) -> ClusterMembership {
+        let mut members: BTreeMap<_, _> = voters
+            .iter()
+            .chain(learners)
+            .map(|id| (*id, member_info(*id)))
+            .collect();
         let new = |id: &NodeId| {
-            let seat = Seat {
-                awaits_vote: true,
-                ..Seat::of(member(*id))
+            let info = MemberInfo {
+                promoting: true,
+                ..MemberInfo::new(member(*id))
             };
-            (*id, seat)
+            (*id, info)
         };
-        seats.extend(awaiting.iter().map(new));
-        Roster {
-            seats,
+        members.extend(promoting.iter().map(new));
+        ClusterMembership {
+            members,
             voters: voters.iter().copied().collect(),
             joint: false,
         }
     }
 
-    /// One voter, and two that were up and await their votes.
-    fn started_but_voteless() -> Roster {
-        let mut now = roster(&[1], &[], &[2, 3]);
-        now.seats.values_mut().for_each(|seat| seat.held = true);
-        now
+    /// Builds a membership of one voter and two started members that await promotion.
+    fn started_but_not_promoted() -> ClusterMembership {
+        let mut current = membership(&[1], &[], &[2, 3]);
+        current
+            .members
+            .values_mut()
+            .for_each(|info| info.has_acknowledged = true);
+        current
     }
 
-    fn seen(live: &[NodeId], behind: &[(NodeId, u64)]) -> Seen {
-        Seen {
+    fn observed_state(live: &[NodeId], behind: &[(NodeId, u64)]) -> ObservedState {
+        ObservedState {
             live: live.iter().copied().collect(),
             behind: behind.iter().copied().collect(),
             removed: BTreeSet::from([66]),
         }
     }
 
-    fn asked(now: &Roster, seen: &Seen, change: Change) -> Result<Roster, String> {
-        decide(now, seen, 1, &change, false).map_err(|refusal| refusal.to_string())
+    fn try_change(
+        current: &ClusterMembership,
+        observed: &ObservedState,
+        change: MembershipChange,
+    ) -> Result<ClusterMembership, String> {
+        validate_change(current, observed, 1, &change, false).map_err(|rejection| rejection.to_string())
     }
 
-    fn added(id: NodeId, learner: bool) -> Change {
-        Change::Add {
+    fn add_change(id: NodeId, learner: bool) -> MembershipChange {
+        MembershipChange::Add {
             id,
             member: member(id),
             learner,
@@ -513,281 +583,369 @@ mod tests {
     }
 
     #[test]
-    fn additions_are_allowed_while_a_quorum_would_be_left() {
+    fn additions_that_keep_the_quorum_are_allowed() {
         let cases = [
-            ("the second", roster(&[1], &[], &[]), seen(&[1], &[]), (2, false)),
-            ("a first learner", roster(&[1], &[], &[]), seen(&[1], &[]), (2, true)),
-            ("the third", roster(&[1, 2], &[], &[]), seen(&[1, 2], &[]), (3, false)),
+            (
+                "the second",
+                membership(&[1], &[], &[]),
+                observed_state(&[1], &[]),
+                (2, false),
+            ),
+            (
+                "a first learner",
+                membership(&[1], &[], &[]),
+                observed_state(&[1], &[]),
+                (2, true),
+            ),
+            (
+                "the third",
+                membership(&[1, 2], &[], &[]),
+                observed_state(&[1, 2], &[]),
+                (3, false),
+            ),
         ];
-        for (case, now, seen, (id, learner)) in cases {
-            let wanted = asked(&now, &seen, added(id, learner)).unwrap();
-            assert_eq!(wanted.voters, now.voters, "{case}: nobody votes before it has the data");
-            assert_eq!(wanted.seats[&id].awaits_vote, !learner, "{case}");
+        for (case, current, observed, (id, learner)) in cases {
+            let desired = try_change(&current, &observed, add_change(id, learner)).unwrap();
+            assert_eq!(
+                desired.voters, current.voters,
+                "{case}: a new member does not vote before it has caught up"
+            );
+            assert_eq!(desired.members[&id].promoting, !learner, "{case}");
         }
     }
 
     #[test]
-    fn additions_that_would_cost_the_quorum_are_refused() {
-        let (alone, three) = (roster(&[1], &[], &[]), roster(&[1, 2, 3], &[], &[]));
-        let one_is_new = roster(&[1], &[], &[2]);
-        let unstarted = "of 3 voters after the change 2 would be needed, but only 1 were ever started: 1 too few";
-        let silent = "of 4 voters after the change 3 would be needed, but only 2 answer: 1 too few";
+    fn additions_that_would_lose_the_quorum_are_rejected() {
+        let (alone, three) = (membership(&[1], &[], &[]), membership(&[1, 2, 3], &[], &[]));
+        let one_is_new = membership(&[1], &[], &[2]);
+        let unstarted = "a quorum needs 2 of the 3 voters after the change, but only 1 were ever started: 1 too few";
+        let silent = "a quorum needs 3 of the 4 voters after the change, but only 2 are reachable: 1 too few";
         let cases = [
-            ("one more", &one_is_new, seen(&[1], &[]), added(3, false), unstarted),
+            (
+                "one more",
+                &one_is_new,
+                observed_state(&[1], &[]),
+                add_change(3, false),
+                unstarted,
+            ),
             (
                 "a learner",
                 &one_is_new,
-                seen(&[1], &[]),
-                added(3, true),
-                "only 1 answer: 1 too few",
+                observed_state(&[1], &[]),
+                add_change(3, true),
+                "only 1 are reachable: 1 too few",
             ),
-            ("with one down", &three, seen(&[1, 2], &[]), added(4, false), silent),
+            (
+                "with one down",
+                &three,
+                observed_state(&[1, 2], &[]),
+                add_change(4, false),
+                silent,
+            ),
             (
                 "a learner with one down",
                 &three,
-                seen(&[1, 2], &[]),
-                added(4, true),
+                observed_state(&[1, 2], &[]),
+                add_change(4, true),
                 "1 too few",
             ),
             (
                 "an id in use",
-                &roster(&[1, 2], &[], &[]),
-                seen(&[1, 2], &[]),
-                added(2, false),
+                &membership(&[1, 2], &[], &[]),
+                observed_state(&[1, 2], &[]),
+                add_change(2, false),
                 "never used",
             ),
-            ("an id of old", &alone, seen(&[1], &[]), added(66, false), "never used"),
+            (
+                "an id of old",
+                &alone,
+                observed_state(&[1], &[]),
+                add_change(66, false),
+                "never used",
+            ),
             (
                 "a second learner",
-                &roster(&[1], &[2], &[]),
-                seen(&[1, 2], &[]),
-                added(3, true),
+                &membership(&[1], &[2], &[]),
+                observed_state(&[1, 2], &[]),
+                add_change(3, true),
                 "a learner already",
             ),
         ];
-        for (case, now, seen, change, refusal) in cases {
-            let text = asked(now, &seen, change).unwrap_err();
-            assert!(text.contains(refusal), "{case}: {text}");
+        for (case, current, observed, change, rejection) in cases {
+            let text = try_change(current, &observed, change).unwrap_err();
+            assert!(text.contains(rejection), "{case}: {text}");
         }
-        let taken = Change::Add {
+        let taken = MembershipChange::Add {
             id: 2,
             member: member(1),
             learner: true,
         };
-        let text = asked(&alone, &seen(&[1], &[]), taken).unwrap_err();
+        let text = try_change(&alone, &observed_state(&[1], &[]), taken).unwrap_err();
         assert_eq!(text, "another member has the address 10.0.0.1:1");
     }
 
     #[test]
-    fn removals_are_allowed_while_a_quorum_would_be_left() {
-        let cases: [(&str, Roster, &[NodeId], NodeId, &str); 12] = [
-            ("one of three", roster(&[1, 2, 3], &[], &[]), &[1, 2, 3], 3, ""),
-            ("the leader of three", roster(&[1, 2, 3], &[], &[]), &[1, 2, 3], 1, ""),
-            ("the dead one of three", roster(&[1, 2, 3], &[], &[]), &[1, 2], 3, ""),
+    fn removals_must_keep_the_quorum() {
+        let cases: [(&str, ClusterMembership, &[NodeId], NodeId, &str); 12] = [
+            ("one of three", membership(&[1, 2, 3], &[], &[]), &[1, 2, 3], 3, ""),
+            (
+                "the leader of three",
+                membership(&[1, 2, 3], &[], &[]),
+                &[1, 2, 3],
+                1,
+                "",
+            ),
+            (
+                "the dead one of three",
+                membership(&[1, 2, 3], &[], &[]),
+                &[1, 2],
+                3,
+                "",
+            ),
             (
                 "a living one beside a dead one",
-                roster(&[1, 2, 3], &[], &[]),
+                membership(&[1, 2, 3], &[], &[]),
                 &[1, 2],
                 2,
-                "of 2 voters after the change 2 would be needed, but only 1 answer: 1 too few",
+                "a quorum needs 2 of the 2 voters after the change, but only 1 are reachable: 1 too few",
             ),
             (
                 "the leader beside a dead one",
-                roster(&[1, 2, 3], &[], &[]),
+                membership(&[1, 2, 3], &[], &[]),
                 &[1, 2],
                 1,
-                "only 1 answer",
+                "only 1 are reachable",
             ),
             (
                 "one that is slow to answer beside a dead one",
-                roster(&[1, 2, 3], &[], &[]),
+                membership(&[1, 2, 3], &[], &[]),
                 &[1],
                 2,
-                "of 2 voters after the change 2 would be needed, but only 1 answer: 1 too few",
+                "a quorum needs 2 of the 2 voters after the change, but only 1 are reachable: 1 too few",
             ),
             (
                 "one of two that died before they voted",
-                started_but_voteless(),
+                started_but_not_promoted(),
                 &[1],
                 2,
                 "",
             ),
-            ("one of two", roster(&[1, 2], &[], &[]), &[1, 2], 2, ""),
+            ("one of two", membership(&[1, 2], &[], &[]), &[1, 2], 2, ""),
             (
                 "the last",
-                roster(&[1], &[], &[]),
+                membership(&[1], &[], &[]),
                 &[1],
                 1,
-                "of 0 voters after the change 1 would be needed",
+                "a quorum needs 1 of the 0 voters after the change",
             ),
-            ("a learner", roster(&[1], &[2], &[]), &[1], 2, ""),
-            ("one that never came up", roster(&[1], &[], &[2]), &[1], 2, ""),
+            ("a learner", membership(&[1], &[2], &[]), &[1], 2, ""),
+            ("one that never came up", membership(&[1], &[], &[2]), &[1], 2, ""),
             (
-                "nobody",
-                roster(&[1, 2], &[], &[]),
+                "an unknown member",
+                membership(&[1, 2], &[], &[]),
                 &[1, 2],
                 9,
                 "no member has the id 9",
             ),
         ];
-        for (case, now, live, id, refusal) in cases {
-            match asked(&now, &seen(live, &[]), Change::Remove(id)) {
-                Ok(wanted) => {
-                    assert_eq!(refusal, "", "{case} was allowed");
+        for (case, current, live, id, rejection) in cases {
+            match try_change(&current, &observed_state(live, &[]), MembershipChange::Remove(id)) {
+                Ok(desired) => {
+                    assert_eq!(rejection, "", "{case} was allowed");
                     assert!(
-                        !wanted.seats.contains_key(&id) && !wanted.voters.contains(&id),
+                        !desired.members.contains_key(&id) && !desired.voters.contains(&id),
                         "{case}"
                     );
                 }
-                Err(text) => assert!(!refusal.is_empty() && text.contains(refusal), "{case}: {text}"),
+                Err(text) => assert!(!rejection.is_empty() && text.contains(rejection), "{case}: {text}"),
             }
         }
     }
 
     #[test]
-    fn learners_get_a_vote_when_they_have_the_data() {
-        let now = roster(&[1], &[2], &[3]);
-        let ask = |live: &[NodeId], behind: &[(NodeId, u64)], id| {
-            asked(&now, &seen(live, behind), Change::Promote(id)).map(|wanted| wanted.voters.contains(&id))
+    fn only_caught_up_learners_are_promoted() {
+        let current = membership(&[1], &[2], &[3]);
+        let try_promote = |live: &[NodeId], behind: &[(NodeId, u64)], id| {
+            try_change(&current, &observed_state(live, behind), MembershipChange::Promote(id))
+                .map(|desired| desired.voters.contains(&id))
         };
-        let refused = |result: Result<bool, String>, words: &str| {
+        let assert_rejected = |result: Result<bool, String>, expected: &str| {
             let text = result.unwrap_err();
-            assert!(text.contains(words), "{text}");
+            assert!(text.contains(expected), "{text}");
         };
-        assert_eq!(ask(&[1, 2, 3], &[(2, MAX_BEHIND)], 2), Ok(true));
-        refused(ask(&[1, 2, 3], &[(2, MAX_BEHIND + 1)], 2), "1001 entries behind");
-        refused(ask(&[1, 2, 3], &[], 2), "does not answer");
-        refused(ask(&[1, 3], &[(2, 0)], 2), "does not answer");
-        refused(ask(&[1, 2], &[(2, 0)], 9), "no member");
-        refused(ask(&[1, 2, 3], &[(2, 0)], 1), "no learner");
-        refused(ask(&[1, 2, 3], &[(3, 0)], 3), "no learner");
+        assert_eq!(try_promote(&[1, 2, 3], &[(2, MAX_PROMOTION_LAG)], 2), Ok(true));
+        assert_rejected(
+            try_promote(&[1, 2, 3], &[(2, MAX_PROMOTION_LAG + 1)], 2),
+            "1001 entries behind",
+        );
+        assert_rejected(try_promote(&[1, 2, 3], &[], 2), "is unreachable");
+        assert_rejected(try_promote(&[1, 3], &[(2, 0)], 2), "is unreachable");
+        assert_rejected(try_promote(&[1, 2], &[(2, 0)], 9), "no member");
+        assert_rejected(try_promote(&[1, 2, 3], &[(2, 0)], 1), "not a learner");
+        assert_rejected(try_promote(&[1, 2, 3], &[(3, 0)], 3), "not a learner");
     }
 
     #[test]
-    fn a_request_may_be_repeated_when_nobody_knows_whether_it_was_carried_out() {
-        let now = roster(&[1, 2], &[], &[3]);
-        let seen = seen(&[1, 2], &[]);
-        for change in [added(3, false), Change::Promote(2), Change::Remove(66)] {
-            assert_eq!(decide(&now, &seen, 1, &change, true).as_ref(), Ok(&now), "{change:?}");
-            assert!(decide(&now, &seen, 1, &change, false).is_err(), "{change:?}");
+    fn retried_change_succeeds_if_already_in_place() {
+        let current = membership(&[1, 2], &[], &[3]);
+        let observed = observed_state(&[1, 2], &[]);
+        for change in [
+            add_change(3, false),
+            MembershipChange::Promote(2),
+            MembershipChange::Remove(66),
+        ] {
+            assert_eq!(
+                validate_change(&current, &observed, 1, &change, true).as_ref(),
+                Ok(&current),
+                "{change:?}"
+            );
+            assert!(
+                validate_change(&current, &observed, 1, &change, false).is_err(),
+                "{change:?}"
+            );
         }
     }
 
     #[test]
-    fn a_server_that_moved_is_remembered_as_moved() {
-        let now = roster(&[1, 2], &[], &[]);
-        let change = |id, address: &str| Change::Update {
+    fn address_update_is_validated_and_flagged() {
+        let current = membership(&[1, 2], &[], &[]);
+        let change = |id, address: &str| MembershipChange::Update {
             id,
             address: address.to_owned(),
         };
-        let moved = asked(&now, &seen(&[1], &[]), change(2, "10.9.9.9:1")).unwrap();
-        assert!(moved.seats[&2].moved && moved.seats[&2].held);
-        assert_eq!(moved.seats[&2].member.address, "10.9.9.9:1");
-        assert_eq!(asked(&now, &seen(&[1], &[]), change(2, "10.0.0.2:1")), Ok(now.clone()));
+        let moved = try_change(&current, &observed_state(&[1], &[]), change(2, "10.9.9.9:1")).unwrap();
+        assert!(moved.members[&2].address_updated && moved.members[&2].has_acknowledged);
+        assert_eq!(moved.members[&2].member.address, "10.9.9.9:1");
+        assert_eq!(
+            try_change(&current, &observed_state(&[1], &[]), change(2, "10.0.0.2:1")),
+            Ok(current.clone())
+        );
         assert!(
-            asked(&now, &seen(&[1], &[]), change(2, "10.0.0.1:1"))
+            try_change(&current, &observed_state(&[1], &[]), change(2, "10.0.0.1:1"))
                 .unwrap_err()
                 .contains("another member")
         );
         assert!(
-            asked(&now, &seen(&[1], &[]), change(9, "10.9.9.9:1"))
+            try_change(&current, &observed_state(&[1], &[]), change(9, "10.9.9.9:1"))
                 .unwrap_err()
                 .contains("no member")
         );
     }
 
     #[test]
-    fn the_leader_notes_who_has_data_and_lets_the_new_ones_vote() {
-        let now = roster(&[1], &[], &[2]);
+    fn reconcile_records_data_and_names_and_promotes_caught_up_members() {
+        let current = membership(&[1], &[], &[2]);
         let acked = BTreeSet::from([1, 2]);
-        let nobody = BTreeMap::new();
-        let wanted = tend(&now, &seen(&[1, 2], &[(2, 5000)]), &acked, &nobody);
-        assert!(wanted.seats[&2].held && !wanted.voters.contains(&2));
-        let wanted = tend(&now, &seen(&[1, 2], &[(2, 5)]), &acked, &nobody);
-        assert!(wanted.voters.contains(&2));
-        let down = tend(&now, &seen(&[1], &[(2, 5)]), &acked, &nobody);
+        let none = BTreeMap::new();
+        let desired = reconcile(&current, &observed_state(&[1, 2], &[(2, 5000)]), &acked, &none);
+        assert!(desired.members[&2].has_acknowledged && !desired.voters.contains(&2));
+        let desired = reconcile(&current, &observed_state(&[1, 2], &[(2, 5)]), &acked, &none);
+        assert!(desired.voters.contains(&2));
+        let down = reconcile(&current, &observed_state(&[1], &[(2, 5)]), &acked, &none);
         assert!(!down.voters.contains(&2), "a dead one would cost the quorum");
-        let beside_a_dead_one = tend(
-            &roster(&[1, 3, 4, 5], &[], &[2]),
-            &seen(&[1, 2], &[(2, 5)]),
+        let beside_a_dead_one = reconcile(
+            &membership(&[1, 3, 4, 5], &[], &[2]),
+            &observed_state(&[1, 2], &[(2, 5)]),
             &acked,
-            &nobody,
+            &none,
         );
         assert!(!beside_a_dead_one.voters.contains(&2));
-        let mut unnamed = now.clone();
-        unnamed.seats.get_mut(&2).unwrap().member.name.clear();
+        let mut unnamed = current.clone();
+        unnamed.members.get_mut(&2).unwrap().member.name.clear();
         let names = BTreeMap::from([(1, "other".to_owned()), (2, "two".to_owned())]);
-        let named = tend(&unnamed, &seen(&[1], &[]), &BTreeSet::new(), &names);
+        let named = reconcile(&unnamed, &observed_state(&[1], &[]), &BTreeSet::new(), &names);
         assert_eq!(
             (
-                named.seats[&1].member.name.as_str(),
-                named.seats[&2].member.name.as_str()
+                named.members[&1].member.name.as_str(),
+                named.members[&2].member.name.as_str()
             ),
             ("s1", "two")
         );
-        let learner = tend(&roster(&[1], &[2], &[]), &seen(&[1, 2], &[(2, 0)]), &acked, &nobody);
+        let learner = reconcile(
+            &membership(&[1], &[2], &[]),
+            &observed_state(&[1, 2], &[(2, 0)]),
+            &acked,
+            &none,
+        );
         assert!(!learner.voters.contains(&2), "a learner waits to be promoted");
     }
 
     #[test]
-    fn every_difference_is_a_few_steps_and_then_there_is_none() {
+    fn any_membership_is_reached_in_a_few_steps() {
         let ready = BTreeSet::from([4]);
-        let all: Vec<Roster> = vec![
-            roster(&[1], &[], &[]),
-            roster(&[1, 2], &[4], &[]),
-            roster(&[1, 2, 4], &[], &[]),
-            roster(&[2, 4], &[], &[]),
-            roster(&[1, 4], &[], &[3]),
+        let all: Vec<ClusterMembership> = vec![
+            membership(&[1], &[], &[]),
+            membership(&[1, 2], &[4], &[]),
+            membership(&[1, 2, 4], &[], &[]),
+            membership(&[2, 4], &[], &[]),
+            membership(&[1, 4], &[], &[3]),
         ];
         for from in &all {
             for to in &all {
                 let leader = from.voters.intersection(&to.voters).next();
                 let Some(me) = leader else { continue };
                 let ready: BTreeSet<NodeId> = ready.iter().chain(&to.voters).copied().collect();
-                let (mut now, mut steps) = (from.clone(), 0);
-                while let Some(step) = next_step(&now, to, *me, &ready) {
+                let (mut current, mut steps) = (from.clone(), 0);
+                while let Some(step) = next_step(&current, to, *me, &ready) {
                     steps += 1;
                     assert!(steps < 6, "{from:?} to {to:?}: {step:?}");
                     match step {
-                        Step::Seat(seats) => now.seats.extend(seats),
-                        Step::Vote(ids) => now.voters.extend(ids),
-                        Step::Retire(ids) => {
-                            now.voters.retain(|id| !ids.contains(id));
-                            now.seats.retain(|id, _| !ids.contains(id));
+                        MembershipStep::SetMembers(members) => current.members.extend(members),
+                        MembershipStep::AddVoters(ids) => current.voters.extend(ids),
+                        MembershipStep::RemoveVoters(ids) => {
+                            current.voters.retain(|id| !ids.contains(id));
+                            current.members.retain(|id, _| !ids.contains(id));
                         }
-                        Step::Drop(ids) => now.seats.retain(|id, _| !ids.contains(id)),
+                        MembershipStep::RemoveLearners(ids) => current.members.retain(|id, _| !ids.contains(id)),
                         other => panic!("{other:?}"),
                     }
-                    assert!(now.voters.iter().all(|id| now.seats.contains_key(id)));
+                    assert!(current.voters.iter().all(|id| current.members.contains_key(id)));
                 }
-                // A voter that becomes a learner is put in again as one.
-                assert_eq!(&now, to);
+                // A demoted voter is removed and then added again as a learner.
+                assert_eq!(&current, to);
             }
         }
     }
 
     #[test]
-    fn a_leader_that_is_to_leave_hands_over_and_a_newcomer_without_data_is_waited_for() {
-        let (now, without) = (roster(&[1, 2], &[], &[]), roster(&[2], &[], &[]));
-        let nobody = BTreeSet::new();
-        assert_eq!(next_step(&now, &without, 1, &nobody), Some(Step::HandOver));
+    fn steps_cover_leadership_transfer_catch_up_and_rejoin() {
+        let (current, without) = (membership(&[1, 2], &[], &[]), membership(&[2], &[], &[]));
+        let none = BTreeSet::new();
         assert_eq!(
-            next_step(&now, &without, 2, &nobody),
-            Some(Step::Retire(BTreeSet::from([1])))
+            next_step(&current, &without, 1, &none),
+            Some(MembershipStep::TransferLeadership)
         );
-        let (learner, voter) = (roster(&[1], &[2], &[]), roster(&[1, 2], &[], &[]));
-        assert_eq!(next_step(&learner, &voter, 1, &nobody), Some(Step::Await(2)));
-        // One that lost entries goes and comes back in one step; its vote does not come along.
-        let mut back = without;
-        let seat = Seat {
+        assert_eq!(
+            next_step(&current, &without, 2, &none),
+            Some(MembershipStep::RemoveVoters(BTreeSet::from([1])))
+        );
+        let (learner, voter) = (membership(&[1], &[2], &[]), membership(&[1, 2], &[], &[]));
+        assert_eq!(
+            next_step(&learner, &voter, 1, &none),
+            Some(MembershipStep::AwaitCatchUp(2))
+        );
+        // A rejoining member is replaced in one step, and its successor is not a voter.
+        let mut successor = without;
+        let info = MemberInfo {
             replaces: 1,
-            ..Seat::of(member(1))
+            ..MemberInfo::new(member(1))
         };
-        back.seats.insert(9, seat.clone());
-        let (id, old, voted) = (9, 1, true);
-        let step = next_step(&now, &back, 2, &nobody);
-        assert_eq!(step, Some(Step::Replace { id, seat, old, voted }));
-        let joint = Roster { joint: true, ..now };
-        assert_eq!(next_step(&joint, &back, 1, &nobody), Some(Step::Finish));
+        successor.members.insert(9, info.clone());
+        let (id, old, was_voter) = (9, 1, true);
+        let step = next_step(&current, &successor, 2, &none);
+        assert_eq!(
+            step,
+            Some(MembershipStep::Replace {
+                id,
+                info,
+                old,
+                was_voter
+            })
+        );
+        let joint = ClusterMembership { joint: true, ..current };
+        assert_eq!(
+            next_step(&joint, &successor, 1, &none),
+            Some(MembershipStep::LeaveJoint)
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! Rounds of heartbeats by which a leader learns that it still leads. Questions of all members that come close together share
-//! one: each round costs a message to every member and back.
+//! Confirms leadership with heartbeat rounds, for ReadIndex. Concurrent requests from all members share a round,
+//! because each round costs a round trip to every member.
 //!
-//! A question is answered by a round that began after it came (Raft dissertation, section 6.4). Over a short way the next
-//! round begins when the one before is over; over a long way a question does not wait for that, but [`GAP`] at most.
+//! A request is served by a round that started after it arrived (Raft dissertation, section 6.4). On a fast network the
+//! next round starts when the previous one ends. On a slow network rounds overlap, so a request waits at most
+//! [`ROUND_INTERVAL`] for its round to start.
 
 use crate::group::Group;
 use futures::StreamExt as _;
@@ -14,27 +15,30 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Between the beginnings of two rounds while one is under way.
-const GAP: Duration = Duration::from_millis(1);
-/// Rounds under way at a time: by then the ways to the others are so long or so silent that more would not help.
+/// Minimum interval between the starts of overlapping rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(1);
+/// Maximum number of rounds in flight. At this point peers are so slow or unreachable that more would not help.
 const MAX_ROUNDS: usize = 256;
-/// Questions that may wait. Each member asks one at a time, but for those that gave up and asked again.
-pub(crate) const MAX_QUESTIONS: usize = 1024;
+/// Maximum number of queued requests. Each member has one in flight, plus any that it abandoned and retried.
+pub(crate) const MAX_QUEUED_CONFIRMATIONS: usize = 1024;
 
-/// Wants the read index, or nothing if this server does not lead with a quorum behind it.
-pub(crate) type Question = oneshot::Sender<Option<u64>>;
+/// Channel that delivers the read index, or `None` if leadership could not be confirmed.
+pub(crate) type ConfirmationRequest = oneshot::Sender<Option<u64>>;
 
-/// Takes what waits beside `first`; what is ready to run runs before, as long as it brings further questions.
-async fn gather(first: Question, queue: &mut mpsc::Receiver<Question>) -> Vec<Question> {
+/// Collects `first` and all other queued requests, yielding to other tasks as long as that produces more.
+async fn collect_batch(
+    first: ConfirmationRequest,
+    queue: &mut mpsc::Receiver<ConfirmationRequest>,
+) -> Vec<ConfirmationRequest> {
     let mut waiting = vec![first];
     loop {
         let before = waiting.len();
-        while waiting.len() < MAX_QUESTIONS
+        while waiting.len() < MAX_QUEUED_CONFIRMATIONS
             && let Ok(next) = queue.try_recv()
         {
             waiting.push(next);
         }
-        if waiting.len() == before || waiting.len() == MAX_QUESTIONS {
+        if waiting.len() == before || waiting.len() == MAX_QUEUED_CONFIRMATIONS {
             return waiting;
         }
         tokio::task::yield_now().await;
@@ -42,63 +46,63 @@ async fn gather(first: Question, queue: &mut mpsc::Receiver<Question>) -> Vec<Qu
 }
 
 impl Group {
-    /// The read index, if this server leads with a quorum behind it at some time between this call and its end.
-    pub(crate) async fn read_index_here(&self) -> Option<u64> {
-        if self.is_alone() {
-            return self.confirm().await;
+    /// Returns the read index if a quorum confirms this server's leadership during the call.
+    pub(crate) async fn read_index_as_leader(&self) -> Option<u64> {
+        if self.is_single_voter() {
+            return self.confirm_leadership().await;
         }
-        let (sender, answer) = oneshot::channel();
-        self.rounds.try_send(sender).ok()?;
-        answer.await.ok().flatten()
+        let (sender, receiver) = oneshot::channel();
+        self.confirmations.try_send(sender).ok()?;
+        receiver.await.ok().flatten()
     }
 
-    /// Whether a round needs nobody else.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.roll.borrow().membership.voter_ids().nth(1).is_none()
+    /// Returns true if the group has at most one voter.
+    pub(crate) fn is_single_voter(&self) -> bool {
+        self.applied_membership.borrow().membership.voter_ids().nth(1).is_none()
     }
 
-    async fn confirm(&self) -> Option<u64> {
-        let ask = || self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match self.log_ends.unaided(ask).await {
+    async fn confirm_leadership(&self) -> Option<u64> {
+        let read_index = || self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        match self.progress_hints.without_hints(read_index).await {
             Ok(linearizer) => Some(linearizer.read_log_id().index()),
             Err(error) => {
-                tracing::debug!(group = %self.id, %error, "no read index");
+                tracing::debug!(group = %self.id, %error, "cannot confirm leadership for a read");
                 None
             }
         }
     }
 
-    /// Answers questions, round after round, until `stop`.
-    pub(crate) async fn run_rounds(
+    /// Serves queued requests in rounds until `stop` is cancelled.
+    pub(crate) async fn run_confirmations(
         self: Arc<Self>,
-        mut queue: mpsc::Receiver<Question>,
+        mut queue: mpsc::Receiver<ConfirmationRequest>,
         stop: CancellationToken,
     ) -> Result<(), hanse_runtime::BoxError> {
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut next = Duration::ZERO;
         loop {
             let now = self.clock().mono();
-            let begins = under_way.is_empty() || (now >= next && under_way.len() < MAX_ROUNDS);
+            let may_start = in_flight.is_empty() || (now >= next && in_flight.len() < MAX_ROUNDS);
             let first = tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
-                Some(()) = under_way.next() => continue,
-                () = self.clock().sleep(next.saturating_sub(now)), if !begins && now < next => continue,
-                first = queue.recv(), if begins => first,
+                Some(()) = in_flight.next() => continue,
+                () = self.clock().sleep(next.saturating_sub(now)), if !may_start && now < next => continue,
+                first = queue.recv(), if may_start => first,
             };
             let Some(first) = first else { return Ok(()) };
-            let waiting = gather(first, &mut queue).await;
-            next = self.clock().mono() + GAP;
-            under_way.push(self.round_for(waiting));
+            let waiting = collect_batch(first, &mut queue).await;
+            next = self.clock().mono() + ROUND_INTERVAL;
+            in_flight.push(self.run_round(waiting));
         }
     }
 
-    async fn round_for(&self, waiting: Vec<Question>) {
-        let answer = timeout(self.clock().as_ref(), self.read_limit(), self.confirm()).await;
-        let index = answer.ok().flatten();
-        for question in waiting {
-            // Whoever gave up needs no answer.
-            question.send(index).ok();
+    async fn run_round(&self, waiting: Vec<ConfirmationRequest>) {
+        let response = timeout(self.clock().as_ref(), self.read_timeout(), self.confirm_leadership()).await;
+        let index = response.ok().flatten();
+        for request in waiting {
+            // The requester may have stopped waiting.
+            request.send(index).ok();
         }
     }
 }

@@ -1,22 +1,22 @@
-//! The answering side of the Raft port.
+//! Server side of the Raft port.
 
 use crate::codec::{self, pb};
 use crate::error::CodecError;
 use crate::group::Group;
-use crate::membership::Changes;
+use crate::membership::MembershipManager;
 use crate::peer_stream::PeerStream;
 use crate::peers::{
-    CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, TO,
+    CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, TARGET_ID_HEADER,
 };
-use crate::revoked::{Caller, caller};
-use crate::status::About;
+use crate::revoked::{Caller, authorized_caller};
+use crate::status::LocalStatus;
 use crate::tls::Tls;
 use crate::types::GroupId;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::supervisor::{Supervisor, TaskKind, chain};
+use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use openraft::raft::StreamAppendError;
 use pb::consensus_server::{Consensus, ConsensusServer};
 use std::sync::Arc;
@@ -28,31 +28,31 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Calls under way on one connection: a few streams for each group, and reads of the index one at a time.
-const MAX_CALLS: u32 = 1_024;
-/// Handshakes under way.
+/// Maximum number of concurrent calls per connection. Each group needs only a few streams.
+const MAX_CONCURRENT_CALLS: u32 = 1_024;
+/// Maximum number of concurrent TLS handshakes.
 const MAX_HANDSHAKES: usize = 128;
-/// For a handshake.
+/// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Wait after the system refused a connection (too many open files).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`, for example with too many open files.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// What every group of this server answers.
+/// The gRPC service for all groups of this server.
 #[derive(Clone)]
 pub struct Service {
-    about: Arc<About>,
-    changes: Arc<Changes>,
+    local_status: Arc<LocalStatus>,
+    membership_manager: Arc<MembershipManager>,
 }
 
-/// Before any answer: bad records are the caller's fault, a stopping server is not.
+/// An undecodable message is the caller's error.
 impl From<CodecError> for Status {
     fn from(error: CodecError) -> Self {
-        Self::invalid_argument(chain(&error))
+        Self::invalid_argument(error_chain(&error))
     }
 }
 
-fn stopped<E: std::fmt::Display>(error: E) -> Status {
-    Status::unavailable(format!("Raft does not run here: {error}"))
+fn raft_stopped<E: std::fmt::Display>(error: E) -> Status {
+    Status::unavailable(format!("Raft is not running on this server: {error}"))
 }
 
 fn append_reply(
@@ -69,111 +69,125 @@ fn append_reply(
     pb::AppendReply { result: Some(result) }
 }
 
-type Replies = BoxStream<'static, Result<pb::AppendReply, Status>>;
-type Verdicts = BoxStream<'static, Result<pb::ForwardReply, Status>>;
-type Indexes = BoxStream<'static, Result<pb::ReadIndexReply, Status>>;
+type AppendResponses = BoxStream<'static, Result<pb::AppendReply, Status>>;
+type ForwardResponses = BoxStream<'static, Result<pb::ForwardReply, Status>>;
+type ReadIndexResponses = BoxStream<'static, Result<pb::ReadIndexReply, Status>>;
 
 impl Service {
-    /// For this server and its groups.
-    pub fn new(about: Arc<About>, changes: Arc<Changes>) -> Self {
-        Self { about, changes }
+    /// Creates the service.
+    pub fn new(local_status: Arc<LocalStatus>, membership_manager: Arc<MembershipManager>) -> Self {
+        Self {
+            local_status,
+            membership_manager,
+        }
     }
 
-    /// Who makes a call of Raft, if it is for this server. One that came back under another id must not answer for the old one, nor
-    /// one with old data for the new: votes and acknowledgements would be counted for somebody else's log.
-    fn addressed<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
-        let caller = caller(request)?;
-        let to = request.metadata().get(TO).and_then(|to| to.to_str().ok());
-        match to.map(str::parse::<u64>) {
-            // A caller of an older version does not say.
+    /// Authorizes a Raft RPC and verifies that it targets this member's ID.
+    ///
+    /// A server that has rejoined must not respond for its old ID, nor a server with old data for the new one. Its
+    /// votes and acknowledgements would be attributed to a different log.
+    fn check_target<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        let caller = authorized_caller(request)?;
+        let target = request
+            .metadata()
+            .get(TARGET_ID_HEADER)
+            .and_then(|target| target.to_str().ok());
+        match target.map(str::parse::<u64>) {
+            // Older versions do not send a target ID.
             None => Ok(caller),
-            Some(Ok(id)) if id == self.about.id() => Ok(caller),
+            Some(Ok(id)) if id == self.local_status.id() => Ok(caller),
             Some(_) => Err(Status::failed_precondition(format!(
-                "this call is for another member: here is the one with id {:x}",
-                self.about.id()
+                "this call is for another member: this server has id {:x}",
+                self.local_status.id()
             ))),
         }
     }
 
-    /// A group of this server, once that may take part in Raft.
-    async fn admitted(&self, id: u32) -> Result<Arc<Group>, Status> {
+    /// Returns a group once the startup check allows this server to participate.
+    async fn participating_group(&self, id: u32) -> Result<Arc<Group>, Status> {
         let group = self.group(id)?;
-        let opened = self.about.gate.opened();
-        // Callers wait longer than that; a new server is told soon.
+        let opened = self.local_status.gate.opened();
+        // This is shorter than the caller's timeout, and a new server normally passes the check quickly.
         if timeout(group.clock().as_ref(), group.settings().election_min, opened)
             .await
             .is_err()
         {
             return Err(Status::unavailable(
-                "this server has no data, and no leader has told it yet that it never had any",
+                "this server has no data, and no leader has confirmed yet that it is a new member",
             ));
         }
         Ok(group)
     }
 
     fn group(&self, id: u32) -> Result<Arc<Group>, Status> {
-        let group = self.about.groups.get(&GroupId(id));
+        let group = self.local_status.groups.get(&GroupId(id));
         group
             .cloned()
             .ok_or_else(|| Status::not_found(format!("Raft group {id} is not on this server")))
     }
 
-    /// Answers to a replication stream. The group is in its first request.
-    async fn append_replies(
+    /// Serves a replication stream. The first request identifies the group.
+    async fn serve_append(
         self,
         caller: Caller,
         mut requests: Streaming<pb::AppendRequest>,
-    ) -> Result<Replies, Status> {
+    ) -> Result<AppendResponses, Status> {
         let Some(first) = requests.next().await else {
             return Ok(futures::stream::empty().boxed());
         };
         let first = first?;
-        let group = self.admitted(first.group).await?;
-        let number = first.group;
+        let group = self.participating_group(first.group).await?;
+        let group_id = first.group;
         let follower = Arc::clone(&group);
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
-        // A stream that breaks, changes its group or is not readable simply ends; the leader makes a new one.
+        // End the stream if it breaks, changes its group, or its caller is revoked. The leader opens a new one.
         let requests = requests.take_while(move |request| {
-            let fine = request.as_ref().is_ok_and(|request| request.group == number) && caller.is_heard();
-            futures::future::ready(fine)
+            let is_valid = request.as_ref().is_ok_and(|request| request.group == group_id) && caller.is_authorized();
+            futures::future::ready(is_valid)
         });
         let requests = requests.filter_map(move |request| {
-            follower.note_contact();
+            follower.record_contact();
             let request = request.map_err(|status| status.to_string());
-            let request = request.inspect(|request| follower.witness.hear(request));
-            let request = request.and_then(|r| codec::append_from_pb(r).map_err(|error| chain(&error)));
+            let request = request.inspect(|request| follower.peer_progress.record_append(request));
+            let request = request.and_then(|r| codec::append_from_pb(r).map_err(|error| error_chain(&error)));
             let request = request
-                .inspect_err(|fault| tracing::error!(fault, "an append request is not readable"))
+                .inspect_err(|error| tracing::error!(error, "cannot decode an append request"))
                 .ok();
             futures::future::ready(request)
         });
         let results = group.raft.stream_append(requests);
-        Ok(results.map(|result| result.map(append_reply).map_err(stopped)).boxed())
+        Ok(results
+            .map(|result| result.map(append_reply).map_err(raft_stopped))
+            .boxed())
     }
 
-    /// Answers to a stream of forwarded writes. The group is in its first message.
-    async fn verdicts(self, caller: Caller, mut requests: Streaming<pb::ForwardRequest>) -> Result<Verdicts, Status> {
+    /// Serves a stream of forwarded writes. The first message identifies the group.
+    async fn serve_forward(
+        self,
+        caller: Caller,
+        mut requests: Streaming<pb::ForwardRequest>,
+    ) -> Result<ForwardResponses, Status> {
         let Some(first) = requests.next().await else {
             return Ok(futures::stream::empty().boxed());
         };
         let first = first?;
-        let number = first.group;
-        let group = self.group(number)?;
+        let group_id = first.group;
+        let group = self.group(group_id)?;
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
-        // A stream that breaks or changes its group ends; the other side makes a new one.
+        // End the stream if it breaks or changes its group. The sender opens a new one.
         let requests = requests.scan((), move |(), request: Result<pb::ForwardRequest, Status>| {
-            let request = request.ok().filter(|request| request.group == number);
-            futures::future::ready(request.filter(|_| caller.is_heard()))
+            let request = request.ok().filter(|request| request.group == group_id);
+            futures::future::ready(request.filter(|_| caller.is_authorized()))
         });
-        Ok(group.take_forwarded(requests).map(Ok).boxed())
+        Ok(group.handle_forwarded(requests).map(Ok).boxed())
     }
 
-    async fn index_for(&self, request: pb::ReadIndexRequest) -> Result<pb::ReadIndexReply, Status> {
+    async fn serve_read_index(&self, request: pb::ReadIndexRequest) -> Result<pb::ReadIndexReply, Status> {
         let group = self.group(request.group)?;
         let index = timeout(
             group.clock().as_ref(),
-            group.read_limit(),
-            group.read_index_for(request),
+            group.read_timeout(),
+            group.handle_read_index(request),
         )
         .await
         .ok()
@@ -187,50 +201,53 @@ impl Service {
     async fn receive_snapshot(&self, mut frames: Streaming<pb::SnapshotFrame>) -> Result<pb::SnapshotReply, Status> {
         use pb::snapshot_frame::Frame;
         let Some(Frame::Head(head)) = frames.message().await?.and_then(|frame| frame.frame) else {
-            return Err(Status::invalid_argument("a snapshot must begin with its head"));
+            return Err(Status::invalid_argument("a snapshot must begin with a head frame"));
         };
-        let group = self.admitted(head.group).await?;
-        group.arrivals.receive(&group, head, frames).await
+        let group = self.participating_group(head.group).await?;
+        group.snapshot_receiver.receive(&group, head, frames).await
     }
 }
 
 #[tonic::async_trait]
 impl Consensus for Service {
-    type AppendStream = Replies;
-    type ForwardStream = Verdicts;
-    type ReadIndexesStream = Indexes;
+    type AppendStream = AppendResponses;
+    type ForwardStream = ForwardResponses;
+    type ReadIndexesStream = ReadIndexResponses;
 
-    async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> Result<Response<Replies>, Status> {
-        // The first request may come late (nothing to replicate yet), the answer's head must not.
-        let caller = self.addressed(&request)?;
+    async fn append(
+        &self,
+        request: Request<Streaming<pb::AppendRequest>>,
+    ) -> Result<Response<AppendResponses>, Status> {
+        // Send the response headers now. The first request may be delayed until there is something to replicate.
+        let caller = self.check_target(&request)?;
         let replies = self
             .clone()
-            .append_replies(caller, request.into_inner())
+            .serve_append(caller, request.into_inner())
             .try_flatten_stream();
         Ok(Response::new(replies.boxed()))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
-        self.addressed(&request)?;
+        self.check_target(&request)?;
         let request = request.into_inner();
-        let group = self.admitted(request.group).await?;
+        let group = self.participating_group(request.group).await?;
         let reply = group
             .raft
             .vote(codec::vote_request_from_pb(request)?)
             .await
-            .map_err(stopped)?;
+            .map_err(raft_stopped)?;
         Ok(Response::new(codec::vote_reply_to_pb(&reply)))
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
-        self.addressed(&request)?;
+        self.check_target(&request)?;
         let request = request.into_inner();
-        let group = self.admitted(request.group).await?;
+        let group = self.participating_group(request.group).await?;
         let request = codec::vote_request_from_pb(request)?;
         let term = request.vote.leader_id.term;
-        let reply = group.raft.pre_vote(request).await.map_err(stopped)?;
+        let reply = group.raft.pre_vote(request).await.map_err(raft_stopped)?;
         if reply.vote_granted {
-            group.backing.grant(term, group.clock().mono());
+            group.pre_votes.grant(term, group.clock().mono());
         }
         Ok(Response::new(codec::vote_reply_to_pb(&reply)))
     }
@@ -239,7 +256,7 @@ impl Consensus for Service {
         &self,
         request: Request<Streaming<pb::SnapshotFrame>>,
     ) -> Result<Response<pb::SnapshotReply>, Status> {
-        self.addressed(&request)?;
+        self.check_target(&request)?;
         Ok(Response::new(self.receive_snapshot(request.into_inner()).await?))
     }
 
@@ -247,96 +264,110 @@ impl Consensus for Service {
         &self,
         request: Request<pb::SnapshotHeldRequest>,
     ) -> Result<Response<pb::SnapshotHeldReply>, Status> {
-        self.addressed(&request)?;
+        self.check_target(&request)?;
         let request = request.into_inner();
-        let group = self.admitted(request.group).await?;
-        Ok(Response::new(group.arrivals.held(request.transfer).await?))
+        let group = self.participating_group(request.group).await?;
+        Ok(Response::new(group.snapshot_receiver.progress(request.transfer).await?))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferRequest>,
     ) -> Result<Response<pb::TransferReply>, Status> {
-        self.addressed(&request)?;
+        self.check_target(&request)?;
         let request = request.into_inner();
-        let group = self.admitted(request.group).await?;
-        let answer = group
+        let group = self.participating_group(request.group).await?;
+        let response = group
             .raft
             .handle_transfer_leader(codec::transfer_from_pb(request)?)
             .await
-            .map_err(stopped)?;
-        let refused = answer.err().map(|error| error.to_string()).unwrap_or_default();
+            .map_err(raft_stopped)?;
+        let refused = response.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferReply { refused }))
     }
 
-    async fn forward(&self, request: Request<Streaming<pb::ForwardRequest>>) -> Result<Response<Verdicts>, Status> {
-        let caller = caller(&request)?;
-        let verdicts = self.clone().verdicts(caller, request.into_inner()).try_flatten_stream();
-        Ok(Response::new(verdicts.boxed()))
+    async fn forward(
+        &self,
+        request: Request<Streaming<pb::ForwardRequest>>,
+    ) -> Result<Response<ForwardResponses>, Status> {
+        let caller = authorized_caller(&request)?;
+        let failures = self
+            .clone()
+            .serve_forward(caller, request.into_inner())
+            .try_flatten_stream();
+        Ok(Response::new(failures.boxed()))
     }
 
     async fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexReply>, Status> {
-        caller(&request)?;
-        Ok(Response::new(self.index_for(request.into_inner()).await?))
+        authorized_caller(&request)?;
+        Ok(Response::new(self.serve_read_index(request.into_inner()).await?))
     }
 
     async fn read_indexes(
         &self,
         request: Request<Streaming<pb::ReadIndexRequest>>,
-    ) -> Result<Response<Indexes>, Status> {
-        let (service, caller) = (self.clone(), caller(&request)?);
-        let answers = request.into_inner().and_then(move |request| {
-            let (service, heard) = (service.clone(), caller.check());
+    ) -> Result<Response<ReadIndexResponses>, Status> {
+        let (service, caller) = (self.clone(), authorized_caller(&request)?);
+        let responses = request.into_inner().and_then(move |request| {
+            let (service, authorized) = (service.clone(), caller.check());
             async move {
-                heard?;
-                service.index_for(request).await
+                authorized?;
+                service.serve_read_index(request).await
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn status(&self, _request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
-        // Also for a server that was removed: it asks whether it was.
-        Ok(Response::new(self.about.reply()))
+        // Removed servers are allowed too, because this is how they learn of their removal.
+        Ok(Response::new(self.local_status.reply()))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {
-        caller(&request)?;
-        Ok(Response::new(self.changes.change_for(request.into_inner()).await?))
+        authorized_caller(&request)?;
+        Ok(Response::new(
+            self.membership_manager.handle_change(request.into_inner()).await?,
+        ))
     }
 
     async fn rejoin(&self, request: Request<pb::RejoinRequest>) -> Result<Response<pb::RejoinReply>, Status> {
-        let caller = caller(&request)?;
+        let caller = authorized_caller(&request)?;
         let request = request.get_ref();
-        // Without names in certificates whoever reaches this port is a member; he may change the members by `change`, too.
+        // Without names in certificates, any peer on this port counts as a member, and could also call `change`.
         let name = caller.name().unwrap_or(&request.name);
         if name.is_empty() {
             return Err(Status::invalid_argument(
-                "only a member that says its name comes back by itself",
+                "a rejoin request must include the member's name",
             ));
         }
-        Ok(Response::new(self.changes.replace_for(name, request.old).await))
+        Ok(Response::new(
+            self.membership_manager.handle_rejoin(name, request.old).await,
+        ))
     }
 }
 
-/// Where the service runs.
+/// The gRPC server on the Raft port.
 pub struct Server {
-    /// Takes connections.
+    /// Accepts connections.
     pub listener: TcpListener,
-    /// Its side of TLS.
+    /// TLS configuration.
     pub tls: Tls,
-    /// Hears of connections that are gone.
+    /// Notified when a connection closes.
     pub peers: Peers,
-    /// For deadlines.
+    /// Clock for timeouts.
     pub clock: SharedClock,
-    /// Runs the handshakes.
+    /// Supervisor for the handshake tasks.
     pub supervisor: Supervisor,
-    /// Ends it.
+    /// Stops the server when cancelled.
     pub stop: CancellationToken,
 }
 
 impl Server {
-    /// Serves until stopped. Connections that are still open then are cut.
+    /// Serves until stopped, then drops the open connections.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the gRPC transport fails.
     pub async fn run(self, service: Service) -> Result<(), BoxError> {
         let (sender, connections) = mpsc::channel(MAX_HANDSHAKES);
         let stop = self.stop.clone();
@@ -346,7 +377,7 @@ impl Server {
         let serve = tonic::transport::Server::builder()
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_concurrent_streams(MAX_CALLS)
+            .max_concurrent_streams(MAX_CONCURRENT_CALLS)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .add_service(service)
@@ -361,16 +392,16 @@ impl Server {
     async fn accept(&self, connections: mpsc::Sender<Result<PeerStream, std::io::Error>>) {
         let acceptor = self.tls.server().map(TlsAcceptor::from);
         let trust = self.tls.trust();
-        let room = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+        let handshake_permits = Arc::new(Semaphore::new(MAX_HANDSHAKES));
         loop {
-            let Ok(permit) = Arc::clone(&room).acquire_owned().await else {
+            let Ok(permit) = Arc::clone(&handshake_permits).acquire_owned().await else {
                 return;
             };
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::warn!(%error, "a connection of another server could not be accepted");
-                    self.clock.sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "cannot accept a peer connection");
+                    self.clock.sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };
@@ -381,12 +412,12 @@ impl Server {
                 let stream = match acceptor {
                     Some(acceptor) => {
                         let accepted = timeout(clock.as_ref(), HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
-                        PeerStream::secure(accepted, trust, peers)?
+                        PeerStream::from_tls(accepted, trust, peers)?
                     }
-                    None => PeerStream::open(stream, peers),
+                    None => PeerStream::from_plaintext(stream, peers),
                 };
                 drop(permit);
-                // The service has ended: nobody waits for this connection any more.
+                // If the service has stopped, the connection is dropped.
                 connections.send(Ok(stream)).await.ok();
                 Ok(())
             });

@@ -1,14 +1,15 @@
-//! A group's whole applied state on its way to a member whose log entries are gone everywhere else.
+//! Streams the applied state of a group to a member that needs log entries that have been purged.
 //!
-//! It is never in memory at once. The sender reads a consistent view of the engine in its own thread and hands chunks out as the
-//! connection takes them. The receiver spools them to a file ([`crate::spool`]). A transfer that breaks off goes on after the last
-//! chunk that came in whole, as long as the sender's view lives; the receiver may even restart.
+//! A snapshot is never held in memory as a whole. The sender reads a consistent view of the engine on a dedicated
+//! thread, as fast as the connection accepts chunks. The receiver spools them to a file ([`crate::spool`]). An
+//! interrupted transfer resumes after the last complete chunk as long as the sender's view exists, even if the receiver
+//! restarts.
 
-use crate::codec::{self, Applied, pb};
+use crate::codec::{self, AppliedState, pb};
 use crate::error::{CodecError, ConsensusError};
-use crate::meters::SnapshotMeters;
-use crate::snapshot_form::{Sum, chunk_sum, family_number, ranges};
-use crate::spool::{Spool, Spooled};
+use crate::meters::SnapshotMetrics;
+use crate::snapshot_form::{SnapshotChecksum, chunk_checksum, family_number, ranges};
+use crate::spool::{Spool, SpooledSnapshot};
 use crate::types::{GroupId, SnapshotMeta, Vote, group_name};
 use bytes::Bytes;
 use futures::Stream;
@@ -16,93 +17,101 @@ use hanse_runtime::clock::SharedClock;
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, Reader, SharedEngine};
 use hanse_state::keys::meta_key;
-use hanse_state::meters::Count;
+use hanse_state::meters::Counter;
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Bytes of rows in one chunk; a larger row goes alone.
+/// Target size of a chunk. A chunk is closed once its rows reach this size.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Chunks read ahead of the connection.
-const CHUNKS_AHEAD: usize = 4;
+/// Number of chunks to read ahead of the connection.
+const READ_AHEAD_CHUNKS: usize = 4;
 
-/// The content of a snapshot: on its way out, or received.
+/// The content of an outgoing or received snapshot.
 #[derive(Debug)]
 pub enum SnapshotData {
     /// A view of this member's state.
-    Live(Live),
-    /// A complete, checked file.
-    Spooled(Spooled),
+    SnapshotView(SnapshotView),
+    /// A complete, verified file.
+    Spooled(SpooledSnapshot),
 }
 
-/// A consistent view of a group, read chunk by chunk, from any chunk on that was read before. The chunks of one view are always
-/// the same.
+/// A consistent view of a group's state, read in chunks. Reading can restart at any chunk that was read before, and
+/// always yields the same chunks.
 #[derive(Debug)]
-pub struct Live {
+pub struct SnapshotView {
     requests: std::sync::mpsc::Sender<ReadRequest>,
 }
 
-/// A piece of a view on its way out.
+/// An item read from a view.
 #[derive(Debug)]
-enum Piece {
+enum SnapshotItem {
     Chunk(Bytes),
-    /// After the last chunk.
+    /// Follows the last chunk.
     Tail(pb::SnapshotTail),
 }
 
-type Pieces = mpsc::Sender<Result<Piece, StoreError>>;
+type Items = mpsc::Sender<Result<SnapshotItem, StoreError>>;
 
 #[derive(Debug)]
 struct ReadRequest {
     from: u64,
-    pieces: Pieces,
+    items: Items,
 }
 
-impl Live {
-    /// Takes a view now. Answers it and how far it had applied.
-    pub async fn take(
+impl SnapshotView {
+    /// Takes a view of the current state, and returns it with its applied position.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the reader thread cannot start or the applied state cannot be read.
+    pub async fn take_view(
         engine: SharedEngine,
         group: GroupId,
-        meters: Arc<SnapshotMeters>,
-    ) -> Result<(Applied, Self), ConsensusError> {
-        let (applied, wait) = oneshot::channel();
+        metrics: Arc<SnapshotMetrics>,
+    ) -> Result<(AppliedState, Self), ConsensusError> {
+        let (applied, receiver) = oneshot::channel();
         let (requests, queue) = std::sync::mpsc::channel();
         let name = format!("snapshot-{}", group_name(group));
-        // A thread of its own: an engine's view borrows the engine, and a slow reader must not hold up the runtime.
+        // Use a dedicated thread, because a view borrows the engine and a slow read must not block the runtime.
         std::thread::Builder::new()
             .name(name.clone())
             .spawn(move || {
-                let _under_way = meters.sending.begin();
-                read_view(&engine, group, applied, &queue, &meters.sent_bytes);
+                let _in_flight = metrics.sending.begin();
+                read_view(&engine, group, applied, &queue, &metrics.sent_bytes);
             })
             .map_err(|source| ConsensusError::File {
-                what: "start the thread",
+                operation: "start the thread",
                 path: name,
                 source,
             })?;
-        let applied = wait.await.map_err(|_| StoreError::Stopped)??;
+        let applied = receiver.await.map_err(|_| StoreError::Stopped)??;
         Ok((applied, Self { requests }))
     }
 
-    /// Spools all of it here.
-    pub async fn collect(self, spool: &Spool) -> Result<Spooled, ConsensusError> {
+    /// Writes the whole view to the local spool.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the view cannot be read or the spool cannot be written.
+    pub async fn collect(self, spool: &Spool) -> Result<SpooledSnapshot, ConsensusError> {
         let mut incoming = spool.receive(0)?;
-        let mut pieces = self.read(0);
-        while let Some(piece) = pieces.recv().await {
-            match piece? {
-                Piece::Chunk(chunk) => incoming.add(&chunk, chunk_sum(&chunk))?,
-                Piece::Tail(tail) => return incoming.finish(&tail),
+        let mut items = self.read(0);
+        while let Some(item) = items.recv().await {
+            match item? {
+                SnapshotItem::Chunk(chunk) => incoming.add(&chunk, chunk_checksum(&chunk))?,
+                SnapshotItem::Tail(tail) => return incoming.finish(&tail),
             }
         }
         Err(StoreError::Stopped.into())
     }
 
-    /// Reads from a chunk on. What was asked before ends when nobody takes it any more.
-    fn read(&self, from: u64) -> mpsc::Receiver<Result<Piece, StoreError>> {
-        let (pieces, receiver) = mpsc::channel(CHUNKS_AHEAD);
-        // A thread that is gone has said why, and the pieces end without a tail.
-        self.requests.send(ReadRequest { from, pieces }).ok();
+    /// Starts reading at chunk `from`. An earlier read ends when its receiver is dropped.
+    fn read(&self, from: u64) -> mpsc::Receiver<Result<SnapshotItem, StoreError>> {
+        let (items, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
+        // If the thread has exited, it has already reported the error, and the stream ends without a tail.
+        self.requests.send(ReadRequest { from, items }).ok();
         receiver
     }
 }
@@ -110,9 +119,9 @@ impl Live {
 fn read_view(
     engine: &SharedEngine,
     group: GroupId,
-    applied: oneshot::Sender<Result<Applied, ConsensusError>>,
+    applied: oneshot::Sender<Result<AppliedState, ConsensusError>>,
     requests: &std::sync::mpsc::Receiver<ReadRequest>,
-    sent: &Count,
+    sent: &Counter,
 ) {
     let view = engine.snapshot();
     let marker = view
@@ -120,58 +129,58 @@ fn read_view(
         .map_err(StoreError::from);
     let decoded = marker
         .map_err(ConsensusError::from)
-        .and_then(|bytes| Ok(Applied::decode(bytes)?));
+        .and_then(|bytes| Ok(AppliedState::decode(bytes)?));
     let readable = decoded.is_ok();
     if applied.send(decoded).is_err() || !readable {
         return;
     }
-    let mut reading = Reading {
+    let mut reader = ViewReader {
         view: view.as_ref(),
         ranges: ranges(group),
-        starts: vec![Start::default()],
-        sum: Sum::new(),
+        starts: vec![ChunkStart::default()],
+        checksum: SnapshotChecksum::new(),
     };
-    while let Ok(ReadRequest { from, pieces }) = requests.recv() {
-        if let Err(error) = reading.send(from, &pieces, sent) {
-            // A receiver that is gone wants no error either.
-            pieces.blocking_send(Err(error)).ok();
+    while let Ok(ReadRequest { from, items }) = requests.recv() {
+        if let Err(error) = reader.send(from, &items, sent) {
+            // The receiver may have been dropped.
+            items.blocking_send(Err(error)).ok();
         }
     }
 }
 
-/// Where in a view a chunk begins.
+/// Position in a view at which a chunk starts.
 #[derive(Clone, Debug, Default)]
-struct Start {
+struct ChunkStart {
     range: usize,
-    /// Empty: at the range's first key.
+    /// First key of the chunk. Empty means the start of the range.
     key: Bytes,
 }
 
-/// A view that is being read.
-struct Reading<'a> {
+/// Reads a view in chunks.
+struct ViewReader<'a> {
     view: &'a dyn Reader,
     ranges: [(Cf, Bytes, Bytes); 4],
-    /// Of each chunk that was read, and of the next.
-    starts: Vec<Start>,
-    /// Over every chunk that was read, once.
-    sum: Sum,
+    /// Start positions of all chunks read so far, and of the next one.
+    starts: Vec<ChunkStart>,
+    /// Checksum over all chunks read so far, each counted once.
+    checksum: SnapshotChecksum,
 }
 
-impl Reading<'_> {
-    fn send(&mut self, from: u64, pieces: &Pieces, sent: &Count) -> Result<(), StoreError> {
+impl ViewReader<'_> {
+    fn send(&mut self, from: u64, items: &Items, sent: &Counter) -> Result<(), StoreError> {
         let unknown = || StoreError::Corrupt(format!("chunk {from} of a snapshot was never read"));
         let mut number = usize::try_from(from).map_err(|_| unknown())?;
         let mut at = self.starts.get(number).cloned().ok_or_else(unknown)?;
         let (mut chunk, mut bytes) = (pb::SnapshotChunk::default(), 0);
         while let Some((cf, first, end)) = self.ranges.get(at.range).cloned() {
             let first = if at.key.is_empty() { first } else { at.key.clone() };
-            let mut cursor = self.view.sweep(cf, &first, &end)?;
+            let mut cursor = self.view.bulk_cursor(cf, &first, &end)?;
             while let Some((key, value)) = cursor.current() {
                 if bytes >= CHUNK_BYTES {
                     at.key = Bytes::copy_from_slice(key);
                     let full = std::mem::take(&mut chunk);
                     sent.add(std::mem::take(&mut bytes) as u64);
-                    if !hand_out(&mut self.sum, &mut self.starts, &full, &mut number, &at, pieces) {
+                    if !send_chunk(&mut self.checksum, &mut self.starts, &full, &mut number, &at, items) {
                         return Ok(());
                     }
                 }
@@ -183,36 +192,37 @@ impl Reading<'_> {
                 });
                 cursor.advance()?;
             }
-            at = Start {
+            at = ChunkStart {
                 range: at.range + 1,
                 key: Bytes::new(),
             };
         }
         sent.add(bytes as u64);
-        if chunk.rows.is_empty() || hand_out(&mut self.sum, &mut self.starts, &chunk, &mut number, &at, pieces) {
-            // A receiver that is gone no longer wants it.
-            pieces.blocking_send(Ok(Piece::Tail(self.sum.tail()))).ok();
+        if chunk.rows.is_empty() || send_chunk(&mut self.checksum, &mut self.starts, &chunk, &mut number, &at, items) {
+            // The receiver may have been dropped.
+            items.blocking_send(Ok(SnapshotItem::Tail(self.checksum.tail()))).ok();
         }
         Ok(())
     }
 }
 
-/// Sends a chunk, and notes where the next one begins when it is the first time. False: nobody takes it.
-fn hand_out(
-    sum: &mut Sum,
-    starts: &mut Vec<Start>,
+/// Sends a chunk. On its first read, adds it to the checksum and records where the next one starts. Returns false if
+/// the receiver was dropped.
+fn send_chunk(
+    checksum: &mut SnapshotChecksum,
+    starts: &mut Vec<ChunkStart>,
     chunk: &pb::SnapshotChunk,
     number: &mut usize,
-    next: &Start,
-    pieces: &Pieces,
+    next: &ChunkStart,
+    items: &Items,
 ) -> bool {
     let chunk = Bytes::from(chunk.encode_to_vec());
     *number += 1;
     if *number == starts.len() {
-        sum.add(&chunk);
+        checksum.add(&chunk);
         starts.push(next.clone());
     }
-    pieces.blocking_send(Ok(Piece::Chunk(chunk))).is_ok()
+    items.blocking_send(Ok(SnapshotItem::Chunk(chunk))).is_ok()
 }
 
 fn head(group: GroupId, vote: &Vote, meta: &SnapshotMeta) -> pb::SnapshotHead {
@@ -227,11 +237,15 @@ fn head(group: GroupId, vote: &Vote, meta: &SnapshotMeta) -> pb::SnapshotHead {
     }
 }
 
-/// Vote and meta in the head of a snapshot.
+/// Extracts the vote and the metadata from a snapshot's head frame.
+///
+/// # Errors
+///
+/// Returns an error if the format is unknown, the vote is missing or the membership is invalid.
 pub fn read_head(head: pb::SnapshotHead) -> Result<(Vote, SnapshotMeta), CodecError> {
     if head.format != codec::FORMAT {
-        return Err(CodecError::Format {
-            what: "snapshot",
+        return Err(CodecError::UnknownFormat {
+            item: "snapshot",
             format: head.format,
         });
     }
@@ -242,132 +256,134 @@ pub fn read_head(head: pb::SnapshotHead) -> Result<(Vote, SnapshotMeta), CodecEr
     Ok((codec::required_vote(head.vote)?, meta))
 }
 
-/// A snapshot on its way to one member, over as many connections as it takes.
+/// An outgoing snapshot for one member. It may span several connections.
 #[derive(Debug)]
-pub struct Transfer {
+pub struct SnapshotTransfer {
     group: GroupId,
-    live: Live,
+    live: SnapshotView,
     head: pb::SnapshotHead,
 }
 
-/// Where the frames of a snapshot are.
-enum Step {
+/// The kind of frame to send next.
+enum FrameState {
     Head(pb::SnapshotHead),
-    Pieces,
+    Items,
     End,
 }
 
-/// What the frames come from.
-struct Frames {
-    pieces: mpsc::Receiver<Result<Piece, StoreError>>,
-    pace: Pace,
+/// Source of a transfer's frames.
+struct FrameSource {
+    items: mpsc::Receiver<Result<SnapshotItem, StoreError>>,
+    pacer: Pacer,
     group: GroupId,
 }
 
-impl Transfer {
-    /// Of a view of this member's state; none of a snapshot that was received and not installed. `number` is random.
-    pub fn new(group: GroupId, number: u64, vote: &Vote, meta: &SnapshotMeta, data: SnapshotData) -> Option<Self> {
-        let SnapshotData::Live(live) = data else { return None };
+impl SnapshotTransfer {
+    /// Creates a transfer with a random `id`. Returns `None` unless `data` is a view of this member's state.
+    pub fn new(group: GroupId, id: u64, vote: &Vote, meta: &SnapshotMeta, data: SnapshotData) -> Option<Self> {
+        let SnapshotData::SnapshotView(live) = data else {
+            return None;
+        };
         let head = pb::SnapshotHead {
-            transfer: number,
+            transfer: id,
             ..head(group, vote, meta)
         };
         Some(Self { group, live, head })
     }
 
-    /// Its number.
-    pub fn number(&self) -> u64 {
+    /// Returns the ID of the transfer.
+    pub fn id(&self) -> u64 {
         self.head.transfer
     }
 
-    /// The frames from a chunk on, no faster than `pace`. If reading fails, they end without a tail, and the receiver refuses
-    /// them.
-    pub fn frames(&self, from: u64, pace: Pace) -> impl Stream<Item = pb::SnapshotFrame> + Send + 'static + use<> {
+    /// Returns the frames from chunk `from` onward, limited by `pacer`. If reading fails, the stream ends without a
+    /// tail, and the receiver does not install it.
+    pub fn frames(&self, from: u64, pacer: Pacer) -> impl Stream<Item = pb::SnapshotFrame> + Send + 'static + use<> {
         let head = pb::SnapshotHead {
             from,
             ..self.head.clone()
         };
-        let frames = Frames {
-            pieces: self.live.read(from),
-            pace,
+        let frames = FrameSource {
+            items: self.live.read(from),
+            pacer,
             group: self.group,
         };
-        futures::stream::unfold((Step::Head(head), frames), |(step, frames)| frames.next(step))
+        futures::stream::unfold((FrameState::Head(head), frames), |(step, frames)| frames.next(step))
     }
 }
 
-impl Frames {
-    async fn next(mut self, step: Step) -> Option<(pb::SnapshotFrame, (Step, Self))> {
+impl FrameSource {
+    async fn next(mut self, step: FrameState) -> Option<(pb::SnapshotFrame, (FrameState, Self))> {
         use pb::snapshot_frame::Frame;
-        let (frame, sum, step) = match step {
-            Step::Head(head) => (Frame::Head(head), 0, Step::Pieces),
-            Step::Pieces => match self.pieces.recv().await {
-                Some(Ok(Piece::Chunk(chunk))) => {
-                    self.pace.wait(chunk.len()).await;
-                    let sum = chunk_sum(&chunk);
-                    (Frame::Chunk(chunk), sum, Step::Pieces)
+        let (frame, checksum, step) = match step {
+            FrameState::Head(head) => (Frame::Head(head), 0, FrameState::Items),
+            FrameState::Items => match self.items.recv().await {
+                Some(Ok(SnapshotItem::Chunk(chunk))) => {
+                    self.pacer.wait(chunk.len()).await;
+                    let checksum = chunk_checksum(&chunk);
+                    (Frame::Chunk(chunk), checksum, FrameState::Items)
                 }
-                Some(Ok(Piece::Tail(tail))) => (Frame::Tail(tail), 0, Step::End),
+                Some(Ok(SnapshotItem::Tail(tail))) => (Frame::Tail(tail), 0, FrameState::End),
                 Some(Err(error)) => {
-                    tracing::error!(group = %group_name(self.group), %error, "a snapshot could not be read to its end");
+                    tracing::error!(group = %group_name(self.group), %error, "cannot read the snapshot to its end");
                     return None;
                 }
                 None => return None,
             },
-            Step::End => return None,
+            FrameState::End => return None,
         };
         let frame = Some(frame);
-        Some((pb::SnapshotFrame { frame, sum }, (step, self)))
+        Some((pb::SnapshotFrame { frame, sum: checksum }, (step, self)))
     }
 }
 
-/// Holds a transfer to so many bytes in a second. What a slow connection left unused is not made up for.
+/// Limits the byte rate of a transfer. Unused bandwidth is not saved for later bursts.
 #[derive(Clone)]
-pub struct Pace {
+pub struct Pacer {
     clock: SharedClock,
-    /// 0: as fast as it goes.
-    per_second: u64,
-    /// When what was sent so far has had its time.
-    paid: Duration,
-    /// Told of every chunk that goes out.
-    moved: watch::Sender<()>,
+    /// Maximum bytes per second, or 0 for no limit.
+    bytes_per_second: u64,
+    /// Time until which the bytes sent so far use up the rate.
+    busy_until: Duration,
+    /// Notified for every chunk that is sent.
+    progress: watch::Sender<()>,
 }
 
-impl Pace {
-    /// From now on; `moved` is told of every chunk.
-    pub fn new(clock: SharedClock, per_second: u64, moved: watch::Sender<()>) -> Self {
-        let paid = clock.mono();
+impl Pacer {
+    /// Creates a pacer that notifies `progress` for every chunk.
+    pub fn new(clock: SharedClock, bytes_per_second: u64, progress: watch::Sender<()>) -> Self {
+        let busy_until = clock.mono();
         Self {
             clock,
-            per_second,
-            paid,
-            moved,
+            bytes_per_second,
+            busy_until,
+            progress,
         }
     }
 
     async fn wait(&mut self, bytes: usize) {
-        self.moved.send_replace(());
-        if self.per_second == 0 {
+        self.progress.send_replace(());
+        if self.bytes_per_second == 0 {
             return;
         }
         let now = self.clock.mono();
-        let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.per_second);
-        self.paid = self.paid.max(now) + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        self.clock.sleep(self.paid.saturating_sub(now)).await;
+        let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.bytes_per_second);
+        self.busy_until = self.busy_until.max(now) + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        self.clock.sleep(self.busy_until.saturating_sub(now)).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spool::{Half, Incoming, Spool};
+    use crate::spool::{PartialTransfer, SnapshotWriter, Spool};
     use futures::StreamExt;
     use hanse_runtime::clock::SystemClock;
     use hanse_state::engine::{MemoryEngine, WriteBatch};
     use hanse_state::keys::prefix_end;
     use pb::snapshot_frame::Frame;
 
-    fn filled(group: GroupId) -> SharedEngine {
+    fn filled_engine(group: GroupId) -> SharedEngine {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
         let mut batch = WriteBatch::new();
         for other in [group, GroupId(group.0 + 1)] {
@@ -389,19 +405,21 @@ mod tests {
         engine.scan(cf, &prefix, &prefix_end(&prefix), usize::MAX).unwrap()
     }
 
-    async fn transfer(engine: &SharedEngine, group: GroupId) -> Transfer {
-        let (applied, live) = Live::take(Arc::clone(engine), group, Arc::default()).await.unwrap();
+    async fn transfer(engine: &SharedEngine, group: GroupId) -> SnapshotTransfer {
+        let (applied, live) = SnapshotView::take_view(Arc::clone(engine), group, Arc::default())
+            .await
+            .unwrap();
         let meta = SnapshotMeta {
             last_log_id: applied.last,
             last_membership: applied.membership,
         };
         let vote = Vote::new_committed(1, 1);
-        Transfer::new(group, 77, &vote, &meta, SnapshotData::Live(live)).unwrap()
+        SnapshotTransfer::new(group, 77, &vote, &meta, SnapshotData::SnapshotView(live)).unwrap()
     }
 
-    async fn frames(transfer: &Transfer, from: u64) -> Vec<pb::SnapshotFrame> {
-        let pace = Pace::new(SystemClock::shared(), 0, watch::Sender::new(()));
-        transfer.frames(from, pace).collect().await
+    async fn frames(transfer: &SnapshotTransfer, from: u64) -> Vec<pb::SnapshotFrame> {
+        let pacer = Pacer::new(SystemClock::shared(), 0, watch::Sender::new(()));
+        transfer.frames(from, pacer).collect().await
     }
 
     fn head_of(frame: &pb::SnapshotFrame) -> pb::SnapshotHead {
@@ -411,8 +429,8 @@ mod tests {
         }
     }
 
-    /// Adds what is in the frames; answers the tail, if they have one.
-    fn take(incoming: &mut Incoming, frames: &[pb::SnapshotFrame]) -> Option<pb::SnapshotTail> {
+    /// Adds the chunks in `frames`, and returns the tail if there is one.
+    fn add_frames(incoming: &mut SnapshotWriter, frames: &[pb::SnapshotFrame]) -> Option<pb::SnapshotTail> {
         for frame in frames {
             match frame.frame.as_ref().unwrap() {
                 Frame::Head(head) => assert!(read_head(head.clone()).is_ok()),
@@ -424,25 +442,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_state_arrives_whole_and_replaces_only_its_group() {
+    async fn snapshot_replaces_only_its_own_group() {
         let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
-        let from = filled(group);
+        let from = filled_engine(group);
         let frames = frames(&transfer(&from, group).await, 0).await;
         assert!(frames.len() > 5, "several chunks");
         let spool = Spool::new(dir.path(), group);
         let mut incoming = spool.receive(77).unwrap();
-        let done = take(&mut incoming, &frames);
+        let done = add_frames(&mut incoming, &frames);
         let spooled = incoming.finish(&done.unwrap()).unwrap();
-        let received = spool.meters().received_bytes.get();
+        let received = spool.metrics().received_bytes.get();
         assert!(received > 1_500_000, "{received}");
-        arrived(&spool, spooled, &from, group);
-        assert_eq!(spool.meters().installed_bytes.get(), received);
-        assert!(spool.unfinished().unwrap().is_none());
+        assert_installs(&spool, spooled, &from, group);
+        assert_eq!(spool.metrics().installed_bytes.get(), received);
+        assert!(spool.interrupted_install().unwrap().is_none());
     }
 
-    /// Installs over another state: everything of the group is that of `from`, and nothing of others has changed.
-    fn arrived(spool: &Spool, spooled: Spooled, from: &SharedEngine, group: GroupId) {
-        let to = filled(group);
+    /// Installs over a different state. Asserts that the group's rows equal those of `from`, and that other groups are
+    /// unchanged.
+    fn assert_installs(spool: &Spool, spooled: SpooledSnapshot, from: &SharedEngine, group: GroupId) {
+        let to = filled_engine(group);
         let mut batch = WriteBatch::new();
         batch.put(Cf::Key, [group.prefix().as_slice(), b"stale"].concat(), "x");
         to.write(batch, false).unwrap();
@@ -454,60 +473,66 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transfer_goes_on_after_the_last_whole_chunk_and_only_if_it_is_held() {
+    async fn transfer_resumes_only_after_the_last_complete_chunk() {
         let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
-        let from = filled(group);
+        let from = filled_engine(group);
         let transfer = transfer(&from, group).await;
         let spool = Spool::new(dir.path(), group);
         let first = frames(&transfer, 0).await;
-        let mut place = None;
-        let begun = Half::of(&spool, &head_of(&first[0]), &mut place).unwrap();
-        let incoming = begun.unwrap();
-        take(incoming, &first[..3]);
-        // A byte that flips is found at once, and costs nothing of what came before.
+        let mut partial = None;
+        let started = PartialTransfer::start_or_resume(&spool, &head_of(&first[0]), &mut partial).unwrap();
+        let incoming = started.unwrap();
+        add_frames(incoming, &first[..3]);
+        // A flipped byte is detected immediately, and earlier chunks are preserved.
         let Some(Frame::Chunk(chunk)) = &first[3].frame else {
             panic!("no chunk")
         };
         let mut flipped = chunk.to_vec();
         flipped[1000] ^= 1;
-        let refused = incoming.add(&flipped, first[3].sum).unwrap_err();
+        let error = incoming.add(&flipped, first[3].sum).unwrap_err();
         assert!(
-            hanse_runtime::supervisor::chain(&refused).contains("chunk 2"),
-            "{refused:?}"
+            hanse_runtime::supervisor::error_chain(&error).contains("chunk 2"),
+            "{error:?}"
         );
-        let has = |place: &Option<Half>, number| place.as_ref().unwrap().has(number);
-        assert_eq!((has(&place, 77), has(&place, 78), has(&place, 0)), (2, 0, 0));
-        // The view does not change while the store goes on.
+        let has = |partial: &Option<PartialTransfer>, number| partial.as_ref().unwrap().chunks_received(number);
+        assert_eq!((has(&partial, 77), has(&partial, 78), has(&partial, 0)), (2, 0, 0));
+        // Later writes do not affect the view.
         let mut batch = WriteBatch::new();
         batch.put(Cf::Key, [group.prefix().as_slice(), b"later"].concat(), "x");
-        let wanted = filled(group);
+        let expected = filled_engine(group);
         from.write(batch, false).unwrap();
         let rest = frames(&transfer, 2).await;
         assert_eq!(rest[1..], first[3..], "the same chunks again, and the same tail");
-        // Another's number, or another place in it: it cannot go on there, and stays.
+        // A wrong transfer ID or offset cannot resume, and leaves the partial transfer intact.
         for (transfer, from) in [(78, 2), (77, 1), (77, 3)] {
             let other = pb::SnapshotHead {
                 transfer,
                 from,
                 ..head_of(&rest[0])
             };
-            assert!(Half::of(&spool, &other, &mut place).unwrap().is_none());
+            assert!(
+                PartialTransfer::start_or_resume(&spool, &other, &mut partial)
+                    .unwrap()
+                    .is_none()
+            );
         }
-        let incoming = Half::of(&spool, &head_of(&rest[0]), &mut place).unwrap().unwrap();
-        let tail = take(incoming, &rest).unwrap();
-        let spooled = place.take().unwrap().into_incoming().finish(&tail).unwrap();
-        arrived(&spool, spooled, &wanted, group);
-        let gone = Half::of(&spool, &head_of(&rest[0]), &mut place).unwrap();
+        let incoming = PartialTransfer::start_or_resume(&spool, &head_of(&rest[0]), &mut partial)
+            .unwrap()
+            .unwrap();
+        let tail = add_frames(incoming, &rest).unwrap();
+        let spooled = partial.take().unwrap().into_incoming().finish(&tail).unwrap();
+        assert_installs(&spool, spooled, &expected, group);
+        let gone = PartialTransfer::start_or_resume(&spool, &head_of(&rest[0]), &mut partial).unwrap();
         assert!(gone.is_none(), "what is not held cannot go on");
     }
 
     #[tokio::test]
-    async fn a_damaged_or_short_snapshot_is_refused() {
+    async fn damaged_or_truncated_snapshot_is_rejected() {
         let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
-        let all = frames(&transfer(&filled(group), group).await, 0).await;
+        let all = frames(&transfer(&filled_engine(group), group).await, 0).await;
         let spool = Spool::new(dir.path(), group);
         let mut incoming = spool.receive(77).unwrap();
-        take(&mut incoming, &all[..all.len() - 2]);
+        add_frames(&mut incoming, &all[..all.len() - 2]);
         let Some(Frame::Tail(tail)) = &all[all.len() - 1].frame else {
             panic!("no tail")
         };
@@ -522,17 +547,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transfer_is_no_faster_than_it_may_be() {
+    async fn transfer_respects_the_rate_limit() {
         let group = GroupId(5);
-        let transfer = transfer(&filled(group), group).await;
+        let transfer = transfer(&filled_engine(group), group).await;
         let clock = SystemClock::shared();
-        let begun = clock.mono();
+        let started = clock.mono();
         let sent: Vec<_> = transfer
-            .frames(0, Pace::new(Arc::clone(&clock), 4 << 20, watch::Sender::new(())))
+            .frames(0, Pacer::new(Arc::clone(&clock), 4 << 20, watch::Sender::new(())))
             .collect()
             .await;
-        // 1.5 MB at 4 MiB in a second.
-        let took = clock.mono() - begun;
+        // 1.5 MB at 4 MiB/s.
+        let took = clock.mono() - started;
         assert!(sent.len() > 5 && took >= Duration::from_millis(350), "{took:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! What a snapshot is made of, for those who send and those who receive it: rows of some families, in chunks, with sums.
+//! The snapshot format, shared by sender and receiver: rows of several column families, in checksummed chunks.
 
 use crate::codec::pb;
 use crate::error::CodecError;
@@ -8,8 +8,8 @@ use bytes::Bytes;
 use hanse_state::engine::Cf;
 use hanse_state::keys::{META_MACHINE, meta_key, prefix_end};
 
-/// What a snapshot of a group is made of, in this order: the machine's records come last, so that a state is never marked
-/// complete before it is.
+/// Returns the key ranges of a group's snapshot, in transfer order. The state machine's metadata comes last, so that a
+/// state is never marked complete too early.
 pub(crate) fn ranges(group: GroupId) -> [(Cf, Bytes, Bytes); 4] {
     let prefix = group.prefix();
     let all = |cf| (cf, Bytes::copy_from_slice(&prefix), Bytes::from(prefix_end(&prefix)));
@@ -23,7 +23,7 @@ pub(crate) fn ranges(group: GroupId) -> [(Cf, Bytes, Bytes); 4] {
     ]
 }
 
-/// Its number in a row.
+/// Returns the wire number of a column family.
 pub(crate) fn family_number(cf: Cf) -> u32 {
     match cf {
         Cf::Log => 0,
@@ -34,25 +34,25 @@ pub(crate) fn family_number(cf: Cf) -> u32 {
     }
 }
 
-/// The family of a number.
+/// Returns the column family for a wire number.
 pub(crate) fn family(number: u32) -> Result<Cf, CodecError> {
     let found = [Cf::Rev, Cf::Key, Cf::Lease, Cf::Meta]
         .into_iter()
         .find(|cf| family_number(*cf) == number);
     found.ok_or_else(|| CodecError::Invalid {
-        what: "family of a snapshot row",
-        fault: format!("{number} is unknown"),
+        item: "column family in a snapshot row",
+        reason: format!("{number} is unknown"),
     })
 }
 
-/// The sum over all chunks.
-pub(crate) struct Sum {
+/// Running checksum over all chunks.
+pub(crate) struct SnapshotChecksum {
     digest: Context,
-    /// Their number.
+    /// Number of chunks added.
     pub(crate) chunks: u64,
 }
 
-impl Sum {
+impl SnapshotChecksum {
     pub(crate) fn new() -> Self {
         Self {
             digest: Context::new(&SHA256),
@@ -75,8 +75,8 @@ impl Sum {
     }
 }
 
-/// The sum over one chunk; never 0, which says that there is none.
-pub(crate) fn chunk_sum(chunk: &[u8]) -> u64 {
+/// Returns the checksum of one chunk. It is never 0, which means that there is no checksum.
+pub(crate) fn chunk_checksum(chunk: &[u8]) -> u64 {
     let digest = digest(&SHA256, chunk);
     let first = digest
         .as_ref()

@@ -1,9 +1,9 @@
-//! A snapshot on its way to one member: it goes on where it was when a connection breaks.
+//! Sends a snapshot to one member, and resumes the transfer after a broken connection.
 
 use crate::codec::pb;
-use crate::meters::SnapshotMeters;
-use crate::peers::{Peers, RECONNECT, RaftClient};
-use crate::snapshot::{Pace, Transfer};
+use crate::meters::SnapshotMetrics;
+use crate::peers::{Peers, RECONNECT_BACKOFF, RaftClient};
+use crate::snapshot::{Pacer, SnapshotTransfer};
 use crate::types::{GroupId, NodeId};
 use hanse_runtime::clock::{SharedClock, timeout};
 use std::sync::Arc;
@@ -12,103 +12,103 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
-/// So often a snapshot is begun or gone on with without a chunk more coming in; then it is given up.
-const TRIES_IN_VAIN: u32 = 5;
+/// Number of consecutive attempts without progress after which a transfer is abandoned.
+const MAX_ATTEMPTS_WITHOUT_PROGRESS: u32 = 5;
 
-/// What the transfers of a group's snapshots from here have in common.
+/// State shared by all outgoing snapshot transfers of a group.
 #[derive(Clone, Debug)]
-pub struct Snapshots {
-    /// Number of the next one.
+pub struct SnapshotContext {
+    /// ID of the next transfer.
     next: Arc<AtomicU64>,
-    meters: Arc<SnapshotMeters>,
+    metrics: Arc<SnapshotMetrics>,
 }
 
-impl Snapshots {
-    /// `first` is random, so that no two servers, and no server after a restart, give the same numbers.
-    pub fn new(first: u64, meters: Arc<SnapshotMeters>) -> Self {
+impl SnapshotContext {
+    /// Creates the context. `first` must be random, so that transfer IDs differ between servers and across restarts.
+    pub fn new(first: u64, metrics: Arc<SnapshotMetrics>) -> Self {
         let next = Arc::new(AtomicU64::new(first));
-        Self { next, meters }
+        Self { next, metrics }
     }
 
-    pub(crate) fn number(&self) -> u64 {
+    pub(crate) fn next_transfer_id(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed).max(1)
     }
 }
 
-/// Completes when nothing has moved for as long as `limit`: what is on its way slowly has all the time it needs.
-pub(crate) async fn stands_still(clock: SharedClock, limit: Duration, mut moved: watch::Receiver<()>) {
-    while let Ok(Ok(())) = timeout(clock.as_ref(), limit, moved.changed()).await {}
+/// Returns once there has been no progress for `limit`. A slow transfer never times out.
+pub(crate) async fn wait_for_stall(clock: SharedClock, limit: Duration, mut progress: watch::Receiver<()>) {
+    while let Ok(Ok(())) = timeout(clock.as_ref(), limit, progress.changed()).await {}
 }
 
-/// Sends one snapshot to one member, and goes on where it was when a connection breaks.
-pub(crate) struct Sender {
+/// Sends one snapshot to one member, resuming after broken connections.
+pub(crate) struct SnapshotSender {
     pub(crate) client: RaftClient,
-    /// Whose snapshot, and who gets it.
-    pub(crate) to: (GroupId, NodeId),
+    /// The group and the receiving member.
+    pub(crate) target: (GroupId, NodeId),
     pub(crate) peers: Peers,
-    pub(crate) snapshots: Snapshots,
-    pub(crate) transfer: Transfer,
-    pub(crate) pace: Pace,
-    /// Changes as often as something has gone out.
-    pub(crate) moved: watch::Receiver<()>,
+    pub(crate) context: SnapshotContext,
+    pub(crate) transfer: SnapshotTransfer,
+    pub(crate) pacer: Pacer,
+    /// Changes whenever a chunk is sent.
+    pub(crate) progress: watch::Receiver<()>,
 }
 
-impl Sender {
+impl SnapshotSender {
     pub(crate) async fn send(mut self) -> Result<tonic::Response<pb::SnapshotReply>, Status> {
-        let (mut from, mut in_vain) = (0, 0);
+        let (mut from, mut failed_attempts) = (0, 0);
         loop {
-            let frames = self.transfer.frames(from, self.pace.clone());
+            let frames = self.transfer.frames(from, self.pacer.clone());
             let broken = match self.client.snapshot(frames).await {
-                Err(status) if may_go_on(&status) => status,
-                answered => return answered,
+                Err(status) if is_resumable(&status) => status,
+                result => return result,
             };
-            if !self.moved.has_changed().unwrap_or(false) {
-                // Nothing went out yet. When the other side can be reached, a view of that time is worth more than this one.
+            if !self.progress.has_changed().unwrap_or(false) {
+                // Nothing has been sent yet. Fail, so that a fresher view is taken once the peer is reachable.
                 return Err(broken);
             }
             let pb::SnapshotHeldReply {
-                chunks: held,
+                chunks: received_chunks,
                 installed,
-            } = self.held().await?;
+            } = self.fetch_progress().await?;
             if let Some(reply) = installed {
-                // Only its answer was lost.
+                // The snapshot was installed, and only the response was lost.
                 return Ok(tonic::Response::new(reply));
             }
-            in_vain = if held > from { 0 } else { in_vain + 1 };
-            if in_vain >= TRIES_IN_VAIN {
+            failed_attempts = if received_chunks > from { 0 } else { failed_attempts + 1 };
+            if failed_attempts >= MAX_ATTEMPTS_WITHOUT_PROGRESS {
                 return Err(broken);
             }
-            let (group, target) = self.to;
-            tracing::info!(%group, target, held, error = %broken, "a snapshot's transfer broke off and goes on");
-            if held > 0 {
-                self.snapshots.meters.resumed.add(1);
+            let (group, target) = self.target;
+            tracing::info!(%group, target, received_chunks, error = %broken, "snapshot transfer was interrupted; resuming");
+            if received_chunks > 0 {
+                self.context.metrics.resumed.add(1);
             }
-            from = held;
+            from = received_chunks;
         }
     }
 
-    /// What the other side has, once it answers; the caller's deadline ends the waiting.
-    async fn held(&mut self) -> Result<pb::SnapshotHeldReply, Status> {
+    /// Requests the receiver's progress, retrying until it responds. The caller enforces the deadline.
+    async fn fetch_progress(&mut self) -> Result<pb::SnapshotHeldReply, Status> {
         let clock = Arc::clone(self.peers.clock());
-        let (mut pause, longest) = RECONNECT;
+        let (mut backoff, max_backoff) = RECONNECT_BACKOFF;
         loop {
             let request = pb::SnapshotHeldRequest {
-                group: self.to.0.0,
-                transfer: self.transfer.number(),
+                group: self.target.0.0,
+                transfer: self.transfer.id(),
             };
             let limit = self.peers.settings().snapshot_stall;
             match timeout(clock.as_ref(), limit, self.client.snapshot_held(request)).await {
                 Ok(Ok(reply)) => return Ok(reply.into_inner()),
-                Ok(Err(status)) if !may_go_on(&status) => return Err(status),
-                Ok(Err(_)) | Err(_) => clock.sleep(pause).await,
+                Ok(Err(status)) if !is_resumable(&status) => return Err(status),
+                Ok(Err(_)) | Err(_) => clock.sleep(backoff).await,
             }
-            pause = (pause * 2).min(longest);
+            backoff = (backoff * 2).min(max_backoff);
         }
     }
 }
 
-/// Whether an answer is about the connection and not about the snapshot; an older server knows of no going on.
-fn may_go_on(status: &Status) -> bool {
+/// Returns true if the error concerns the connection rather than the snapshot. Older servers do not support resuming.
+fn is_resumable(status: &Status) -> bool {
     !matches!(
         status.code(),
         Code::InvalidArgument

@@ -1,11 +1,11 @@
-//! Connections between voters are there before an election needs them.
+//! Opens connections between voters before an election needs them.
 //!
-//! Followers have nothing to say to each other, so whoever is to lead next would first have to dial: two round trips for TCP and TLS before
-//! its request for a vote, and two more before its first entries, while every write waits.
+//! Followers do not normally talk to each other, so a candidate would first have to connect. TCP and TLS would cost two
+//! round trips before its vote request, and two more before its first append, while all writes wait.
 
 use crate::group::Group;
-use crate::peers::Lane;
-use crate::status::ask;
+use crate::peers::TrafficClass;
+use crate::status::fetch_status;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use openraft::async_runtime::WatchReceiver;
@@ -13,33 +13,35 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// For so long at most, a server that is back stays without connections from the other followers.
-const EVERY: Duration = Duration::from_secs(5);
+/// Interval between pings. A restarted server is without connections from the other followers for at most this long.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Asks the other voters of `council` how they are, on both lanes of Raft, until `stop`.
-pub(crate) async fn keep_connected(council: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
-    let mut leadership = council.leadership.subscribe();
-    let for_ever = async {
+/// Pings the other voters on the control and bulk connections until `stop` is cancelled.
+pub(crate) async fn keep_connected(management: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
+    let mut leadership = management.leadership.subscribe();
+    let ping_loop = async {
         loop {
-            // Without a leader the elections dial, and must not queue behind this.
+            // Without a leader, the election opens the connections and must not queue behind these pings.
             if leadership.borrow_and_update().leader.is_some() {
-                greet(&council).await;
+                ping_voters(&management).await;
             }
-            timeout(council.clock().as_ref(), EVERY, leadership.changed())
+            timeout(management.clock().as_ref(), PING_INTERVAL, leadership.changed())
                 .await
                 .ok();
         }
     };
-    stop.run_until_cancelled(for_ever).await;
+    stop.run_until_cancelled(ping_loop).await;
     Ok(())
 }
 
-async fn greet(council: &Group) {
-    let members = Arc::clone(&council.raft.metrics().borrow_watched().membership_config);
-    let others = members.voter_ids().filter(|id| *id != council.me);
-    let seats = others.filter_map(|id| Some((id, members.get_node(&id)?)));
-    let lanes = seats
-        .flat_map(|(id, seat)| [Lane::Control, Lane::Bulk].map(|lane| ask(&council.peers, id, &seat.member, lane)));
-    // Who does not answer is asked again next time.
-    futures::future::join_all(lanes).await;
+async fn ping_voters(management: &Group) {
+    let members = Arc::clone(&management.raft.metrics().borrow_watched().membership_config);
+    let others = members.voter_ids().filter(|id| *id != management.me);
+    let infos = others.filter_map(|id| Some((id, members.get_node(&id)?)));
+    let pings = infos.flat_map(|(id, info)| {
+        [TrafficClass::Control, TrafficClass::Bulk]
+            .map(|class| fetch_status(&management.peers, id, &info.member, class))
+    });
+    // Failures are ignored. The next interval retries them.
+    futures::future::join_all(pings).await;
 }

@@ -1,16 +1,19 @@
-//! The store's machine as Raft's state machine: whole batches, applied without a sync, answered when readable.
+//! Adapts the store's state machine to openraft. Entries are applied in batches, without a sync, and answered once
+//! readable.
 //!
-//! How far a batch brings the machine is written with the batch itself. A second sync per commit would buy nothing: the
-//! entries are durable on a quorum, and the write-ahead log recovers a prefix, so the state is never ahead of the log.
+//! The applied position is written atomically with each batch. A second sync per commit is unnecessary: the entries are
+//! durable on a quorum, and the write-ahead log recovers a prefix, so the state is never ahead of the log.
 
-use crate::codec::{Applied, decode};
+use crate::codec::{AppliedState, decode};
 use crate::error::ConsensusError;
-use crate::fair::Turns;
-use crate::meters::SnapshotMeters;
-use crate::pending::Pending;
-use crate::snapshot::{Live, SnapshotData};
-use crate::spool::{Spool, Spooled};
-use crate::types::{Answer, Entry, GroupId, LogId, NodeId, ProposalId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::fair::FlowController;
+use crate::meters::SnapshotMetrics;
+use crate::pending::PendingWrites;
+use crate::snapshot::{SnapshotData, SnapshotView};
+use crate::spool::{Spool, SpooledSnapshot};
+use crate::types::{
+    ApplyResponse, Entry, GroupId, LogId, NodeId, ProposalId, SnapshotMeta, StoredMembership, TypeConfig,
+};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use hanse_state::engine::{Cf, SharedEngine, WriteBatch};
@@ -25,10 +28,10 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Most entries in one batch.
+/// Maximum number of entries in one batch.
 const MAX_BATCH: usize = 1024;
-/// Record that says: older log entries may be gone, a member without them needs a snapshot.
-pub(crate) const SNAPSHOT: &[u8] = b"raft/snapshot";
+/// Key of the record that marks that a snapshot exists, so older log entries may have been purged.
+pub(crate) const SNAPSHOT_KEY: &[u8] = b"raft/snapshot";
 
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -41,29 +44,33 @@ pub struct StateMachine {
     group: GroupId,
     machine: Arc<Machine>,
     engine: SharedEngine,
-    pending: Arc<Pending>,
+    pending: Arc<PendingWrites>,
     spool: Spool,
-    applied: Applied,
-    roll: watch::Sender<Arc<Roll>>,
-    turns: Option<Turns<KeySpace>>,
+    applied: AppliedState,
+    applied_membership: watch::Sender<Arc<AppliedMembership>>,
+    flow_control: Option<FlowController<KeySpace>>,
 }
 
-/// Who the members are and who was one, by what is applied here.
+/// The current and former members, as applied on this server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roll {
-    /// The newest applied membership.
+pub struct AppliedMembership {
+    /// The last applied membership.
     pub membership: StoredMembership,
-    /// Ids that are used up.
+    /// IDs of removed members, which must never be reused.
     pub removed: BTreeSet<NodeId>,
 }
 
 impl StateMachine {
-    /// Takes over where the stored state is, after finishing a snapshot installation that was cut short.
+    /// Opens the state machine at its stored position, after completing any interrupted snapshot installation.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the stored state cannot be read or the installation fails.
     pub fn open(
         group: GroupId,
         machine: Arc<Machine>,
         engine: SharedEngine,
-        pending: Arc<Pending>,
+        pending: Arc<PendingWrites>,
         spool: Spool,
     ) -> Result<Self, ConsensusError> {
         let mut this = Self {
@@ -72,52 +79,54 @@ impl StateMachine {
             engine,
             pending,
             spool,
-            applied: Applied::default(),
-            roll: watch::Sender::default(),
-            turns: None,
+            applied: AppliedState::default(),
+            applied_membership: watch::Sender::default(),
+            flow_control: None,
         };
-        if let Some(spooled) = this.spool.unfinished()? {
-            tracing::warn!(%group, "installing a snapshot again, because the last try was cut short");
-            replace(&this.machine, &this.spool, spooled, &this.engine)?;
+        if let Some(spooled) = this.spool.interrupted_install()? {
+            tracing::warn!(%group, "repeating an interrupted snapshot installation");
+            replace_state(&this.machine, &this.spool, spooled, &this.engine)?;
         }
         this.reload()?;
         Ok(this)
     }
 
-    /// Tells `turns` what other members propose: tenants of different regions meet nowhere but in the log.
-    pub(crate) fn telling(self, turns: Turns<KeySpace>) -> Self {
-        let turns = Some(turns);
-        Self { turns, ..self }
+    /// Reports other members' writes to `flow_control`. The log is the only place where tenants of different regions
+    /// meet.
+    pub(crate) fn with_flow_control(self, flow_control: FlowController<KeySpace>) -> Self {
+        let flow_control = Some(flow_control);
+        Self { flow_control, ..self }
     }
 
     fn reload(&mut self) -> Result<(), ConsensusError> {
-        self.applied = Applied::decode(self.machine.marker()?)?;
-        self.call_roll();
+        self.applied = AppliedState::decode(self.machine.marker()?)?;
+        self.publish_membership();
         if let Some(last) = &self.applied.last {
-            self.pending.applied(last.leader_id.term, last.index);
+            self.pending.record_applied(last.leader_id.term, last.index);
         }
         Ok(())
     }
 
-    /// Follows who the members are.
-    pub fn roll(&self) -> watch::Receiver<Arc<Roll>> {
-        self.roll.subscribe()
+    /// Subscribes to the applied membership.
+    pub fn applied_membership(&self) -> watch::Receiver<Arc<AppliedMembership>> {
+        self.applied_membership.subscribe()
     }
 
-    fn call_roll(&self) {
-        let Applied {
+    fn publish_membership(&self) {
+        let AppliedState {
             membership, removed, ..
         } = self.applied.clone();
-        self.roll.send_replace(Arc::new(Roll { membership, removed }));
+        self.applied_membership
+            .send_replace(Arc::new(AppliedMembership { membership, removed }));
     }
 
-    /// Applies entries in one batch and answers them.
+    /// Applies entries in one batch and delivers their outcomes.
     fn apply_batch(&mut self, batch: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> Result<(), ConsensusError> {
         let mut commands: Vec<Command> = Vec::with_capacity(batch.len());
-        let mut answers: Vec<(Option<ProposalId>, Option<ApplyResponder<TypeConfig>>)> =
+        let mut responders: Vec<(Option<ProposalId>, Option<ApplyResponder<TypeConfig>>)> =
             Vec::with_capacity(batch.len());
         let (mut applied, mut changed) = (self.applied.clone(), false);
-        let mut elsewhere = Vec::new();
+        let mut remote_writes = Vec::new();
         for (entry, responder) in batch {
             applied.last = Some(entry.log_id);
             let id = match entry.payload {
@@ -126,7 +135,7 @@ impl StateMachine {
                     let bytes = proposal.command.len();
                     let command = decode::<Command>("command", proposal.command)?;
                     if !command.tenant.is_empty() && !self.pending.is_own(proposal.id) {
-                        elsewhere.push((KeySpace::Tenant(command.tenant.clone()), bytes));
+                        remote_writes.push((KeySpace::Tenant(command.tenant.clone()), bytes));
                     }
                     commands.push(command);
                     Some(proposal.id)
@@ -137,62 +146,68 @@ impl StateMachine {
                     None
                 }
             };
-            answers.push((id, responder));
+            responders.push((id, responder));
         }
         let mut outcomes = self.machine.apply(commands, Some(applied.encode()))?.into_iter();
         self.applied = applied;
         if changed {
-            self.call_roll();
+            self.publish_membership();
         }
-        if let Some(turns) = &self.turns {
-            turns.saw(&elsewhere);
+        if let Some(flow_control) = &self.flow_control {
+            flow_control.record_remote_writes(&remote_writes);
         }
-        for (id, responder) in answers {
-            // Whoever waits on this member gets the outcome itself; a forwarded write's goes out through Raft.
+        for (id, responder) in responders {
+            // A local waiter receives the outcome directly. The outcome of a forwarded write goes through openraft's
+            // responder.
             let outcome = match id {
                 Some(id) => outcomes.next().and_then(|outcome| self.pending.resolve(id, outcome)),
                 None => None,
             };
             if let Some(responder) = responder {
-                responder.send(Answer(outcome));
+                responder.send(ApplyResponse(outcome));
             }
         }
         if let Some(LogId { leader_id, index }) = &self.applied.last {
-            self.pending.applied(leader_id.term, *index);
+            self.pending.record_applied(leader_id.term, *index);
         }
         Ok(())
     }
 
-    fn may_need_snapshots(&self) -> Result<bool, ConsensusError> {
+    fn has_snapshot(&self) -> Result<bool, ConsensusError> {
         let record = self
             .engine
-            .get(Cf::Meta, &meta_key(self.group, SNAPSHOT))
+            .get(Cf::Meta, &meta_key(self.group, SNAPSHOT_KEY))
             .map_err(StoreError::from)?;
         Ok(record.is_some())
     }
 
-    fn note_snapshot(&self) -> Result<(), ConsensusError> {
+    fn record_snapshot(&self) -> Result<(), ConsensusError> {
         let mut batch = WriteBatch::new();
-        batch.put(Cf::Meta, meta_key(self.group, SNAPSHOT), Bytes::from_static(b"1"));
-        // Written before any purge that it allows; the order of writes is kept, so no sync is needed.
+        batch.put(Cf::Meta, meta_key(self.group, SNAPSHOT_KEY), Bytes::from_static(b"1"));
+        // This is written before any purge that it permits. Writes are ordered, so no sync is needed.
         Ok(self.engine.write(batch, false).map_err(StoreError::from)?)
     }
 }
 
-/// Puts the content of a snapshot in the machine's place.
-fn replace(machine: &Machine, spool: &Spool, spooled: Spooled, engine: &SharedEngine) -> Result<(), ConsensusError> {
+/// Replaces the state machine's content with a snapshot.
+fn replace_state(
+    machine: &Machine,
+    spool: &Spool,
+    spooled: SpooledSnapshot,
+    engine: &SharedEngine,
+) -> Result<(), ConsensusError> {
     let mut spooled = Some(spooled);
-    let mut fault = None;
-    let result = machine.replace(&mut || {
+    let mut failure = None;
+    let result = machine.replace_state(&mut || {
         let Some(spooled) = spooled.take() else { return Ok(()) };
         spool.install(spooled, engine).map_err(|error| {
-            let text = hanse_runtime::supervisor::chain(&error);
-            fault = Some(error);
+            let text = hanse_runtime::supervisor::error_chain(&error);
+            failure = Some(error);
             hanse_state::engine::EngineError::Write(text)
         })
     });
-    match fault {
-        Some(fault) => Err(fault),
+    match failure {
+        Some(failure) => Err(failure),
         None => Ok(result?),
     }
 }
@@ -200,9 +215,9 @@ fn replace(machine: &Machine, spool: &Spool, spooled: Spooled, engine: &SharedEn
 async fn live_snapshot(
     engine: &SharedEngine,
     group: GroupId,
-    meters: &Arc<SnapshotMeters>,
+    metrics: &Arc<SnapshotMetrics>,
 ) -> Result<RaftSnapshot, io::Error> {
-    let (applied, live) = Live::take(Arc::clone(engine), group, Arc::clone(meters))
+    let (applied, live) = SnapshotView::take_view(Arc::clone(engine), group, Arc::clone(metrics))
         .await
         .map_err(io_error)?;
     let meta = SnapshotMeta {
@@ -211,22 +226,22 @@ async fn live_snapshot(
     };
     Ok(Snapshot {
         meta,
-        snapshot: SnapshotData::Live(live),
+        snapshot: SnapshotData::SnapshotView(live),
     })
 }
 
-/// Builds snapshots. The state on disk is its own snapshot, so there is nothing to write but that one may be asked for.
+/// Builds snapshots. The state on disk serves as the snapshot, so nothing has to be copied.
 pub struct SnapshotBuilder {
     engine: SharedEngine,
     group: GroupId,
-    meters: Arc<SnapshotMeters>,
+    metrics: Arc<SnapshotMetrics>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
-        live_snapshot(&self.engine, self.group, &self.meters).await
+        live_snapshot(&self.engine, self.group, &self.metrics).await
     }
 }
 
@@ -251,49 +266,52 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        if let Err(error) = self.note_snapshot() {
-            // Without the record this member only offers no snapshot; the failed write stops it elsewhere.
-            tracing::error!(group = %self.group, %error, "a snapshot could not be noted");
+        if let Err(error) = self.record_snapshot() {
+            // Without the record this member merely offers no snapshot. The engine failure stops it elsewhere.
+            tracing::error!(group = %self.group, %error, "cannot record that a snapshot exists");
         }
         SnapshotBuilder {
             engine: Arc::clone(&self.engine),
             group: self.group,
-            meters: Arc::clone(self.spool.meters()),
+            metrics: Arc::clone(self.spool.metrics()),
         }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
         let spooled = match snapshot {
             SnapshotData::Spooled(spooled) => spooled,
-            SnapshotData::Live(live) => live.collect(&self.spool).await.map_err(io_error)?,
+            SnapshotData::SnapshotView(live) => live.collect(&self.spool).await.map_err(io_error)?,
         };
         let (machine, spool, engine) = (Arc::clone(&self.machine), self.spool.clone(), Arc::clone(&self.engine));
-        let work = move || replace(&machine, &spool, spooled, &engine);
+        let work = move || replace_state(&machine, &spool, spooled, &engine);
         tokio::task::spawn_blocking(work)
             .await
             .map_err(io_error)?
             .map_err(io_error)?;
-        self.note_snapshot().map_err(io_error)?;
+        self.record_snapshot().map_err(io_error)?;
         self.reload().map_err(io_error)?;
         if self.applied.last != meta.last_log_id {
-            let fault = format!("it says {:?}, its head said {:?}", self.applied.last, meta.last_log_id);
+            let details = format!(
+                "its content ends at {:?}, but its head frame says {:?}",
+                self.applied.last, meta.last_log_id
+            );
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("a snapshot contradicts itself: {fault}"),
+                format!("inconsistent snapshot: {details}"),
             ));
         }
         if let Some(last) = &self.applied.last {
-            self.pending.installed(last.leader_id.term, last.index);
+            self.pending.record_snapshot(last.leader_id.term, last.index);
         }
         tracing::info!(group = %self.group, last = ?self.applied.last, "installed a snapshot");
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
-        if !self.may_need_snapshots().map_err(io_error)? {
+        if !self.has_snapshot().map_err(io_error)? {
             return Ok(None);
         }
-        live_snapshot(&self.engine, self.group, self.spool.meters())
+        live_snapshot(&self.engine, self.group, self.spool.metrics())
             .await
             .map(Some)
     }

@@ -1,47 +1,49 @@
-//! How the servers are doing: each answers for itself over the Raft port, and the answers are put side by side.
+//! Member status. Each server reports its own over the Raft port, and the caller combines the responses.
 
-use crate::admission::Gate;
+use crate::admission::StartupGate;
 use crate::codec::pb;
 use crate::config::NodeConfig;
-use crate::disk::Disks;
+use crate::disk::DiskMonitor;
 use crate::group::Group;
-use crate::peers::{Lane, Peers};
+use crate::peers::{Peers, TrafficClass};
 use crate::types::{GroupId, Member, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hanse_api::resources::GroupProgress;
 use hanse_runtime::clock::timeout;
-use hanse_state::machine::level::LEVEL;
+use hanse_state::machine::level::MAX_LEVEL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
-type Extra = Box<dyn Fn() -> Vec<u8> + Send + Sync>;
+type ExtraStatusFn = Box<dyn Fn() -> Vec<u8> + Send + Sync>;
 
-/// What this server says of itself.
-pub struct About {
+/// Produces this server's status responses.
+pub struct LocalStatus {
     id: NodeId,
     name: String,
     version: String,
     pub(crate) groups: Arc<BTreeMap<GroupId, Arc<Group>>>,
-    /// Whether this server takes part in Raft.
-    pub(crate) gate: Gate,
-    extra: OnceLock<Extra>,
-    pub(crate) disks: Arc<Disks>,
+    /// Open once this server participates in Raft.
+    pub(crate) gate: StartupGate,
+    extra: OnceLock<ExtraStatusFn>,
+    pub(crate) disk_monitor: Arc<DiskMonitor>,
 }
 
-impl fmt::Debug for About {
+impl fmt::Debug for LocalStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("About").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("LocalStatus")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 
-impl About {
+impl LocalStatus {
     pub(crate) fn new(
         config: &NodeConfig,
         groups: Arc<BTreeMap<GroupId, Arc<Group>>>,
-        gate: Gate,
-        disks: Arc<Disks>,
+        gate: StartupGate,
+        disk_monitor: Arc<DiskMonitor>,
     ) -> Self {
         Self {
             id: config.id,
@@ -50,28 +52,28 @@ impl About {
             groups,
             gate,
             extra: OnceLock::new(),
-            disks,
+            disk_monitor,
         }
     }
 
-    /// This server's id.
+    /// Returns this server's member ID.
     pub(crate) fn id(&self) -> NodeId {
         self.id
     }
 
-    pub(crate) fn tell(&self, extra: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
+    pub(crate) fn set_extra(&self, extra: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
         self.extra.get_or_init(|| Box::new(extra));
     }
 
-    /// Servers that were members of the council once, by what is applied here.
+    /// Returns the IDs removed from the management group, as applied on this server.
     pub(crate) fn removed(&self) -> BTreeSet<NodeId> {
-        let council = self.groups.get(&GroupId::COUNCIL);
-        council
-            .map(|group| group.roll.borrow().removed.clone())
+        let management = self.groups.get(&GroupId::MANAGEMENT);
+        management
+            .map(|group| group.applied_membership.borrow().removed.clone())
             .unwrap_or_default()
     }
 
-    /// The answer to the question how this server is.
+    /// Returns this server's current status.
     pub fn reply(&self) -> pb::StatusReply {
         pb::StatusReply {
             id: self.id,
@@ -80,89 +82,94 @@ impl About {
             groups: self.groups.values().map(|group| group.status_message()).collect(),
             extra: self.extra.get().map(|extra| extra().into()).unwrap_or_default(),
             removed: self.removed().into_iter().collect(),
-            level: LEVEL,
-            free_bytes: self.disks.told(),
+            level: MAX_LEVEL,
+            free_bytes: self.disk_monitor.reported_free(),
         }
     }
 }
 
-/// How a server is doing, asked over the Raft port.
+/// Status of one member, as reported over the Raft port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its id.
+    /// Member ID.
     pub id: NodeId,
-    /// Its name.
+    /// Server name.
     pub name: String,
     /// `host:port` of its Raft port.
     pub address: String,
-    /// Whether it answered.
+    /// True if the member responded.
     pub online: bool,
-    /// Version of its program.
+    /// Version of its binary.
     pub version: String,
-    /// Its part in each group; empty when it did not answer.
+    /// Its progress in each group. Empty if it did not respond.
     pub groups: Vec<GroupProgress>,
-    /// What the server's other parts tell of it, see [`crate::Node::tell`].
+    /// Opaque status of the server's other components. See [`crate::Node::set_status_extra`].
     pub extra: Vec<u8>,
 }
 
-/// Why a server did not say how it is.
+/// Error from a status request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unasked {
-    /// Its machine says that nobody listens at its address.
-    Refused,
-    /// The connection ended or failed before an answer. So does a load balancer say that nobody is behind it.
-    Broken,
-    /// No answer in time, or another server's.
-    Silent,
+pub(crate) enum StatusError {
+    /// The connection was refused: nothing is listening at the address.
+    ConnectionRefused,
+    /// The connection failed or closed before a response. A load balancer without a backend also behaves this way.
+    ConnectionClosed,
+    /// The request timed out, or there was no usable response from this member.
+    NoResponse,
 }
 
-/// Asks one server how it is.
-pub(crate) async fn ask(peers: &Peers, id: NodeId, member: &Member, lane: Lane) -> Result<pb::StatusReply, Unasked> {
-    let mut client = peers.client(id, member, lane).map_err(|_| Unasked::Silent)?;
-    let ask = client.status(pb::StatusRequest {});
-    match timeout(peers.clock().as_ref(), peers.settings().status_timeout, ask).await {
+/// Requests the status of one member.
+pub(crate) async fn fetch_status(
+    peers: &Peers,
+    id: NodeId,
+    member: &Member,
+    class: TrafficClass,
+) -> Result<pb::StatusReply, StatusError> {
+    let mut client = peers.client(id, member, class).map_err(|_| StatusError::NoResponse)?;
+    let call = client.status(pb::StatusRequest {});
+    match timeout(peers.clock().as_ref(), peers.settings().status_timeout, call).await {
         Ok(Ok(reply)) if reply.get_ref().id == id => Ok(reply.into_inner()),
         Ok(Err(status)) => {
-            tracing::debug!(id, %status, "no status");
-            Err(why_not(&status))
+            tracing::debug!(id, %status, "status request failed");
+            Err(classify_error(&status))
         }
-        Ok(Ok(_)) | Err(_) => Err(Unasked::Silent),
+        Ok(Ok(_)) | Err(_) => Err(StatusError::NoResponse),
     }
 }
 
-fn why_not(status: &tonic::Status) -> Unasked {
-    // What the other server answered itself has no source.
+fn classify_error(status: &tonic::Status) -> StatusError {
+    // An error that the peer itself returned has no source.
     let Some(first) = std::error::Error::source(status) else {
-        return Unasked::Silent;
+        return StatusError::NoResponse;
     };
     let mut causes = std::iter::successors(Some(first), |error| error.source());
-    let told = causes.find_map(|error| match error.downcast_ref::<io::Error>()?.kind() {
-        io::ErrorKind::ConnectionRefused => Some(Unasked::Refused),
-        io::ErrorKind::TimedOut => Some(Unasked::Silent),
+    let classified = causes.find_map(|error| match error.downcast_ref::<io::Error>()?.kind() {
+        io::ErrorKind::ConnectionRefused => Some(StatusError::ConnectionRefused),
+        io::ErrorKind::TimedOut => Some(StatusError::NoResponse),
         _ => None,
     });
-    told.unwrap_or(Unasked::Broken)
+    classified.unwrap_or(StatusError::ConnectionClosed)
 }
 
-/// Asks all `members` but this server how they are, at once.
-pub(crate) async fn ask_all(
+/// Requests the status of all `members` except this server, concurrently.
+pub(crate) async fn fetch_all_statuses(
     peers: &Peers,
     members: &BTreeMap<NodeId, Member>,
 ) -> Vec<(NodeId, Option<pb::StatusReply>)> {
-    let asks: FuturesUnordered<_> = members
+    let calls: FuturesUnordered<_> = members
         .iter()
         .filter(|(id, _)| **id != peers.me())
-        .map(|(id, member)| async move { (*id, ask(peers, *id, member, Lane::Control).await.ok()) })
+        .map(|(id, member)| async move { (*id, fetch_status(peers, *id, member, TrafficClass::Control).await.ok()) })
         .collect();
-    asks.collect().await
+    calls.collect().await
 }
 
-/// Puts the answers side by side; lag is counted from the leader's last applied entry. Pure.
+/// Combines the responses into one status per member. Lag is measured from the leader's last applied entry.
 pub(crate) fn member_statuses(
     members: &BTreeMap<NodeId, Member>,
-    answers: &BTreeMap<NodeId, Option<pb::StatusReply>>,
+    responses: &BTreeMap<NodeId, Option<pb::StatusReply>>,
 ) -> Vec<MemberStatus> {
-    let statuses = || answers.values().flatten().flat_map(|reply| &reply.groups);
+    let statuses = || responses.values().flatten().flat_map(|reply| &reply.groups);
     let leader_applied = |group: u32| {
         let leaders = statuses().filter(|status| status.group == group && status.role == "Leader");
         leaders
@@ -188,17 +195,17 @@ pub(crate) fn member_statuses(
         lag: leader_applied(status.group).map(|applied| applied.saturating_sub(status.applied_index)),
     };
     let status = |(id, member): (&NodeId, &Member)| {
-        let answer = answers.get(id).and_then(Option::as_ref);
+        let response = responses.get(id).and_then(Option::as_ref);
         MemberStatus {
             id: *id,
             name: member.name.clone(),
             address: member.address.clone(),
-            online: answer.is_some(),
-            version: answer.map(|reply| reply.version.clone()).unwrap_or_default(),
-            groups: answer
+            online: response.is_some(),
+            version: response.map(|reply| reply.version.clone()).unwrap_or_default(),
+            groups: response
                 .map(|reply| reply.groups.iter().map(progress).collect())
                 .unwrap_or_default(),
-            extra: answer.map(|reply| reply.extra.to_vec()).unwrap_or_default(),
+            extra: response.map(|reply| reply.extra.to_vec()).unwrap_or_default(),
         }
     };
     members.iter().map(status).collect()
@@ -209,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lag_is_counted_from_the_newest_leader() {
+    fn lag_is_measured_from_the_newest_leader() {
         let member = |n: u64| {
             (
                 n,
@@ -239,9 +246,9 @@ mod tests {
                 }),
             )
         };
-        // Server 1 was the leader of term 4 and does not know better yet.
-        let answers = BTreeMap::from([reply(1, "Leader", 4, 90), reply(2, "Leader", 5, 100), (3, None)]);
-        let statuses = member_statuses(&members, &answers);
+        // Server 1 is a stale leader of term 4.
+        let responses = BTreeMap::from([reply(1, "Leader", 4, 90), reply(2, "Leader", 5, 100), (3, None)]);
+        let statuses = member_statuses(&members, &responses);
         assert_eq!(statuses[0].groups[0].lag, Some(10));
         assert_eq!(statuses[1].groups[0].lag, Some(0));
         assert_eq!(statuses[1].groups[0].leader, "s2");

@@ -1,8 +1,9 @@
-//! What happens by time. At the leader: leases that ran out are revoked through the log. At every member: versions that
-//! nobody can read any more are removed, and idle watches hear how far the store is.
+//! Periodic tasks. The leader revokes expired leases through the log. Every member prunes compacted versions and sends
+//! progress notifications to idle watches.
 //!
-//! Members' clocks are never compared: applied time is what leaders stamped, and it never runs backwards. A new leader first
-//! gives every lease its whole time again, because nobody could have kept them alive while there was no leader.
+//! Members' clocks are never compared. The state machine's time comes from the leaders' timestamps and never runs
+//! backwards. A new leader first extends every lease by its full TTL, because clients could not renew leases while
+//! there was no leader.
 
 use crate::group::Group;
 use bytes::Bytes;
@@ -16,85 +17,98 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How often due leases are looked for; a lease may live longer than its time by so much.
-const LEASE_TICK: Duration = Duration::from_millis(500);
-/// Leases revoked by one command.
-const LEASES: u32 = 256;
-/// Wait after a failed proposal.
-const RETRY: Duration = Duration::from_millis(500);
-/// How often members look for versions to remove.
-const UPKEEP_TICK: Duration = Duration::from_secs(1);
-/// Watches are told every so many ticks.
+/// Interval between checks for expired leases. A lease may outlive its TTL by this much.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of leases revoked by one command.
+const MAX_LEASES_PER_COMMAND: u32 = 256;
+/// Delay after a failed proposal.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between maintenance ticks, each of which prunes compacted versions.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of ticks between progress notifications to watches.
 const TICKS_PER_PROGRESS: u64 = 5;
-/// Parts of snapshots that nobody goes on with are looked for every so many ticks, and at the first.
+/// Number of ticks between checks for abandoned partial snapshots. The first tick also checks.
 const TICKS_PER_SWEEP: u64 = 60;
-/// Keys looked at in one step of removal.
+/// Number of keys examined in one pruning step.
 const KEYS_PER_STEP: usize = 512;
-/// Between two steps, so that removal leaves room for everything else.
+/// Delay between pruning steps, so that pruning does not starve other work.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 
 impl Group {
-    /// A command about the whole group; the leader stamps its time.
+    /// Encodes a command for the whole group. The leader sets its timestamp.
     fn timer_command(op: Op) -> Bytes {
         Machine::command(0, &KeySpace::Registry, None, op)
             .encode_to_vec()
             .into()
     }
 
-    async fn lead_leases(&self) -> Result<(), StoreError> {
+    async fn expire_leases_as_leader(&self) -> Result<(), StoreError> {
         self.propose(Self::timer_command(Op::ExtendLeases(ExtendLeases {})))
             .await?;
-        while self.leadership.borrow().here {
-            self.clock().sleep(LEASE_TICK).await;
+        while self.leadership.borrow().is_local {
+            self.clock().sleep(LEASE_CHECK_INTERVAL).await;
             let now = self.clock().wall().as_millis();
             let due = self.machine.next_deadline().is_some_and(|deadline| deadline <= now);
-            if due && self.leadership.borrow().here {
-                self.propose(Self::timer_command(Op::ExpireLeases(ExpireLeases { limit: LEASES })))
-                    .await?;
+            if due && self.leadership.borrow().is_local {
+                self.propose(Self::timer_command(Op::ExpireLeases(ExpireLeases {
+                    limit: MAX_LEASES_PER_COMMAND,
+                })))
+                .await?;
             }
         }
         Ok(())
     }
 }
 
-/// Revokes leases whenever this server leads, until `stop`.
+/// Revokes expired leases whenever this server is the leader, until `stop` is cancelled.
+///
+/// # Errors
+///
+/// Never fails. The result type is that of a supervised task.
 pub async fn expire_leases(group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
     let mut leadership = group.leadership.subscribe();
     loop {
-        let lead = async {
-            if leadership.wait_for(|now| now.here).await.is_err() {
+        let attempt = async {
+            if leadership.wait_for(|now| now.is_local).await.is_err() {
                 return false;
             }
-            if let Err(error) = group.lead_leases().await {
-                tracing::warn!(group = %group.id, %error, "the lease timers of this leader start anew");
-                group.clock().sleep(RETRY).await;
+            if let Err(error) = group.expire_leases_as_leader().await {
+                tracing::warn!(group = %group.id, %error, "lease expiry failed; restarting the lease timers");
+                group.clock().sleep(RETRY_INTERVAL).await;
             }
             true
         };
         tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),
-            go_on = lead => if !go_on { return Ok(()) },
+            keep_running = attempt => if !keep_running { return Ok(()) },
         }
     }
 }
 
-/// Keeps this member's state tidy, until `stop`.
-pub async fn keep_house(group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
+/// Runs this member's periodic maintenance until `stop` is cancelled.
+///
+/// # Errors
+///
+/// Returns an error if pruning fails.
+pub async fn run_maintenance(group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
     let mut tick = 0;
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),
-            () = group.clock().sleep(UPKEEP_TICK) => {}
+            () = group.clock().sleep(MAINTENANCE_INTERVAL) => {}
         }
         if tick % TICKS_PER_SWEEP == 0 {
-            let abandoned = group.settings().snapshot_timeout;
-            group.arrivals.drop_abandoned(group.clock(), abandoned).await;
+            let idle_timeout = group.settings().snapshot_timeout;
+            group
+                .snapshot_receiver
+                .drop_abandoned(group.clock(), idle_timeout)
+                .await;
         }
         tick += 1;
         if tick % TICKS_PER_PROGRESS == 0 {
-            group.machine.tick();
+            group.machine.notify_progress();
         }
         while group.machine.prune(KEYS_PER_STEP)? && !stop.is_cancelled() {
             group.clock().sleep(STEP_PAUSE).await;

@@ -1,11 +1,12 @@
-//! Mutual TLS between servers. A certificate counts only if our CA signed it and it names `hanse://server/<name>`:
-//! addresses change, names do not, and an agent's certificate of the same CA must not open this door.
+//! Mutual TLS between servers. A certificate is accepted only if the installation's CA signed it and it names
+//! `hanse://server/<name>`. Names are used because addresses change, and because an agent's certificate from the same
+//! CA must not be accepted.
 //!
-//! Where the store stands in for etcd ([`Trust::Hosts`], [`Trust::Open`]) it follows etcd's rules instead.
+//! When the store replaces etcd ([`Trust::Hosts`], [`Trust::Open`]), it follows etcd's rules instead.
 
 use crate::config::Settings;
 use crate::error::ConsensusError;
-use crate::revoked::Revoked;
+use crate::revoked::Revocations;
 use hanse_runtime::revocation::RevocationList;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -18,19 +19,19 @@ use std::sync::Arc;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// How the name of a server begins in its certificate.
-const SERVER_URI: &str = "hanse://server/";
-/// What clients send as SNI; the server does not look at it.
+/// Prefix of the URI that names a server in its certificate.
+const SERVER_URI_PREFIX: &str = "hanse://server/";
+/// SNI value that clients send. The server ignores it.
 const SNI: &str = "hanse-server";
 
-/// Certificates and key of a server, PEM.
+/// A server's certificates and key, in PEM format.
 #[derive(Clone)]
 pub struct TlsPem {
     /// The CA that signs all servers.
     pub ca: String,
     /// This server's certificate chain.
     pub cert: String,
-    /// Its private key.
+    /// This server's private key.
     pub key: String,
 }
 
@@ -40,24 +41,26 @@ impl fmt::Debug for TlsPem {
     }
 }
 
-/// How servers know each other.
+/// Peer authentication mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Trust {
-    /// By certificates that name `hanse://server/<name>`.
+    /// Peers present a certificate that names `hanse://server/<name>`.
     #[default]
     Names,
-    /// By certificates of the CA: a server's must be for the host of its address, a caller's may be any. etcd's rule.
+    /// Peers present any certificate from the CA. A server's certificate must match the host of its address. This is
+    /// etcd's rule.
     Hosts,
-    /// Not at all, and nothing is encrypted: etcd's peers with http URLs. Whoever reaches the port can change everything.
+    /// No authentication or encryption, like etcd peers with `http` URLs. Any client that reaches the port has full
+    /// control.
     Open,
 }
 
-/// The same, read and ready for connections in both directions.
+/// Parsed TLS configuration for incoming and outgoing connections.
 #[derive(Clone)]
 pub struct Tls {
     trust: Trust,
     material: Option<Material>,
-    revoked: Revoked,
+    revoked: Revocations,
 }
 
 #[derive(Clone)]
@@ -75,25 +78,34 @@ impl fmt::Debug for Tls {
     }
 }
 
-fn fault<E>(what: &str) -> impl FnOnce(E) -> ConsensusError
+fn tls_error<E>(operation: &str) -> impl FnOnce(E) -> ConsensusError
 where
     E: std::error::Error + Send + Sync + 'static,
 {
-    let what = what.to_owned();
+    let operation = operation.to_owned();
     move |source| ConsensusError::Tls {
-        what,
+        operation,
         source: Box::new(source),
     }
 }
 
 impl Tls {
-    /// Reads `pem`; the certificate must name this server.
+    /// Parses `pem` for the default mode, [`Trust::Names`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `pem` is invalid or the certificate does not name the server `name`.
     pub fn new(pem: &TlsPem, name: &str) -> Result<Self, ConsensusError> {
-        Self::by(&Settings::default(), pem, name)
+        Self::from_settings(&Settings::default(), pem, name)
     }
 
-    /// The same by the rule that is set, which may be another. [`Trust::Open`] reads nothing.
-    pub fn by(settings: &Settings, pem: &TlsPem, name: &str) -> Result<Self, ConsensusError> {
+    /// Parses `pem` for the mode in `settings`. [`Trust::Open`] ignores it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `pem` is invalid, or if the mode requires the certificate to name this server and it does
+    /// not.
+    pub fn from_settings(settings: &Settings, pem: &TlsPem, name: &str) -> Result<Self, ConsensusError> {
         let trust = settings.trust;
         let material = match trust {
             Trust::Names => {
@@ -106,26 +118,26 @@ impl Tls {
         Ok(Self {
             trust,
             material,
-            revoked: Revoked::by(settings.revoked.clone()),
+            revoked: Revocations::new(settings.revoked.clone()),
         })
     }
 
-    /// Keys and certificates that are refused, in both directions.
-    pub fn revoked(&self) -> &Revoked {
+    /// Returns the keys and certificates that are rejected in both directions.
+    pub fn revoked(&self) -> &Revocations {
         &self.revoked
     }
 
-    /// The rule.
+    /// Returns the peer authentication mode.
     pub fn trust(&self) -> Trust {
         self.trust
     }
 
-    /// For the listener; none where it is open.
+    /// Returns the listener's configuration, or `None` for plaintext.
     pub fn server(&self) -> Option<Arc<ServerConfig>> {
         self.material.as_ref().map(|material| Arc::clone(&material.server))
     }
 
-    /// How URLs of other servers begin.
+    /// Returns the URL scheme for peer addresses.
     pub fn scheme(&self) -> &'static str {
         match self.trust {
             Trust::Names | Trust::Hosts => "https",
@@ -133,8 +145,12 @@ impl Tls {
         }
     }
 
-    /// Makes `endpoint` speak to the server called `name` and to no other, or to whom the rule allows.
-    pub fn secure(&self, endpoint: Endpoint, name: &str) -> Result<Endpoint, ConsensusError> {
+    /// Configures TLS on `endpoint`. With [`Trust::Names`], only the server `name` is accepted.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the client configuration cannot be built.
+    pub fn configure_endpoint(&self, endpoint: Endpoint, name: &str) -> Result<Endpoint, ConsensusError> {
         let Some(material) = &self.material else {
             return Ok(endpoint);
         };
@@ -151,7 +167,7 @@ impl Tls {
                 };
                 endpoint.tls_config_with_verifier(config.domain_name(SNI), Arc::new(verifier))
             }
-            Trust::Hosts | Trust::Open => match self.revoked.listed() {
+            Trust::Hosts | Trust::Open => match self.revoked.revocation_list() {
                 None => endpoint.tls_config(config.ca_certificate(material.ca.clone())),
                 Some(list) => {
                     let verifier = HostVerifier {
@@ -162,21 +178,22 @@ impl Tls {
                 }
             },
         }
-        .map_err(fault("the client side"))
+        .map_err(tls_error("the client configuration"))
     }
 }
 
 fn check_name(pem: &TlsPem, name: &str) -> Result<(), ConsensusError> {
-    let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(fault("the server's certificate"))?;
+    let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
     match chain.first().and_then(server_name) {
         Some(found) if found == name => Ok(()),
         found => {
             let found = found.unwrap_or_else(|| "no server".to_owned());
-            let fault =
-                format!("the certificate names {found}, but this server is {name}: issue one for {SERVER_URI}{name}");
+            let reason = format!(
+                "the certificate names {found}, but this server is {name}: issue one for {SERVER_URI_PREFIX}{name}"
+            );
             Err(ConsensusError::Config {
                 field: "tls.cert",
-                fault,
+                reason,
             })
         }
     }
@@ -186,21 +203,21 @@ impl Material {
     fn read(pem: &TlsPem) -> Result<Self, ConsensusError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
-        for root in hanse_runtime::pki::load_certs(&pem.ca).map_err(fault("the CA certificate"))? {
-            roots.add(root).map_err(fault("the CA certificate"))?;
+        for root in hanse_runtime::pki::load_certs(&pem.ca).map_err(tls_error("the CA certificate"))? {
+            roots.add(root).map_err(tls_error("the CA certificate"))?;
         }
         let roots = Arc::new(roots);
-        let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(fault("the server's certificate"))?;
-        let key = hanse_runtime::pki::load_key(&pem.key).map_err(fault("the server's key"))?;
+        let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
+        let key = hanse_runtime::pki::load_key(&pem.key).map_err(tls_error("the server's key"))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
-            .map_err(fault("the verifier of client certificates"))?;
+            .map_err(tls_error("the verifier of client certificates"))?;
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
-            .map_err(fault("the protocol versions"))?
+            .map_err(tls_error("the protocol versions"))?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key)
-            .map_err(fault("the server's certificate and key"))?;
+            .map_err(tls_error("the server's certificate and key"))?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
             provider,
@@ -216,27 +233,27 @@ impl Material {
     fn host_verifier(&self) -> Result<Arc<WebPkiServerVerifier>, ConsensusError> {
         WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::clone(&self.provider))
             .build()
-            .map_err(fault("the verifier of servers' certificates"))
+            .map_err(tls_error("the verifier of servers' certificates"))
     }
 }
 
-/// The server that a certificate names.
+/// Returns the server name in a certificate's URI SAN.
 pub fn server_name(cert: &CertificateDer<'_>) -> Option<String> {
     let (_, cert) = X509Certificate::from_der(cert).ok()?;
     let names = cert.subject_alternative_name().ok()??;
     names.value.general_names.iter().find_map(|name| match name {
-        GeneralName::URI(uri) => uri.strip_prefix(SERVER_URI).map(str::to_owned),
+        GeneralName::URI(uri) => uri.strip_prefix(SERVER_URI_PREFIX).map(str::to_owned),
         _ => None,
     })
 }
 
-/// Accepts the server of one name, whatever its address.
+/// Verifies that a certificate names a given server, whatever its address.
 #[derive(Debug)]
 struct NameVerifier {
     provider: Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
     name: String,
-    revoked: Revoked,
+    revoked: Revocations,
 }
 
 impl ServerCertVerifier for NameVerifier {
@@ -257,7 +274,7 @@ impl ServerCertVerifier for NameVerifier {
             now,
             algorithms,
         )?;
-        if self.revoked.has(end_entity) {
+        if self.revoked.contains_key_of(end_entity) {
             return Err(CertificateError::Revoked.into());
         }
         if server_name(end_entity).as_deref() == Some(self.name.as_str()) {
@@ -300,7 +317,7 @@ impl ServerCertVerifier for NameVerifier {
     }
 }
 
-/// Accepts a server for the host of its address, unless its certificate was revoked.
+/// Verifies that a certificate matches the host of the address and is not revoked.
 #[derive(Debug)]
 struct HostVerifier {
     inner: Arc<WebPkiServerVerifier>,
@@ -319,8 +336,8 @@ impl ServerCertVerifier for HostVerifier {
         let verified = self
             .inner
             .verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
-        let shown: Vec<CertificateDer<'_>> = [end_entity].into_iter().chain(intermediates).cloned().collect();
-        if self.list.holder(&shown).is_revoked() {
+        let presented: Vec<CertificateDer<'_>> = [end_entity].into_iter().chain(intermediates).cloned().collect();
+        if self.list.check_for(&presented).is_revoked() {
             return Err(CertificateError::Revoked.into());
         }
         Ok(verified)
@@ -376,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_of_another_name_is_refused_at_start() {
+    fn certificate_for_another_name_is_rejected_at_startup() {
         assert!(Tls::new(&pem("hanse://server/eu"), "eu").is_ok());
         for uri in ["hanse://server/us", "hanse://agent/eu", "https://eu"] {
             let error = Tls::new(&pem(uri), "eu").unwrap_err().to_string();
@@ -391,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_verifier_wants_our_ca_and_the_name() {
+    fn verifier_requires_the_ca_the_name_and_an_unrevoked_key() {
         let ours = pem("hanse://server/eu");
         let tls = Tls::new(&ours, "eu").unwrap();
         let at = UnixTime::since_unix_epoch(std::time::Duration::from_millis(1_790_000_000_000));

@@ -1,4 +1,4 @@
-//! The types Raft runs on here: what an entry carries, who a member is, which groups there are.
+//! The openraft type configuration: entry payloads, members and groups.
 
 use bytes::Bytes;
 use hanse_state::pb::Outcome;
@@ -6,48 +6,48 @@ use std::fmt;
 
 pub use hanse_state::keys::GroupId;
 
-/// All groups of this version, every one on every server.
-pub const GROUPS: [GroupId; 2] = [GroupId::COUNCIL, GroupId::TENANTS];
+/// All Raft groups of this version. Every server runs all of them.
+pub const GROUPS: [GroupId; 2] = [GroupId::MANAGEMENT, GroupId::TENANTS];
 
-/// What a group is called in logs, thread names and files.
+/// Returns the name of a group in logs, thread names, metric labels and file names.
 pub fn group_name(group: GroupId) -> String {
     match group {
-        GroupId::COUNCIL => "council".to_owned(),
+        GroupId::MANAGEMENT => "council".to_owned(),
         GroupId::TENANTS => "tenants".to_owned(),
         GroupId(other) => format!("group-{other}"),
     }
 }
 
-/// Number of a server, unique for all time: a server that lost its data comes back under a new one.
+/// Member ID. IDs are never reused: a server that loses its data rejoins under a new one.
 pub type NodeId = u64;
 
-/// How a server is called and reached.
+/// Name and address of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Its name; its certificate must say `hanse://server/<name>`.
+    /// Server name. Its certificate must contain `hanse://server/<name>`.
     pub name: String,
     /// `host:port` of its Raft port.
     pub address: String,
 }
 
-/// A server's place in a membership, as the log has it.
+/// A member as recorded in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seat {
-    /// Name and address. The name is empty until a server that was added without one has been heard of.
+pub struct MemberInfo {
+    /// Name and address. If the server was added without a name, the name is empty until it first responds.
     pub member: Member,
-    /// It has acknowledged entries: without data it must not come back under this id.
-    pub held: bool,
-    /// Its address was changed through the log, which then goes before what servers' own configurations say.
-    pub moved: bool,
-    /// It gets a vote as soon as it has the data. Means nothing for a voter.
-    pub awaits_vote: bool,
-    /// The member that lost log entries and came back as this one; 0: none.
+    /// True once the member has acknowledged entries. It must not restart under this ID without its data.
+    pub has_acknowledged: bool,
+    /// True if the address was updated by a membership change. It then overrides the servers' configurations.
+    pub address_updated: bool,
+    /// True if this learner is promoted as soon as it has caught up. Meaningless for a voter.
+    pub promoting: bool,
+    /// ID of the member that lost log entries and rejoined as this one, or 0.
     pub replaces: NodeId,
 }
 
-impl Seat {
-    /// The seat of a server that was just put in.
-    pub fn of(member: Member) -> Self {
+impl MemberInfo {
+    /// Creates the record of a newly added member.
+    pub fn new(member: Member) -> Self {
         Self {
             member,
             ..Self::default()
@@ -55,19 +55,19 @@ impl Seat {
     }
 }
 
-/// Tells one proposal from all others of a group, so that its proposer recognises it when it is applied.
+/// Identifies a proposal within a group, so that the proposer recognizes it when it is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ProposalId {
-    /// Random number of the proposing process.
+    /// Random ID of the proposing process.
     pub origin: u64,
-    /// Counts the proposals of that process.
+    /// Sequence number within that process.
     pub sequence: u64,
 }
 
-/// A command on its way through the log. The command stays encoded: it is decoded once, where it is applied.
+/// A command in the log. It stays encoded, and is decoded only when it is applied.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proposal {
-    /// By which its proposer waits for it.
+    /// ID by which the proposer matches the outcome.
     pub id: ProposalId,
     /// An encoded `state::pb::Command`.
     pub command: Bytes,
@@ -75,7 +75,7 @@ pub struct Proposal {
 
 impl fmt::Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Commands hold values, and values hold secrets.
+        // Omit the command, because its values may contain secrets.
         write!(
             f,
             "Proposal({:x}/{}, {} bytes)",
@@ -92,27 +92,31 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying an entry answered; nothing for entries that carry no command.
+/// Result of applying an entry. `None` if the entry has no command or its outcome went to a local waiter.
 #[derive(Clone, Default)]
-pub struct Answer(pub Option<Outcome>);
+pub struct ApplyResponse(pub Option<Outcome>);
 
-impl fmt::Debug for Answer {
+impl fmt::Debug for ApplyResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Answer(..)" } else { "Answer(none)" })
+        f.write_str(if self.0.is_some() {
+            "ApplyResponse(..)"
+        } else {
+            "ApplyResponse(none)"
+        })
     }
 }
 
 openraft::declare_raft_types!(
-    /// Raft with one leader per term.
+    /// The openraft type configuration, with at most one leader per term.
     pub TypeConfig:
         D = Proposal,
-        R = Answer,
+        R = ApplyResponse,
         NodeId = NodeId,
-        Node = Seat,
+        Node = MemberInfo,
         LeaderId = openraft::impls::leader_id_std::LeaderId<Self::Term, Self::NodeId>,
 );
 
-/// A Raft log id.
+/// A Raft log ID.
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 /// A Raft vote.
 pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
@@ -120,7 +124,7 @@ pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 /// A membership and the entry that set it.
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
-/// A membership.
-pub type Membership = openraft::Membership<NodeId, Seat>;
-/// What a snapshot is of.
+/// An openraft membership.
+pub type Membership = openraft::Membership<NodeId, MemberInfo>;
+/// Metadata of a snapshot.
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;

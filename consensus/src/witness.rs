@@ -1,64 +1,76 @@
-//! What servers know of each other's logs.
+//! Remembers how far the peers' logs were durable.
 //!
-//! How far a log was on disk, a server notes beside it ([`crate::high_water`]); but a loss of power may take the notes of the last seconds, and a
-//! damaged disk both. The others remember: a leader counts what its followers acknowledge, and followers hear with every append how far
-//! the leader's own log is. So a server that starts with data asks them first ([`crate::admission`]).
+//! Each server records its own position in a watermark ([`crate::high_water`]). A power loss can erase the last seconds
+//! of that record, and a damaged disk can lose both the log and the watermark. Peers also know the position: a leader
+//! tracks its followers' acknowledgements, and every append tells the followers the leader's position. A server that
+//! starts with data therefore checks with its peers first ([`crate::admission`]).
 
 use crate::codec::pb;
-use crate::high_water::Mark;
+use crate::high_water::DurablePosition;
 use crate::types::{GroupId, NodeId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Former leaders that are remembered; more than a cluster has members.
-const LEADERS_MAX: usize = 64;
+/// Maximum number of former leaders to remember. It exceeds any realistic cluster size.
+const MAX_LEADERS: usize = 64;
 
-/// How far those who led this member in one group had their own logs on disk.
+/// Durable log positions of this member's current and former leaders in one group.
 #[derive(Debug, Default)]
-pub(crate) struct Witness(Mutex<BTreeMap<NodeId, Mark>>);
+pub(crate) struct PeerProgress(Mutex<BTreeMap<NodeId, DurablePosition>>);
 
-impl Witness {
-    /// A leader sent this.
-    pub(crate) fn hear(&self, request: &pb::AppendRequest) {
+impl PeerProgress {
+    /// Records the leader's position from an append request.
+    pub(crate) fn record_append(&self, request: &pb::AppendRequest) {
         let Some(vote) = request.vote.filter(|_| request.stored > 0) else {
             return;
         };
         let mut leaders = self.0.lock();
-        if leaders.len() >= LEADERS_MAX && !leaders.contains_key(&vote.node) {
-            let oldest = leaders.iter().min_by_key(|(_, mark)| mark.term).map(|(id, _)| *id);
+        if leaders.len() >= MAX_LEADERS && !leaders.contains_key(&vote.node) {
+            let oldest = leaders
+                .iter()
+                .min_by_key(|(_, position)| position.term)
+                .map(|(id, _)| *id);
             oldest.map(|id| leaders.remove(&id));
         }
-        let known = leaders.entry(vote.node).or_default();
-        // Requests come over two connections, so an older one may come later.
-        if (known.term, known.next) < (vote.term, request.stored) {
-            *known = Mark {
-                next: request.stored,
+        let recorded = leaders.entry(vote.node).or_default();
+        // Requests arrive on two connections, so they may be out of order.
+        if (recorded.term, recorded.next_index) < (vote.term, request.stored) {
+            *recorded = DurablePosition {
+                next_index: request.stored,
                 term: vote.term,
             };
         }
     }
 
-    /// What is known of former leaders, and of the followers who have acknowledged `matched` to this member in `term`.
-    pub(crate) fn tell(&self, term: u64, matched: &BTreeMap<NodeId, u64>) -> Vec<pb::Stored> {
+    /// Returns the positions of former leaders, and of the followers that have acknowledged `matched` in `term`.
+    pub(crate) fn report(&self, term: u64, matched: &BTreeMap<NodeId, u64>) -> Vec<pb::Stored> {
         let leaders = self.0.lock();
-        let leaders = leaders.iter().map(|(id, mark)| (*id, *mark));
-        let follower = |(id, index): (&NodeId, &u64)| (*id, Mark { next: index + 1, term });
+        let leaders = leaders.iter().map(|(id, position)| (*id, *position));
+        let follower = |(id, index): (&NodeId, &u64)| {
+            (
+                *id,
+                DurablePosition {
+                    next_index: index + 1,
+                    term,
+                },
+            )
+        };
         let all = leaders.chain(matched.iter().map(follower));
-        let stored = |(member, Mark { next, term })| pb::Stored { member, term, next };
+        let stored = |(member, DurablePosition { next_index: next, term })| pb::Stored { member, term, next };
         all.map(stored).collect()
     }
 }
 
-/// How far `me` had its log of `group` on disk, and in which term, by those who answered. Pure.
-pub(crate) fn known(me: NodeId, group: GroupId, replies: &[pb::StatusReply]) -> Vec<Mark> {
+/// Returns the durable positions of `me` in `group` that the peers remember.
+pub(crate) fn reported_positions(me: NodeId, group: GroupId, replies: &[pb::StatusReply]) -> Vec<DurablePosition> {
     let groups = replies.iter().flat_map(|reply| &reply.groups);
     let stored = groups.filter(|status| status.group == group.0).flat_map(|s| &s.stored);
     let mine = stored.filter(|stored| stored.member == me);
-    let mark = |stored: &pb::Stored| Mark {
-        next: stored.next,
+    let position = |stored: &pb::Stored| DurablePosition {
+        next_index: stored.next,
         term: stored.term,
     };
-    mine.map(mark).collect()
+    mine.map(position).collect()
 }
 
 #[cfg(test)]
@@ -91,26 +103,44 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_that_a_leader_said_of_itself_is_remembered_and_what_followers_acknowledged() {
-        let witness = Witness::default();
+    fn latest_leader_positions_and_follower_acknowledgements_are_reported() {
+        let progress = PeerProgress::default();
         for (node, term, stored) in [(1, 3, 10), (1, 3, 9), (1, 2, 50), (1, 4, 0), (2, 5, 12)] {
-            witness.hear(&append(node, term, stored));
+            progress.record_append(&append(node, term, stored));
         }
-        let replies = [reply(witness.tell(6, &BTreeMap::from([(3, 7), (1, 20)])))];
-        let known = |id| known(id, GroupId::TENANTS, &replies);
-        assert_eq!(known(1), [Mark { next: 10, term: 3 }, Mark { next: 21, term: 6 }]);
-        assert_eq!(known(2), [Mark { next: 12, term: 5 }]);
-        assert_eq!(known(3), [Mark { next: 8, term: 6 }]);
-        assert_eq!(known(4), []);
-        assert_eq!(super::known(1, GroupId::COUNCIL, &replies), []);
+        let replies = [reply(progress.report(6, &BTreeMap::from([(3, 7), (1, 20)])))];
+        let recorded = |id| reported_positions(id, GroupId::TENANTS, &replies);
+        assert_eq!(
+            recorded(1),
+            [
+                DurablePosition {
+                    next_index: 10,
+                    term: 3
+                },
+                DurablePosition {
+                    next_index: 21,
+                    term: 6
+                }
+            ]
+        );
+        assert_eq!(
+            recorded(2),
+            [DurablePosition {
+                next_index: 12,
+                term: 5
+            }]
+        );
+        assert_eq!(recorded(3), [DurablePosition { next_index: 8, term: 6 }]);
+        assert_eq!(recorded(4), []);
+        assert_eq!(super::reported_positions(1, GroupId::MANAGEMENT, &replies), []);
     }
 
     #[test]
-    fn leaders_beyond_measure_are_forgotten_oldest_first() {
-        let witness = Witness::default();
-        let count = LEADERS_MAX as u64 + 5;
-        (1..=count).for_each(|id| witness.hear(&append(id, id, 1)));
-        let told = witness.tell(0, &BTreeMap::new());
-        assert_eq!((told.len(), told[0].member), (LEADERS_MAX, 6));
+    fn oldest_leaders_are_evicted_at_the_limit() {
+        let progress = PeerProgress::default();
+        let count = MAX_LEADERS as u64 + 5;
+        (1..=count).for_each(|id| progress.record_append(&append(id, id, 1)));
+        let reported = progress.report(0, &BTreeMap::new());
+        assert_eq!((reported.len(), reported[0].member), (MAX_LEADERS, 6));
     }
 }

@@ -1,14 +1,16 @@
-//! Data directories of earlier versions open and hold what they held: keys, history, leases, limits, alarms, fences and hashes.
-//! They were made by `examples/golden.rs`, one for each feature level, and are never made again.
+//! Checks that data directories from earlier versions still open with the same keys, history, leases, limits, alarms,
+//! fences and hashes.
+//!
+//! `examples/golden.rs` generated one directory per feature level. They are never regenerated.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used, reason = "test code")]
 
 #[path = "golden/describe.rs"]
 mod describe;
 
-use describe::{Server, describe, until};
+use describe::{Server, describe, wait_until};
 use hanse_consensus::GROUPS;
-use hanse_state::machine::level::LEVEL;
+use hanse_state::machine::level::MAX_LEVEL;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, Store, StoreError};
 use std::fs;
@@ -35,7 +37,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// What was described, but for the level of the groups, which rises as soon as the server leads.
+/// Strips the groups' feature level from a description, because it rises as soon as the server is leader.
 fn without_level(text: &str) -> String {
     let keep = |line: &str| match line.split_once(" level ") {
         Some((group, _)) if line.starts_with("group ") => group.to_owned(),
@@ -66,7 +68,7 @@ async fn data_of_every_earlier_version_opens_with_equal_content_and_hashes() {
     let all = golden();
     assert_eq!(
         all.len(),
-        LEVEL as usize - 1,
+        MAX_LEVEL as usize - 1,
         "each feature level since the second has its directory"
     );
     for dir in all {
@@ -80,7 +82,7 @@ async fn data_of_every_earlier_version_opens_with_equal_content_and_hashes() {
             let closed = put(&server, &Access::tenant("closed"), "k").await;
             assert_eq!(closed, Err(StoreError::Restoring("closed".to_owned())));
         }
-        // Its rules hold on: an alarm, a fence, a space that was dropped. And it goes on.
+        // The stored alarm, fence and dropped key space are still enforced, and new writes succeed.
         let refused = put(&server, &Access::tenant("silver"), "k").await;
         assert_eq!(refused, Err(StoreError::NoSpace));
         let old_host = Access::tenant("gold").with_epoch(2);
@@ -92,7 +94,7 @@ async fn data_of_every_earlier_version_opens_with_equal_content_and_hashes() {
         assert!(matches!(gone, Err(StoreError::Fenced { fence: u64::MAX, .. })));
         for group in GROUPS {
             let store = server.node.store(group).unwrap();
-            until("the feature level", || store.machine().level() == LEVEL).await;
+            wait_until("the feature level", || store.machine().level() == MAX_LEVEL).await;
         }
         let gold = Access::tenant("gold").with_epoch(3);
         let before = server.node.tenants().revision();

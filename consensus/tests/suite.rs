@@ -1,9 +1,9 @@
-//! openraft's own store tests, on our log store and state machine, in memory and on RocksDB.
+//! Runs openraft's storage test suite against the log store and state machine, in memory and on RocksDB.
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 use hanse_consensus::GroupId;
 use hanse_consensus::log_store::LogStore;
-use hanse_consensus::pending::Pending;
+use hanse_consensus::pending::PendingWrites;
 use hanse_consensus::spool::Spool;
 use hanse_consensus::state_machine::StateMachine;
 use hanse_consensus::types::TypeConfig;
@@ -35,7 +35,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
         let log = LogStore::open(group, writer, Some(dir.path())).unwrap();
         let machine = Arc::new(Machine::open(group, engine.clone()).unwrap());
         let spool = Spool::new(dir.path(), group);
-        let machine = StateMachine::open(group, machine, engine, Pending::new(&SystemRng), spool).unwrap();
+        let machine = StateMachine::open(group, machine, engine, PendingWrites::new(&SystemRng), spool).unwrap();
         Ok((dir, log, machine))
     }
 }

@@ -1,4 +1,4 @@
-//! Answers: JSON documents and `Status` failures.
+//! Response builders for JSON documents and `Status` errors.
 
 use crate::body::{self, Body, Response};
 use hanse_api::status::Status;
@@ -6,22 +6,22 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AU
 use http::{HeaderName, StatusCode};
 use serde_json::Value;
 
-/// A JSON document.
+/// Builds a JSON response.
 pub(crate) fn json(code: StatusCode, value: &Value) -> Response {
-    with_type(code, "application/json", value.to_string())
+    text_response(code, "application/json", value.to_string())
 }
 
-/// A document of another type.
-pub(crate) fn with_type(code: StatusCode, media: &'static str, text: String) -> Response {
-    with_body(code, media, body::full(text))
+/// Builds a text response with the given media type.
+pub(crate) fn text_response(code: StatusCode, media_type: &'static str, text: String) -> Response {
+    with_body(code, media_type, body::full(text))
 }
 
-/// A document that is there already.
-pub(crate) fn with_body(code: StatusCode, media: &'static str, body: Body) -> Response {
+/// Builds a response from an existing body.
+pub(crate) fn with_body(code: StatusCode, media_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = code;
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     headers.insert(
         HeaderName::from_static("x-content-type-options"),
@@ -30,7 +30,7 @@ pub(crate) fn with_body(code: StatusCode, media: &'static str, body: Body) -> Re
     response
 }
 
-/// A failure.
+/// Builds the error response for `status`.
 pub(crate) fn failure(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let value = serde_json::to_value(status).unwrap_or(Value::Null);
@@ -52,12 +52,12 @@ mod tests {
     use hanse_api::status::Reason;
 
     #[test]
-    fn retry_after_only_when_said() {
+    fn retry_after_is_set_only_when_the_status_has_it() {
         let plain = failure(&Status::new(Reason::ServiceUnavailable, "x"));
         assert_eq!(plain.status(), 503);
         assert!(!plain.headers().contains_key(RETRY_AFTER));
-        let again = failure(&Status::new(Reason::ServiceUnavailable, "x").retry_after(2));
-        assert_eq!(again.headers()[RETRY_AFTER], "2");
+        let retryable = failure(&Status::new(Reason::ServiceUnavailable, "x").retry_after(2));
+        assert_eq!(retryable.headers()[RETRY_AFTER], "2");
         assert_eq!(
             failure(&Status::new(Reason::Unauthorized, "x")).headers()[WWW_AUTHENTICATE],
             "Bearer realm=\"hanse\""

@@ -1,4 +1,4 @@
-//! May he? The decision itself is [`hanse_api::access::decide`]; here its inputs are gathered.
+//! Authorization. Gathers the inputs for [`hanse_api::access::decide`], which makes the decision.
 
 use crate::apiserver::backend::Backend;
 use hanse_api::access::{
@@ -18,7 +18,7 @@ use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// What is known of one principal, each part read once.
+/// Cache of one principal's roles. Each source is read at most once.
 pub(crate) struct RoleCache<'a> {
     backend: &'a Backend,
     principal: &'a Principal,
@@ -36,14 +36,14 @@ impl<'a> RoleCache<'a> {
         }
     }
 
-    /// Whose roles they are.
+    /// Returns the principal that the roles belong to.
     pub(crate) const fn principal(&self) -> &'a Principal {
         self.principal
     }
 
-    /// What counts for an object of `project`; `spec` is the object's.
-    pub(crate) async fn of(&mut self, project: Option<&str>, spec: Option<&Value>) -> Roles {
-        // Administrators need no roles, and a scope asks for none.
+    /// Returns the roles that apply to an object in `project` with the given `spec`.
+    pub(crate) async fn for_object(&mut self, project: Option<&str>, spec: Option<&Value>) -> Roles {
+        // Administrators need no roles, and scope checks do not use them.
         if self.principal.is_in(GROUP_ADMINS) {
             return Roles::default();
         }
@@ -54,30 +54,30 @@ impl<'a> RoleCache<'a> {
         Roles {
             management: self.management().await,
             project,
-            object: spec.map(ObjectAccess::of).unwrap_or_default(),
+            object: spec.map(ObjectAccess::from_spec).unwrap_or_default(),
             cluster: None,
-            inside: BTreeSet::new(),
+            cluster_roles: BTreeSet::new(),
         }
     }
 
-    /// Roles that hold everywhere: the user's own and those of his teams.
+    /// Returns the global roles of the user and of the user's teams.
     pub(crate) async fn management(&mut self) -> Vec<Role> {
-        if let Some(known) = &self.management {
-            return known.clone();
+        if let Some(cached) = &self.management {
+            return cached.clone();
         }
         let roles = management_roles(self.backend, self.principal).await;
         self.management = Some(roles.clone());
         roles
     }
 
-    /// Roles in one project.
+    /// Returns the principal's roles in `project`.
     pub(crate) async fn membership(&mut self, project: &str) -> Membership {
-        if let Some(known) = self.projects.get(project) {
-            return known.clone();
+        if let Some(cached) = self.projects.get(project) {
+            return cached.clone();
         }
-        let found: Option<Project> = local(self.backend, &ObjectKey::new(&PROJECTS, "", project)).await;
-        let membership = match found {
-            Some(found) => membership(self.backend, self.principal, project, &found.spec).await,
+        let stored_project: Option<Project> = get_local(self.backend, &ObjectKey::new(&PROJECTS, "", project)).await;
+        let membership = match stored_project {
+            Some(stored_project) => membership(self.backend, self.principal, project, &stored_project.spec).await,
             None => Membership::default(),
         };
         self.projects.insert(project.to_owned(), membership.clone());
@@ -85,37 +85,34 @@ impl<'a> RoleCache<'a> {
     }
 }
 
-/// The roles that a project gives.
+/// Returns the roles that a project grants to `principal`.
 pub(crate) async fn membership(
     backend: &Backend,
     principal: &Principal,
     project: &str,
     spec: &ProjectSpec,
 ) -> Membership {
-    let directory = backend.directory.snapshot().await.unwrap_or_default();
-    Membership::of(principal, project, spec, &|name| directory.project_role(name))
+    let rbac = backend.rbac.snapshot().await.unwrap_or_default();
+    Membership::resolve(principal, project, spec, &|name| rbac.project_role(name))
 }
 
 async fn management_roles(backend: &Backend, principal: &Principal) -> Vec<Role> {
-    let directory = backend.directory.snapshot().await.unwrap_or_default();
-    // Each with the team that it comes by; his own come first.
+    let rbac = backend.rbac.snapshot().await.unwrap_or_default();
+    // Pairs of a role and the team that grants it. The user's own roles come first.
     let mut names: Vec<(String, &str)> = Vec::new();
     if !principal.user.starts_with(GROUP_TEAM_PREFIX)
-        && let Some(user) = local::<User>(backend, &ObjectKey::new(&USERS, "", &principal.user)).await
+        && let Some(user) = get_local::<User>(backend, &ObjectKey::new(&USERS, "", &principal.user)).await
     {
         names.extend(user.spec.cluster_roles.into_iter().map(|r| (r.name, "")));
     }
     for team in principal.teams() {
-        let roles = directory
-            .team(team)
-            .map(|t| t.cluster_roles.as_slice())
-            .unwrap_or_default();
+        let roles = rbac.team(team).map(|t| t.cluster_roles.as_slice()).unwrap_or_default();
         names.extend(roles.iter().map(|r| (r.name.clone(), team)));
     }
     names.sort();
     names.dedup_by(|later, first| later.0 == first.0);
     let role = |(name, team): &(String, &str)| {
-        directory.role(name).map(|role| Role {
+        rbac.role(name).map(|role| Role {
             team: (*team).to_owned(),
             ..role
         })
@@ -123,26 +120,27 @@ async fn management_roles(backend: &Backend, principal: &Principal) -> Vec<Role>
     names.iter().filter_map(role).collect()
 }
 
-/// This server's own copy: decisions go on while it is cut off from the quorum. What cannot be read gives no rights.
-async fn local<T: DeserializeOwned>(backend: &Backend, key: &ObjectKey) -> Option<T> {
+/// Reads from the local replica, so that authorization keeps working without a quorum. An unreadable object grants no
+/// permissions.
+async fn get_local<T: DeserializeOwned>(backend: &Backend, key: &ObjectKey) -> Option<T> {
     let stored = match backend.objects.get_local(key).await {
         Ok(stored) => stored?,
         Err(error) => {
-            tracing::warn!(%error, kind = key.kind.kind, name = key.name, "cannot be read; it gives no rights");
+            tracing::warn!(%error, kind = key.kind.kind, name = key.name, "cannot read object; it grants no permissions");
             return None;
         }
     };
     match serde_json::from_slice(&stored.value) {
         Ok(object) => Some(object),
         Err(error) => {
-            tracing::warn!(%error, kind = key.kind.kind, name = key.name, "cannot be read; it gives no rights");
+            tracing::warn!(%error, kind = key.kind.kind, name = key.name, "cannot decode object; it grants no permissions");
             None
         }
     }
 }
 
-/// Kinds on whose objects it is written who may do what with them.
-pub(crate) const GRANTING: [&KindName; 6] = [
+/// Kinds whose objects carry their own access rules.
+pub(crate) const KINDS_WITH_ACCESS_RULES: [&KindName; 6] = [
     &CLUSTERS,
     &VIRTUAL_CLUSTER_INSTANCES,
     &PROJECT_SECRETS,
@@ -151,9 +149,11 @@ pub(crate) const GRANTING: [&KindName; 6] = [
     &TEAMS,
 ];
 
-/// Who may do what with the object that a target names, when that is written on it; of projects [`Membership`] knows. An object
-/// that was made elsewhere a moment ago is asked for at the leader.
-async fn written_on(backend: &Backend, target: &Target<'_>) -> Option<ObjectAccess> {
+/// Returns the access rules of the object that `target` names, if its kind has any. Projects are covered by
+/// [`Membership`] instead.
+///
+/// Falls back to a linearizable read, because the object may just have been created through another server.
+async fn load_object_access(backend: &Backend, target: &Target<'_>) -> Option<ObjectAccess> {
     let key = match *target {
         Target::Tenant { project, name } => {
             ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name)
@@ -165,7 +165,7 @@ async fn written_on(backend: &Backend, target: &Target<'_>) -> Option<ObjectAcce
             name: Some(name),
             ..
         } => {
-            let kind = GRANTING
+            let kind = KINDS_WITH_ACCESS_RULES
                 .into_iter()
                 .find(|k| (k.group, k.plural, k.namespaced) == (group, resource, namespace.is_some()))?;
             ObjectKey::new(kind, namespace.unwrap_or_default(), name)
@@ -173,28 +173,28 @@ async fn written_on(backend: &Backend, target: &Target<'_>) -> Option<ObjectAcce
         Target::Cluster { name } => ObjectKey::new(&CLUSTERS, "", name),
         Target::Resource { .. } | Target::Path(_) => return None,
     };
-    let placed = match project_of_namespace(&key.namespace) {
+    let valid_namespace = match project_of_namespace(&key.namespace) {
         Some(project) => check_label(project).is_ok(),
         None => !key.kind.namespaced || key.namespace == PLATFORM_NAMESPACE,
     };
-    if !placed || hanse_api::name::check_subdomain(&key.name).is_err() {
+    if !valid_namespace || hanse_api::name::check_subdomain(&key.name).is_err() {
         return None;
     }
-    let object: Value = match local(backend, &key).await {
+    let object: Value = match get_local(backend, &key).await {
         Some(object) => object,
         None => {
             let stored = backend.objects.get(&key).await.ok()??;
             serde_json::from_slice(&stored.value).ok()?
         }
     };
-    Some(written(&key.kind, &object["spec"]))
+    Some(object_access(&key.kind, &object["spec"]))
 }
 
-/// What an object of `kind` says about who may do what with it.
-pub(crate) fn written(kind: &KindName, spec: &Value) -> ObjectAccess {
+/// Extracts the access rules from the `spec` of an object of `kind`.
+pub(crate) fn object_access(kind: &KindName, spec: &Value) -> ObjectAccess {
     match [USERS, TEAMS].contains(kind) {
-        true => ObjectAccess::plain(spec),
-        false => ObjectAccess::of(spec),
+        true => ObjectAccess::from_non_cluster_spec(spec),
+        false => ObjectAccess::from_spec(spec),
     }
 }
 
@@ -214,30 +214,33 @@ fn project_of<'a>(target: &Target<'a>) -> Option<&'a str> {
     }
 }
 
-/// Everything that counts for a decision about `target`.
-pub(crate) async fn facts(backend: &Backend, principal: &Principal, target: &Target<'_>) -> Arc<Roles> {
+/// Returns all roles and access rules that affect a decision about `target`.
+pub(crate) async fn roles_for(backend: &Backend, principal: &Principal, target: &Target<'_>) -> Arc<Roles> {
     if principal.is_in(GROUP_ADMINS) {
         return Arc::default();
     }
-    // All that is asked below of him and of the target.
-    let about = format!("{:?} {:?} {target:?}", principal.user, principal.groups);
-    let find = find(backend, principal, target);
-    backend.directory.roles(about.into_bytes(), find).await
+    // The cache key covers every input of `load_roles`.
+    let cache_key = format!("{:?} {:?} {target:?}", principal.user, principal.groups);
+    let load_roles = load_roles(backend, principal, target);
+    backend.rbac.roles(cache_key.into_bytes(), load_roles).await
 }
 
-async fn find(backend: &Backend, principal: &Principal, target: &Target<'_>) -> Roles {
-    let mut roles = RoleCache::new(backend, principal).of(project_of(target), None).await;
-    if let Some(object) = written_on(backend, target).await {
+async fn load_roles(backend: &Backend, principal: &Principal, target: &Target<'_>) -> Roles {
+    let mut roles = RoleCache::new(backend, principal)
+        .for_object(project_of(target), None)
+        .await;
+    if let Some(object) = load_object_access(backend, target).await {
         roles.object = object;
     }
-    if let Some((access, inside)) = cluster_access(backend, principal, target).await {
+    if let Some((access, cluster_roles)) = cluster_access(backend, principal, target).await {
         roles.cluster = Some(access);
-        roles.inside = inside;
+        roles.cluster_roles = cluster_roles;
     }
     roles
 }
 
-/// A ClusterAccess that lets the caller into the connected cluster that is the target, and the roles that all of them give him there.
+/// Returns the name of a ClusterAccess that admits the caller to the target connected cluster, and the roles that all
+/// matching ones grant there.
 async fn cluster_access(
     backend: &Backend,
     principal: &Principal,
@@ -253,19 +256,19 @@ async fn cluster_access(
         } if (group, resource) == (CLUSTERS.group, CLUSTERS.plural) => name,
         _ => return None,
     };
-    let directory = backend.directory.snapshot().await.ok()?;
-    let access = directory.cluster_access(principal, cluster)?.to_owned();
-    Some((access, directory.cluster_roles(principal, cluster)))
+    let rbac = backend.rbac.snapshot().await.ok()?;
+    let access = rbac.cluster_access(principal, cluster)?.to_owned();
+    Some((access, rbac.cluster_roles(principal, cluster)))
 }
 
-/// Roles that count in `namespace`.
+/// Returns the roles that apply in `namespace`.
 pub(crate) async fn roles_in(backend: &Backend, principal: &Principal, namespace: &str) -> Roles {
     RoleCache::new(backend, principal)
-        .of(project_of_namespace(namespace), None)
+        .for_object(project_of_namespace(namespace), None)
         .await
 }
 
-/// Refuses with 403 unless `principal` may do every one of `verbs` on `target`.
+/// Fails with 403 unless `principal` is allowed every verb in `verbs` on `target`.
 pub(crate) async fn authorize(
     backend: &Backend,
     principal: &Principal,
@@ -282,61 +285,63 @@ pub(crate) async fn authorize(
     Ok(())
 }
 
-/// The decision about one action, with its reason.
+/// Returns the decision for one action, with its reason.
 pub(crate) async fn decision(
     backend: &Backend,
     principal: &Principal,
     action: &Action<'_>,
     target: &Target<'_>,
 ) -> Decision {
-    let roles = facts(backend, principal, target).await;
+    let roles = roles_for(backend, principal, target).await;
     decide(principal, action, target, &roles)
 }
 
-/// Who asks for a change, and what he may beside it.
+/// Authorization context for admission checks: the requesting principal, and access to its other permissions.
 #[derive(Clone, Copy)]
-pub(crate) struct Asker<'a> {
+pub(crate) struct AuthzContext<'a> {
     pub(crate) backend: &'a Backend,
     pub(crate) principal: &'a Principal,
 }
 
-impl Asker<'_> {
-    /// Refuses with 403 unless he may do `verb` on an object of `kind`, or on the part `part` of it.
+impl AuthzContext<'_> {
+    /// Fails with 403 unless the caller is allowed `verb` on an object of `kind`, or on its `subresource`.
     pub(crate) async fn require(
         &self,
         verb: &str,
         kind: &KindName,
-        part: Option<&str>,
+        subresource: Option<&str>,
         (namespace, name): (&str, Option<&str>),
     ) -> Result<(), Box<Status>> {
         let target = Target::Resource {
             group: kind.group,
             resource: kind.plural,
-            subresource: part,
+            subresource,
             namespace: Some(namespace).filter(|n| !n.is_empty()),
             name,
         };
         authorize(self.backend, self.principal, &[verb], &target).await
     }
 
-    /// Whether an owner has a role in a project already.
+    /// Returns true if `owner` already has a role in `project`.
     pub(crate) async fn has_member(&self, project: Option<&str>, owner: &Owner) -> bool {
-        // Who names both could make one of them the owner by the other's place.
-        let one = owner.user.is_empty() || owner.team.is_empty();
-        let (Some(project), true, Ok(principal)) = (project, one, self.backend.directory.somebody(owner).await) else {
+        // If both a user and a team were accepted, the membership of one could make the other an owner.
+        let is_unambiguous = owner.user.is_empty() || owner.team.is_empty();
+        let (Some(project), true, Ok(principal)) =
+            (project, is_unambiguous, self.backend.rbac.principal_of(owner).await)
+        else {
             return false;
         };
         let mut roles = RoleCache::new(self.backend, &principal);
         !roles.membership(project).await.roles.is_empty()
     }
 
-    /// Whether his management roles hold all of a rule.
-    pub(crate) async fn holds(&self, rule: &PolicyRule) -> bool {
+    /// Returns true if the caller's management roles cover all of `rule`.
+    pub(crate) async fn covers_rule(&self, rule: &PolicyRule) -> bool {
         if !self.principal.scope.is_everything() {
             return false;
         }
         let roles = management_roles(self.backend, self.principal).await;
-        let may = |verb: &str, target: &Target<'_>| roles.iter().any(|r| r.allows(verb, target));
+        let allows = |verb: &str, target: &Target<'_>| roles.iter().any(|r| r.allows(verb, target));
         let names: Vec<Option<&str>> = match rule.resource_names.as_slice() {
             [] => vec![None],
             names => names.iter().map(|n| Some(n.as_str())).collect(),
@@ -355,15 +360,19 @@ impl Asker<'_> {
                             namespace: None,
                             name: *name,
                         };
-                        may(verb, &target)
+                        allows(verb, &target)
                     })
                 })
             });
-            on_resources && rule.non_resource_urls.iter().all(|url| may(verb, &Target::Path(url)))
+            on_resources
+                && rule
+                    .non_resource_urls
+                    .iter()
+                    .all(|url| allows(verb, &Target::Path(url)))
         })
     }
 
-    /// Whether he may do everything.
+    /// Returns true if the caller is an administrator with an unrestricted scope.
     pub(crate) fn is_admin(&self) -> bool {
         self.principal.is_in(GROUP_ADMINS) && self.principal.scope.is_everything()
     }
@@ -384,8 +393,8 @@ pub(crate) fn forbidden(principal: &Principal, verb: &str, target: &Target<'_>) 
                 || "at the cluster scope".to_owned(),
                 |n| format!("in the namespace {n:?}"),
             );
-            let about = name.map_or_else(String::new, |n| format!("{resource}.{group} {n:?} is forbidden: "));
-            format!("{about}User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {scope}")
+            let prefix = name.map_or_else(String::new, |n| format!("{resource}.{group} {n:?} is forbidden: "));
+            format!("{prefix}User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {scope}")
         }
         Target::Path(path) => format!("User {user:?} cannot {verb} path {path:?}"),
         Target::Tenant { project, name } => {

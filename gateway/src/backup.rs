@@ -1,15 +1,16 @@
-//! `GET /backup`: everything that the store holds, or one tenant's key space (`?project=P&name=N`), as it is being written.
-//! For administrators only: a backup holds what no role but theirs may see together.
+//! `GET /backup`: streams a backup of the whole store, or of one tenant's key space (`?project=P&name=N`).
+//!
+//! Only administrators may take backups, because no other role may read everything that one contains.
 
-use crate::apiserver::backend::failed;
-use crate::apiserver::not_allowed;
-use crate::audit::Facts;
+use crate::apiserver::backend::registry_error;
+use crate::apiserver::method_not_allowed;
+use crate::audit::AuditContext;
 use crate::authn::Identity;
-use crate::authz::{Asker, forbidden};
+use crate::authz::{AuthzContext, forbidden};
 use crate::body::{Body, Response};
-use crate::parts::{BackupOf, BackupStream};
+use crate::parts::{BackupScope, BackupStream};
 use crate::query::Query;
-use crate::rights::{OwnedTarget, Place, Right};
+use crate::rights::{Grant, OwnedTarget, StreamPermit};
 use crate::{Inner, answer};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -31,111 +32,121 @@ use std::sync::Arc;
 
 const PATH: &str = "/backup";
 
-/// Answers a request for a backup.
+/// Handles a backup request.
 pub(crate) async fn serve(
     inner: Arc<Inner>,
     request: &Parts,
     identity: Identity,
     principal: Principal,
-    facts: &Facts,
+    audit_context: &AuditContext,
 ) -> Result<Response, Box<Status>> {
-    let asker = Asker {
+    let authz_context = AuthzContext {
         backend: &inner.backend,
         principal: &principal,
     };
-    if !asker.is_admin() {
+    if !authz_context.is_admin() {
         return Err(forbidden(&principal, "get", &Target::Path(PATH)));
     }
     if request.method != Method::GET {
-        return Err(not_allowed());
+        return Err(method_not_allowed());
     }
     let query = Query::parse(request.uri.query().unwrap_or_default());
-    let query = query.map_err(|fault| Box::new(Status::new(Reason::BadRequest, fault)))?;
-    let of = wanted(&inner, &query).await?;
-    let place = inner.place()?;
-    inner.begin_audited(facts).await?;
-    let limit = inner.parts.limits.request;
-    let begun = timeout(inner.parts.clock.as_ref(), limit, inner.parts.backups.take(of.clone())).await;
-    let begun = begun.map_err(|_| Box::new(Status::new(Reason::Timeout, "the backup did not begin in time")))?;
-    let stream = begun.map_err(|error| failed(&ObjectError::Store(error)))?;
-    tracing::info!(user = principal.user, ?of, "a backup is being sent");
-    let right = Right {
+    let query = query.map_err(|error| Box::new(Status::new(Reason::BadRequest, error)))?;
+    let scope = requested_scope(&inner, &query).await?;
+    let permit = inner.acquire_stream_permit()?;
+    inner.audit_request_start(audit_context).await?;
+    let limit = inner.deps.limits.request;
+    let started = timeout(inner.deps.clock.as_ref(), limit, inner.deps.backups.take(scope.clone())).await;
+    let started = started.map_err(|_| {
+        Box::new(Status::new(
+            Reason::Timeout,
+            "timed out waiting for the backup to start",
+        ))
+    })?;
+    let stream = started.map_err(|error| registry_error(&ObjectError::Store(error)))?;
+    tracing::info!(user = principal.user, ?scope, "streaming backup");
+    let grant = Grant {
         principal,
         identity,
         verbs: vec!["get".to_owned()],
         target: OwnedTarget::Path(PATH),
-        partial: false,
-        told: Vec::new(),
+        filtered: false,
+        forwarded_groups: Vec::new(),
     };
-    let mut response = answer::with_type(StatusCode::OK, "application/octet-stream", String::new());
-    *response.body_mut() = as_body(inner, Sent { stream, right, place });
+    let mut response = answer::text_response(StatusCode::OK, "application/octet-stream", String::new());
+    *response.body_mut() = into_body(inner, AuthorizedStream { stream, grant, permit });
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     Ok(response)
 }
 
-async fn wanted(inner: &Inner, query: &Query) -> Result<BackupOf, Box<Status>> {
-    let (project, name) = match (query.text("project"), query.text("name")) {
-        (None, None) => return Ok(BackupOf::Everything),
+async fn requested_scope(inner: &Inner, query: &Query) -> Result<BackupScope, Box<Status>> {
+    let (project, name) = match (query.non_empty("project"), query.non_empty("name")) {
+        (None, None) => return Ok(BackupScope::Everything),
         (Some(project), Some(name)) if check_label(project).is_ok() && check_label(name).is_ok() => (project, name),
         _ => {
-            let message = "project and name must both be given, as names, or neither";
+            let message = "project and name must both be valid names, or both be omitted";
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
     };
-    tenant_store(inner, project, name).await.map(BackupOf::Tenant)
+    tenant_key_space_id(inner, project, name).await.map(BackupScope::Tenant)
 }
 
-/// Id of the key space of a tenant.
-pub(crate) async fn tenant_store(inner: &Inner, project: &str, name: &str) -> Result<String, Box<Status>> {
+/// Returns the ID of a tenant cluster's key space.
+pub(crate) async fn tenant_key_space_id(inner: &Inner, project: &str, name: &str) -> Result<String, Box<Status>> {
     let key = ObjectKey::new(&TENANT_STORES, project_namespace(project), name);
-    let stored = inner.backend.objects.get(&key).await.map_err(|error| failed(&error))?;
+    let stored = inner
+        .backend
+        .objects
+        .get(&key)
+        .await
+        .map_err(|error| registry_error(&error))?;
     let kind = VIRTUAL_CLUSTER_INSTANCES;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, name)))?;
     let store: TenantStore = serde_json::from_slice(&stored.value).map_err(|error| {
-        tracing::error!(project, name, %error, "a tenant's store cannot be read");
+        tracing::error!(project, name, %error, "cannot decode TenantStore object");
         Box::new(Status::new(Reason::InternalError, "the tenant's store cannot be read"))
     })?;
     Ok(store.spec.tenant)
 }
 
-/// What is sent for as long as its caller may have it.
-pub(crate) struct Sent {
+/// A response stream that continues only while the caller remains authorized.
+pub(crate) struct AuthorizedStream {
     pub(crate) stream: BackupStream,
-    pub(crate) right: Right,
-    pub(crate) place: Place,
+    pub(crate) grant: Grant,
+    pub(crate) permit: StreamPermit,
 }
 
-/// What keeps it going, or ends it.
-struct Sending {
+/// State of the response body: the stream, and the future that aborts it.
+struct BodyState {
     stream: BackupStream,
-    ended: BoxFuture<'static, ()>,
-    _place: Place,
+    aborted: BoxFuture<'static, ()>,
+    _permit: StreamPermit,
 }
 
-/// The body: it breaks off when the caller loses his right or the server goes.
-pub(crate) fn as_body(inner: Arc<Inner>, sent: Sent) -> Body {
-    let Sent { stream, right, place } = sent;
-    let ended = Box::pin(async move {
+/// Builds a response body that is aborted when the caller loses authorization or the server drains.
+pub(crate) fn into_body(inner: Arc<Inner>, authorized: AuthorizedStream) -> Body {
+    let AuthorizedStream { stream, grant, permit } = authorized;
+    let aborted = Box::pin(async move {
         tokio::select! {
-            _ending = right.ended(Arc::clone(&inner)) => {}
+            _ending = grant.revoked(Arc::clone(&inner)) => {}
             () = inner.drain() => {}
         }
     });
-    let sending = Sending {
+    let sending = BodyState {
         stream,
-        ended,
-        _place: place,
+        aborted,
+        _permit: permit,
     };
-    let next = |state: Option<Sending>| async move {
+    let next = |state: Option<BodyState>| async move {
         let mut sending = state?;
         let item: Result<Bytes, BoxError> = tokio::select! {
             biased;
-            () = &mut sending.ended => Err("the answer was broken off".into()),
+            () = &mut sending.aborted => Err("the response was aborted".into()),
             item = sending.stream.next() => item?,
         };
-        let go_on = item.is_ok();
-        Some((item.map(Frame::data), go_on.then_some(sending)))
+        let should_continue = item.is_ok();
+        Some((item.map(Frame::data), should_continue.then_some(sending)))
     };
     StreamBody::new(futures::stream::unfold(Some(sending), next)).boxed_unsync()
 }

@@ -1,16 +1,17 @@
-//! Secrets of projects for the tenant clusters that ask for them (`hanse_api::delivery`).
+//! Syncs project secrets to the tenant clusters that request them (`hanse_api::delivery`).
 //!
-//! A tenant cluster gets what its owner may use, and no more: who rules it may do everything in it. Who that is and what he may is
-//! looked at again with every change of rights or secrets, as it is for requests that go on for long.
+//! A tenant cluster receives only the secrets that its owner may use, because the owner can read everything inside it.
+//! As for long-running requests, the owner and the owner's permissions are checked again whenever permissions or
+//! secrets change.
 
 use crate::apiserver::backend::Backend;
-use crate::authn::revocation::Changes;
+use crate::authn::revocation::PermissionChanges;
 use crate::kinds;
 use crate::{Gateway, Inner, authz};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::{Action, ObjectAccess, Principal, Target};
-use hanse_api::delivery::{ASKED_MAX, Asked, Told};
+use hanse_api::delivery::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
 use hanse_api::kinds::{PROJECT_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::check_subdomain;
 use hanse_state::objects::ObjectKey;
@@ -20,73 +21,73 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Changes that come together are answered together.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Delay after a change, so that a burst of changes is handled in one pass.
+const DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// What one tenant cluster follows.
-struct Following {
+/// One tenant cluster's subscription to project secrets.
+struct Subscription {
     inner: Arc<Inner>,
-    changes: Changes,
-    /// Whether who asks still hosts it.
-    hosted: Box<dyn Fn() -> bool + Send + Sync>,
+    changes: PermissionChanges,
+    /// Returns true while the requesting agent still hosts the tenant cluster.
+    is_hosted: Box<dyn Fn() -> bool + Send + Sync>,
     _permit: OwnedSemaphorePermit,
     namespace: String,
     tenant: String,
-    asked: BTreeSet<String>,
-    /// Still to be looked at, with what the owner is now.
-    round: Vec<String>,
+    requested: BTreeSet<String>,
+    /// Secrets that remain to be checked in this pass, against `owner`.
+    pending: Vec<String>,
     owner: Option<Principal>,
-    /// Revisions that were told; 0 for a secret that there is not for this tenant cluster.
-    told: BTreeMap<String, i64>,
+    /// Last revision sent for each secret, or 0 if the secret is missing or not allowed.
+    sent_revisions: BTreeMap<String, i64>,
 }
 
 impl Gateway {
-    /// Tells the secrets that the tenant cluster at this namespace and name asks for, each as a line, now and when they change, as
-    /// long as `hosted` holds. Nothing when too many streams are open.
-    pub fn follow_secrets(
+    /// Streams the secrets that a tenant cluster requests, one JSON line each, initially and after every change, while
+    /// `is_hosted` returns true. Returns `None` if too many streams are open.
+    pub fn watch_secrets(
         &self,
         (namespace, tenant): (String, String),
-        asked: Asked,
-        hosted: impl Fn() -> bool + Send + Sync + 'static,
+        request: SecretSyncRequest,
+        is_hosted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Option<BoxStream<'static, Bytes>> {
         let permit = Arc::clone(&self.inner.streams).try_acquire_owned().ok()?;
-        let known = asked.secrets.into_iter().filter(|name| check_subdomain(name).is_ok());
-        let following = Following {
+        let valid_names = request.secrets.into_iter().filter(|name| check_subdomain(name).is_ok());
+        let subscription = Subscription {
             inner: Arc::clone(&self.inner),
-            // From before the first look: no change falls between the two.
+            // Subscribe before the first read, so that no change is missed.
             changes: self.inner.changes.clone(),
-            hosted: Box::new(hosted),
+            is_hosted: Box::new(is_hosted),
             _permit: permit,
             namespace,
             tenant,
-            asked: known.take(ASKED_MAX).collect(),
-            round: Vec::new(),
+            requested: valid_names.take(MAX_REQUESTED_SECRETS).collect(),
+            pending: Vec::new(),
             owner: None,
-            told: BTreeMap::new(),
+            sent_revisions: BTreeMap::new(),
         };
-        let lines = stream::unfold((following, true), |(mut following, first)| async move {
-            let line = following.next(first).await?;
-            Some((line, (following, false)))
+        let lines = stream::unfold((subscription, true), |(mut subscription, first)| async move {
+            let line = subscription.next(first).await?;
+            Some((line, (subscription, false)))
         });
         Some(lines.boxed())
     }
 }
 
-impl Following {
-    /// The next line; nothing when the server ends.
+impl Subscription {
+    /// Returns the next line, or `None` when the server drains or the tenant cluster has moved.
     async fn next(&mut self, first: bool) -> Option<Bytes> {
-        let mut look = first;
+        let mut refresh = first;
         loop {
-            if !(self.hosted)() {
+            if !(self.is_hosted)() {
                 return None;
             }
-            if look {
+            if refresh {
                 self.owner = self.owner().await;
-                self.round = self.asked.iter().cloned().collect();
+                self.pending = self.requested.iter().cloned().collect();
             }
-            while let Some(secret) = self.round.pop() {
+            while let Some(secret) = self.pending.pop() {
                 let (revision, data) = self.read(&secret).await;
-                if self.told.insert(secret.clone(), revision) == Some(revision) {
+                if self.sent_revisions.insert(secret.clone(), revision) == Some(revision) {
                     continue;
                 }
                 tracing::info!(
@@ -94,9 +95,9 @@ impl Following {
                     namespace = self.namespace,
                     secret,
                     given = data.is_some(),
-                    "a tenant cluster asks for a secret of its project"
+                    "syncing a project secret to a tenant cluster"
                 );
-                let mut line = serde_json::to_vec(&Told { secret, data }).ok()?;
+                let mut line = serde_json::to_vec(&SecretUpdate { secret, data }).ok()?;
                 line.push(b'\n');
                 return Some(line.into());
             }
@@ -104,29 +105,29 @@ impl Following {
                 () = self.changes.changed() => {}
                 () = self.inner.drain() => return None,
             }
-            self.inner.parts.clock.sleep(PAUSE).await;
-            look = true;
+            self.inner.deps.clock.sleep(DEBOUNCE).await;
+            refresh = true;
         }
     }
 
-    /// Who rules the tenant cluster, if that is somebody who may come in.
+    /// Returns the owner of the tenant cluster, if that owner exists and is enabled.
     async fn owner(&self) -> Option<Principal> {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, &self.namespace, &self.tenant);
         let stored = self.inner.backend.objects.get_local(&key).await.ok()??;
         let object: Value = serde_json::from_slice(&stored.value).ok()?;
-        let owner = ObjectAccess::of(&object["spec"]).owner;
-        self.inner.authenticator.owner(&owner).await.ok()
+        let owner = ObjectAccess::from_spec(&object["spec"]).owner;
+        self.inner.authenticator.owner_principal(&owner).await.ok()
     }
 
-    /// Revision and values of a secret that the owner may use.
+    /// Returns the revision and data of a secret, or `(0, None)` unless the owner may use it.
     async fn read(&self, secret: &str) -> (i64, Option<BTreeMap<String, String>>) {
-        match self.usable(secret).await {
+        match self.read_if_allowed(secret).await {
             Some((revision, data)) => (revision, Some(data)),
             None => (0, None),
         }
     }
 
-    async fn usable(&self, secret: &str) -> Option<(i64, BTreeMap<String, String>)> {
+    async fn read_if_allowed(&self, secret: &str) -> Option<(i64, BTreeMap<String, String>)> {
         let (backend, kind) = (&self.inner.backend, &PROJECT_SECRETS);
         let target = Target::Resource {
             group: kind.group,
@@ -135,14 +136,14 @@ impl Following {
             namespace: Some(&self.namespace),
             name: Some(secret),
         };
-        let may = authz::decision(backend, self.owner.as_ref()?, &Action { verb: "use" }, &target).await;
-        if !may.allowed {
+        let decision = authz::decision(backend, self.owner.as_ref()?, &Action { verb: "use" }, &target).await;
+        if !decision.allowed {
             return None;
         }
         let key = ObjectKey::new(kind, &self.namespace, secret);
         let stored = backend.objects.get_local(&key).await.ok()??;
-        let served = kinds::find(kind.group, kind.version, kind.plural)?;
-        let mut object = backend.present(served, Backend::parse(&stored).ok()?).ok()?;
+        let served_kind = kinds::find(kind.group, kind.version, kind.plural)?;
+        let mut object = backend.present(served_kind, Backend::parse(&stored).ok()?).ok()?;
         if object["metadata"].get("deletionTimestamp").is_some() {
             return None;
         }

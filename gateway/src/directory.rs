@@ -1,6 +1,7 @@
-//! Teams, roles and accesses to clusters, read whole and kept until one changes: every request of every caller needs them.
+//! Cache of all teams, roles and ClusterAccess objects, which every request needs. It is reloaded when one of them
+//! changes.
 
-use crate::apiserver::backend::failed;
+use crate::apiserver::backend::registry_error;
 use crate::authn::revocation::Generation;
 use hanse_api::access::{
     GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, GROUP_USER_PREFIX, Owner, PolicyRule, Principal, Role, Roles,
@@ -12,49 +13,53 @@ use hanse_api::resources::{
     ClusterAccess, ClusterAccessSpec, ClusterRoleTemplate, EntityInfo, RoleName, Team, TeamSpec, User,
 };
 use hanse_api::status::{Reason, Status};
-use hanse_runtime::recent::Recent;
+use hanse_runtime::recent::GenerationalCache;
 use hanse_state::objects::{ObjectKey, Objects};
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Most teams or roles. More are an error rather than a silent loss of rights.
-const MAX: usize = 20_000;
-/// Answers of one sort that are remembered between two changes of the store.
-const REMEMBERED: usize = 4096;
-/// Label of roles that may be given in projects.
-const PROJECT_ROLE: &str = "loft.sh/project-role";
+/// Maximum number of objects per kind. Exceeding it is an error rather than a silent loss of permissions.
+const MAX_OBJECTS: usize = 20_000;
+/// Maximum number of entries in a `LookupCache`.
+const CACHE_CAPACITY: usize = 4096;
+/// Label on roles that projects may grant.
+const PROJECT_ROLE_LABEL: &str = "loft.sh/project-role";
 
-/// Teams and roles at one time.
+/// Teams, roles and ClusterAccess objects at one point in time.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshot {
+pub(crate) struct RbacSnapshot {
     teams: BTreeMap<String, TeamSpec>,
     roles: BTreeMap<String, Vec<PolicyRule>>,
     project_roles: Vec<String>,
     cluster_accesses: BTreeMap<String, ClusterAccessSpec>,
 }
 
-impl Snapshot {
-    /// Names of the teams that a user with these groups is in.
+impl RbacSnapshot {
+    /// Returns the names of the teams that a user with these groups belongs to.
     pub(crate) fn teams_of(&self, user: &str, groups: &[String]) -> Vec<&str> {
-        let his = |(_, team): &(&String, &TeamSpec)| team.has(user, groups);
-        self.teams.iter().filter(his).map(|(name, _)| name.as_str()).collect()
+        let is_member = |(_, team): &(&String, &TeamSpec)| team.has_member(user, groups);
+        self.teams
+            .iter()
+            .filter(is_member)
+            .map(|(name, _)| name.as_str())
+            .collect()
     }
 
-    /// Names of all teams.
+    /// Returns the names of all teams.
     pub(crate) fn team_names(&self) -> impl Iterator<Item = &str> {
         self.teams.keys().map(String::as_str)
     }
 
-    /// A user with all that he is: his groups, his teams, and what they make of him.
-    pub(crate) fn as_user(&self, user: User) -> Principal {
+    /// Returns the principal for `user`, including the groups derived from teams and roles.
+    pub(crate) fn user_principal(&self, user: User) -> Principal {
         let name = user.metadata.name;
         let mut groups = user.spec.own_groups();
         let teams = self.teams_of(&name, &groups);
-        let of_teams = teams.iter().filter_map(|t| self.team(t)).flat_map(|t| &t.cluster_roles);
-        let everything = |role: &RoleName| role.name == MANAGEMENT_ADMIN;
-        let admin = user.spec.cluster_roles.iter().chain(of_teams).any(everything);
+        let team_roles = teams.iter().filter_map(|t| self.team(t)).flat_map(|t| &t.cluster_roles);
+        let is_admin_role = |role: &RoleName| role.name == MANAGEMENT_ADMIN;
+        let admin = user.spec.cluster_roles.iter().chain(team_roles).any(is_admin_role);
         groups.extend(teams.iter().map(|team| format!("{GROUP_TEAM_PREFIX}{team}")));
         groups.extend([GROUP_AUTHENTICATED.to_owned(), format!("{GROUP_USER_PREFIX}{name}")]);
         if admin && !groups.iter().any(|g| g == GROUP_ADMINS) {
@@ -68,8 +73,8 @@ impl Snapshot {
         }
     }
 
-    /// Who somebody with a key of a team is: the team, and none of its members.
-    pub(crate) fn as_team(&self, name: &str) -> Principal {
+    /// Returns the principal for a team's access key. It represents the team, not any member.
+    pub(crate) fn team_principal(&self, name: &str) -> Principal {
         let group = format!("{GROUP_TEAM_PREFIX}{name}");
         let mut groups = vec![group.clone(), GROUP_AUTHENTICATED.to_owned()];
         let roles = self
@@ -86,12 +91,12 @@ impl Snapshot {
         }
     }
 
-    /// A team.
+    /// Returns the team called `name`.
     pub(crate) fn team(&self, name: &str) -> Option<&TeamSpec> {
         self.teams.get(name)
     }
 
-    /// A team as others show it.
+    /// Returns the summary of a team that other objects embed.
     pub(crate) fn entity(&self, name: &str) -> EntityInfo {
         let team = self.teams.get(name);
         EntityInfo {
@@ -101,7 +106,7 @@ impl Snapshot {
         }
     }
 
-    /// A management role.
+    /// Returns the management role called `name`.
     pub(crate) fn role(&self, name: &str) -> Option<Role> {
         self.roles.get(name).map(|rules| Role {
             name: name.to_owned(),
@@ -110,128 +115,130 @@ impl Snapshot {
         })
     }
 
-    /// What lets `principal` into a connected cluster, if anything does.
+    /// Returns the name of a ClusterAccess that admits `principal` to a connected cluster, if there is one.
     pub(crate) fn cluster_access(&self, principal: &Principal, cluster: &str) -> Option<&str> {
         let mut all = self.cluster_accesses.iter();
-        all.find(|(_, access)| access.lets_in(principal, cluster))
+        all.find(|(_, access)| access.grants_access(principal, cluster))
             .map(|(name, _)| name.as_str())
     }
 
-    /// ClusterRoles that `principal` has in a connected cluster.
+    /// Returns the ClusterRoles that `principal` has in a connected cluster.
     pub(crate) fn cluster_roles(&self, principal: &Principal, cluster: &str) -> BTreeSet<String> {
         let all = self.cluster_accesses.values();
-        let his = all.filter(|access| access.lets_in(principal, cluster));
-        his.flat_map(ClusterAccessSpec::roles).collect()
+        let matching = all.filter(|access| access.grants_access(principal, cluster));
+        matching.flat_map(ClusterAccessSpec::roles).collect()
     }
 
-    /// What lets `principal` into connected clusters, by name.
+    /// Returns the ClusterAccess objects that admit `principal` to any connected cluster, with their names.
     pub(crate) fn cluster_accesses<'a>(
         &'a self,
         principal: &'a Principal,
     ) -> impl Iterator<Item = (&'a String, &'a ClusterAccessSpec)> {
-        let lets_in = |access: &ClusterAccessSpec| {
+        let admits = |access: &ClusterAccessSpec| {
             let mut clusters = access.clusters.iter();
-            clusters.any(|cluster| access.lets_in(principal, cluster))
+            clusters.any(|cluster| access.grants_access(principal, cluster))
         };
-        self.cluster_accesses.iter().filter(move |(_, access)| lets_in(access))
+        self.cluster_accesses.iter().filter(move |(_, access)| admits(access))
     }
 
-    /// A role that may be given in projects.
+    /// Returns the role called `name`, if projects may grant it.
     pub(crate) fn project_role(&self, name: &str) -> Option<Role> {
         self.role(name).filter(|_| self.project_roles.iter().any(|r| r == name))
     }
 }
 
-/// Gives the present teams and roles.
+/// Cache of the current teams and roles, and of role lookups.
 #[derive(Clone)]
-pub(crate) struct Directory {
+pub(crate) struct RbacCache {
     objects: Objects,
     generation: Generation,
-    kept: Arc<RwLock<Kept>>,
-    roles: Found<Arc<Roles>>,
+    cached: Arc<RwLock<CachedSnapshot>>,
+    roles: LookupCache<Arc<Roles>>,
 }
 
-/// A state of the store, and of what is kept here: whatever is looked up in the same one is the same.
-pub(crate) type State = (i64, u64);
+/// Store revision and RBAC generation. A lookup returns the same result as long as both are unchanged.
+pub(crate) type CacheVersion = (i64, u64);
 
-/// What was looked up, each in one state. Cheap to clone.
+/// Cache of lookup results, each valid for one `CacheVersion`. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Found<T>(Arc<Mutex<Recent<(State, T)>>>);
+pub(crate) struct LookupCache<T>(Arc<Mutex<GenerationalCache<(CacheVersion, T)>>>);
 
-impl<T: Clone> Default for Found<T> {
+impl<T: Clone> Default for LookupCache<T> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Recent::new(REMEMBERED))))
+        Self(Arc::new(Mutex::new(GenerationalCache::new(CACHE_CAPACITY))))
     }
 }
 
-impl<T: Clone> Found<T> {
-    /// What is known about `about`, if the state is still the one in which it was looked up.
-    pub(crate) fn get(&self, about: &[u8], state: Option<State>) -> Option<T> {
-        let (at, found) = self.0.lock().get(about)?;
-        (state == Some(at)).then_some(found)
+impl<T: Clone> LookupCache<T> {
+    /// Returns the value for `key` if it was cached at `version`.
+    pub(crate) fn get(&self, key: &[u8], version: Option<CacheVersion>) -> Option<T> {
+        let (cached_version, value) = self.0.lock().get(key)?;
+        (version == Some(cached_version)).then_some(value)
     }
 
-    /// Remembers what was found. `state` is from before the look: what is applied meanwhile makes the next one look again.
-    pub(crate) fn put(&self, about: Vec<u8>, state: Option<State>, found: T) {
-        if let Some(state) = state {
-            self.0.lock().put(about, (state, found));
+    /// Caches `value`. Read `version` before the lookup, so that a concurrent change invalidates the entry.
+    pub(crate) fn put(&self, key: Vec<u8>, version: Option<CacheVersion>, value: T) {
+        if let Some(version) = version {
+            self.0.lock().put(key, (version, value));
         }
     }
 }
 
-/// The last snapshot, and the generation that it is of.
-type Kept = Option<(u64, Arc<Snapshot>)>;
+/// The latest snapshot and its generation.
+type CachedSnapshot = Option<(u64, Arc<RbacSnapshot>)>;
 
-impl Directory {
+impl RbacCache {
     pub(crate) fn new(objects: Objects, generation: Generation) -> Self {
         Self {
             objects,
             generation,
-            kept: Arc::default(),
-            roles: Found::default(),
+            cached: Arc::default(),
+            roles: LookupCache::default(),
         }
     }
 
-    /// The state that things are looked up in now; none while nobody would notice a change of teams and roles.
-    pub(crate) fn state(&self) -> Option<State> {
-        let generation = self.generation.now()?;
+    /// Returns the current cache version, or `None` while changes to teams and roles are not being watched.
+    pub(crate) fn version(&self) -> Option<CacheVersion> {
+        let generation = self.generation.current()?;
         Some((self.objects.store().revision(), generation))
     }
 
-    /// What counts for a decision about somebody and a target, as `find` finds it out; from memory while nothing was applied since the
-    /// last time.
-    pub(crate) async fn roles(&self, about: Vec<u8>, find: impl Future<Output = Roles>) -> Arc<Roles> {
-        let state = self.state();
-        if let Some(roles) = self.roles.get(&about, state) {
+    /// Returns the roles cached under `key`, or awaits `load` if the store has changed since they were cached.
+    pub(crate) async fn roles(&self, key: Vec<u8>, load: impl Future<Output = Roles>) -> Arc<Roles> {
+        let version = self.version();
+        if let Some(roles) = self.roles.get(&key, version) {
             return roles;
         }
-        let roles = Arc::new(find.await);
-        self.roles.put(about, state, Arc::clone(&roles));
+        let roles = Arc::new(load.await);
+        self.roles.put(key, version, Arc::clone(&roles));
         roles
     }
 
-    /// A user or a team with all that he is, whether or not he may come in; 404 where there is none.
-    pub(crate) async fn somebody(&self, who: &Owner) -> Result<Principal, Box<Status>> {
+    /// Returns the principal for a user or team, even a disabled one. Fails with 404 if it does not exist.
+    pub(crate) async fn principal_of(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
         let snapshot = self.snapshot().await?;
-        let (kind, name) = match who.team.as_str() {
-            "" => (USERS, &who.user),
-            _ => (TEAMS, &who.team),
+        let (kind, name) = match owner.team.as_str() {
+            "" => (USERS, &owner.user),
+            _ => (TEAMS, &owner.team),
         };
-        let missing = || Box::new(Status::not_found(kind.group, kind.plural, name));
+        let not_found = || Box::new(Status::not_found(kind.group, kind.plural, name));
         if kind == TEAMS {
-            return snapshot.team(name).map(|_| snapshot.as_team(name)).ok_or_else(missing);
+            return snapshot
+                .team(name)
+                .map(|_| snapshot.team_principal(name))
+                .ok_or_else(not_found);
         }
-        check_subdomain(name).map_err(|_| missing())?;
+        check_subdomain(name).map_err(|_| not_found())?;
         let key = ObjectKey::new(&USERS, "", name);
-        let found = match self.objects.get_local(&key).await {
+        let stored = match self.objects.get_local(&key).await {
             Ok(None) => self.objects.get(&key).await,
-            found => found,
+            stored => stored,
         };
-        let found = found.map_err(|e| failed(&e))?.ok_or_else(missing)?;
-        serde_json::from_slice(&found.value)
-            .map(|user| snapshot.as_user(user))
+        let stored = stored.map_err(|e| registry_error(&e))?.ok_or_else(not_found)?;
+        serde_json::from_slice(&stored.value)
+            .map(|user| snapshot.user_principal(user))
             .map_err(|error| {
-                tracing::error!(%error, name, "a stored user cannot be read");
+                tracing::error!(%error, name, "cannot decode stored user");
                 Box::new(Status::new(
                     Reason::InternalError,
                     format!("the stored User {name:?} cannot be read"),
@@ -239,62 +246,69 @@ impl Directory {
             })
     }
 
-    /// As this server has applied them.
-    pub(crate) async fn snapshot(&self) -> Result<Arc<Snapshot>, Box<Status>> {
-        // Read before the lists: a change in between makes the next caller read again.
-        let now = self.generation.now();
-        if let (Some(now), Some((of, kept))) = (now, self.kept.read().as_ref())
-            && now == *of
+    /// Returns a snapshot of the teams and roles in the local replica.
+    pub(crate) async fn snapshot(&self) -> Result<Arc<RbacSnapshot>, Box<Status>> {
+        // Read the generation before listing, so that a concurrent change makes the next caller reload.
+        let generation = self.generation.current();
+        if let (Some(generation), Some((cached_generation, cached))) = (generation, self.cached.read().as_ref())
+            && generation == *cached_generation
         {
-            return Ok(Arc::clone(kept));
+            return Ok(Arc::clone(cached));
         }
-        let read = Arc::new(self.read().await?);
-        if let Some(now) = now {
-            *self.kept.write() = Some((now, Arc::clone(&read)));
-        }
-        Ok(read)
-    }
-
-    async fn read(&self) -> Result<Snapshot, Box<Status>> {
-        let mut snapshot = Snapshot::default();
-        for team in self.all::<Team>(&TEAMS).await? {
-            if team.metadata.deletion_timestamp.is_none() {
-                snapshot.teams.insert(team.metadata.name, team.spec);
-            }
-        }
-        for access in self.all::<ClusterAccess>(&CLUSTER_ACCESSES).await? {
-            if access.metadata.deletion_timestamp.is_none() {
-                snapshot.cluster_accesses.insert(access.metadata.name, access.spec);
-            }
-        }
-        let mut roles = self.all::<ClusterRoleTemplate>(&CLUSTER_ROLE_TEMPLATES).await?;
-        roles.retain(|role| role.spec.management && role.metadata.deletion_timestamp.is_none());
-        for role in &roles {
-            let name = &role.metadata.name;
-            if role.metadata.labels.get(PROJECT_ROLE).is_some_and(|v| v == "true") {
-                snapshot.project_roles.push(name.clone());
-            }
-            snapshot.roles.insert(name.clone(), role.spec.rules_among(&roles));
+        let snapshot = Arc::new(self.load().await?);
+        if let Some(generation) = generation {
+            *self.cached.write() = Some((generation, Arc::clone(&snapshot)));
         }
         Ok(snapshot)
     }
 
-    async fn all<T: DeserializeOwned>(&self, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
-        let mut found = Vec::new();
-        let mut pages = self.objects.walk(kind, None).local();
-        while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+    async fn load(&self) -> Result<RbacSnapshot, Box<Status>> {
+        let mut snapshot = RbacSnapshot::default();
+        for team in self.list_all::<Team>(&TEAMS).await? {
+            if team.metadata.deletion_timestamp.is_none() {
+                snapshot.teams.insert(team.metadata.name, team.spec);
+            }
+        }
+        for access in self.list_all::<ClusterAccess>(&CLUSTER_ACCESSES).await? {
+            if access.metadata.deletion_timestamp.is_none() {
+                snapshot.cluster_accesses.insert(access.metadata.name, access.spec);
+            }
+        }
+        let mut roles = self.list_all::<ClusterRoleTemplate>(&CLUSTER_ROLE_TEMPLATES).await?;
+        roles.retain(|role| role.spec.management && role.metadata.deletion_timestamp.is_none());
+        for role in &roles {
+            let name = &role.metadata.name;
+            if role
+                .metadata
+                .labels
+                .get(PROJECT_ROLE_LABEL)
+                .is_some_and(|v| v == "true")
+            {
+                snapshot.project_roles.push(name.clone());
+            }
+            snapshot.roles.insert(name.clone(), role.spec.effective_rules(&roles));
+        }
+        Ok(snapshot)
+    }
+
+    async fn list_all<T: DeserializeOwned>(&self, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
+        let mut objects = Vec::new();
+        let mut pages = self.objects.pager(kind, None).local();
+        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
                 match serde_json::from_slice(&stored.value) {
-                    Ok(object) => found.push(object),
-                    // It gives no rights.
-                    Err(error) => tracing::error!(%error, kind = kind.kind, name = stored.name, "cannot be read"),
+                    Ok(object) => objects.push(object),
+                    // An undecodable object grants no permissions.
+                    Err(error) => {
+                        tracing::error!(%error, kind = kind.kind, name = stored.name, "cannot decode object; it grants no permissions")
+                    }
                 }
             }
-            if found.len() > MAX {
-                let message = format!("there are more than {MAX} {}", kind.plural);
+            if objects.len() > MAX_OBJECTS {
+                let message = format!("there are more than {MAX_OBJECTS} {}", kind.plural);
                 return Err(Box::new(Status::new(Reason::InternalError, message)));
             }
         }
-        Ok(found)
+        Ok(objects)
     }
 }

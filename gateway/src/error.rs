@@ -1,36 +1,36 @@
-//! What stops the gateway as a whole. A failed request is a `Status`, not one of these.
+//! Errors that stop the whole gateway. A failed request produces a `Status` instead.
 
 use std::io;
 
-/// Why the gateway cannot run.
+/// An error that prevents the gateway from running.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
-    /// The certificate or key of the front door cannot be used.
-    #[error("the gateway's certificate and key cannot be used; check that they belong together")]
+    /// The gateway's TLS certificate or key is invalid.
+    #[error("invalid gateway certificate or key; check that they match")]
     Certificate(#[source] rustls::Error),
-    /// An identity provider cannot be used as it is described.
-    #[error("the identity provider {id:?} (section [[oidc]]): {fault}")]
+    /// An identity provider's configuration is invalid.
+    #[error("the identity provider {id:?} (section [[oidc]]): {reason}")]
     IdentityProvider {
-        /// Its id.
+        /// ID of the provider.
         id: String,
-        /// What is wrong.
-        fault: String,
+        /// Description of the problem.
+        reason: String,
     },
-    /// A sink of the audit trail cannot be used as it is described.
-    #[error("the audit sink {name:?} (section [[audit.sink]]): {fault}")]
+    /// An audit sink's configuration is invalid.
+    #[error("the audit sink {name:?} (section [[audit.sink]]): {reason}")]
     AuditSink {
-        /// Its name.
+        /// Name of the sink.
         name: String,
-        /// What is wrong.
-        fault: String,
+        /// Description of the problem.
+        reason: String,
     },
-    /// No more connections can be accepted.
+    /// The listener can no longer accept connections.
     #[error("the gateway's listener failed")]
     Listener(#[source] io::Error),
 }
 
 impl GatewayError {
-    /// Whether the same may succeed later without a change of configuration.
+    /// Returns true if a retry may succeed without a configuration change.
     pub const fn retryable(&self) -> bool {
         match self {
             Self::Certificate(_) | Self::IdentityProvider { .. } | Self::AuditSink { .. } => false,

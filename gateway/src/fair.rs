@@ -1,179 +1,182 @@
-//! Who of those that wait is worked for next, so that a flood by one caller does not make others wait. Pure: what waits is a value,
-//! time is an argument. The reasons are in docs/design/0020-fair-turns.md.
+//! Fair queueing, so that a flood of requests from one user does not delay others. See docs/design/0020-flow-control.md.
 //!
-//! Requests of one caller are a flow. A flow without a request in work never waits. Beyond that, the flow that has least in work
-//! goes first, and within a flow who came first.
+//! The requests of one user form a flow. A flow with no request in flight never waits. Otherwise the flow with the
+//! lowest cost in flight goes first, and each flow is FIFO.
+//!
+//! This module does no I/O: queued items are plain values, and the time is an argument.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-/// How long a caller counts as one of several after his last request.
-const REMEMBERED: Duration = Duration::from_secs(1);
+/// Time for which a flow still counts as active after its last request.
+const FLOW_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What becomes of a request that arrives.
+/// Outcome of admitting a request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Arrival<T> {
-    /// Go on.
-    Now(T),
-    /// It waits, and is given back by one of the other calls.
-    Waits,
-    /// Its flow has as many requests here as it may.
-    Refused(T),
+pub(crate) enum Admission<T> {
+    /// The request may run now.
+    Dispatched(T),
+    /// The request is queued. A later `finish` or `set_limit` call returns it.
+    Queued,
+    /// The flow has reached its request limit.
+    Rejected(T),
 }
 
 #[derive(Debug)]
-struct Waiting<T> {
+struct QueuedRequest<T> {
     cost: usize,
-    what: T,
+    item: T,
 }
 
 #[derive(Debug)]
 struct Flow<T> {
-    /// Cost of what is in work.
-    work: usize,
-    /// Requests in work and waiting.
-    here: usize,
-    waiting: VecDeque<Waiting<T>>,
-    /// When something of it was last started, as a count.
-    turn: u64,
-    last: Duration,
+    /// Total cost of the requests in flight.
+    in_flight: usize,
+    /// Number of requests in flight or queued.
+    requests: usize,
+    queue: VecDeque<QueuedRequest<T>>,
+    /// Sequence number of the flow's last dispatch. Breaks ties between flows.
+    last_dispatch: u64,
+    last_active: Duration,
 }
 
-/// All flows.
+/// Fair queue over all flows.
 #[derive(Debug)]
-pub(crate) struct Fair<T> {
+pub(crate) struct FairQueue<T> {
     flows: HashMap<String, Flow<T>>,
-    /// Cost of all that is in work.
-    work: usize,
-    width: usize,
-    most: usize,
-    turns: u64,
+    /// Total cost of all requests in flight.
+    in_flight: usize,
+    limit: usize,
+    max_per_flow: usize,
+    dispatches: u64,
 }
 
-impl<T> Fair<T> {
-    /// Works on requests of a cost of `width` at once; a flow may have `most` requests here, and waits with more.
-    pub(crate) fn new(width: usize, most: usize) -> Self {
+impl<T> FairQueue<T> {
+    /// Creates a queue that runs requests with a total cost of up to `limit`. Each flow may have `max_per_flow`
+    /// requests in flight or queued.
+    pub(crate) fn new(limit: usize, max_per_flow: usize) -> Self {
         Self {
             flows: HashMap::new(),
-            work: 0,
-            width,
-            most: most.max(1),
-            turns: 0,
+            in_flight: 0,
+            limit,
+            max_per_flow: max_per_flow.max(1),
+            dispatches: 0,
         }
     }
 
-    /// Cost of what is in work.
-    pub(crate) const fn work(&self) -> usize {
-        self.work
+    /// Returns the total cost of the requests in flight.
+    pub(crate) const fn in_flight(&self) -> usize {
+        self.in_flight
     }
 
-    /// A request of a flow arrives.
-    pub(crate) fn arrive(&mut self, name: &str, cost: usize, what: T, now: Duration) -> Arrival<T> {
+    /// Dispatches, queues or rejects a request of the flow `name`.
+    pub(crate) fn admit(&mut self, name: &str, cost: usize, item: T, now: Duration) -> Admission<T> {
         if !self.flows.contains_key(name) {
             let flow = Flow {
-                work: 0,
-                here: 0,
-                waiting: VecDeque::new(),
-                turn: 0,
-                last: now,
+                in_flight: 0,
+                requests: 0,
+                queue: VecDeque::new(),
+                last_dispatch: 0,
+                last_active: now,
             };
             self.flows.insert(name.to_owned(), flow);
         }
         let Some(flow) = self.flows.get_mut(name) else {
-            return Arrival::Refused(what);
+            return Admission::Rejected(item);
         };
-        flow.last = now;
-        if flow.here >= self.most {
-            return Arrival::Refused(what);
+        flow.last_active = now;
+        if flow.requests >= self.max_per_flow {
+            return Admission::Rejected(item);
         }
-        flow.here += 1;
-        let fits = flow.waiting.is_empty() && self.work + cost <= self.width;
-        if flow.work > 0 && !fits {
-            flow.waiting.push_back(Waiting { cost, what });
-            return Arrival::Waits;
+        flow.requests += 1;
+        let fits = flow.queue.is_empty() && self.in_flight + cost <= self.limit;
+        if flow.in_flight > 0 && !fits {
+            flow.queue.push_back(QueuedRequest { cost, item });
+            return Admission::Queued;
         }
-        self.turns += 1;
-        flow.turn = self.turns;
-        flow.work += cost;
-        self.work += cost;
-        Arrival::Now(what)
+        self.dispatches += 1;
+        flow.last_dispatch = self.dispatches;
+        flow.in_flight += cost;
+        self.in_flight += cost;
+        Admission::Dispatched(item)
     }
 
-    /// A request that was in work is done. Gives those that go on now, with their flows and costs.
-    pub(crate) fn leave(&mut self, name: &str, cost: usize, now: Duration) -> Vec<(String, usize, T)> {
+    /// Finishes a request. Returns the queued requests that may now run, with their flows and costs.
+    pub(crate) fn finish(&mut self, name: &str, cost: usize, now: Duration) -> Vec<(String, usize, T)> {
         if let Some(flow) = self.flows.get_mut(name) {
-            flow.work = flow.work.saturating_sub(cost);
-            flow.here = flow.here.saturating_sub(1);
-            flow.last = now;
-            self.work = self.work.saturating_sub(cost);
+            flow.in_flight = flow.in_flight.saturating_sub(cost);
+            flow.requests = flow.requests.saturating_sub(1);
+            flow.last_active = now;
+            self.in_flight = self.in_flight.saturating_sub(cost);
         }
-        self.start()
+        self.dispatch()
     }
 
-    /// Changes how much is worked on at once.
-    pub(crate) fn widen(&mut self, width: usize) -> Vec<(String, usize, T)> {
-        self.width = width;
-        self.start()
+    /// Sets the concurrency limit. Returns the queued requests that may now run.
+    pub(crate) fn set_limit(&mut self, limit: usize) -> Vec<(String, usize, T)> {
+        self.limit = limit;
+        self.dispatch()
     }
 
-    /// Whether there was more than one caller lately.
+    /// Returns true if more than one flow was active recently. Removes idle flows.
     pub(crate) fn is_shared(&mut self, now: Duration) -> bool {
         self.flows
-            .retain(|_, flow| flow.here > 0 || now.saturating_sub(flow.last) < REMEMBERED);
+            .retain(|_, flow| flow.requests > 0 || now.saturating_sub(flow.last_active) < FLOW_IDLE_TIMEOUT);
         self.flows.len() > 1
     }
 
-    fn start(&mut self) -> Vec<(String, usize, T)> {
-        let mut started = Vec::new();
+    fn dispatch(&mut self) -> Vec<(String, usize, T)> {
+        let mut dispatched = Vec::new();
         loop {
-            let waiting = self.flows.iter_mut().filter(|(_, flow)| !flow.waiting.is_empty());
-            let Some((name, flow)) = waiting.min_by_key(|(_, flow)| (flow.work, flow.turn)) else {
-                return started;
+            let backlogged = self.flows.iter_mut().filter(|(_, flow)| !flow.queue.is_empty());
+            let Some((name, flow)) = backlogged.min_by_key(|(_, flow)| (flow.in_flight, flow.last_dispatch)) else {
+                return dispatched;
             };
-            let cost = flow.waiting.front().map_or(0, |first| first.cost);
-            if flow.work > 0 && self.work + cost > self.width {
-                return started;
+            let cost = flow.queue.front().map_or(0, |first| first.cost);
+            if flow.in_flight > 0 && self.in_flight + cost > self.limit {
+                return dispatched;
             }
-            let Some(Waiting { cost, what }) = flow.waiting.pop_front() else {
-                return started;
+            let Some(QueuedRequest { cost, item }) = flow.queue.pop_front() else {
+                return dispatched;
             };
-            self.turns += 1;
-            flow.turn = self.turns;
-            flow.work += cost;
-            self.work += cost;
-            started.push((name.clone(), cost, what));
+            self.dispatches += 1;
+            flow.last_dispatch = self.dispatches;
+            flow.in_flight += cost;
+            self.in_flight += cost;
+            dispatched.push((name.clone(), cost, item));
         }
     }
 }
 
-/// How much may be worked on at once, by how late tasks get their turn: while nobody is late, as much as comes.
+/// Adaptive concurrency limit, driven by task scheduling delay. It grows to its maximum while tasks are scheduled
+/// promptly.
 #[derive(Debug)]
-pub(crate) struct Width {
-    now: usize,
-    most: usize,
+pub(crate) struct ConcurrencyLimit {
+    current: usize,
+    max: usize,
 }
 
-/// With less in work, processors would be idle while requests wait for the disk or other servers.
-const LEAST: usize = 4;
-/// A task that waits longer for a processor is late.
-const LATE: Duration = Duration::from_micros(300);
+/// Lowest limit. Below it, CPUs would idle while requests wait for the disk or for other servers.
+const MIN_LIMIT: usize = 4;
+/// Scheduling delay above which the server counts as overloaded.
+const MAX_SCHEDULING_DELAY: Duration = Duration::from_micros(300);
 
-impl Width {
-    pub(crate) const fn new(most: usize) -> Self {
-        Self { now: most, most }
+impl ConcurrencyLimit {
+    pub(crate) const fn new(max: usize) -> Self {
+        Self { current: max, max }
     }
 
-    /// The width after a task has waited for `delay`, with requests of a cost of `work` in work. It only matters where callers
-    /// share the server: a single one may have all of it.
-    pub(crate) fn seen(&mut self, delay: Duration, work: usize, is_shared: bool) -> usize {
-        self.now = if !is_shared {
-            self.most
-        } else if delay > LATE {
-            (self.now.min(work) * 3 / 4).max(LEAST).min(self.most)
+    /// Updates and returns the limit, given a measured scheduling `delay` and the cost in flight. The limit shrinks
+    /// only while several users share the server; a single user may use all of it.
+    pub(crate) fn observe(&mut self, delay: Duration, in_flight: usize, is_shared: bool) -> usize {
+        self.current = if !is_shared {
+            self.max
+        } else if delay > MAX_SCHEDULING_DELAY {
+            (self.current.min(in_flight) * 3 / 4).max(MIN_LIMIT).min(self.max)
         } else {
-            (self.now + 1 + self.now / 8).min(self.most)
+            (self.current + 1 + self.current / 8).min(self.max)
         };
-        self.now
+        self.current
     }
 }
 
@@ -185,116 +188,124 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     #[test]
-    fn a_quiet_caller_goes_before_a_flood() {
-        let mut fair = Fair::new(4, 100);
+    fn light_flow_is_served_before_a_flood() {
+        let mut queue = FairQueue::new(4, 100);
         for n in 0..50 {
-            let arrival = fair.arrive("flood", 1, n, NOW);
-            assert_eq!(arrival, if n < 4 { Arrival::Now(n) } else { Arrival::Waits });
+            let admission = queue.admit("flood", 1, n, NOW);
+            assert_eq!(
+                admission,
+                if n < 4 {
+                    Admission::Dispatched(n)
+                } else {
+                    Admission::Queued
+                }
+            );
         }
-        assert_eq!(fair.arrive("quiet", 1, 100, NOW), Arrival::Now(100));
-        assert_eq!(fair.arrive("quiet", 1, 101, NOW), Arrival::Waits);
-        // One of the flood makes no room, as there is one more than fits; the next gives it to whoever has less.
-        assert!(fair.leave("flood", 1, NOW).is_empty());
-        assert_eq!(fair.leave("flood", 1, NOW), [("quiet".to_owned(), 1, 101)]);
-        assert_eq!(fair.leave("flood", 1, NOW), [("flood".to_owned(), 1, 4)]);
+        assert_eq!(queue.admit("quiet", 1, 100, NOW), Admission::Dispatched(100));
+        assert_eq!(queue.admit("quiet", 1, 101, NOW), Admission::Queued);
+        // The first completion frees nothing, because the queue is one over its limit. The second goes to the flow with
+        // less in flight.
+        assert!(queue.finish("flood", 1, NOW).is_empty());
+        assert_eq!(queue.finish("flood", 1, NOW), [("quiet".to_owned(), 1, 101)]);
+        assert_eq!(queue.finish("flood", 1, NOW), [("flood".to_owned(), 1, 4)]);
     }
 
     #[test]
-    fn a_flow_has_a_bound_of_its_own() {
-        let mut fair = Fair::new(1, 2);
-        assert_eq!(fair.arrive("a", 1, 1, NOW), Arrival::Now(1));
-        assert_eq!(fair.arrive("a", 1, 2, NOW), Arrival::Waits);
-        assert_eq!(fair.arrive("a", 1, 3, NOW), Arrival::Refused(3));
-        assert_eq!(fair.arrive("b", 1, 4, NOW), Arrival::Now(4));
-        assert_eq!(fair.leave("a", 1, NOW), [("a".to_owned(), 1, 2)]);
-        assert_eq!(fair.arrive("a", 1, 5, NOW), Arrival::Waits);
+    fn each_flow_has_its_own_request_limit() {
+        let mut queue = FairQueue::new(1, 2);
+        assert_eq!(queue.admit("a", 1, 1, NOW), Admission::Dispatched(1));
+        assert_eq!(queue.admit("a", 1, 2, NOW), Admission::Queued);
+        assert_eq!(queue.admit("a", 1, 3, NOW), Admission::Rejected(3));
+        assert_eq!(queue.admit("b", 1, 4, NOW), Admission::Dispatched(4));
+        assert_eq!(queue.finish("a", 1, NOW), [("a".to_owned(), 1, 2)]);
+        assert_eq!(queue.admit("a", 1, 5, NOW), Admission::Queued);
     }
 
     #[test]
-    fn callers_are_forgotten_when_they_are_gone_for_a_while() {
-        let mut fair = Fair::new(1, 2);
-        assert!(!fair.is_shared(NOW));
+    fn idle_flows_are_removed() {
+        let mut queue = FairQueue::new(1, 2);
+        assert!(!queue.is_shared(NOW));
         for name in ["a", "b"] {
-            assert_eq!(fair.arrive(name, 1, (), NOW), Arrival::Now(()));
-            assert!(fair.leave(name, 1, NOW).is_empty());
+            assert_eq!(queue.admit(name, 1, (), NOW), Admission::Dispatched(()));
+            assert!(queue.finish(name, 1, NOW).is_empty());
         }
-        assert!(fair.is_shared(REMEMBERED / 2));
-        assert!(!fair.is_shared(REMEMBERED * 2) && fair.flows.is_empty());
+        assert!(queue.is_shared(FLOW_IDLE_TIMEOUT / 2));
+        assert!(!queue.is_shared(FLOW_IDLE_TIMEOUT * 2) && queue.flows.is_empty());
     }
 
     #[test]
-    fn the_width_falls_only_while_callers_share_a_busy_server() {
-        let mut width = Width::new(1000);
-        let (late, soon) = (LATE * 2, LATE / 2);
-        assert_eq!(width.seen(late, 128, false), 1000, "alone");
-        assert_eq!(width.seen(late, 128, true), 96);
+    fn limit_shrinks_only_on_a_shared_overloaded_server() {
+        let mut limit = ConcurrencyLimit::new(1000);
+        let (late, soon) = (MAX_SCHEDULING_DELAY * 2, MAX_SCHEDULING_DELAY / 2);
+        assert_eq!(limit.observe(late, 128, false), 1000, "alone");
+        assert_eq!(limit.observe(late, 128, true), 96);
         for _ in 0..20 {
-            width.seen(late, 96, true);
+            limit.observe(late, 96, true);
         }
-        assert_eq!(width.now, LEAST);
-        assert_eq!(width.seen(soon, 4, true), 5);
+        assert_eq!(limit.current, MIN_LIMIT);
+        assert_eq!(limit.observe(soon, 4, true), 5);
         for _ in 0..60 {
-            width.seen(soon, 8, true);
+            limit.observe(soon, 8, true);
         }
-        assert_eq!(width.now, 1000);
+        assert_eq!(limit.current, 1000);
     }
 
     #[derive(Clone, Debug)]
     enum Step {
-        Arrive(u8, usize),
-        Leave(usize),
-        Widen(usize),
+        Admit(u8, usize),
+        Finish(usize),
+        SetLimit(usize),
     }
 
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
-            (0..4_u8, 1..4_usize).prop_map(|(flow, cost)| Step::Arrive(flow, cost)),
-            any::<usize>().prop_map(Step::Leave),
-            (1..8_usize).prop_map(Step::Widen),
+            (0..4_u8, 1..4_usize).prop_map(|(flow, cost)| Step::Admit(flow, cost)),
+            any::<usize>().prop_map(Step::Finish),
+            (1..8_usize).prop_map(Step::SetLimit),
         ]
     }
 
     proptest! {
         #[test]
-        fn nobody_waits_for_nothing_and_everybody_gets_his_turn(steps in prop::collection::vec(step(), 0..200)) {
-            let (mut fair, mut busy, mut last) = (Fair::new(4, 20), Vec::new(), HashMap::new());
+        fn no_flow_waits_while_idle_and_every_request_is_dispatched(steps in prop::collection::vec(step(), 0..200)) {
+            let (mut queue, mut busy, mut last) = (FairQueue::new(4, 20), Vec::new(), HashMap::new());
             let (mut waiting, mut number) = (0_usize, 0_u32);
-            let run = |started: Vec<(String, usize, u32)>, busy: &mut Vec<(String, usize)>, last: &mut HashMap<String, u32>| {
-                let count = started.len();
-                for (name, cost, what) in started {
-                    // Of one flow, in order.
-                    assert!(last.insert(name.clone(), what).is_none_or(|before| before < what));
+            let run = |dispatched: Vec<(String, usize, u32)>, busy: &mut Vec<(String, usize)>, last: &mut HashMap<String, u32>| {
+                let count = dispatched.len();
+                for (name, cost, item) in dispatched {
+                    // Each flow is FIFO.
+                    assert!(last.insert(name.clone(), item).is_none_or(|before| before < item));
                     busy.push((name, cost));
                 }
                 count
             };
             for step in steps {
                 match step {
-                    Step::Arrive(flow, cost) => {
+                    Step::Admit(flow, cost) => {
                         number += 1;
                         let name = flow.to_string();
-                        match fair.arrive(&name, cost, number, NOW) {
-                            Arrival::Now(what) => { run(vec![(name, cost, what)], &mut busy, &mut last); }
-                            Arrival::Waits => waiting += 1,
-                            Arrival::Refused(_) => prop_assert_eq!(fair.flows[&name].here, 20),
+                        match queue.admit(&name, cost, number, NOW) {
+                            Admission::Dispatched(item) => { run(vec![(name, cost, item)], &mut busy, &mut last); }
+                            Admission::Queued => waiting += 1,
+                            Admission::Rejected(_) => prop_assert_eq!(queue.flows[&name].requests, 20),
                         }
                     }
-                    Step::Leave(n) if !busy.is_empty() => {
+                    Step::Finish(n) if !busy.is_empty() => {
                         let (name, cost) = busy.swap_remove(n % busy.len());
-                        waiting -= run(fair.leave(&name, cost, NOW), &mut busy, &mut last);
+                        waiting -= run(queue.finish(&name, cost, NOW), &mut busy, &mut last);
                     }
-                    Step::Leave(_) => {}
-                    Step::Widen(width) => waiting -= run(fair.widen(width), &mut busy, &mut last),
+                    Step::Finish(_) => {}
+                    Step::SetLimit(limit) => waiting -= run(queue.set_limit(limit), &mut busy, &mut last),
                 }
-                prop_assert_eq!(fair.work, busy.iter().map(|(_, cost)| cost).sum::<usize>());
-                for flow in fair.flows.values().filter(|flow| !flow.waiting.is_empty()) {
-                    prop_assert!(flow.work > 0, "a flow waits and has nothing in work");
+                prop_assert_eq!(queue.in_flight, busy.iter().map(|(_, cost)| cost).sum::<usize>());
+                for flow in queue.flows.values().filter(|flow| !flow.queue.is_empty()) {
+                    prop_assert!(flow.in_flight > 0, "a flow is queued with nothing in flight");
                 }
             }
             while let Some((name, cost)) = busy.pop() {
-                waiting -= run(fair.leave(&name, cost, NOW), &mut busy, &mut last);
+                waiting -= run(queue.finish(&name, cost, NOW), &mut busy, &mut last);
             }
-            prop_assert_eq!((waiting, fair.work), (0, 0));
+            prop_assert_eq!((waiting, queue.in_flight), (0, 0));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Large answers go out compressed to callers who take that. When and how hard is kube-apiserver's rule: clients of Kubernetes ask for it
-//! by default, and expect no more of it than they know.
+//! Compresses large responses for clients that accept gzip. The threshold and level are those of kube-apiserver,
+//! because Kubernetes clients request gzip by default and expect its behaviour.
 
 use crate::body::{Body, Response};
 use bytes::Bytes;
@@ -17,14 +17,14 @@ use std::sync::Arc;
 use std::thread::available_parallelism;
 use tokio::sync::Semaphore;
 
-/// An answer with more bytes is compressed.
-const LARGE: u64 = 128 * 1024;
-/// How hard: the next levels take much longer for little.
+/// Responses larger than this many bytes are compressed.
+const THRESHOLD: u64 = 128 * 1024;
+/// Compression level. Higher levels cost much more time for little gain.
 const LEVEL: u32 = 1;
-/// Bytes that are compressed in one go. Nobody holds a thread while his client reads.
-const PIECE: usize = 256 * 1024;
+/// Bytes compressed per blocking task, so that no thread is held while a client reads.
+const CHUNK_SIZE: usize = 256 * 1024;
 
-/// Compresses, on half of the processors at most: others have work too.
+/// Response compressor. Uses at most half of the CPUs.
 #[derive(Clone, Debug)]
 pub(crate) struct Gzip(Arc<Semaphore>);
 
@@ -36,24 +36,28 @@ impl Default for Gzip {
 }
 
 impl Gzip {
-    /// The answer as it is sent to who asked with `headers`.
-    pub(crate) fn answer(&self, headers: &HeaderMap, response: Response) -> Response {
+    /// Compresses `response` if it is large and the request `headers` accept gzip.
+    pub(crate) fn compress(&self, headers: &HeaderMap, response: Response) -> Response {
         // A watch has no known length, and is never compressed.
-        let is_large = response.body().size_hint().exact().is_some_and(|bytes| bytes > LARGE);
-        if !is_large || !is_taken(headers) || response.headers().contains_key(CONTENT_ENCODING) {
+        let is_large = response
+            .body()
+            .size_hint()
+            .exact()
+            .is_some_and(|bytes| bytes > THRESHOLD);
+        if !is_large || !accepts_gzip(headers) || response.headers().contains_key(CONTENT_ENCODING) {
             return response;
         }
         let (mut head, body) = response.into_parts();
         head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         head.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
-        let packer = Packer {
-            turns: Arc::clone(&self.0),
+        let compressor = Compressor {
+            permits: Arc::clone(&self.0),
             body,
             encoder: GzEncoder::new(Vec::new(), Compression::new(LEVEL)),
         };
-        let frames = stream::try_unfold(Some(packer), |packer| async move {
-            match packer {
-                Some(packer) => packer.next().await.map(Some),
+        let frames = stream::try_unfold(Some(compressor), |compressor| async move {
+            match compressor {
+                Some(compressor) => compressor.next().await.map(Some),
                 None => Ok(None),
             }
         });
@@ -61,42 +65,42 @@ impl Gzip {
     }
 }
 
-/// As kube-apiserver reads the header: a weight makes it another word.
-fn is_taken(headers: &HeaderMap) -> bool {
-    let wanted = headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
-    wanted.is_some_and(|list| list.split(',').any(|word| word.trim() == "gzip"))
+/// Parses `Accept-Encoding` as kube-apiserver does: an entry with a weight (`gzip;q=1`) does not match.
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
+    accepted.is_some_and(|list| list.split(',').any(|word| word.trim() == "gzip"))
 }
 
-/// A body on its way.
-struct Packer {
-    turns: Arc<Semaphore>,
+/// State of a body that is being compressed.
+struct Compressor {
+    permits: Arc<Semaphore>,
     body: Body,
     encoder: GzEncoder<Vec<u8>>,
 }
 
-impl Packer {
-    /// The next bytes, and what follows them.
+impl Compressor {
+    /// Compresses the next chunk. Returns it with the remaining state, if any.
     async fn next(mut self) -> Result<(Frame<Bytes>, Option<Self>), BoxError> {
-        let (mut piece, mut size, mut is_last) = (Vec::new(), 0, false);
-        while size < PIECE && !is_last {
+        let (mut chunks, mut size, mut is_last) = (Vec::new(), 0, false);
+        while size < CHUNK_SIZE && !is_last {
             match self.body.frame().await.transpose()? {
-                Some(frame) => piece.extend(frame.into_data().inspect(|data| size += data.len())),
+                Some(frame) => chunks.extend(frame.into_data().inspect(|data| size += data.len())),
                 None => is_last = true,
             }
         }
-        let _turn = self.turns.acquire().await?;
+        let _permit = self.permits.acquire().await?;
         let mut encoder = self.encoder;
         let work = move || {
-            piece.iter().try_for_each(|data| encoder.write_all(data))?;
+            chunks.iter().try_for_each(|data| encoder.write_all(data))?;
             if is_last {
                 return Ok((encoder.finish()?, None));
             }
             Ok::<_, std::io::Error>((std::mem::take(encoder.get_mut()), Some(encoder)))
         };
-        let (packed, encoder) = tokio::task::spawn_blocking(work).await??;
-        let (turns, body) = (Arc::clone(&self.turns), self.body);
-        let rest = encoder.map(|encoder| Self { turns, body, encoder });
-        Ok((Frame::data(packed.into()), rest))
+        let (compressed, encoder) = tokio::task::spawn_blocking(work).await??;
+        let (permits, body) = (Arc::clone(&self.permits), self.body);
+        let rest = encoder.map(|encoder| Self { permits, body, encoder });
+        Ok((Frame::data(compressed.into()), rest))
     }
 }
 
@@ -108,15 +112,15 @@ mod tests {
     use http::StatusCode;
     use std::io::Read as _;
 
-    fn asking(encodings: &'static str) -> HeaderMap {
+    fn accept_encoding(encodings: &'static str) -> HeaderMap {
         HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(encodings))])
     }
 
-    fn list(bytes: usize) -> Response {
-        // No piece is like another, so that one out of place would show.
+    fn list_response(bytes: usize) -> Response {
+        // The content varies, so that a misplaced chunk is detected.
         let text: Vec<u8> = (0..bytes).map(|n| b'a' + (n / 1000 % 26) as u8).collect();
         let pieces = text.chunks(60_000).map(Bytes::copy_from_slice).collect();
-        answer::with_body(StatusCode::OK, "application/json", body::pieces(pieces))
+        answer::with_body(StatusCode::OK, "application/json", body::chunks(pieces))
     }
 
     async fn bytes(response: Response) -> Vec<u8> {
@@ -124,9 +128,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_answers_are_compressed_for_who_takes_that() {
-        let large = LARGE as usize + 1;
-        for (encodings, size, packed) in [
+    async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
+        let large = THRESHOLD as usize + 1;
+        for (encodings, size, compressed) in [
             ("gzip", large, true),
             ("deflate, gzip", large, true),
             ("gzip", large - 1, false),
@@ -134,24 +138,26 @@ mod tests {
             ("br", large, false),
             ("", large, false),
         ] {
-            let response = Gzip::default().answer(&asking(encodings), list(size));
+            let response = Gzip::default().compress(&accept_encoding(encodings), list_response(size));
             let encoding = response.headers().get(CONTENT_ENCODING).is_some();
-            assert_eq!(encoding, packed, "{encodings} {size}");
-            assert_eq!(response.headers().contains_key(VARY), packed);
-            assert_eq!(response.body().size_hint().exact().is_none(), packed);
+            assert_eq!(encoding, compressed, "{encodings} {size}");
+            assert_eq!(response.headers().contains_key(VARY), compressed);
+            assert_eq!(response.body().size_hint().exact().is_none(), compressed);
         }
-        assert!(!is_taken(&HeaderMap::new()));
+        assert!(!accepts_gzip(&HeaderMap::new()));
     }
 
     #[tokio::test]
-    async fn what_is_unpacked_is_what_was_there() {
-        for size in [LARGE as usize + 1, PIECE, 4 * PIECE + 7] {
-            let plain = bytes(list(size)).await;
-            let packed = bytes(Gzip::default().answer(&asking("gzip"), list(size))).await;
-            assert!(packed.len() < plain.len() / 20, "{} of {size}", packed.len());
-            let mut unpacked = Vec::new();
-            GzDecoder::new(packed.as_slice()).read_to_end(&mut unpacked).unwrap();
-            assert!(unpacked == plain, "{size}");
+    async fn compression_round_trips() {
+        for size in [THRESHOLD as usize + 1, CHUNK_SIZE, 4 * CHUNK_SIZE + 7] {
+            let plain = bytes(list_response(size)).await;
+            let compressed = bytes(Gzip::default().compress(&accept_encoding("gzip"), list_response(size))).await;
+            assert!(compressed.len() < plain.len() / 20, "{} of {size}", compressed.len());
+            let mut decompressed = Vec::new();
+            GzDecoder::new(compressed.as_slice())
+                .read_to_end(&mut decompressed)
+                .unwrap();
+            assert!(decompressed == plain, "{size}");
         }
     }
 }

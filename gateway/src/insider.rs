@@ -1,7 +1,7 @@
-//! Who comes into a tenant or connected cluster, and who its API server sees.
+//! Authorizes access to tenant and connected clusters, and maps the caller to the identity that their API servers see.
 //!
-//! Whoever rules a cluster may be anybody there, as in any Kubernetes cluster (`kubectl --as`): then the request comes in by his own
-//! right. Everywhere else it needs the right of whoever it runs as.
+//! A cluster's administrator may impersonate any user in it, as in any Kubernetes cluster (`kubectl --as`). Such a
+//! request is authorized as the caller. All other requests are authorized as the effective user.
 
 use crate::apiserver::backend::Backend;
 use crate::authz;
@@ -11,40 +11,40 @@ use hanse_api::access::{
 };
 use hanse_api::status::Status;
 
-/// Groups that mean something inside tenant clusters, where the gateway alone gives them.
-const OWN_GROUPS: &str = "hanse:";
-/// Group of those who show nothing.
+/// Prefix of groups that grant permissions inside tenant clusters. Only the gateway assigns them.
+const RESERVED_GROUP_PREFIX: &str = "hanse:";
+/// Group of anonymous users.
 pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
 
-/// Whether somebody may enter the cluster that is the target.
-pub(crate) async fn enters(backend: &Backend, principal: &Principal, target: &Target<'_>) -> bool {
-    let inside = matches!(target, Target::Tenant { .. } | Target::Cluster { .. });
-    inside
+/// Returns true if `principal` may use the target cluster.
+pub(crate) async fn can_access(backend: &Backend, principal: &Principal, target: &Target<'_>) -> bool {
+    let is_cluster = matches!(target, Target::Tenant { .. } | Target::Cluster { .. });
+    is_cluster
         && authz::decision(backend, principal, &Action { verb: "use" }, target)
             .await
             .allowed
 }
 
-/// Whether somebody may do everything in the cluster that is the target.
-pub(crate) async fn rules(backend: &Backend, principal: &Principal, target: &Target<'_>) -> bool {
-    enters(backend, principal, target).await
+/// Returns true if `principal` is an administrator of the target cluster.
+pub(crate) async fn is_cluster_admin(backend: &Backend, principal: &Principal, target: &Target<'_>) -> bool {
+    can_access(backend, principal, target).await
         && roles(backend, principal, target)
             .await
             .iter()
             .any(|role| role == CLUSTER_ADMIN)
 }
 
-/// The roles that the platform gives him inside.
+/// Returns the roles that the platform grants `principal` inside the target cluster.
 async fn roles(backend: &Backend, principal: &Principal, target: &Target<'_>) -> Vec<String> {
-    let facts = authz::facts(backend, principal, target).await;
+    let all_roles = authz::roles_for(backend, principal, target).await;
     match target {
-        Target::Cluster { .. } => cluster_roles(principal, target, &facts),
-        _ => tenant_roles(principal, target, &facts),
+        Target::Cluster { .. } => cluster_roles(principal, target, &all_roles),
+        _ => tenant_roles(principal, target, &all_roles),
     }
 }
 
-/// The group that is bound to a role of the target.
-fn group(target: &Target<'_>, role: &str) -> String {
+/// Returns the group that is bound to `role` in the target cluster.
+fn role_group(target: &Target<'_>, role: &str) -> String {
     match (target, role) {
         (Target::Cluster { .. }, role) => format!("{GROUP_CLUSTER_ROLE_PREFIX}{role}"),
         (_, CLUSTER_ADMIN) => GROUP_TENANT_ADMINS.to_owned(),
@@ -52,43 +52,53 @@ fn group(target: &Target<'_>, role: &str) -> String {
     }
 }
 
-/// Lets a request in: who the API server sees, or 403. `runs_as` is `caller` himself or whom he wants to be.
+/// Authorizes a request and returns the identity to present upstream, or fails with 403. `effective_principal` is the
+/// caller or the impersonated user.
 pub(crate) async fn admit(
     backend: &Backend,
-    (caller, runs_as): (&Principal, &Principal),
+    (caller, effective_principal): (&Principal, &Principal),
     verbs: &[&str],
     target: &Target<'_>,
 ) -> Result<Principal, Box<Status>> {
-    let himself = caller == runs_as;
-    let by_caller = !himself && rules(backend, caller, target).await;
-    let by = if by_caller { caller } else { runs_as };
-    authz::authorize(backend, by, verbs, target).await?;
-    let mut seen = runs_as.clone();
+    let is_self = caller == effective_principal;
+    let authorize_as_caller = !is_self && is_cluster_admin(backend, caller, target).await;
+    let subject = if authorize_as_caller {
+        caller
+    } else {
+        effective_principal
+    };
+    authz::authorize(backend, subject, verbs, target).await?;
+    let mut upstream_identity = effective_principal.clone();
     if let Target::Resource { .. } | Target::Path(_) = target {
-        return Ok(seen);
+        return Ok(upstream_identity);
     }
-    seen.groups = tenant_groups(runs_as);
-    // Whose groups were named is in these alone; others are as they come in themselves.
-    let as_known = himself || runs_as.is_in(&format!("{GROUP_USER_PREFIX}{}", runs_as.user));
-    if as_known && (!by_caller || enters(backend, runs_as, target).await) {
-        let inside = roles(backend, runs_as, target).await;
-        seen.groups.extend(inside.iter().map(|role| group(target, role)));
+    upstream_identity.groups = tenant_groups(effective_principal);
+    // An impersonation that lists groups gets only those. Otherwise the user gets the same groups as when connecting
+    // directly.
+    let has_own_groups =
+        is_self || effective_principal.is_in(&format!("{GROUP_USER_PREFIX}{}", effective_principal.user));
+    if has_own_groups && (!authorize_as_caller || can_access(backend, effective_principal, target).await) {
+        let granted = roles(backend, effective_principal, target).await;
+        upstream_identity
+            .groups
+            .extend(granted.iter().map(|role| role_group(target, role)));
     }
-    Ok(seen)
+    Ok(upstream_identity)
 }
 
-/// Whether nobody can name this group for himself or others.
-pub(crate) fn reserved_group(group: &str) -> bool {
-    let known = matches!(group, GROUP_AUTHENTICATED | UNAUTHENTICATED) || group.starts_with("system:serviceaccounts");
-    group.starts_with(OWN_GROUPS) || (group.starts_with("system:") && !known)
+/// Returns true if `group` is reserved: users cannot assign it to themselves or to others.
+pub(crate) fn is_reserved_group(group: &str) -> bool {
+    let is_allowed =
+        matches!(group, GROUP_AUTHENTICATED | UNAUTHENTICATED) || group.starts_with("system:serviceaccounts");
+    group.starts_with(RESERVED_GROUP_PREFIX) || (group.starts_with("system:") && !is_allowed)
 }
 
-/// Groups of a principal that may be shown to a tenant's API server, where `system:` groups mean something else.
+/// Returns the groups that may be forwarded to a tenant's API server, where `system:` groups have a different meaning.
 fn tenant_groups(principal: &Principal) -> Vec<String> {
     principal
         .groups
         .iter()
-        .filter(|g| !reserved_group(g))
+        .filter(|g| !is_reserved_group(g))
         .cloned()
         .collect()
 }

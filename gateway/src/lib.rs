@@ -1,23 +1,22 @@
-//! The HTTPS front door of every server: authentication, authorization, the management API in Kubernetes' style, and the
+//! The HTTPS gateway that every server runs: authentication, authorization, the Kubernetes-style management API, and an
 //! impersonating proxy to the API servers of tenant clusters and connected clusters.
 //!
-//! - [`listen`]: TLS, HTTP/1.1 and HTTP/2 on one port, limits, drain.
-//! - `middleware`: what every request goes through, in one order.
-//! - `router`: from a path to the part that answers.
-//! - `seats`, `fair`, `line`: whose turn it is when there is much to do; `gzip`: large answers are compressed.
-//! - `throttle`: logins that fail; `sweep`: keys, tokens and logins that are over.
-//! - `authn`, `authz`: who asks, and whether he may; `directory`: teams and roles, kept at hand; `named`: who is named
-//!   where; `insider`: who comes into a cluster, and who he is there.
-//! - `oidc`: logins, by identity providers and by passwords; `passwords`: how those are kept and checked.
-//! - `audit`: who did what, into the trail.
-//! - `kinds`, `apiserver`: the table of kinds, and the machinery around it; `garbage`: objects go with their owners.
-//! - `proxy`: requests for other API servers; the outgoing request is built anew from what is allowed.
-//! - `https`: requests to others.
-//! - `reference`: the pages of `docs/api`, from the kinds.
-//! - `ops`: health, version, metrics; `backup`: everything that the store holds, and `restore` of one tenant, for
-//!   administrators.
+//! - `listen`: TLS, HTTP/1.1 and HTTP/2 on one port; connection limits; draining.
+//! - `middleware`, `router`: the handler chain for every request, and routing by path.
+//! - `seats`, `fair`: flow control between users; `gzip`: response compression.
+//! - `throttle`: rate limits for failed logins; `sweep`: removal of expired keys, tokens and sessions.
+//! - `authn`, `authz`: authentication and authorization; `directory`: cache of teams and roles; `named`: index from
+//!   subjects to objects; `insider`: cluster access and identity mapping.
+//! - `oidc`: login through identity providers or by password; `passwords`: password hashing and verification.
+//! - `audit`: the audit log.
+//! - `kinds`, `apiserver`: the registry of kinds and the generic API server; `garbage`: garbage collection by owner
+//!   reference.
+//! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
+//! - `https`: the HTTPS client for external services.
+//! - `reference`: generates `docs/api` from the kinds.
+//! - `ops`: health, version and metrics; `backup`, `restore`: store backups and tenant restores, for administrators.
 //!
-//! Nothing here is remembered between requests but counters: any server answers any request.
+//! The gateway keeps only caches and counters between requests, so any server can handle any request.
 
 mod answer;
 mod apiserver;
@@ -56,36 +55,39 @@ mod sweep;
 mod throttle;
 
 pub use audit::policy::{AuditLevel, AuditPolicy, AuditResources, AuditRule, AuditStage, AuditTarget};
-pub use audit::settings::{AuditKept, AuditSettings, AuditSink, FileSink, SyslogSink, WebhookSink};
+pub use audit::settings::{AuditRetention, AuditSettings, AuditSink, FileSink, SyslogSink, WebhookSink};
 pub use audit::sinks::{AuditSinkFiles, AuditSinks};
 pub use authn::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, access_key, enrolment_token};
 pub use error::GatewayError;
 pub use listen::tls_config;
 pub use oidc::{Oidc, OidcFiles, OidcIssuer};
-pub use parts::{BackupOf, BackupStream, Backups, ChangeFault, ClusterStatus, GatewayParts, Limits, PutBack, Said};
+pub use parts::{
+    BackupScope, BackupStream, Backups, ClusterStatus, GatewayDeps, Limits, MembershipError, PreparedRestore,
+    ProgressFn,
+};
 pub use reference::api_reference;
 pub use throttle::{LoginLimits, Rate};
 
 use apiserver::backend::Backend;
-use apiserver::burst::Burst;
+use apiserver::burst::EncodeCache;
 use audit::recorder::Recorder;
 use audit::{retention, sinks};
 use authn::Authenticator;
-use authn::activity::Activity;
-use authn::revocation::{Changes, watch_rights};
-use directory::{Directory, Found};
+use authn::activity::ActivityTracker;
+use authn::revocation::{PermissionChanges, watch_permissions};
+use directory::{LookupCache, RbacCache};
 use gzip::Gzip;
 use hanse_api::status::Status;
 use hanse_runtime::shutdown::{Phase, Shutdown};
 use hanse_runtime::supervisor::TaskKind;
-use meters::Meters;
-use named::Named;
+use meters::GatewayMetrics;
+use named::SubjectIndex;
 use parking_lot::Mutex;
 use passwords::Passwords;
-use seats::Seats;
+use seats::FlowController;
 use std::fmt;
 use std::sync::Arc;
-use throttle::Throttle;
+use throttle::LoginThrottle;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -101,101 +103,108 @@ impl fmt::Debug for Gateway {
     }
 }
 
-/// What all requests share.
+/// State shared by all requests.
 pub(crate) struct Inner {
-    pub(crate) parts: GatewayParts,
+    pub(crate) deps: GatewayDeps,
     pub(crate) backend: Backend,
     pub(crate) authenticator: Authenticator,
-    pub(crate) changes: Changes,
+    pub(crate) changes: PermissionChanges,
     pub(crate) requests: Arc<Semaphore>,
-    /// Turns at the management API.
-    pub(crate) seats: Seats,
-    /// Requests for other API servers, which mostly wait.
-    pub(crate) proxied: Seats,
+    /// Flow control for the management API.
+    pub(crate) seats: FlowController,
+    /// Flow control for proxied requests, which spend most of their time waiting for the upstream server.
+    pub(crate) proxied: FlowController,
     pub(crate) streams: Arc<Semaphore>,
     pub(crate) gzip: Gzip,
-    pub(crate) meters: Meters,
+    pub(crate) metrics: GatewayMetrics,
     pub(crate) recorder: Recorder,
-    pub(crate) throttle: Mutex<Throttle>,
+    pub(crate) throttle: Mutex<LoginThrottle>,
     pub(crate) shutdown: Shutdown,
 }
 
 impl Gateway {
-    /// Puts a gateway together. It begins to follow changes of keys, users and projects at once.
-    pub fn new(parts: GatewayParts) -> Self {
-        let (changes, generation) = watch_rights(&parts.objects, &parts.clock, &parts.rng, &parts.supervisor);
-        let directory = Directory::new(parts.objects.clone(), generation);
-        let activity = Activity::new(parts.objects.clone());
-        let meters = Meters::new(&parts.metrics);
+    /// Creates a gateway and starts its background tasks, which watch keys, users and projects.
+    pub fn new(deps: GatewayDeps) -> Self {
+        let (changes, generation) = watch_permissions(&deps.objects, &deps.clock, &deps.rng, &deps.supervisor);
+        let rbac = RbacCache::new(deps.objects.clone(), generation);
+        let activity = ActivityTracker::new(deps.objects.clone());
+        let metrics = GatewayMetrics::new(&deps.metrics);
         let backend = Backend {
-            objects: parts.objects.clone(),
-            clock: parts.clock.clone(),
-            rng: parts.rng.clone(),
-            sealer: parts.sealer.clone(),
-            cluster_status: Arc::clone(&parts.cluster_status),
-            ca_sha256: parts.ca_sha256.clone(),
-            ca_pem: parts.ca_pem.clone(),
-            directory: directory.clone(),
-            hosts: Found::default(),
-            named: Named::new(&parts.metrics),
-            burst: Burst::default(),
+            objects: deps.objects.clone(),
+            clock: deps.clock.clone(),
+            rng: deps.rng.clone(),
+            sealer: deps.sealer.clone(),
+            cluster_status: Arc::clone(&deps.cluster_status),
+            ca_sha256: deps.ca_sha256.clone(),
+            ca_pem: deps.ca_pem.clone(),
+            rbac: rbac.clone(),
+            hosts: LookupCache::default(),
+            subject_index: SubjectIndex::new(&deps.metrics),
+            encode_cache: EncodeCache::default(),
             activity: activity.clone(),
-            oidc: parts.oidc.clone(),
-            passwords: Passwords::new(parts.limits.logins, meters.clone()),
+            oidc: deps.oidc.clone(),
+            passwords: Passwords::new(deps.limits.logins, metrics.clone()),
         };
-        if let Some(oidc) = &parts.oidc {
-            oidc::follow(oidc, &backend, &parts.supervisor);
+        if let Some(oidc) = &deps.oidc {
+            oidc::watch_providers(oidc, &backend, &deps.supervisor);
         }
-        let stop = parts.supervisor.shutdown_token().phase(Phase::Controllers);
-        let names = backend.named.clone();
-        let names = names.run(parts.objects.clone(), parts.clock.clone(), stop.clone());
-        parts.supervisor.spawn(TaskKind::Controller, "index of names", names);
+        let stop = deps.supervisor.shutdown_token().phase(Phase::Controllers);
+        let subject_index = backend.subject_index.clone();
+        let subject_index = subject_index.run(deps.objects.clone(), deps.clock.clone(), stop.clone());
+        deps.supervisor
+            .spawn(TaskKind::Controller, "subject index", subject_index);
         let sweep = sweep::run(backend.clone(), stop.clone());
-        parts.supervisor.spawn(TaskKind::Controller, "sweep", sweep);
-        let uses = activity.clone().run(parts.clock.clone(), stop.clone());
-        parts
-            .supervisor
-            .spawn(TaskKind::Controller, "uses of access keys", uses);
+        deps.supervisor.spawn(TaskKind::Controller, "sweep", sweep);
+        let key_activity = activity.clone().run(deps.clock.clone(), stop.clone());
+        deps.supervisor
+            .spawn(TaskKind::Controller, "access key activity", key_activity);
         let collector = garbage::run(backend.clone(), stop.clone());
-        parts
-            .supervisor
+        deps.supervisor
             .spawn(TaskKind::Controller, "garbage collector", collector);
-        let (most, clock) = (parts.limits.requests, &parts.clock);
-        let (seats, proxied) = (Seats::new(most, clock.clone()), Seats::new(most, clock.clone()));
-        let follow = seats.clone().follow(stop);
-        parts.supervisor.spawn(TaskKind::Controller, "fair turns", follow);
+        let (max_requests, clock) = (deps.limits.requests, &deps.clock);
+        let (seats, proxied) = (
+            FlowController::new(max_requests, clock.clone()),
+            FlowController::new(max_requests, clock.clone()),
+        );
+        let adjust_limit = seats.clone().adjust_limit(stop);
+        deps.supervisor
+            .spawn(TaskKind::Controller, "flow control", adjust_limit);
         let inner = Inner {
             seats,
             proxied,
             authenticator: Authenticator::new(
-                parts.objects.clone(),
-                (parts.clock.clone(), parts.sealer.clone()),
-                (directory, activity),
-                parts.oidc.clone(),
+                deps.objects.clone(),
+                (deps.clock.clone(), deps.sealer.clone()),
+                (rbac, activity),
+                deps.oidc.clone(),
             ),
             changes,
-            requests: Arc::new(Semaphore::new(parts.limits.requests)),
-            streams: Arc::new(Semaphore::new(parts.limits.streams)),
+            requests: Arc::new(Semaphore::new(deps.limits.requests)),
+            streams: Arc::new(Semaphore::new(deps.limits.streams)),
             gzip: Gzip::default(),
-            meters,
-            shutdown: parts.supervisor.shutdown_token(),
-            recorder: audited(&parts),
-            throttle: Mutex::new(Throttle::new(parts.limits.logins)),
+            metrics,
+            shutdown: deps.supervisor.shutdown_token(),
+            recorder: start_audit(&deps),
+            throttle: Mutex::new(LoginThrottle::new(deps.limits.logins)),
             backend,
-            parts,
+            deps,
         };
         Self { inner: Arc::new(inner) }
     }
 
-    /// Serves `listener` until the shutdown begins, then lets requests in flight end. Make `tls` with [`tls_config`].
+    /// Serves `listener` until shutdown begins, then lets in-flight requests finish. Build `tls` with [`tls_config`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if accepting connections fails persistently.
     pub async fn serve(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> Result<(), GatewayError> {
         listen::serve(Arc::clone(&self.inner), listener, tls).await
     }
 }
 
-/// Starts what keeps the audit trail.
-fn audited(parts: &GatewayParts) -> Recorder {
-    let GatewayParts {
+/// Starts the audit log writer, the retention task and the sinks.
+fn start_audit(deps: &GatewayDeps) -> Recorder {
+    let GatewayDeps {
         objects,
         clock,
         rng,
@@ -204,34 +213,34 @@ fn audited(parts: &GatewayParts) -> Recorder {
         limits,
         audit_sinks,
         ..
-    } = parts;
-    let (recorder, writing) = Recorder::new(objects.clone(), clock.clone(), metrics);
+    } = deps;
+    let (recorder, writer) = Recorder::new(objects.clone(), clock.clone(), metrics);
     let shutdown = supervisor.shutdown_token();
-    // The phase after requests have ended, and before the store goes.
+    // This phase begins after requests have finished and before the store shuts down.
     let stop = shutdown.phase(Phase::Controllers);
-    supervisor.spawn(TaskKind::Controller, "audit", writing.run(stop.clone()));
-    let names = audit_sinks.names();
-    let trim = retention::run(objects.clone(), clock.clone(), limits.audit.clone(), names, stop);
-    supervisor.spawn(TaskKind::Controller, "audit retention", trim);
+    supervisor.spawn(TaskKind::Controller, "audit", writer.run(stop.clone()));
+    let sink_names = audit_sinks.names();
+    let retention_task = retention::run(objects.clone(), clock.clone(), limits.audit.clone(), sink_names, stop);
+    supervisor.spawn(TaskKind::Controller, "audit retention", retention_task);
     sinks::start(audit_sinks, objects, (clock, rng), metrics, supervisor, &shutdown);
     recorder
 }
 
 impl Inner {
-    /// Brings a request that is about to be let in into the trail, unless a rule wants nothing of it there.
-    pub(crate) async fn begin_audited(&self, facts: &audit::Facts) -> Result<(), Box<Status>> {
-        match facts.begun(&self.parts.audit_policy, self.parts.clock.wall()) {
+    /// Records the start of an authorized request in the audit log, unless the audit policy omits it.
+    pub(crate) async fn audit_request_start(&self, audit_context: &audit::AuditContext) -> Result<(), Box<Status>> {
+        match audit_context.request_received_event(&self.deps.audit_policy, self.deps.clock.wall()) {
             Some(event) => self.recorder.record(event).await,
             None => Ok(()),
         }
     }
 
-    /// Whether the server is about to stop.
-    pub(crate) fn draining(&self) -> bool {
+    /// Returns true if the server is shutting down.
+    pub(crate) fn is_draining(&self) -> bool {
         self.shutdown.is_cancelled()
     }
 
-    /// Completes when streams shall end.
+    /// Completes when long-running requests must end.
     pub(crate) async fn drain(&self) {
         self.shutdown.phase(Phase::Drain).cancelled().await;
     }

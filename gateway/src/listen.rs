@@ -1,15 +1,16 @@
-//! TLS front: HTTP/1.1 (with upgrades) and HTTP/2 on one port, chosen by ALPN; limits; an orderly end.
+//! TLS listener. Serves HTTP/1.1 (with upgrades) and HTTP/2 on one port, selected by ALPN, with limits and graceful
+//! shutdown.
 
 use crate::body::{Body, Response};
 use crate::error::GatewayError;
-use crate::meters::Counted;
+use crate::meters::GaugeGuard;
 use crate::{Inner, middleware};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cork::Cork;
-use hanse_runtime::lanes::Connection;
+use hanse_runtime::lanes::ConnectionAccount;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
 use http_body_util::BodyExt;
@@ -27,26 +28,32 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
-/// Most headers of an HTTP/1.1 request; a user of many groups sends more than a hundred.
+/// Maximum number of headers in an HTTP/1.1 request. A user with many groups sends more than a hundred.
 const MAX_HEADERS: usize = 1000;
-/// Largest head of an HTTP/1.1 request.
-const MAX_HEAD: usize = 512 * 1024;
-/// Largest header list of an HTTP/2 request.
+/// Maximum size in bytes of an HTTP/1.1 request head.
+const MAX_HEAD_BYTES: usize = 512 * 1024;
+/// Maximum size in bytes of an HTTP/2 header list.
 const MAX_HEADER_LIST: u32 = 256 * 1024;
-/// Streams of one HTTP/2 connection. Controllers put all their watches on one; Go clients open another when it is full.
+/// Maximum concurrent streams per HTTP/2 connection. Controllers put all their watches on one connection; Go clients
+/// open another when it is full.
 const MAX_STREAMS: u32 = 250;
-/// Flow control windows of HTTP/2: small enough that many slow readers cost little.
+/// HTTP/2 flow control windows, small enough that many slow readers use little memory.
 const STREAM_WINDOW: u32 = 256 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
-/// After so much silence an HTTP/2 peer is asked whether it lives, and so long it may take to answer.
-const PING_AFTER: Duration = Duration::from_secs(30);
-const PING_ANSWER: Duration = Duration::from_secs(20);
-/// Pause after a failed accept, as when file descriptors ran out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Failed accepts in a row that mean that the listener is broken.
+/// Idle time before an HTTP/2 keep-alive ping, and the timeout for its acknowledgement.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Delay after a failed accept, for example when file descriptors run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Number of consecutive failed accepts after which the listener counts as broken.
 const MAX_ACCEPT_FAILURES: u32 = 100;
 
-/// The TLS configuration of a front door: server certificate, no client certificates, HTTP/2 and HTTP/1.1.
+/// Builds the gateway's TLS configuration: a server certificate, no client authentication, and ALPN for HTTP/2 and
+/// HTTP/1.1.
+///
+/// # Errors
+///
+/// Returns an error if the key is invalid or does not match the certificate.
 pub fn tls_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -62,18 +69,18 @@ pub fn tls_config(
     Ok(Arc::new(config))
 }
 
-/// Accepts connections until the shutdown begins. Connections end by themselves in the drain phase.
+/// Accepts connections until shutdown begins. Connections close themselves in the drain phase.
 pub(crate) async fn serve(
     inner: Arc<Inner>,
     listener: TcpListener,
     tls: Arc<ServerConfig>,
 ) -> Result<(), GatewayError> {
     let acceptor = TlsAcceptor::from(tls);
-    let places = Arc::new(Semaphore::new(inner.parts.limits.connections));
+    let permits = Arc::new(Semaphore::new(inner.deps.limits.connections));
     let mut failures = 0;
     loop {
-        // A connection is accepted only when there is a place for it; the others wait in the kernel.
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        // Accept only below the connection limit. Further connections wait in the kernel's backlog.
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return Ok(());
         };
         let accepted = tokio::select! {
@@ -85,89 +92,95 @@ pub(crate) async fn serve(
             Err(error) if failures >= MAX_ACCEPT_FAILURES => return Err(GatewayError::Listener(error)),
             Err(error) => {
                 failures += 1;
-                tracing::warn!(%error, "a connection could not be accepted");
-                inner.parts.clock.sleep(ACCEPT_PAUSE).await;
+                tracing::warn!(%error, "failed to accept a connection");
+                inner.deps.clock.sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
         failures = 0;
         let (task_inner, acceptor) = (Arc::clone(&inner), acceptor.clone());
         inner
-            .parts
+            .deps
             .supervisor
             .spawn(TaskKind::Request, "gateway connection", async move {
-                let _place = place;
-                let _counted = Counted::new(&task_inner.meters.connections);
-                let own = task_inner.parts.lanes.connection();
-                let served = connection(Arc::clone(&task_inner), acceptor, stream, (peer.ip(), own.clone()));
-                if let Err(error) = own.keep(served).await {
-                    // Peers go away at any time; that is no fault of ours.
-                    tracing::debug!(%peer, error, "a connection ended");
+                let _permit = permit;
+                let _gauge_guard = GaugeGuard::new(&task_inner.metrics.connections);
+                let lane_connection = task_inner.deps.lanes.connection();
+                let serving = serve_connection(
+                    Arc::clone(&task_inner),
+                    acceptor,
+                    stream,
+                    (peer.ip(), lane_connection.clone()),
+                );
+                if let Err(error) = lane_connection.run(serving).await {
+                    // Peers may disconnect at any time, so this is not a server error.
+                    tracing::debug!(%peer, error, "connection closed with an error");
                 }
                 Ok(())
             });
     }
 }
 
-async fn connection(
+async fn serve_connection(
     inner: Arc<Inner>,
     acceptor: TlsAcceptor,
     stream: TcpStream,
-    (client, own): (IpAddr, Connection),
+    (client, lane_connection): (IpAddr, ConnectionAccount),
 ) -> Result<(), String> {
     stream.set_nodelay(true).map_err(|e| e.to_string())?;
     let handshake = timeout(
-        inner.parts.clock.as_ref(),
-        inner.parts.limits.handshake,
+        inner.deps.clock.as_ref(),
+        inner.deps.limits.handshake,
         acceptor.accept(stream),
     );
     let stream = handshake.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
     let service = {
-        let (inner, own) = (Arc::clone(&inner), own.clone());
+        let (inner, lane_connection) = (Arc::clone(&inner), lane_connection.clone());
         service_fn(move |request: http::Request<Incoming>| {
             let mut request = request.map(|body| -> Body { body.map_err(|e| -> BoxError { e.into() }).boxed_unsync() });
-            request.extensions_mut().insert(own.clone());
-            answer(Arc::clone(&inner), request, client)
+            request.extensions_mut().insert(lane_connection.clone());
+            handle_request(Arc::clone(&inner), request, client)
         })
     };
     let drain = inner.shutdown.phase(Phase::Drain);
-    // Both ends of a drain: first no new requests, then, after the grace for streams and some more, no connection.
-    let cut = async {
+    // Draining has two steps: stop accepting requests, then close the connection after twice the grace period for
+    // streams.
+    let force_close = async {
         drain.cancelled().await;
-        inner.parts.clock.sleep(inner.parts.limits.drain * 2).await;
+        inner.deps.clock.sleep(inner.deps.limits.drain * 2).await;
     };
-    let mut cut = cut.boxed();
-    let refuse = inner.shutdown.clone();
+    let mut force_close = force_close.boxed();
+    let shutdown = inner.shutdown.clone();
     if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
         let (stream, cork) = Cork::pair(stream);
-        let served = http2(own).serve_connection(TokioIo::new(stream), service);
-        tokio::pin!(served);
+        let serving = http2(lane_connection).serve_connection(TokioIo::new(stream), service);
+        tokio::pin!(serving);
         tokio::select! {
-            done = cork.drive(served.as_mut()) => return done,
-            () = refuse.cancelled() => served.as_mut().graceful_shutdown(),
+            result = cork.drive(serving.as_mut()) => return result,
+            () = shutdown.cancelled() => serving.as_mut().graceful_shutdown(),
         }
         tokio::select! {
-            done = cork.drive(served.as_mut()) => done,
-            () = &mut cut => Ok(()),
+            result = cork.drive(serving.as_mut()) => result,
+            () = &mut force_close => Ok(()),
         }
     } else {
-        let served = http1(&inner)
+        let serving = http1(&inner)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
-        tokio::pin!(served);
+        tokio::pin!(serving);
         tokio::select! {
-            done = served.as_mut() => return done.map_err(|e| e.to_string()),
-            () = refuse.cancelled() => served.as_mut().graceful_shutdown(),
+            result = serving.as_mut() => return result.map_err(|e| e.to_string()),
+            () = shutdown.cancelled() => serving.as_mut().graceful_shutdown(),
         }
         tokio::select! {
-            done = served => done.map_err(|e| e.to_string()),
-            () = &mut cut => Ok(()),
+            result = serving => result.map_err(|e| e.to_string()),
+            () = &mut force_close => Ok(()),
         }
     }
 }
 
-/// Boxed here, once per request, so that the connection's type stays small.
-fn answer(
+/// Handles one request. The future is boxed to keep the connection's type small.
+fn handle_request(
     inner: Arc<Inner>,
     request: http::Request<Body>,
     client: IpAddr,
@@ -179,18 +192,18 @@ fn http1(inner: &Inner) -> hyper::server::conn::http1::Builder {
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(inner.parts.limits.head)
+        .header_read_timeout(inner.deps.limits.head)
         .max_headers(MAX_HEADERS)
-        .max_buf_size(MAX_HEAD)
+        .max_buf_size(MAX_HEAD_BYTES)
         .keep_alive(true);
     builder
 }
 
-/// Requests of an HTTP/2 connection are tasks of their own.
+/// Executor that runs each request of an HTTP/2 connection as its own task.
 #[derive(Clone)]
-struct Requests(Connection);
+struct RequestExecutor(ConnectionAccount);
 
-impl<F> Executor<F> for Requests
+impl<F> Executor<F> for RequestExecutor
 where
     F: Future + Send + 'static,
     F::Output: Send,
@@ -200,15 +213,15 @@ where
     }
 }
 
-fn http2(own: Connection) -> hyper::server::conn::http2::Builder<Requests> {
-    let mut builder = hyper::server::conn::http2::Builder::new(Requests(own));
+fn http2(lane_connection: ConnectionAccount) -> hyper::server::conn::http2::Builder<RequestExecutor> {
+    let mut builder = hyper::server::conn::http2::Builder::new(RequestExecutor(lane_connection));
     builder
         .timer(TokioTimer::new())
         .max_header_list_size(MAX_HEADER_LIST)
         .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_interval(PING_AFTER)
-        .keep_alive_timeout(PING_ANSWER);
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
     builder
 }

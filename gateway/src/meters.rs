@@ -12,103 +12,103 @@ use std::time::Duration;
 const BUCKETS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 15.0, 60.0];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Answered {
+struct ResponseLabels {
     route: &'static str,
     method: &'static str,
     code: u16,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Routed {
+struct RouteLabels {
     route: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Throttled {
+struct ThrottleLabels {
     of: &'static str,
 }
 
 /// Counters, gauges and histograms. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Meters {
-    requests: Family<Answered, Counter>,
-    duration: Family<Routed, Histogram>,
+pub(crate) struct GatewayMetrics {
+    requests: Family<ResponseLabels, Counter>,
+    duration: Family<RouteLabels, Histogram>,
     pub(crate) in_flight: Gauge,
     pub(crate) streams: Gauge,
     pub(crate) connections: Gauge,
     pub(crate) panics: Counter,
-    pub(crate) refused: Counter,
+    pub(crate) rejected: Counter,
     logins_failed: Counter,
-    logins_throttled: Family<Throttled, Counter>,
+    logins_throttled: Family<ThrottleLabels, Counter>,
 }
 
-impl Meters {
+impl GatewayMetrics {
     pub(crate) fn new(metrics: &Metrics) -> Self {
-        let meters = Self {
+        let this = Self {
             requests: Family::default(),
             duration: Family::new_with_constructor(|| Histogram::new(BUCKETS)),
             in_flight: Gauge::default(),
             streams: Gauge::default(),
             connections: Gauge::default(),
             panics: Counter::default(),
-            refused: Counter::default(),
+            rejected: Counter::default(),
             logins_failed: Counter::default(),
             logins_throttled: Family::default(),
         };
         metrics.register("gateway", |r| {
-            r.register("requests", "Requests answered", meters.requests.clone());
+            r.register("requests", "Requests handled", this.requests.clone());
             r.register(
                 "request_duration_seconds",
-                "Time until the head of an answer",
-                meters.duration.clone(),
+                "Time until the response headers are ready",
+                this.duration.clone(),
             );
             r.register(
                 "requests_in_flight",
-                "Requests without the head of an answer yet",
-                meters.in_flight.clone(),
+                "Requests whose response headers are not ready yet",
+                this.in_flight.clone(),
             );
             r.register(
                 "streams",
-                "Watches, logs and upgraded connections that go on",
-                meters.streams.clone(),
+                "Open watches, log streams and upgraded connections",
+                this.streams.clone(),
             );
-            r.register("connections", "Open connections", meters.connections.clone());
-            r.register("panics", "Requests that ended in a panic", meters.panics.clone());
-            r.register("refused", "Requests refused because of a limit", meters.refused.clone());
-            let failed = "Credentials that did not hold, and logins that were refused";
-            r.register("logins_failed", failed, meters.logins_failed.clone());
-            let throttled = "Failed logins and steps of logins that were too many, by what they were counted by";
-            r.register("logins_throttled", throttled, meters.logins_throttled.clone());
+            r.register("connections", "Open connections", this.connections.clone());
+            r.register("panics", "Requests whose handler panicked", this.panics.clone());
+            r.register("refused", "Requests rejected because of a limit", this.rejected.clone());
+            let failed = "Invalid credentials and rejected logins";
+            r.register("logins_failed", failed, this.logins_failed.clone());
+            let throttled = "Failed logins and login requests that were throttled, by the limit exceeded";
+            r.register("logins_throttled", throttled, this.logins_throttled.clone());
         });
-        meters
+        this
     }
 
-    /// Counts a login that failed.
+    /// Counts a failed login.
     pub(crate) fn login_failed(&self) {
         self.logins_failed.inc();
     }
 
-    /// Counts one too many of an `address`, an `account` or its `steps`.
-    pub(crate) fn throttled(&self, of: &'static str) {
-        self.logins_throttled.get_or_create(&Throttled { of }).inc();
+    /// Counts a throttled login. `of` names the limit that was exceeded: `address`, `account` or `steps`.
+    pub(crate) fn login_throttled(&self, of: &'static str) {
+        self.logins_throttled.get_or_create(&ThrottleLabels { of }).inc();
     }
 
-    /// Counts an answer.
-    pub(crate) fn answered(&self, route: &'static str, method: &http::Method, code: u16, took: Duration) {
+    /// Records a response and its latency.
+    pub(crate) fn record_response(&self, route: &'static str, method: &http::Method, code: u16, elapsed: Duration) {
         self.requests
-            .get_or_create(&Answered {
+            .get_or_create(&ResponseLabels {
                 route,
                 method: method_label(method),
                 code,
             })
             .inc();
         self.duration
-            .get_or_create(&Routed { route })
-            .observe(took.as_secs_f64());
+            .get_or_create(&RouteLabels { route })
+            .observe(elapsed.as_secs_f64());
     }
 }
 
-/// Methods are chosen by callers: only known ones become labels.
+/// Maps a method to its label. Clients choose the method, so unknown ones share a label to bound cardinality.
 fn method_label(method: &http::Method) -> &'static str {
     match method.as_str() {
         "GET" => "GET",
@@ -121,17 +121,17 @@ fn method_label(method: &http::Method) -> &'static str {
     }
 }
 
-/// Counts something as long as it lives.
-pub(crate) struct Counted(Gauge);
+/// Guard that increments a gauge, and decrements it on drop.
+pub(crate) struct GaugeGuard(Gauge);
 
-impl Counted {
+impl GaugeGuard {
     pub(crate) fn new(gauge: &Gauge) -> Self {
         gauge.inc();
         Self(gauge.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }

@@ -1,35 +1,36 @@
-//! What every request goes through, in this order:
+//! The handler chain. Every request passes through these steps in order:
 //!
-//! 1. An id of its own (`Audit-Id`), made here whatever the caller sends, so that logs of gateway and API servers meet.
-//! 2. The panic guard: a fault in one request is that request's 500 and nobody else's.
-//! 3. Metrics, around all that follows.
-//! 4. Probes and the version are answered: they must work when nothing else does.
-//! 5. A place among the requests in flight, before anything is looked up for a caller that nobody knows yet.
-//! 6. Steps of logins are answered, where there are identity providers: they are how one gets credentials.
-//! 7. Authentication. Everything behind it, also "no such path", needs credentials.
-//! 8. Impersonation: who the request runs as.
-//! 9. His turn among other callers (docs/design/0020-fair-turns.md).
-//! 10. The route, with its own authorization; short requests with a deadline.
+//! 1. Assign an `Audit-Id`, ignoring any that the client sent. It correlates the logs of the gateway and the API
+//!    servers.
+//! 2. Catch panics, so that a panic fails only its own request, with 500.
+//! 3. Record metrics for all later steps.
+//! 4. Serve health probes and the version, which must work when nothing else does.
+//! 5. Take an in-flight permit before doing any lookup for an unauthenticated client.
+//! 6. Serve the login endpoints, if login is enabled. They need no credentials.
+//! 7. Authenticate. Every later response, including 404, requires credentials.
+//! 8. Apply impersonation.
+//! 9. Apply flow control between users (docs/design/0020-flow-control.md).
+//! 10. Call the route's handler, which does its own authorization. Short requests have a timeout.
 
 use crate::apiserver::backend::Backend;
-use crate::apiserver::{self, ApiRequest, EndOf};
-use crate::audit::{self, Facts};
+use crate::apiserver::{self, ApiRequest, WatchTerminator};
+use crate::audit::{self, AuditContext};
 use crate::authn::{Authenticator, Identity, impersonate};
 use crate::body::{self, Body, Response};
-use crate::meters::Counted;
-use crate::oidc::{self, Oidc, Place};
+use crate::meters::GaugeGuard;
+use crate::oidc::{self, LoginRoute, Oidc};
 use crate::proxy::path::RequestInfo;
-use crate::proxy::{self, Proxied, Upstream};
+use crate::proxy::{self, ProxyContext, Upstream};
 use crate::query::Query;
-use crate::rights::{Ending, OwnedTarget, Right};
+use crate::rights::{EndReason, Grant, OwnedTarget};
 use crate::router::{Probe, Route, route};
-use crate::throttle::TooMany;
-use crate::{GatewayParts, Inner, answer, authz, backup, ops, restore, seats};
+use crate::throttle::Throttled;
+use crate::{GatewayDeps, Inner, answer, authz, backup, ops, restore, seats};
 use futures::FutureExt;
 use hanse_api::access::{Principal, Target};
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::clock::timeout;
-use hanse_runtime::lanes::Connection;
+use hanse_runtime::lanes::ConnectionAccount;
 use http::header::{CONNECTION, HeaderValue};
 use http::{HeaderMap, Method, Request, Version};
 use std::net::IpAddr;
@@ -37,114 +38,119 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Answers one request. Never fails: what goes wrong is an answer.
+/// Handles one request. Errors become responses.
 pub(crate) async fn handle(inner: Arc<Inner>, request: Request<Body>, client: IpAddr) -> Response {
-    let id = inner.parts.rng.uuid();
+    let id = inner.deps.rng.uuid();
     let version = request.version();
-    let facts = Arc::new(Facts::new(id, &request, client, inner.parts.clock.wall()));
+    let audit_context = Arc::new(AuditContext::new(id, &request, client, inner.deps.clock.wall()));
     let route = route(request.uri().path());
     let label = route.label();
-    let (started, _counted) = (inner.parts.clock.mono(), Counted::new(&inner.meters.in_flight));
-    let public = route.is_public();
+    let (started, _gauge_guard) = (inner.deps.clock.mono(), GaugeGuard::new(&inner.metrics.in_flight));
+    let is_public = route.is_public();
     let login = match &route {
-        Route::Login(place) => Some(place.clone()),
+        Route::Login(login_route) => Some(login_route.clone()),
         _ => None,
     };
-    let work = std::pin::pin!(admit(Arc::clone(&inner), request, route, Arc::clone(&facts)));
+    let work = std::pin::pin!(dispatch(Arc::clone(&inner), request, route, Arc::clone(&audit_context)));
     let outcome = AssertUnwindSafe(work).catch_unwind().await;
     let response = match outcome {
         Ok(Ok(response)) => {
-            // A refused login is a page for people, a refused logout an answer for its provider.
+            // A rejected login or logout is an `Ok` response: an HTML page, or a reply to the identity provider.
             let code = response.status().as_u16();
-            if let Some(place) = login.filter(|place| place.refuses(code)) {
-                denied(&inner, &facts, code, &format!("the {} was refused", place.verb()));
+            if let Some(login_route) = login.filter(|login_route| login_route.is_rejection(code)) {
+                audit_denial(
+                    &inner,
+                    &audit_context,
+                    code,
+                    &format!("the {} was refused", login_route.verb()),
+                );
             }
             response
         }
         Ok(Err(status)) => {
-            if let Some((code, why)) = audit::refusal(&status) {
-                denied(&inner, &facts, code, why);
-            } else if !inner.parts.audit_policy.is_empty() {
-                facts.failed_with(&status);
+            if let Some((code, reason)) = audit::denial_reason(&status) {
+                audit_denial(&inner, &audit_context, code, reason);
+            } else if !inner.deps.audit_policy.is_empty() {
+                audit_context.set_error_status(&status);
             }
             answer::failure(&status)
         }
         Err(panic) => {
-            inner.meters.panics.inc();
+            inner.metrics.panics.inc();
             let text = panic.downcast_ref::<&str>().copied().unwrap_or("no message");
-            tracing::error!(audit_id = facts.id, panic = text, "a request ended in a panic");
+            tracing::error!(audit_id = audit_context.id, panic = text, "request handler panicked");
             answer::failure(&Status::new(
                 Reason::InternalError,
-                "the server failed; the fault is in its log",
+                "internal server error; see the server log for details",
             ))
         }
     };
-    let mut response = if public {
+    let mut response = if is_public {
         response
     } else {
-        answered(&inner, &facts, response).await
+        audit_response(&inner, &audit_context, response).await
     };
-    if let Ok(value) = HeaderValue::from_str(&facts.id) {
+    if let Ok(value) = HeaderValue::from_str(&audit_context.id) {
         response.headers_mut().insert(proxy::AUDIT_ID, value);
     }
-    // A server that goes away tells its clients so; HTTP/2 has GOAWAY for that.
-    if inner.draining() && version < Version::HTTP_2 && response.status() != 101 {
+    // Tell HTTP/1 clients that the server is draining. HTTP/2 uses GOAWAY.
+    if inner.is_draining() && version < Version::HTTP_2 && response.status() != 101 {
         response
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    let took = inner.parts.clock.mono().saturating_sub(started);
-    let (method, code) = (&facts.method, response.status().as_u16());
-    inner.meters.answered(label, method, code, took);
-    tracing::debug!(audit_id = facts.id, route = label, %method, code, ?took, "answered");
+    let elapsed = inner.deps.clock.mono().saturating_sub(started);
+    let (method, code) = (&audit_context.method, response.status().as_u16());
+    inner.metrics.record_response(label, method, code, elapsed);
+    tracing::debug!(audit_id = audit_context.id, route = label, %method, code, ?elapsed, "request handled");
     response
 }
 
-fn denied(inner: &Inner, facts: &Facts, code: u16, why: &str) {
-    if let Some(denial) = facts.denied(&inner.parts.audit_policy, code, why, inner.parts.clock.wall()) {
-        inner.recorder.denied(denial);
+fn audit_denial(inner: &Inner, audit_context: &AuditContext, code: u16, reason: &str) {
+    if let Some(denial) = audit_context.denial_event(&inner.deps.audit_policy, code, reason, inner.deps.clock.wall()) {
+        inner.recorder.record_denial(denial);
     }
 }
 
-/// What somebody is told whose credentials do not hold: of too many such, that they are too many. Those leave no event of their
-/// own; the next one that does says how many there were.
-fn failed_login(inner: &Inner, headers: &HeaderMap, facts: &Facts, status: Box<Status>) -> Box<Status> {
-    let account = Authenticator::shown(headers).filter(|_| status.code == 401);
-    match account.map(|account| count_failure(inner, facts, account.as_deref())) {
-        Some(Err(too_many)) => too_many,
+/// Returns the error for invalid credentials, or 429 after too many failures. Throttled attempts get no audit event;
+/// the next event includes their count.
+fn failed_login(inner: &Inner, headers: &HeaderMap, audit_context: &AuditContext, status: Box<Status>) -> Box<Status> {
+    let account = Authenticator::throttle_key(headers).filter(|_| status.code == 401);
+    match account.map(|account| count_failure(inner, audit_context, account.as_deref())) {
+        Some(Err(exceeded)) => exceeded,
         Some(Ok(())) | None => status,
     }
 }
 
-fn count_failure(inner: &Inner, facts: &Facts, account: Option<&str>) -> Result<(), Box<Status>> {
-    inner.meters.login_failed();
-    let now = inner.parts.clock.mono();
-    let counted = inner.throttle.lock().failed(facts.source, account, now);
-    counted
-        .map(|times| facts.failed(times))
-        .map_err(|too_many| throttled(inner, too_many))
+fn count_failure(inner: &Inner, audit_context: &AuditContext, account: Option<&str>) -> Result<(), Box<Status>> {
+    inner.metrics.login_failed();
+    let now = inner.deps.clock.mono();
+    let result = inner.throttle.lock().record_failure(audit_context.source, account, now);
+    result
+        .map(|times| audit_context.set_failed_logins(times))
+        .map_err(|exceeded| throttled_error(inner, exceeded))
 }
 
-fn throttled(inner: &Inner, too_many: TooMany) -> Box<Status> {
-    inner.meters.throttled(too_many.of);
-    let message = match too_many.of {
-        "steps" => "too many steps of logins from this address; wait a little",
-        _ => "too many logins have failed; check the credentials, and wait before you try others",
+fn throttled_error(inner: &Inner, exceeded: Throttled) -> Box<Status> {
+    inner.metrics.login_throttled(exceeded.limit);
+    let message = match exceeded.limit {
+        "steps" => "too many login requests from this address; try again later",
+        _ => "too many failed logins; check the credentials and try again later",
     };
-    too_many.told(message)
+    exceeded.into_status(message)
 }
 
-/// Brings into the trail that a request was answered, where a rule wants that. Denials are there already.
-async fn answered(inner: &Inner, facts: &Facts, response: Response) -> Response {
-    let (policy, code) = (&inner.parts.audit_policy, response.status().as_u16());
+/// Records the response in the audit log if the policy requires it. Denials are already recorded.
+async fn audit_response(inner: &Inner, audit_context: &AuditContext, response: Response) -> Response {
+    let (policy, code) = (&inner.deps.audit_policy, response.status().as_u16());
     if policy.is_empty() || matches!(code, 401 | 403) {
         return response;
     }
-    let Some(event) = facts.answered(policy, code, inner.parts.clock.wall()) else {
+    let Some(event) = audit_context.response_event(policy, code, inner.deps.clock.wall()) else {
         return response;
     };
-    if !matches!(facts.method, Method::GET | Method::HEAD) {
-        // What it did is done: that must not look like a failure.
+    if !matches!(audit_context.method, Method::GET | Method::HEAD) {
+        // The change has already happened, so an audit failure must not make it look failed.
         inner.recorder.record_or_log(event).await;
         return response;
     }
@@ -154,203 +160,218 @@ async fn answered(inner: &Inner, facts: &Facts, response: Response) -> Response 
     }
 }
 
-async fn admit(
+async fn dispatch(
     inner: Arc<Inner>,
     request: Request<Body>,
     route: Route,
-    facts: Arc<Facts>,
+    audit_context: Arc<AuditContext>,
 ) -> Result<Response, Box<Status>> {
     if route.is_public() {
-        return public(&inner, &request, &route);
+        return serve_public(&inner, &request, &route);
     }
     let permit = Arc::clone(&inner.requests)
         .try_acquire_owned()
-        .map_err(|_| inner.too_many())?;
-    let oidc = inner.parts.oidc.clone().filter(|oidc| oidc.is_open());
+        .map_err(|_| inner.too_many_requests())?;
+    let oidc = inner.deps.oidc.clone().filter(|oidc| oidc.is_enabled());
     let route = match (route, oidc) {
-        // Boxed: a login is rare, and its state would be part of that of every request.
-        (Route::Login(place), Some(oidc)) => {
-            let served = login(Arc::clone(&inner), oidc, request, place.clone(), Arc::clone(&facts))
-                .boxed()
-                .await;
-            return counted(&inner, &facts, &place, served);
+        // Boxed, so that the state of the rare login does not enlarge every request's future.
+        (Route::Login(login_route), Some(oidc)) => {
+            let result = serve_login(
+                Arc::clone(&inner),
+                oidc,
+                request,
+                login_route.clone(),
+                Arc::clone(&audit_context),
+            )
+            .boxed()
+            .await;
+            return count_rejected_login(&inner, &audit_context, &login_route, result);
         }
         (route, _) => route,
     };
     let mut identity = match inner.authenticator.authenticate(request.headers()).await {
         Ok(identity) => identity,
-        Err(status) => return Err(failed_login(&inner, request.headers(), &facts, status)),
+        Err(status) => return Err(failed_login(&inner, request.headers(), &audit_context, status)),
     };
-    if let Some(connection) = request.extensions().get::<Connection>() {
-        connection.is(&identity.principal.user);
+    if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
+        connection.set_caller(&identity.principal.user);
     }
-    let principal = runs_as(&inner, &mut identity, request.headers(), &route).await;
-    let principal = principal.inspect_err(|_| facts.known(&identity, &identity.principal))?;
-    facts.known(&identity, &principal);
-    // The large ones are boxed: their state would be copied with that of every proxied request.
+    let principal = effective_principal(&inner, &mut identity, request.headers(), &route).await;
+    let principal = principal.inspect_err(|_| audit_context.set_user(&identity, &identity.principal))?;
+    audit_context.set_user(&identity, &principal);
+    // Large handlers are boxed, so that their state is not copied with every proxied request.
     let (upstream, rest) = match route {
-        Route::Health(_) | Route::Version => return public(&inner, &request, &route),
-        Route::Metrics => return metrics(&inner, request.method(), &principal).await,
+        Route::Health(_) | Route::Version => return serve_public(&inner, &request, &route),
+        Route::Metrics => return serve_metrics(&inner, request.method(), &principal).await,
         Route::Backup => {
-            return backup::serve(inner, &request.into_parts().0, identity, principal, &facts)
+            return backup::serve(inner, &request.into_parts().0, identity, principal, &audit_context)
                 .boxed()
                 .await;
         }
-        Route::Restore => return restore::serve(inner, request, identity, principal, facts).boxed().await,
-        Route::Management { rest } => match apiserver::logs_of(request.method(), &rest) {
+        Route::Restore => {
+            return restore::serve(inner, request, identity, principal, audit_context)
+                .boxed()
+                .await;
+        }
+        Route::Management { rest } => match apiserver::logs_target(request.method(), &rest) {
             Some((project, name)) => (Upstream::Logs { project, name }, rest),
             None => {
-                return management(inner, request, &rest, identity, principal, (facts, permit))
+                return serve_management(inner, request, &rest, identity, principal, (audit_context, permit))
                     .boxed()
                     .await;
             }
         },
-        Route::Unknown | Route::Login(_) => return Err(apiserver::unknown()),
+        Route::Unknown | Route::Login(_) => return Err(apiserver::unknown_path()),
         Route::Tenant { project, name, rest } => (Upstream::Tenant { project, name }, rest),
         Route::Cluster { name, rest } => (Upstream::Cluster { name }, rest),
     };
-    let permit = inner.seat(&inner.proxied, &identity.principal.user, 1, permit).await?;
-    let proxied = Proxied {
+    let permit = inner
+        .acquire_seat(&inner.proxied, &identity.principal.user, 1, permit)
+        .await?;
+    let proxied = ProxyContext {
         inner,
-        facts,
+        audit: audit_context,
         identity,
         principal,
         upstream,
         permit,
-        rest: &rest,
+        path: &rest,
     };
     proxy::serve(proxied, request).await
 }
 
-/// Who the request of a caller runs as.
-async fn runs_as(
+/// Returns the effective principal, after impersonation.
+async fn effective_principal(
     inner: &Inner,
     caller: &mut Identity,
     headers: &HeaderMap,
     route: &Route,
 ) -> Result<Principal, Box<Status>> {
-    caller.wish = impersonate::wish(headers)?;
-    match &caller.wish {
+    caller.impersonation = impersonate::parse_headers(headers)?;
+    match &caller.impersonation {
         None => Ok(caller.principal.clone()),
-        // Boxed: it is rare, and its state would be part of that of every request.
-        wish => {
+        // Boxed, so that the state of the rare impersonation does not enlarge every request's future.
+        impersonation => {
             let target = match route {
                 Route::Tenant { project, name, .. } => Some(Target::Tenant { project, name }),
                 Route::Cluster { name, .. } => Some(Target::Cluster { name }),
                 _ => None,
             };
-            let known = (&inner.authenticator, &inner.backend);
-            let effective = impersonate::effective(known, &caller.principal, wish.as_ref(), target.as_ref());
+            let deps = (&inner.authenticator, &inner.backend);
+            let effective =
+                impersonate::effective_principal(deps, &caller.principal, impersonation.as_ref(), target.as_ref());
             effective.boxed().await
         }
     }
 }
 
-fn public(inner: &Inner, request: &Request<Body>, route: &Route) -> Result<Response, Box<Status>> {
+fn serve_public(inner: &Inner, request: &Request<Body>, route: &Route) -> Result<Response, Box<Status>> {
     if !matches!(request.method().as_str(), "GET" | "HEAD") {
-        return Err(apiserver::not_allowed());
+        return Err(apiserver::method_not_allowed());
     }
     let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
     Ok(match route {
         Route::Version => answer::json(http::StatusCode::OK, &ops::version()),
-        Route::Health(probe) => ops::health(*probe, &inner.backend, inner.draining(), &query),
-        _ => ops::health(Probe::Live, &inner.backend, inner.draining(), &query),
+        Route::Health(probe) => ops::health(*probe, &inner.backend, inner.is_draining(), &query),
+        _ => ops::health(Probe::Live, &inner.backend, inner.is_draining(), &query),
     })
 }
 
-/// The registry for one request that may change something.
-fn audited(inner: &Inner, facts: Arc<Facts>) -> Backend {
-    let GatewayParts {
+/// Returns a backend that audits the writes of this request.
+fn audited_backend(inner: &Inner, audit_context: Arc<AuditContext>) -> Backend {
+    let GatewayDeps {
         clock, audit_policy, ..
-    } = &inner.parts;
-    let writer = audit::Writer::new(facts, clock.clone(), audit_policy.clone());
-    inner.backend.by(writer)
+    } = &inner.deps;
+    let writer = audit::AuditWriter::new(audit_context, clock.clone(), audit_policy.clone());
+    inner.backend.with_author(writer)
 }
 
-/// A step of a login, for somebody who has no credentials yet. It holds a place among the requests, as others do.
-async fn login(
+/// Handles an unauthenticated login request. It counts against the in-flight limit like any other request.
+async fn serve_login(
     inner: Arc<Inner>,
     oidc: Arc<Oidc>,
     request: Request<Body>,
-    place: Place,
-    facts: Arc<Facts>,
+    login_route: LoginRoute,
+    audit_context: Arc<AuditContext>,
 ) -> Result<Response, Box<Status>> {
-    if place.makes_work() {
-        let now = inner.parts.clock.mono();
-        let counted = inner.throttle.lock().step(facts.source, now);
-        if let Err(too_many) = counted {
-            return oidc::refused(&place, request.headers(), throttled(&inner, too_many));
+    if login_route.is_expensive() {
+        let now = inner.deps.clock.mono();
+        let result = inner.throttle.lock().record_request(audit_context.source, now);
+        if let Err(exceeded) = result {
+            return oidc::render_rejection(&login_route, request.headers(), throttled_error(&inner, exceeded));
         }
     }
-    let limit = inner.parts.limits.request;
-    let source = facts.source;
-    let audited = audited(&inner, facts);
-    let served = timeout(
-        inner.parts.clock.as_ref(),
+    let limit = inner.deps.limits.request;
+    let source = audit_context.source;
+    let backend = audited_backend(&inner, audit_context);
+    let result = timeout(
+        inner.deps.clock.as_ref(),
         limit,
-        oidc::serve(&audited, &oidc, request, (place, source)),
+        oidc::serve(&backend, &oidc, request, (login_route, source)),
     );
-    served.await.unwrap_or_else(|_| {
-        let message = format!("the login was not done within {} s; begin again", limit.as_secs());
+    result.await.unwrap_or_else(|_| {
+        let message = format!("the login did not complete within {} s; start again", limit.as_secs());
         Err(Box::new(Status::new(Reason::Timeout, message)))
     })
 }
 
-/// Counts a login that was refused; what it is told stays, but when it is one too many.
-fn counted(
+/// Counts a rejected login. Returns the result unchanged, or 429 after too many failures.
+fn count_rejected_login(
     inner: &Inner,
-    facts: &Facts,
-    place: &Place,
-    served: Result<Response, Box<Status>>,
+    audit_context: &AuditContext,
+    login_route: &LoginRoute,
+    result: Result<Response, Box<Status>>,
 ) -> Result<Response, Box<Status>> {
-    let code = served
+    let code = result
         .as_ref()
         .map_or_else(|status| status.code, |page| page.status().as_u16());
-    if place.refuses(code) {
-        count_failure(inner, facts, None)?;
+    if login_route.is_rejection(code) {
+        count_failure(inner, audit_context, None)?;
     }
-    served
+    result
 }
 
-async fn metrics(inner: &Inner, method: &Method, principal: &Principal) -> Result<Response, Box<Status>> {
+async fn serve_metrics(inner: &Inner, method: &Method, principal: &Principal) -> Result<Response, Box<Status>> {
     authz::authorize(&inner.backend, principal, &["get"], &Target::Path("/metrics")).await?;
     if method != Method::GET {
-        return Err(apiserver::not_allowed());
+        return Err(apiserver::method_not_allowed());
     }
-    Ok(ops::metrics(&inner.parts.metrics))
+    Ok(ops::metrics(&inner.deps.metrics))
 }
 
-async fn management(
+async fn serve_management(
     inner: Arc<Inner>,
     request: Request<Body>,
     path: &str,
     identity: Identity,
     principal: Principal,
-    (facts, permit): (Arc<Facts>, OwnedSemaphorePermit),
+    (audit_context, permit): (Arc<AuditContext>, OwnedSemaphorePermit),
 ) -> Result<Response, Box<Status>> {
     let (head, body) = request.into_parts();
     if proxy::wants_upgrade(&head.headers, head.version)? {
         return Err(Box::new(Status::new(
             Reason::BadRequest,
-            "the management API takes no protocol upgrade",
+            "the management API does not support protocol upgrades",
         )));
     }
     let query =
         Query::parse(head.uri.query().unwrap_or_default()).map_err(|e| Box::new(Status::new(Reason::BadRequest, e)))?;
-    let info = apiserver::info(&head.method, path, &query)?;
-    let end = watch_end(&inner, &info, &identity, &principal)?;
+    let info = apiserver::request_info(&head.method, path, &query)?;
+    let end = watch_terminator(&inner, &info, &identity, &principal)?;
     let cost = seats::cost(&info, query.first("limit"));
-    let _seat = inner.seat(&inner.seats, &identity.principal.user, cost, permit).await?;
-    let changing;
-    let reads = matches!(head.method, Method::GET | Method::HEAD);
-    let backend = if reads && !apiserver::makes_credentials(&info) {
+    let _seat = inner
+        .acquire_seat(&inner.seats, &identity.principal.user, cost, permit)
+        .await?;
+    let audited;
+    let is_read = matches!(head.method, Method::GET | Method::HEAD);
+    let backend = if is_read && !apiserver::issues_credentials(&info) {
         &inner.backend
     } else {
-        changing = audited(&inner, Arc::clone(&facts));
-        &changing
+        audited = audited_backend(&inner, Arc::clone(&audit_context));
+        &audited
     };
     let work = async {
-        let body = sent(&inner, &facts, &head.headers, body).await?;
+        let body = capture_body(&inner, &audit_context, &head.headers, body).await?;
         let request = ApiRequest {
             method: &head.method,
             path,
@@ -358,50 +379,55 @@ async fn management(
             headers: &head.headers,
             uri: &head.uri,
             body,
-            body_limit: inner.parts.limits.body,
+            body_limit: inner.deps.limits.body,
             identity: &identity,
             authenticator: &inner.authenticator,
-            source: facts.source,
+            source: audit_context.source,
             principal: &principal,
-            end,
+            terminator: end,
         };
         apiserver::serve(backend, request).await
     };
-    let limit = inner.parts.limits.request;
-    let served = timeout(inner.parts.clock.as_ref(), limit, work).await;
-    let response = served.unwrap_or_else(|_| {
+    let limit = inner.deps.limits.request;
+    let result = timeout(inner.deps.clock.as_ref(), limit, work).await;
+    let response = result.unwrap_or_else(|_| {
         let message = format!(
-            "the request was not done within {} s; look before you try again",
+            "the request did not complete within {} s; check whether it took effect before you retry",
             limit.as_secs()
         );
         Err(Box::new(Status::new(Reason::Timeout, message)))
     })?;
     if audit::is_sensitive(&info) {
-        // He may, and nothing of it was sent yet.
-        inner.begin_audited(&facts).await?;
+        // The request is authorized, and no part of the response has been sent yet.
+        inner.audit_request_start(&audit_context).await?;
     }
-    Ok(inner.gzip.answer(&head.headers, response))
+    Ok(inner.gzip.compress(&head.headers, response))
 }
 
-/// The body of a request; kept for its audit event where a rule wants it to be shown.
-async fn sent(inner: &Inner, facts: &Facts, headers: &HeaderMap, body: Body) -> Result<Body, Box<Status>> {
-    let Some(most) = facts.wants_body(&inner.parts.audit_policy) else {
+/// Returns the request body, and captures it for the audit event if the policy requires that.
+async fn capture_body(
+    inner: &Inner,
+    audit_context: &AuditContext,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Body, Box<Status>> {
+    let Some(max_bytes) = audit_context.body_limit(&inner.deps.audit_policy) else {
         return Ok(body);
     };
-    let bytes = body::read(headers, body, inner.parts.limits.body).await?;
+    let bytes = body::read(headers, body, inner.deps.limits.body).await?;
     if !bytes.is_empty() {
-        facts.sent(apiserver::shown(headers, &bytes, most), most);
+        audit_context.set_request_body(apiserver::decode_for_audit(headers, &bytes, max_bytes), max_bytes);
     }
     Ok(body::full(bytes))
 }
 
-/// What completes when a watch must end early. It holds the watch's place among the long-running requests.
-fn watch_end(
+/// Returns a builder for the future that ends a watch early. The future holds the watch's stream permit.
+fn watch_terminator(
     inner: &Arc<Inner>,
     info: &RequestInfo,
     identity: &Identity,
     principal: &Principal,
-) -> Result<EndOf, Box<Status>> {
+) -> Result<WatchTerminator, Box<Status>> {
     if !info.is_resource || info.verb != "watch" {
         return Ok(Box::new(|_partial| futures::future::pending().boxed()));
     }
@@ -412,22 +438,25 @@ fn watch_end(
         namespace: info.namespace.clone(),
         name: info.name.clone(),
     };
-    let right = Right {
+    let grant = Grant {
         identity: identity.clone(),
         principal: principal.clone(),
         verbs: vec![info.verb.clone()],
         target,
-        partial: false,
-        told: Vec::new(),
+        filtered: false,
+        forwarded_groups: Vec::new(),
     };
-    let (place, inner) = (inner.place()?, Arc::clone(inner));
+    let (permit, inner) = (inner.acquire_stream_permit()?, Arc::clone(inner));
     let end = move |partial: bool| {
-        let right = Right { partial, ..right };
+        let grant = Grant {
+            filtered: partial,
+            ..grant
+        };
         let end = async move {
-            let _place = place;
+            let _permit = permit;
             tokio::select! {
-                ending = right.ended(Arc::clone(&inner)) => ending,
-                () = inner.drain() => Ending::Over,
+                ending = grant.revoked(Arc::clone(&inner)) => ending,
+                () = inner.drain() => EndReason::Terminated,
             }
         };
         end.boxed()

@@ -1,8 +1,8 @@
-//! Who is named where: for a caller who sees a few of many objects, what he may see is found by his name instead of by reading
-//! everything (docs/design/0019-own-lists.md).
+//! Index from subjects (users, teams and groups) to the objects that name them. It lets a caller who may see only a few
+//! objects list them without a full scan (docs/design/0019-filtered-lists.md).
 //!
-//! The index only says where to look. Whatever it finds is judged like any other object, and it is asked only where it surely
-//! knows of everything at the revision that is listed; in every other case the whole collection is read.
+//! The index only yields candidates, which are authorized like any other object. It is used only when it is known to be
+//! complete at the listed revision. Otherwise the whole collection is scanned.
 
 use futures::FutureExt;
 use hanse_api::access::{ObjectAccess, Principal, Subject};
@@ -10,7 +10,7 @@ use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, USERS, VIRTUAL_CLUST
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::telemetry::Metrics;
-use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Objects, Stored};
+use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Objects, StoredObject};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::Value;
@@ -20,265 +20,266 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks at what changed, where nobody asks. The store keeps at most 1,024 changes for a watch.
+/// Interval between background updates of an index. The store buffers at most 1,024 events per watch.
 const TICK: Duration = Duration::from_millis(500);
-/// Most names in objects of one kind. With more there is no index.
-const MAX_NAMES: usize = 1_000_000;
-/// Ticks between two tries to make an index of too many.
-const REST: u32 = 1200;
-/// Looks at changes that keep coming before the index counts as not whole.
-const LOOKS: usize = 8;
+/// Maximum number of subject references per kind. Above it, the kind is not indexed.
+const MAX_REFERENCES: usize = 1_000_000;
+/// Ticks to wait before rebuilding an index that exceeded `MAX_REFERENCES`.
+const REBUILD_BACKOFF_TICKS: u32 = 1200;
+/// Maximum number of polls for the watch's progress before the index counts as incomplete.
+const MAX_POLLS: usize = 8;
 
-/// Namespace and name.
-pub(crate) type Place = (String, String);
+/// Namespace and name of an object.
+pub(crate) type NamespacedName = (String, String);
 
-/// Whom objects of one kind name, both ways.
+/// Bidirectional index between subjects and the objects of one kind.
 #[derive(Debug, Default)]
 struct Index {
-    places: HashMap<Subject, BTreeSet<Place>>,
-    subjects: HashMap<Place, Vec<Subject>>,
-    names: usize,
+    objects: HashMap<Subject, BTreeSet<NamespacedName>>,
+    subjects: HashMap<NamespacedName, Vec<Subject>>,
+    references: usize,
 }
 
 impl Index {
-    /// Says whom an object names now; nobody when it is gone. Whether that is new.
-    fn set(&mut self, place: Place, subjects: Vec<Subject>) -> bool {
-        let had = self.subjects.remove(&place).unwrap_or_default();
-        let is_new = had != subjects;
-        for subject in &had {
-            if let Some(places) = self.places.get_mut(subject) {
-                places.remove(&place);
-                if places.is_empty() {
-                    self.places.remove(subject);
+    /// Sets the subjects that an object names, or none if it was deleted. Returns true if they changed.
+    fn set(&mut self, object: NamespacedName, subjects: Vec<Subject>) -> bool {
+        let previous = self.subjects.remove(&object).unwrap_or_default();
+        let changed = previous != subjects;
+        for subject in &previous {
+            if let Some(objects) = self.objects.get_mut(subject) {
+                objects.remove(&object);
+                if objects.is_empty() {
+                    self.objects.remove(subject);
                 }
             }
         }
-        self.names = self.names - had.len() + subjects.len();
+        self.references = self.references - previous.len() + subjects.len();
         for subject in &subjects {
-            self.places.entry(subject.clone()).or_default().insert(place.clone());
+            self.objects.entry(subject.clone()).or_default().insert(object.clone());
         }
         if !subjects.is_empty() {
-            self.subjects.insert(place, subjects);
+            self.subjects.insert(object, subjects);
         }
-        is_new
+        changed
     }
 
-    /// Where `subject` is named.
-    fn at(&self, subject: &Subject) -> impl Iterator<Item = &Place> {
-        self.places.get(subject).into_iter().flatten()
+    /// Returns the objects that name `subject`.
+    fn objects_naming(&self, subject: &Subject) -> impl Iterator<Item = &NamespacedName> {
+        self.objects.get(subject).into_iter().flatten()
     }
 
-    fn of(&self, principal: &Principal) -> BTreeSet<Place> {
-        let subjects = Subject::of(principal);
-        let places = subjects.iter().filter_map(|subject| self.places.get(subject));
-        places.flatten().cloned().collect()
+    fn objects_for(&self, principal: &Principal) -> BTreeSet<NamespacedName> {
+        let subjects = Subject::for_principal(principal);
+        let objects = subjects.iter().filter_map(|subject| self.objects.get(subject));
+        objects.flatten().cloned().collect()
     }
 }
 
-/// Where somebody is named.
+/// The objects that name a principal, and the revisions for which that result is valid.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Found {
-    pub(crate) places: BTreeSet<Place>,
-    /// The answer is that of every revision from here ...
-    pub(crate) since: i64,
-    /// ... to here.
-    pub(crate) upto: i64,
+pub(crate) struct IndexMatches {
+    pub(crate) objects: BTreeSet<NamespacedName>,
+    /// First revision for which the result is valid.
+    pub(crate) valid_from: i64,
+    /// Last revision for which the result is valid.
+    pub(crate) valid_to: i64,
 }
 
-/// An index and what keeps it up to date.
+/// An index and the watch that updates it.
 #[derive(Debug)]
-struct Kept {
+struct LiveIndex {
     index: Index,
-    changes: ObjectWatch,
-    since: i64,
+    watch: ObjectWatch,
+    valid_from: i64,
 }
 
-/// The index cannot be kept up any more and must be made anew.
+/// The index can no longer be updated and must be rebuilt.
 #[derive(Debug)]
-struct Lost;
+struct IndexInvalidated;
 
-impl Kept {
-    /// Takes in all that has happened. The revision up to which it knows everything; none while more is coming.
-    fn advance(&mut self, subjects: Subjects) -> Result<Option<i64>, Lost> {
-        let mut looks = 0;
+impl LiveIndex {
+    /// Applies all pending events. Returns the revision up to which the index is complete, or `None` while events are
+    /// still arriving.
+    fn advance(&mut self, subjects: SubjectsFn) -> Result<Option<i64>, IndexInvalidated> {
+        let mut polls = 0;
         loop {
-            match self.changes.next().now_or_never() {
-                Some(Some(Ok(event))) => self.take(event, subjects)?,
-                Some(Some(Err(_)) | None) => return Err(Lost),
-                None if self.index.names > MAX_NAMES => return Err(Lost),
-                None => match self.changes.progress() {
-                    Some(upto) => return Ok(Some(upto)),
-                    None if looks == LOOKS => return Ok(None),
-                    None => looks += 1,
+            match self.watch.next().now_or_never() {
+                Some(Some(Ok(event))) => self.apply(event, subjects)?,
+                Some(Some(Err(_)) | None) => return Err(IndexInvalidated),
+                None if self.index.references > MAX_REFERENCES => return Err(IndexInvalidated),
+                None => match self.watch.progress() {
+                    Some(valid_to) => return Ok(Some(valid_to)),
+                    None if polls == MAX_POLLS => return Ok(None),
+                    None => polls += 1,
                 },
             }
         }
     }
 
-    fn take(&mut self, event: ObjectEvent, subjects: Subjects) -> Result<(), Lost> {
-        let (place, named, revision) = match event {
+    fn apply(&mut self, event: ObjectEvent, subjects: SubjectsFn) -> Result<(), IndexInvalidated> {
+        let (object, new_subjects, revision) = match event {
             ObjectEvent::Put { new, .. } => {
-                let named = subjects(&new);
-                ((new.namespace, new.name), named, new.revision)
+                let new_subjects = subjects(&new);
+                ((new.namespace, new.name), new_subjects, new.revision)
             }
             ObjectEvent::Deleted { old, revision } => ((old.namespace, old.name), Vec::new(), revision),
             ObjectEvent::Progress { .. } => return Ok(()),
-            ObjectEvent::Expired { .. } => return Err(Lost),
+            ObjectEvent::Expired { .. } => return Err(IndexInvalidated),
         };
-        if self.index.set(place, named) {
-            self.since = revision;
+        if self.index.set(object, new_subjects) {
+            self.valid_from = revision;
         }
         Ok(())
     }
 }
 
-/// Whom a stored object names.
-type Subjects = fn(&Stored) -> Vec<Subject>;
+/// Extracts the subjects that a stored object names.
+type SubjectsFn = fn(&StoredObject) -> Vec<Subject>;
 
-fn spec(stored: &Stored) -> Value {
-    // One that cannot be read gives no rights.
+fn spec(stored: &StoredObject) -> Value {
+    // An undecodable object grants no permissions.
     let object = serde_json::from_slice::<Value>(&stored.value);
     object.map(|mut object| object["spec"].take()).unwrap_or_default()
 }
 
-fn in_object(stored: &Stored) -> Vec<Subject> {
-    Subject::in_object(&ObjectAccess::of(&spec(stored)))
+fn object_subjects(stored: &StoredObject) -> Vec<Subject> {
+    Subject::in_object(&ObjectAccess::from_spec(&spec(stored)))
 }
 
-fn in_project(stored: &Stored) -> Vec<Subject> {
+fn project_subjects(stored: &StoredObject) -> Vec<Subject> {
     let spec = serde_json::from_value(spec(stored));
     spec.map(|spec| Subject::in_project(&spec)).unwrap_or_default()
 }
 
-/// The address of a user, as a name.
-fn address(text: &str) -> Subject {
+/// Converts an email address to an index key.
+fn email_key(text: &str) -> Subject {
     Subject::User(text.to_lowercase())
 }
 
-fn in_user(stored: &Stored) -> Vec<Subject> {
+fn user_subjects(stored: &StoredObject) -> Vec<Subject> {
     let spec = spec(stored);
     let email = spec["email"].as_str().filter(|email| !email.is_empty());
-    email.map(address).into_iter().collect()
+    email.map(email_key).into_iter().collect()
 }
 
-struct Follower {
+struct KindIndex {
     kind: KindName,
-    subjects: Subjects,
-    kept: Mutex<Option<Kept>>,
-    /// Ticks until another try, after there were too many names.
-    rests: AtomicU32,
+    subjects: SubjectsFn,
+    live: Mutex<Option<LiveIndex>>,
+    /// Ticks until the next rebuild, after the index exceeded `MAX_REFERENCES`.
+    backoff_ticks: AtomicU32,
 }
 
-impl Follower {
-    fn new(kind: KindName, subjects: Subjects) -> Self {
+impl KindIndex {
+    fn new(kind: KindName, subjects: SubjectsFn) -> Self {
         Self {
             kind,
             subjects,
-            kept: Mutex::new(None),
-            rests: AtomicU32::new(0),
+            live: Mutex::new(None),
+            backoff_ticks: AtomicU32::new(0),
         }
     }
 
-    /// Asks the index when it is up to date.
-    fn ask<T>(&self, ask: impl FnOnce(&Kept, i64) -> T) -> Option<T> {
-        // Somebody else brings it up to date: reading everything takes no longer than waiting might.
-        let mut kept = self.kept.try_lock()?;
-        match kept.as_mut()?.advance(self.subjects) {
-            Ok(upto) => Some(ask(kept.as_ref()?, upto?)),
-            Err(Lost) => {
-                *kept = None;
+    /// Updates the index and runs `query` on it. Returns `None` if the index is unavailable or incomplete.
+    fn query<T>(&self, query: impl FnOnce(&LiveIndex, i64) -> T) -> Option<T> {
+        // If another task is updating the index, a scan is no slower than waiting might be.
+        let mut live = self.live.try_lock()?;
+        match live.as_mut()?.advance(self.subjects) {
+            Ok(valid_to) => Some(query(live.as_ref()?, valid_to?)),
+            Err(IndexInvalidated) => {
+                *live = None;
                 None
             }
         }
     }
 
-    async fn look(&self, objects: &Objects) -> Result<(), ObjectError> {
-        self.ask(|_, _| ());
-        let rests = self.rests.load(Ordering::Relaxed);
-        if rests > 0 {
-            self.rests.store(rests - 1, Ordering::Relaxed);
+    async fn refresh(&self, objects: &Objects) -> Result<(), ObjectError> {
+        self.query(|_, _| ());
+        let backoff_ticks = self.backoff_ticks.load(Ordering::Relaxed);
+        if backoff_ticks > 0 {
+            self.backoff_ticks.store(backoff_ticks - 1, Ordering::Relaxed);
             return Ok(());
         }
-        if self.kept.lock().is_some() {
+        if self.live.lock().is_some() {
             return Ok(());
         }
-        let mut pages = objects.walk(&self.kind, None).local();
+        let mut pages = objects.pager(&self.kind, None).local();
         let (mut index, mut revision) = (Index::default(), 0);
         while let Some(list) = pages.next().await? {
             revision = list.revision;
             for stored in &list.items {
                 index.set((stored.namespace.clone(), stored.name.clone()), (self.subjects)(stored));
             }
-            if index.names > MAX_NAMES {
+            if index.references > MAX_REFERENCES {
                 tracing::warn!(
                     kind = self.kind.plural,
-                    "too many names for an index; lists read everything"
+                    "too many subject references to index; lists will use a full scan"
                 );
-                self.rests.store(REST, Ordering::Relaxed);
+                self.backoff_ticks.store(REBUILD_BACKOFF_TICKS, Ordering::Relaxed);
                 return Ok(());
             }
         }
-        let changes = objects.watch(&self.kind, None, revision).await?;
-        *self.kept.lock() = Some(Kept {
+        let watch = objects.watch(&self.kind, None, revision).await?;
+        *self.live.lock() = Some(LiveIndex {
             index,
-            changes,
-            since: revision,
+            watch,
+            valid_from: revision,
         });
         Ok(())
     }
 }
 
-/// Who is named where, for each kind of which callers may see a part.
+/// Subject indexes for all kinds that callers may list in part.
 #[derive(Clone)]
-pub(crate) struct Named {
-    followers: Arc<[Follower; 3]>,
-    /// Users by their addresses.
-    addresses: Arc<Follower>,
-    /// Lists that were found by names, and those for which everything was read.
-    pub(crate) by_names: Counter,
-    pub(crate) by_reading: Counter,
+pub(crate) struct SubjectIndex {
+    kinds: Arc<[KindIndex; 3]>,
+    /// Index of users by email address.
+    emails: Arc<KindIndex>,
+    /// Number of filtered lists served from the index, and by a full scan.
+    pub(crate) indexed_lists: Counter,
+    pub(crate) scanned_lists: Counter,
 }
 
-impl Named {
+impl SubjectIndex {
     pub(crate) fn new(metrics: &Metrics) -> Self {
-        let followers = Arc::new([
-            Follower::new(PROJECTS, in_project),
-            Follower::new(VIRTUAL_CLUSTER_INSTANCES, in_object),
-            Follower::new(PROJECT_SECRETS, in_object),
+        let kinds = Arc::new([
+            KindIndex::new(PROJECTS, project_subjects),
+            KindIndex::new(VIRTUAL_CLUSTER_INSTANCES, object_subjects),
+            KindIndex::new(PROJECT_SECRETS, object_subjects),
         ]);
-        let (by_names, by_reading) = (Counter::default(), Counter::default());
+        let (indexed_lists, scanned_lists) = (Counter::default(), Counter::default());
         metrics.register("gateway", |registry| {
-            let about = "Lists for callers who see a part of a kind, found by their names";
-            registry.register("own_lists_by_names", about, by_names.clone());
-            let about = "Lists for callers who see a part of a kind, for which all of it was read";
-            registry.register("own_lists_by_reading", about, by_reading.clone());
+            let help = "Filtered lists served from the subject index";
+            registry.register("own_lists_by_names", help, indexed_lists.clone());
+            let help = "Filtered lists served by a full scan";
+            registry.register("own_lists_by_reading", help, scanned_lists.clone());
         });
         Self {
-            followers,
-            addresses: Arc::new(Follower::new(USERS, in_user)),
-            by_names,
-            by_reading,
+            kinds,
+            emails: Arc::new(KindIndex::new(USERS, user_subjects)),
+            indexed_lists,
+            scanned_lists,
         }
     }
 
-    /// Names of the users who have this address; none when that is not surely known now.
-    pub(crate) fn users_at(&self, email: &str) -> Option<Vec<String>> {
-        let wanted = address(email);
-        self.addresses
-            .ask(|kept, _| kept.index.at(&wanted).map(|(_, name)| name.clone()).collect())
+    /// Returns the names of the users with this email address, or `None` if the index is not up to date.
+    pub(crate) fn users_with_email(&self, email: &str) -> Option<Vec<String>> {
+        let key = email_key(email);
+        self.emails
+            .query(|live, _| live.index.objects_naming(&key).map(|(_, name)| name.clone()).collect())
     }
 
-    /// Where objects of `kind` name somebody; none when that is not surely known now.
-    pub(crate) fn places(&self, kind: &KindName, principal: &Principal) -> Option<Found> {
-        let follower = self.followers.iter().find(|follower| follower.kind == *kind)?;
-        follower.ask(|kept, upto| Found {
-            places: kept.index.of(principal),
-            since: kept.since,
-            upto,
+    /// Returns the objects of `kind` that name `principal`, or `None` if the index is not up to date.
+    pub(crate) fn lookup(&self, kind: &KindName, principal: &Principal) -> Option<IndexMatches> {
+        let kind_index = self.kinds.iter().find(|kind_index| kind_index.kind == *kind)?;
+        kind_index.query(|live, valid_to| IndexMatches {
+            objects: live.index.objects_for(principal),
+            valid_from: live.valid_from,
+            valid_to,
         })
     }
 
-    /// Keeps the indexes until `stop`.
+    /// Maintains the indexes until `stop` is cancelled.
     pub(crate) async fn run(
         self,
         objects: Objects,
@@ -286,9 +287,9 @@ impl Named {
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
         loop {
-            for follower in self.followers.iter().chain([self.addresses.as_ref()]) {
-                if let Err(error) = follower.look(&objects).await {
-                    tracing::debug!(%error, kind = follower.kind.plural, "cannot be read for the index of names");
+            for kind_index in self.kinds.iter().chain([self.emails.as_ref()]) {
+                if let Err(error) = kind_index.refresh(&objects).await {
+                    tracing::debug!(%error, kind = kind_index.kind.plural, "cannot build the subject index");
                 }
             }
             tokio::select! {
@@ -310,24 +311,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_index_knows_just_what_was_said_last(
+        fn index_reflects_the_latest_subjects_of_each_object(
             steps in prop::collection::vec((0..5_u8, prop::collection::btree_set(0..4_u8, 0..3)), 0..40),
         ) {
             let (mut index, mut last) = (Index::default(), HashMap::new());
-            for (place, names) in steps {
+            for (object, names) in steps {
                 let names: Vec<Subject> = names.iter().map(|n| user(&n.to_string())).collect();
-                let place = (String::new(), place.to_string());
-                let had: Option<Vec<Subject>> = last.insert(place.clone(), names.clone());
-                prop_assert_eq!(index.set(place, names.clone()), had.unwrap_or_default() != names);
+                let object = (String::new(), object.to_string());
+                let previous: Option<Vec<Subject>> = last.insert(object.clone(), names.clone());
+                prop_assert_eq!(index.set(object, names.clone()), previous.unwrap_or_default() != names);
             }
             for n in 0..4_u8 {
                 let principal = Principal { user: n.to_string(), ..Principal::default() };
                 let want = last.iter().filter(|(_, names)| names.contains(&user(&n.to_string())));
-                prop_assert_eq!(index.of(&principal), want.map(|(place, _)| place.clone()).collect());
+                prop_assert_eq!(index.objects_for(&principal), want.map(|(object, _)| object.clone()).collect());
             }
-            prop_assert_eq!(index.names, last.values().map(Vec::len).sum::<usize>());
-            last.keys().for_each(|place| { index.set(place.clone(), Vec::new()); });
-            prop_assert!(index.names == 0 && index.places.is_empty() && index.subjects.is_empty());
+            prop_assert_eq!(index.references, last.values().map(Vec::len).sum::<usize>());
+            last.keys().for_each(|object| { index.set(object.clone(), Vec::new()); });
+            prop_assert!(index.references == 0 && index.objects.is_empty() && index.subjects.is_empty());
         }
     }
 }

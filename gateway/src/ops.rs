@@ -9,111 +9,111 @@ use hanse_runtime::telemetry::Metrics;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-/// Version of Kubernetes whose API conventions the management API follows. Clients look at its minor number.
-const KUBERNETES: (&str, &str, &str) = ("1", "36", "v1.36.3");
-/// Version of vCluster Platform whose wire contract is followed; the `vcluster` CLI refuses older ones.
-const PLATFORM: &str = "v4.12.0";
+/// Kubernetes version whose API conventions the management API follows. Clients check the minor version.
+const KUBERNETES_VERSION: (&str, &str, &str) = ("1", "36", "v1.36.3");
+/// vCluster Platform version whose wire format the API follows. The `vcluster` CLI rejects older versions.
+const PLATFORM_VERSION: &str = "v4.12.0";
 
-/// One condition of readiness.
+/// A health check and its result.
 struct Check {
     name: &'static str,
-    fault: Option<&'static str>,
+    failure: Option<&'static str>,
 }
 
-/// Answers a probe. `?verbose` lists the checks, `?exclude=NAME` leaves one out, as at a kube-apiserver.
+/// Handles a health probe. As in kube-apiserver, `?verbose` lists the checks and `?exclude=NAME` skips one.
 pub(crate) fn health(probe: Probe, backend: &Backend, draining: bool, query: &Query) -> Response {
     let store = backend.objects.store();
-    let fault = |bad: bool, why| if bad { Some(why) } else { None };
+    let fail_if = |failed: bool, reason| if failed { Some(reason) } else { None };
     let checks = match probe {
         Probe::Live => vec![Check {
             name: "ping",
-            fault: None,
+            failure: None,
         }],
         Probe::Ready => vec![
             Check {
                 name: "ping",
-                fault: None,
+                failure: None,
             },
             Check {
                 name: "store-leader",
-                fault: fault(
+                failure: fail_if(
                     !store.has_leader(),
-                    "the council has no leader that this server knows of",
+                    "this server knows of no leader of the management group",
                 ),
             },
             Check {
                 name: "store-applied",
-                fault: fault(store.revision() <= 0, "this server has applied nothing yet"),
+                failure: fail_if(store.revision() <= 0, "this server has not applied any log entry yet"),
             },
             Check {
                 name: "agents",
-                fault: fault(
-                    backend.cluster_status.awaits_agents(),
-                    "agents that other servers hold are not connected here yet",
+                failure: fail_if(
+                    backend.cluster_status.is_awaiting_agents(),
+                    "some agents that are connected to other servers have not connected to this one yet",
                 ),
             },
             Check {
                 name: "shutdown",
-                fault: fault(draining, "this server is shutting down"),
+                failure: fail_if(draining, "this server is shutting down"),
             },
         ],
     };
-    let counts = |check: &&Check| !query.all("exclude").any(|name| name == check.name);
-    let good = checks.iter().filter(counts).all(|c| c.fault.is_none());
-    let code = if good {
+    let is_included = |check: &&Check| !query.all("exclude").any(|name| name == check.name);
+    let healthy = checks.iter().filter(is_included).all(|c| c.failure.is_none());
+    let code = if healthy {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
-    let text = if good && !query.flag("verbose") {
+    let text = if healthy && !query.flag("verbose") {
         "ok".to_owned()
     } else {
-        report(probe, &checks, counts, good)
+        report(probe, &checks, is_included, healthy)
     };
-    answer::with_type(code, "text/plain; charset=utf-8", text)
+    answer::text_response(code, "text/plain; charset=utf-8", text)
 }
 
-fn report(probe: Probe, checks: &[Check], counts: impl Fn(&&Check) -> bool, good: bool) -> String {
+fn report(probe: Probe, checks: &[Check], is_included: impl Fn(&&Check) -> bool, healthy: bool) -> String {
     let mut text = String::new();
     for check in checks {
-        text.push_str(&match check.fault {
-            _ if !counts(&check) => format!("[+]{} excluded: ok\n", check.name),
+        text.push_str(&match check.failure {
+            _ if !is_included(&check) => format!("[+]{} excluded: ok\n", check.name),
             None => format!("[+]{} ok\n", check.name),
-            Some(why) => format!("[-]{} failed: {why}\n", check.name),
+            Some(reason) => format!("[-]{} failed: {reason}\n", check.name),
         });
     }
     let name = match probe {
         Probe::Live => "livez",
         Probe::Ready => "readyz",
     };
-    text.push_str(&format!("{name} check {}\n", if good { "passed" } else { "failed" }));
+    text.push_str(&format!("{name} check {}\n", if healthy { "passed" } else { "failed" }));
     text
 }
 
-/// `version.Info` of Kubernetes, with the fields of vCluster Platform beside it.
+/// Returns Kubernetes' `version.Info`, extended with the fields of vCluster Platform.
 pub(crate) fn version() -> Value {
-    let (major, minor, git) = KUBERNETES;
-    let own = env!("CARGO_PKG_VERSION");
+    let (major, minor, git) = KUBERNETES_VERSION;
+    let hanse_version = env!("CARGO_PKG_VERSION");
     json!({
         "major": major,
         "minor": minor,
-        "gitVersion": format!("{git}+hanse.{own}"),
+        "gitVersion": format!("{git}+hanse.{hanse_version}"),
         "gitCommit": "",
         "gitTreeState": "",
         "buildDate": "",
         "goVersion": "",
         "compiler": "rustc",
         "platform": format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
-        "version": PLATFORM,
+        "version": PLATFORM_VERSION,
         "kubeVersion": git,
-        "hanseVersion": own,
+        "hanseVersion": hanse_version,
     })
 }
 
-/// All metrics of the process.
+/// Returns all metrics of the process in the OpenMetrics format.
 pub(crate) fn metrics(metrics: &Metrics) -> Response {
     match metrics.encode() {
-        Ok(text) => answer::with_type(
+        Ok(text) => answer::text_response(
             StatusCode::OK,
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
             text,

@@ -1,7 +1,7 @@
-//! What the gateway needs from the rest of the server. `server/` fills it in; tests use stand-ins.
+//! The gateway's dependencies. The `server` crate provides them; tests use fakes.
 
 use crate::audit::policy::AuditPolicy;
-use crate::audit::settings::AuditKept;
+use crate::audit::settings::AuditRetention;
 use crate::audit::sinks::AuditSinks;
 use crate::oidc::Oidc;
 use crate::throttle::LoginLimits;
@@ -11,13 +11,13 @@ use futures::stream::BoxStream;
 use hanse_api::resources::Server;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_runtime::telemetry::Metrics;
 use hanse_state::StoreError;
-use hanse_state::backup::{BackupError, Replaced};
+use hanse_state::backup::{BackupError, RestoredSpace};
 use hanse_state::objects::Objects;
 use hanse_tunnel::AgentHub;
 use hanse_tunnel::assertion::Signer;
@@ -25,86 +25,104 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Why the members were not changed.
+/// Error from a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChangeFault {
-    /// They must not be, for this reason.
-    Refused(String),
-    /// It is not known whether they were.
+pub enum MembershipError {
+    /// The change was rejected for the given reason.
+    Rejected(String),
+    /// The store failed. The change may or may not have been applied.
     Store(StoreError),
 }
 
-/// How the servers are, and what changes who they are.
+/// Status and membership of the installation's servers.
 #[async_trait]
 pub trait ClusterStatus: Send + Sync + 'static {
-    /// All servers with their status; one that does not answer is there with `online: false`.
+    /// Returns all servers with their status. An unreachable server is listed with `online: false`.
     async fn servers(&self) -> Vec<Server>;
-    /// Whether this server, lately started, waits for agents that others hold. It is not ready until then: a load balancer
-    /// would send it requests for tenants that it cannot reach yet.
-    fn awaits_agents(&self) -> bool;
-    /// Takes the server with this name and id out of the system for good; its object goes as well, through `objects`. May be
-    /// asked for again.
-    async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), ChangeFault>;
-    /// Lets the members reach the server with this id at another address, `host:port`.
-    async fn relocate(&self, id: u64, address: &str) -> Result<(), ChangeFault>;
+    /// Returns true if this server started recently and is waiting for agents that are connected to other servers.
+    /// Until then it is not ready, because a load balancer would send it requests for tenants that it cannot reach.
+    fn is_awaiting_agents(&self) -> bool;
+    /// Permanently removes the server with this name and ID, and deletes its object through `objects`. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the removal is rejected or the store fails.
+    async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError>;
+    /// Changes the peer address (`host:port`) of the server with this ID.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the change is rejected or the store fails.
+    async fn update_peer_address(&self, id: u64, address: &str) -> Result<(), MembershipError>;
 }
 
-/// What a backup is of.
+/// Scope of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BackupOf {
-    /// All groups.
+pub enum BackupScope {
+    /// All Raft groups.
     Everything,
-    /// The key space of the tenant with this id.
+    /// The key space of the tenant with this ID.
     Tenant(String),
 }
 
-/// The bytes of a backup. An error, or an end without the file's last frame, means that it is worth nothing.
+/// The bytes of a backup. The backup is unusable if the stream fails or ends before the final frame.
 pub type BackupStream = BoxStream<'static, Result<Bytes, BoxError>>;
 
-/// Makes backups.
+/// Creates and restores backups.
 #[async_trait]
 pub trait Backups: Send + Sync + 'static {
-    /// Begins one that holds everything that was acknowledged before the call. [`StoreError::Overloaded`]: this server makes
-    /// as many as it may.
-    async fn take(&self, of: BackupOf) -> Result<BackupStream, StoreError>;
-    /// Receives a file with one tenant's key space, to be put back, and reads it to its end. Nothing is changed by that.
-    async fn receive(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PutBack>, BackupError>;
+    /// Starts a backup that contains every write acknowledged before the call.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::Overloaded`] if this server is already running the maximum number of backups.
+    async fn take(&self, scope: BackupScope) -> Result<BackupStream, StoreError>;
+    /// Reads and validates the backup of one tenant's key space for a later restore. Does not modify the store.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file cannot be received or is not a valid backup for this tenant.
+    async fn receive(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError>;
 }
 
-/// Hears how many bytes are put back.
-pub type Said = Box<dyn Fn(u64) + Send + Sync>;
+/// Callback that receives the number of bytes restored.
+pub type ProgressFn = Box<dyn Fn(u64) + Send + Sync>;
 
-/// A backup of one tenant's key space that was received and found fit.
+/// A validated backup of one tenant's key space, ready to be restored.
 #[async_trait]
-pub trait PutBack: Send {
-    /// Puts it in the place of what the tenant's key space holds, which is closed to the tenant meanwhile.
-    async fn run(self: Box<Self>, said: Said) -> Result<Replaced, BackupError>;
+pub trait PreparedRestore: Send {
+    /// Replaces the contents of the tenant's key space with the backup. The tenant cannot use the key space meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if reading the backup or writing to the store fails.
+    async fn run(self: Box<Self>, progress: ProgressFn) -> Result<RestoredSpace, BackupError>;
 }
 
-/// Bounds. The defaults are what an installation should have; tests make some smaller.
+/// Limits and timeouts. The defaults suit production; tests lower some of them.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Open connections.
+    /// Maximum number of open connections.
     pub connections: usize,
-    /// Short requests in flight; further ones are answered 429.
+    /// Maximum number of short requests in flight. Further requests get 429.
     pub requests: usize,
-    /// Long-running requests (watches, logs, exec) in flight.
+    /// Maximum number of long-running requests (watch, logs, exec) in flight.
     pub streams: usize,
-    /// Bytes of a request body of the management API.
+    /// Maximum size in bytes of a request body in the management API.
     pub body: usize,
-    /// Time for a TLS handshake.
+    /// Timeout for the TLS handshake.
     pub handshake: Duration,
-    /// Time for the head of a request on HTTP/1.1.
+    /// Timeout for reading an HTTP/1.1 request head.
     pub head: Duration,
-    /// Time for a short request of the management API.
+    /// Timeout for a short request to the management API.
     pub request: Duration,
-    /// Time until the head of a proxied answer, for short requests. A little more than an API server's own 60 s.
+    /// Timeout for the response headers of a short proxied request. Slightly above the API server's own 60 s.
     pub proxy_head: Duration,
-    /// Time that streams get after a drain began.
+    /// Grace period for long-running requests after draining begins.
     pub drain: Duration,
-    /// What is kept of the audit trail.
-    pub audit: AuditKept,
-    /// How often logins may fail.
+    /// Retention of the audit log.
+    pub audit: AuditRetention,
+    /// Rate limits for logins.
     pub logins: LoginLimits,
 }
 
@@ -120,54 +138,54 @@ impl Default for Limits {
             request: Duration::from_secs(60),
             proxy_head: Duration::from_secs(65),
             drain: Duration::from_secs(2),
-            audit: AuditKept::default(),
+            audit: AuditRetention::default(),
             logins: LoginLimits::default(),
         }
     }
 }
 
-/// Everything that a gateway is made of.
+/// Dependencies and settings of a gateway.
 #[derive(Clone)]
-pub struct GatewayParts {
-    /// The registry, on top of the council's store.
+pub struct GatewayDeps {
+    /// Object registry, backed by the management group's store.
     pub objects: Objects,
-    /// Way to the agents.
+    /// Connections to the agents.
     pub hub: Arc<dyn AgentHub>,
-    /// Signs who asks, for the agents.
+    /// Signs the user assertions that are sent to agents.
     pub signer: Arc<Signer>,
-    /// Time.
+    /// Source of time.
     pub clock: SharedClock,
-    /// Chance.
+    /// Source of randomness.
     pub rng: SharedRng,
-    /// Seals what no log may hold in clear: with the system's key, the same on every server.
+    /// Seals secrets before they enter the Raft log. All servers share the installation's seal key.
     pub sealer: Sealer,
     /// Live status of servers.
     pub cluster_status: Arc<dyn ClusterStatus>,
-    /// Makes backups.
+    /// Creates and restores backups.
     pub backups: Arc<dyn Backups>,
-    /// Where metrics are registered.
+    /// Metrics registry.
     pub metrics: Metrics,
     /// Runs connections and background tasks.
     pub supervisor: Supervisor,
-    /// Threads for loud callers.
-    pub lanes: Lanes,
-    /// SHA-256 (hex) of the system's CA certificate; enrolment tokens pin it.
+    /// Lower-priority threads for heavy clients.
+    pub lanes: CpuIsolation,
+    /// SHA-256 (hex) of the installation's CA certificate. Enrolment tokens pin it.
     pub ca_sha256: String,
-    /// The system's CA certificates, PEM; kubeconfigs hold them.
+    /// The installation's CA certificates in PEM, for kubeconfigs.
     pub ca_pem: String,
-    /// Identity providers by which people log in; none without.
+    /// Identity providers for login, if any.
     pub oidc: Option<Arc<Oidc>>,
-    /// Which requests are audited, beside those that always are.
+    /// Policy that selects requests to audit, in addition to those that are always audited.
     pub audit_policy: AuditPolicy,
-    /// Who else is given the audit trail.
+    /// External destinations of the audit log.
     pub audit_sinks: AuditSinks,
-    /// Bounds.
+    /// Limits and timeouts.
     pub limits: Limits,
 }
 
-impl fmt::Debug for GatewayParts {
+impl fmt::Debug for GatewayDeps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GatewayParts")
+        f.debug_struct("GatewayDeps")
             .field("limits", &self.limits)
             .finish_non_exhaustive()
     }

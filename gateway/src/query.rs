@@ -1,14 +1,14 @@
-//! Query strings, read the way Kubernetes reads them: the first value of a key wins, booleans are lenient.
+//! Query string parsing with Kubernetes semantics: the first value of a key wins, and booleans are lenient.
 
-/// Most parameters that one request may carry.
+/// Maximum number of parameters per request.
 const MAX_PARAMETERS: usize = 256;
 
-/// The parameters of a request, decoded, in order.
+/// The decoded query parameters of a request, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Reads the part of a URL behind `?`.
+    /// Parses the part of a URL after `?`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut parameters = Vec::new();
         for pair in text.split('&').filter(|p| !p.is_empty()) {
@@ -21,28 +21,28 @@ impl Query {
         Ok(Self(parameters))
     }
 
-    /// The first value of `key`.
+    /// Returns the first value of `key`.
     pub(crate) fn first(&self, key: &str) -> Option<&str> {
         self.0.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
-    /// The first value of `key` unless it is empty.
-    pub(crate) fn text(&self, key: &str) -> Option<&str> {
+    /// Returns the first value of `key`, unless it is empty.
+    pub(crate) fn non_empty(&self, key: &str) -> Option<&str> {
         self.first(key).filter(|v| !v.is_empty())
     }
 
-    /// All values of `key`.
+    /// Returns all values of `key`.
     pub(crate) fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
-    /// A boolean: present means true, except for `0` and `false` in any case.
+    /// Returns true if `key` is present, unless its value is `0` or `false` (case-insensitive).
     pub(crate) fn flag(&self, key: &str) -> bool {
-        self.flag_if_given(key).unwrap_or(false)
+        self.optional_flag(key).unwrap_or(false)
     }
 
-    /// A boolean that may be absent.
-    pub(crate) fn flag_if_given(&self, key: &str) -> Option<bool> {
+    /// Like `flag`, but returns `None` if `key` is absent.
+    pub(crate) fn optional_flag(&self, key: &str) -> Option<bool> {
         self.first(key).map(|v| v != "0" && !v.eq_ignore_ascii_case("false"))
     }
 }
@@ -79,12 +79,12 @@ mod tests {
         assert_eq!(query.first("limit"), Some("5"));
         assert_eq!(query.all("limit").collect::<Vec<_>>(), ["5", "6"]);
         assert_eq!(query.first("a"), Some("b c d"));
-        assert_eq!(query.text("e"), None);
-        assert_eq!(query.flag_if_given("absent"), None);
+        assert_eq!(query.non_empty("e"), None);
+        assert_eq!(query.optional_flag("absent"), None);
     }
 
     #[test]
-    fn bad_encodings_and_floods_are_refused() {
+    fn invalid_encoding_and_too_many_parameters_are_rejected() {
         for bad in ["a=%", "a=%2", "a=%zz", "a=%ff"] {
             assert!(Query::parse(bad).is_err(), "{bad}");
         }

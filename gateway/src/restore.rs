@@ -1,20 +1,21 @@
-//! `POST /restore?project=P&name=N`: puts one tenant's key space back from a backup file, which is the request's body. `GET` says
-//! whether the caller may, and which key space it would be. For administrators only, as a backup is.
+//! `POST /restore?project=P&name=N`: restores one tenant's key space from the backup file in the request body. `GET`
+//! checks the caller's permission and returns the ID of the key space. Like backups, restores are for administrators
+//! only.
 //!
-//! The file is received and read to its end before anything changes; what is wrong with it is then an ordinary refusal. From
-//! there on the answer is a stream of JSON lines: how far it is, and at last what became of it. The work goes on when the
-//! caller is gone.
+//! The whole file is received and validated before anything changes, so an invalid file yields an ordinary error
+//! response. After that the response is a stream of JSON lines: progress updates, then the result. The restore
+//! continues if the client disconnects.
 
-use crate::apiserver::backend::failed;
-use crate::apiserver::not_allowed;
-use crate::audit::Facts;
+use crate::apiserver::backend::registry_error;
+use crate::apiserver::method_not_allowed;
+use crate::audit::AuditContext;
 use crate::authn::Identity;
-use crate::authz::{Asker, forbidden};
-use crate::backup::{Sent, as_body, tenant_store};
+use crate::authz::{AuthzContext, forbidden};
+use crate::backup::{AuthorizedStream, into_body, tenant_key_space_id};
 use crate::body::{Body, Response};
-use crate::parts::{PutBack, Said};
+use crate::parts::{PreparedRestore, ProgressFn};
 use crate::query::Query;
-use crate::rights::{OwnedTarget, Right};
+use crate::rights::{Grant, OwnedTarget};
 use crate::{Inner, answer};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -24,8 +25,8 @@ use hanse_api::name::{check_label, project_namespace};
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::supervisor::{TaskKind, chain};
-use hanse_state::backup::{BackupError, Replaced};
+use hanse_runtime::supervisor::{TaskKind, error_chain};
+use hanse_state::backup::{BackupError, RestoredSpace};
 use hanse_state::objects::{ObjectError, ObjectKey};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
@@ -35,135 +36,135 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 const PATH: &str = "/restore";
-/// Lines that wait for the caller; words about the progress are left out beyond that.
-const LINES: usize = 16;
-/// How long the last line waits for a caller who takes nothing.
-const STALL: Duration = Duration::from_secs(60);
+/// Number of lines buffered for the client. Further progress updates are dropped.
+const LINE_BUFFER: usize = 16;
+/// Timeout for sending the result to a client that is not reading.
+const RESULT_SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Answers a request for a restore.
+/// Handles a restore request.
 pub(crate) async fn serve(
     inner: Arc<Inner>,
     request: Request<Body>,
     identity: Identity,
     principal: Principal,
-    facts: Arc<Facts>,
+    audit_context: Arc<AuditContext>,
 ) -> Result<Response, Box<Status>> {
-    let asker = Asker {
+    let authz_context = AuthzContext {
         backend: &inner.backend,
         principal: &principal,
     };
-    if !asker.is_admin() {
+    if !authz_context.is_admin() {
         return Err(forbidden(&principal, "create", &Target::Path(PATH)));
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
-    let query = query.map_err(|fault| Box::new(Status::new(Reason::BadRequest, fault)))?;
-    let (project, name) = match (query.text("project"), query.text("name")) {
+    let query = query.map_err(|error| Box::new(Status::new(Reason::BadRequest, error)))?;
+    let (project, name) = match (query.non_empty("project"), query.non_empty("name")) {
         (Some(project), Some(name)) if check_label(project).is_ok() && check_label(name).is_ok() => (project, name),
         _ => {
-            let message = "project and name must both be given, as names";
+            let message = "project and name are required and must be valid names";
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
     };
-    let tenant = tenant_store(&inner, project, name).await?;
+    let tenant = tenant_key_space_id(&inner, project, name).await?;
     match *request.method() {
         Method::GET => return Ok(answer::json(StatusCode::OK, &json!({ "tenant": tenant }))),
         Method::POST => {}
-        _ => return Err(not_allowed()),
+        _ => return Err(method_not_allowed()),
     }
-    let place = inner.place()?;
+    let permit = inner.acquire_stream_permit()?;
     let file = request.into_body().into_data_stream().boxed();
-    let ready = inner.parts.backups.receive(&tenant, file).await.map_err(unfit)?;
-    let work = Work {
+    let prepared = inner.deps.backups.receive(&tenant, file).await.map_err(receive_error)?;
+    let restore = RestoreTask {
         inner: Arc::clone(&inner),
-        facts,
+        audit_context,
         object: ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name),
         target: format!("tenant/{project}/{name}"),
     };
-    work.record(None).await?;
+    restore.record(None).await?;
     tracing::info!(
         user = principal.user,
         project,
         name,
         tenant,
-        "a tenant's key space is restored"
+        "restoring tenant key space"
     );
-    let (lines, mut said) = mpsc::channel(LINES);
+    let (lines, mut receiver) = mpsc::channel(LINE_BUFFER);
     let task = async move {
-        work.run(ready, lines).await;
+        restore.run(prepared, lines).await;
         Ok(())
     };
-    inner.parts.supervisor.spawn(TaskKind::Request, "a restore", task);
-    let right = Right {
+    inner.deps.supervisor.spawn(TaskKind::Request, "tenant restore", task);
+    let grant = Grant {
         principal,
         identity,
         verbs: vec!["create".to_owned()],
         target: OwnedTarget::Path(PATH),
-        partial: false,
-        told: Vec::new(),
+        filtered: false,
+        forwarded_groups: Vec::new(),
     };
-    let mut response = answer::with_type(StatusCode::OK, "application/x-ndjson", String::new());
-    let stream = futures::stream::poll_fn(move |cx| said.poll_recv(cx)).boxed();
-    *response.body_mut() = as_body(inner, Sent { stream, right, place });
+    let mut response = answer::text_response(StatusCode::OK, "application/x-ndjson", String::new());
+    let stream = futures::stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed();
+    *response.body_mut() = into_body(inner, AuthorizedStream { stream, grant, permit });
     Ok(response)
 }
 
-fn unfit(error: BackupError) -> Box<Status> {
+fn receive_error(error: BackupError) -> Box<Status> {
     match error {
-        BackupError::Store(error) => failed(&ObjectError::Store(error)),
+        BackupError::Store(error) => registry_error(&ObjectError::Store(error)),
         BackupError::Io(error) => {
-            tracing::error!(%error, "a backup that is to be restored could not be kept");
+            tracing::error!(%error, "cannot stage the uploaded backup");
             let message = format!("the file could not be received: {error}");
             Box::new(Status::new(Reason::InternalError, message))
         }
-        other => Box::new(Status::new(Reason::BadRequest, chain(&other))),
+        other => Box::new(Status::new(Reason::BadRequest, error_chain(&other))),
     }
 }
 
-fn line(value: &Value) -> Bytes {
+fn json_line(value: &Value) -> Bytes {
     Bytes::from(format!("{value}\n"))
 }
 
-type Lines = mpsc::Sender<Result<Bytes, BoxError>>;
+type LineSender = mpsc::Sender<Result<Bytes, BoxError>>;
 
-/// A restore that goes on whether or not its caller waits.
-struct Work {
+/// A running restore. It continues whether or not the client is still connected.
+struct RestoreTask {
     inner: Arc<Inner>,
-    facts: Arc<Facts>,
+    audit_context: Arc<AuditContext>,
     object: ObjectKey,
     target: String,
 }
 
-impl Work {
-    /// Brings into the trail that it begins, or how it ended.
+impl RestoreTask {
+    /// Records the start of the restore (`code` is `None`) or its result in the audit log.
     async fn record(&self, code: Option<u16>) -> Result<(), Box<Status>> {
-        let now = self.inner.parts.clock.wall();
-        let event = self.facts.restored(&self.target, &self.object, code, now);
+        let now = self.inner.deps.clock.wall();
+        let event = self.audit_context.restore_event(&self.target, &self.object, code, now);
         self.inner.recorder.record(event).await
     }
 
-    async fn run(self, ready: Box<dyn PutBack>, lines: Lines) {
+    async fn run(self, prepared: Box<dyn PreparedRestore>, lines: LineSender) {
         let progress = lines.clone();
-        let said: Said = Box::new(move |bytes| {
-            // A caller who does not keep up needs no old news.
-            progress.try_send(Ok(line(&json!({ "bytes": bytes })))).ok();
+        let on_progress: ProgressFn = Box::new(move |bytes| {
+            // Drop the update if the client is not keeping up.
+            progress.try_send(Ok(json_line(&json!({ "bytes": bytes })))).ok();
         });
-        let outcome = ready.run(said).await;
-        let (code, last) = match &outcome {
+        let outcome = prepared.run(on_progress).await;
+        let (code, result_line) = match &outcome {
             Ok(replaced) => {
                 tracing::info!(
                     target = self.target,
                     revision = replaced.revision,
-                    "a tenant's key space was restored"
+                    "restored tenant key space"
                 );
-                (200, json!({ "restored": shown(replaced) }))
+                (200, json!({ "restored": summary(replaced) }))
             }
             Err(error) => {
                 tracing::error!(
                     target = self.target,
-                    error = chain(error),
-                    "a tenant's key space could not be restored"
+                    error = error_chain(error),
+                    "failed to restore tenant key space"
                 );
-                (500, json!({ "failed": chain(error) }))
+                (500, json!({ "failed": error_chain(error) }))
             }
         };
         if let Err(status) = self.record(Some(code)).await {
@@ -171,16 +172,18 @@ impl Work {
                 target = self.target,
                 code,
                 error = status.message,
-                "the end of a restore is not in the audit trail"
+                "cannot record the result of a restore in the audit log"
             );
         }
-        // Whoever is gone wants to hear nothing.
-        let clock = self.inner.parts.clock.as_ref();
-        timeout(clock, STALL, lines.send(Ok(line(&last)))).await.ok();
+        // The client may have disconnected, so ignore errors.
+        let clock = self.inner.deps.clock.as_ref();
+        timeout(clock, RESULT_SEND_TIMEOUT, lines.send(Ok(json_line(&result_line))))
+            .await
+            .ok();
     }
 }
 
-fn shown(replaced: &Replaced) -> Value {
+fn summary(replaced: &RestoredSpace) -> Value {
     json!({
         "keys": replaced.keys,
         "leases": replaced.leases,

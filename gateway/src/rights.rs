@@ -1,9 +1,9 @@
-//! Rights of requests that go on for long: looked at again whenever somebody's might have changed, so that revoking a key
-//! also ends the watches and shells that were opened with it.
+//! Re-authorizes long-running requests whenever permissions may have changed, so that revoking a key also ends the
+//! watches and exec sessions that were opened with it.
 
 use crate::authn::{Identity, activity, impersonate};
 use crate::authz::RoleCache;
-use crate::meters::Counted;
+use crate::meters::GaugeGuard;
 use crate::{Inner, insider};
 use futures::future::{BoxFuture, FutureExt};
 use hanse_api::access::{Principal, Role, Target};
@@ -11,7 +11,7 @@ use hanse_api::status::{Reason, Status};
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// What was asked on, owned.
+/// Owned version of `Target`.
 #[derive(Clone, Debug)]
 pub(crate) enum OwnedTarget {
     Resource {
@@ -33,7 +33,7 @@ pub(crate) enum OwnedTarget {
 }
 
 impl OwnedTarget {
-    pub(crate) fn borrow(&self) -> Target<'_> {
+    pub(crate) fn as_target(&self) -> Target<'_> {
         match self {
             Self::Resource {
                 group,
@@ -55,121 +55,130 @@ impl OwnedTarget {
     }
 }
 
-/// Why a request that goes on for long must end.
+/// Reason why a long-running request must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
-    /// The caller is nobody any more, or the server drains.
-    Over,
-    /// The caller is still known, but what he may see is not what it was: a watch that went on from here would miss things.
-    Changed,
+pub(crate) enum EndReason {
+    /// The caller's credentials are no longer valid, or the server is draining.
+    Terminated,
+    /// The caller is still authenticated, but has different permissions. A watch that continued would miss events.
+    PermissionsChanged,
 }
 
-/// By which right a request runs.
+/// The authorization under which a long-running request runs.
 #[derive(Clone)]
-pub(crate) struct Right {
+pub(crate) struct Grant {
     pub(crate) identity: Identity,
-    /// Who it runs as: the caller, or whom he wants to be.
+    /// Effective principal: the caller or the impersonated user.
     pub(crate) principal: Principal,
     pub(crate) verbs: Vec<String>,
     pub(crate) target: OwnedTarget,
-    /// Whether it shows only what the caller may get by himself: then it goes on while he may not have all, and is in the
-    /// same groups.
-    pub(crate) partial: bool,
-    /// The groups in which the API server of a cluster sees him: what goes on must not keep one that he has lost.
-    pub(crate) told: Vec<String>,
+    /// True if the response is filtered to the objects that the caller may get. Such a request continues only while the
+    /// caller's groups and roles are unchanged and the caller still lacks access to the whole collection.
+    pub(crate) filtered: bool,
+    /// Groups that were forwarded to the cluster's API server. The request ends if the caller loses any of them.
+    pub(crate) forwarded_groups: Vec<String>,
 }
 
-/// A place among the requests that may go on for long. Dropping it frees it.
-pub(crate) struct Place {
+/// Permit for one long-running request. Released on drop.
+pub(crate) struct StreamPermit {
     _permit: OwnedSemaphorePermit,
-    _counted: Counted,
+    _gauge_guard: GaugeGuard,
 }
 
-impl Right {
-    /// Completes when the right has ended.
-    pub(crate) async fn ended(self, inner: Arc<Inner>) -> Ending {
+impl Grant {
+    /// Completes when the authorization is no longer valid.
+    pub(crate) async fn revoked(self, inner: Arc<Inner>) -> EndReason {
         let mut changes = inner.changes.clone();
         let roles = self.roles(&inner).await;
         loop {
-            let clock = &inner.parts.clock;
+            let clock = &inner.deps.clock;
             let expiry: BoxFuture<'static, ()> = match self.identity.expires {
                 Some(end) => clock.sleep(end.since(clock.wall())),
                 None => futures::future::pending().boxed(),
             };
-            let used: BoxFuture<'static, ()> = match self.identity.idles {
-                true => clock.sleep(activity::EVERY),
+            let activity_tick: BoxFuture<'static, ()> = match self.identity.has_idle_timeout {
+                true => clock.sleep(activity::FLUSH_INTERVAL),
                 false => futures::future::pending().boxed(),
             };
             tokio::select! {
                 () = changes.changed() => {}
                 () = expiry => {}
-                () = used => {
-                    inner.authenticator.goes_on(&self.identity);
+                () = activity_tick => {
+                    inner.authenticator.record_activity(&self.identity);
                     continue;
                 }
             }
-            if let Some(ending) = self.lost(&inner, &roles).await {
-                return ending;
+            if let Some(reason) = self.reauthorize(&inner, &roles).await {
+                return reason;
             }
         }
     }
 
-    /// Management roles of a caller who sees a part: with others he may see another one.
+    /// Returns the management roles that a filtered response depends on. Empty for other requests.
     async fn roles(&self, inner: &Inner) -> Vec<Role> {
-        if self.partial {
+        if self.filtered {
             RoleCache::new(&inner.backend, &self.principal).management().await
         } else {
             Vec::new()
         }
     }
 
-    /// How the right has ended, if it has.
-    async fn lost(&self, inner: &Inner, roles: &[Role]) -> Option<Ending> {
-        let now = match inner.authenticator.again(&self.identity).await {
-            Ok(now) => now,
-            // A store that cannot be read revokes nothing.
-            Err(error) => return (error.reason == Reason::Unauthorized).then_some(Ending::Over),
+    /// Authorizes the request again. Returns the reason if it must end.
+    async fn reauthorize(&self, inner: &Inner, roles: &[Role]) -> Option<EndReason> {
+        let current = match inner.authenticator.revalidate(&self.identity).await {
+            Ok(current) => current,
+            // A store error does not revoke anything.
+            Err(error) => return (error.reason == Reason::Unauthorized).then_some(EndReason::Terminated),
         };
-        let (wish, target) = (self.identity.wish.as_ref(), self.target.borrow());
-        let runs_as = impersonate::effective(
+        let (impersonation, target) = (self.identity.impersonation.as_ref(), self.target.as_target());
+        let runs_as = impersonate::effective_principal(
             (&inner.authenticator, &inner.backend),
-            &now.principal,
-            wish,
+            &current.principal,
+            impersonation,
             Some(&target),
         );
         let principal = match runs_as.await {
             Ok(principal) => principal,
-            Err(error) => return (error.reason == Reason::Forbidden).then_some(Ending::Over),
+            Err(error) => return (error.reason == Reason::Forbidden).then_some(EndReason::Terminated),
         };
         let verbs: Vec<&str> = self.verbs.iter().map(String::as_str).collect();
-        let may = insider::admit(&inner.backend, (&now.principal, &principal), &verbs, &target).await;
-        if !self.partial {
-            let ended = match may {
-                Ok(seen) => self.told.iter().any(|group| !seen.groups.contains(group)),
+        let admitted = insider::admit(&inner.backend, (&current.principal, &principal), &verbs, &target).await;
+        if !self.filtered {
+            let is_revoked = match admitted {
+                Ok(upstream_identity) => self
+                    .forwarded_groups
+                    .iter()
+                    .any(|group| !upstream_identity.groups.contains(group)),
                 Err(error) => error.reason == Reason::Forbidden,
             };
-            return ended.then_some(Ending::Changed);
+            return is_revoked.then_some(EndReason::PermissionsChanged);
         }
-        let same = principal == self.principal && self.roles(inner).await == roles;
-        (may.is_ok() || !same).then_some(Ending::Changed)
+        let unchanged = principal == self.principal && self.roles(inner).await == roles;
+        (admitted.is_ok() || !unchanged).then_some(EndReason::PermissionsChanged)
     }
 }
 
 impl Inner {
-    /// A place among the long-running requests, or 429.
-    pub(crate) fn place(&self) -> Result<Place, Box<Status>> {
+    /// Acquires a permit for a long-running request, or fails with 429.
+    pub(crate) fn acquire_stream_permit(&self) -> Result<StreamPermit, Box<Status>> {
         let permit = Arc::clone(&self.streams)
             .try_acquire_owned()
-            .map_err(|_| self.too_many())?;
-        Ok(Place {
+            .map_err(|_| self.too_many_requests())?;
+        Ok(StreamPermit {
             _permit: permit,
-            _counted: Counted::new(&self.meters.streams),
+            _gauge_guard: GaugeGuard::new(&self.metrics.streams),
         })
     }
 
-    /// 429: nothing was done.
-    pub(crate) fn too_many(&self) -> Box<Status> {
-        self.meters.refused.inc();
-        Box::new(Status::new(Reason::TooManyRequests, "this server has too many requests; try again").retry_after(1))
+    /// Returns a 429 error. The request had no effect.
+    pub(crate) fn too_many_requests(&self) -> Box<Status> {
+        self.metrics.rejected.inc();
+        Box::new(
+            Status::new(
+                Reason::TooManyRequests,
+                "this server is handling too many requests; try again later",
+            )
+            .retry_after(1),
+        )
     }
 }

@@ -1,18 +1,18 @@
-//! From a path to the part of the gateway that answers. One router, one table; what is not in it needs credentials too.
+//! Maps a request path to its handler. Unknown paths also require credentials.
 
-use crate::oidc::Place;
+use crate::oidc::LoginRoute;
 use crate::query::decode;
 use hanse_api::name::check_label;
 
-/// Where a request goes.
+/// Handler of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// Alive, for probes. Needs no credentials.
+    /// Health probe. Needs no credentials.
     Health(Probe),
-    /// Version of the program. Needs no credentials.
+    /// Server version. Needs no credentials.
     Version,
-    /// A step of a login. Needs no credentials where there are identity providers; elsewhere it is as nothing.
-    Login(Place),
+    /// Login endpoint. Needs no credentials if login is enabled, and is treated as unknown otherwise.
+    Login(LoginRoute),
     /// Metrics, for members of the admin group.
     Metrics,
     /// A backup, for administrators.
@@ -29,26 +29,26 @@ pub(crate) enum Route {
     },
     /// The API of a connected cluster.
     Cluster { name: String, rest: String },
-    /// Nothing.
+    /// No handler matches.
     Unknown,
 }
 
 /// Kind of a health probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// `/healthz` and `/livez`: the process works.
+    /// `/healthz` and `/livez`: the process is alive.
     Live,
-    /// `/readyz`: it can serve.
+    /// `/readyz`: the server can handle requests.
     Ready,
 }
 
 impl Route {
-    /// Whether no credentials are needed, whatever is configured, and the answer comes also when nothing else works.
+    /// Returns true if the route never needs credentials and must work even when the store does not.
     pub(crate) const fn is_public(&self) -> bool {
         matches!(self, Self::Health(_) | Self::Version)
     }
 
-    /// Name for metrics.
+    /// Returns the route's metrics label.
     pub(crate) const fn label(&self) -> &'static str {
         match self {
             Self::Health(_) => "health",
@@ -65,7 +65,7 @@ impl Route {
     }
 }
 
-/// Finds the route of a raw path (without query).
+/// Returns the route for a raw path without its query.
 pub(crate) fn route(path: &str) -> Route {
     match path {
         "/healthz" | "/livez" => return Route::Health(Probe::Live),
@@ -76,29 +76,29 @@ pub(crate) fn route(path: &str) -> Route {
         "/restore" => return Route::Restore,
         _ => {}
     }
-    let Some(below) = path.strip_prefix("/kubernetes/") else {
-        return Place::of(path).map_or(Route::Unknown, Route::Login);
+    let Some(suffix) = path.strip_prefix("/kubernetes/") else {
+        return LoginRoute::from_path(path).map_or(Route::Unknown, Route::Login);
     };
-    let (area, rest) = split(below);
+    let (area, rest) = split_segment(suffix);
     match area {
         "management" => Route::Management { rest: rest.to_owned() },
         "cluster" => {
-            let (name, rest) = split(rest.strip_prefix('/').unwrap_or_default());
-            label(name).map_or(Route::Unknown, |name| Route::Cluster {
+            let (name, rest) = split_segment(rest.strip_prefix('/').unwrap_or_default());
+            decode_label(name).map_or(Route::Unknown, |name| Route::Cluster {
                 name,
                 rest: rest.to_owned(),
             })
         }
-        "project" => project(rest).unwrap_or(Route::Unknown),
+        "project" => tenant_route(rest).unwrap_or(Route::Unknown),
         _ => Route::Unknown,
     }
 }
 
-fn project(rest: &str) -> Option<Route> {
-    let (project, rest) = split(rest.strip_prefix('/')?);
-    let (area, rest) = split(rest.strip_prefix('/')?);
-    let (name, rest) = split(rest.strip_prefix('/')?);
-    let (project, name) = (label(project)?, label(name)?);
+fn tenant_route(rest: &str) -> Option<Route> {
+    let (project, rest) = split_segment(rest.strip_prefix('/')?);
+    let (area, rest) = split_segment(rest.strip_prefix('/')?);
+    let (name, rest) = split_segment(rest.strip_prefix('/')?);
+    let (project, name) = (decode_label(project)?, decode_label(name)?);
     (area == "virtualcluster").then(|| Route::Tenant {
         project,
         name,
@@ -106,23 +106,23 @@ fn project(rest: &str) -> Option<Route> {
     })
 }
 
-/// The first segment, and what follows it with its slash.
-fn split(path: &str) -> (&str, &str) {
+/// Splits off the first segment. The remainder keeps its leading slash.
+fn split_segment(path: &str) -> (&str, &str) {
     path.find('/').map_or((path, ""), |at| path.split_at(at))
 }
 
-/// A segment that is a DNS label once decoded.
-fn label(segment: &str) -> Option<String> {
+/// Decodes a path segment and returns it if it is a DNS label.
+fn decode_label(segment: &str) -> Option<String> {
     decode(segment, false).ok().filter(|text| check_label(text).is_ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oidc::Step;
+    use crate::oidc::IssuerEndpoint;
 
     #[test]
-    fn known_paths() {
+    fn known_paths_are_routed() {
         let management = |rest: &str| Route::Management { rest: rest.into() };
         let cluster = |rest: &str| Route::Cluster {
             name: "eu".into(),
@@ -140,36 +140,42 @@ mod tests {
             ("/readyz", Route::Health(Probe::Ready)),
             ("/version", Route::Version),
             ("/metrics", Route::Metrics),
-            ("/login", Route::Login(Place::Choice)),
-            ("/login/device", Route::Login(Place::DeviceCode)),
-            ("/login/reset", Route::Login(Place::NewPassword)),
-            ("/auth/password/login", Route::Login(Place::Password)),
-            ("/auth/password/reset", Route::Login(Place::SetPassword)),
-            ("/spaces", Route::Login(Place::Done)),
-            ("/auth/info", Route::Login(Place::Info)),
-            ("/auth/exchange", Route::Login(Place::Exchange)),
-            ("/auth/device/start", Route::Login(Place::DeviceStart)),
-            ("/auth/device/poll", Route::Login(Place::DevicePoll)),
-            ("/auth/device/confirm", Route::Login(Place::DeviceConfirm)),
-            ("/auth/corp/login", Route::Login(Place::Begin("corp".into()))),
-            ("/auth/corp/callback", Route::Login(Place::Callback("corp".into()))),
+            ("/login", Route::Login(LoginRoute::LoginPage)),
+            ("/login/device", Route::Login(LoginRoute::DevicePage)),
+            ("/login/reset", Route::Login(LoginRoute::ResetPage)),
+            ("/auth/password/login", Route::Login(LoginRoute::PasswordLogin)),
+            ("/auth/password/reset", Route::Login(LoginRoute::SetPassword)),
+            ("/spaces", Route::Login(LoginRoute::DonePage)),
+            ("/auth/info", Route::Login(LoginRoute::Info)),
+            ("/auth/exchange", Route::Login(LoginRoute::Exchange)),
+            ("/auth/device/start", Route::Login(LoginRoute::DeviceStart)),
+            ("/auth/device/poll", Route::Login(LoginRoute::DevicePoll)),
+            ("/auth/device/confirm", Route::Login(LoginRoute::DeviceConfirm)),
+            ("/auth/corp/login", Route::Login(LoginRoute::Start("corp".into()))),
+            ("/auth/corp/callback", Route::Login(LoginRoute::Callback("corp".into()))),
             (
                 "/auth/corp/backchannel-logout",
-                Route::Login(Place::BackLogout("corp".into())),
+                Route::Login(LoginRoute::BackChannelLogout("corp".into())),
             ),
             (
                 "/auth/corp/frontchannel-logout",
-                Route::Login(Place::FrontLogout("corp".into())),
+                Route::Login(LoginRoute::FrontChannelLogout("corp".into())),
             ),
             (
                 "/oidc/.well-known/openid-configuration",
-                Route::Login(Place::Issuer(Step::Discovery)),
+                Route::Login(LoginRoute::Issuer(IssuerEndpoint::Discovery)),
             ),
-            ("/oidc/jwks", Route::Login(Place::Issuer(Step::Keys))),
-            ("/oidc/authorize", Route::Login(Place::Issuer(Step::Authorize))),
-            ("/oidc/token", Route::Login(Place::Issuer(Step::Token))),
-            ("/oidc/userinfo", Route::Login(Place::Issuer(Step::UserInfo))),
-            ("/oidc/revoke", Route::Login(Place::Issuer(Step::Revoke))),
+            ("/oidc/jwks", Route::Login(LoginRoute::Issuer(IssuerEndpoint::Keys))),
+            (
+                "/oidc/authorize",
+                Route::Login(LoginRoute::Issuer(IssuerEndpoint::Authorize)),
+            ),
+            ("/oidc/token", Route::Login(LoginRoute::Issuer(IssuerEndpoint::Token))),
+            (
+                "/oidc/userinfo",
+                Route::Login(LoginRoute::Issuer(IssuerEndpoint::UserInfo)),
+            ),
+            ("/oidc/revoke", Route::Login(LoginRoute::Issuer(IssuerEndpoint::Revoke))),
             ("/kubernetes/management", management("")),
             ("/kubernetes/management/apis", management("/apis")),
             ("/kubernetes/cluster/eu", cluster("")),
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_paths() {
+    fn unknown_paths_have_no_route() {
         for unknown in [
             "",
             "/",

@@ -1,7 +1,7 @@
-//! Places of requests in flight, and their turns ([`crate::fair`]).
+//! Flow control for requests: an async wrapper around the fair queue ([`crate::fair`]).
 
 use crate::Inner;
-use crate::fair::{Arrival, Fair, Width};
+use crate::fair::{Admission, ConcurrencyLimit, FairQueue};
 use crate::proxy::path::RequestInfo;
 use hanse_api::status::Status;
 use hanse_runtime::BoxError;
@@ -14,118 +14,126 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Longest wait for a turn.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// Between two looks at how late tasks are, while callers share the server and while they do not.
-const LOOK: Duration = Duration::from_millis(5);
-const LOOK_ALONE: Duration = Duration::from_millis(100);
-/// Cost of a list that may hold everything; of what is about one object it is 1.
-const WHOLE: usize = 4;
-/// A list of at most so many objects costs as much as one object.
-const SMALL: u32 = 100;
-/// What one caller may take of all places: a fourth.
-const SHARE: usize = 4;
+/// Maximum time that a request waits in the queue.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Interval between measurements of the scheduling delay, with several active users and with at most one.
+const SAMPLE_INTERVAL_SHARED: Duration = Duration::from_millis(5);
+const SAMPLE_INTERVAL_IDLE: Duration = Duration::from_millis(100);
+/// Cost in seats of an unbounded list. A request for one object costs 1.
+const LIST_COST: usize = 4;
+/// Largest `limit` at which a list costs the same as one object.
+const SMALL_LIST_LIMIT: u32 = 100;
+/// One user may have at most a quarter of the maximum number of requests in flight or queued.
+const FLOW_SHARE_DIVISOR: usize = 4;
 
-type Turns = Fair<oneshot::Sender<Turn>>;
+type PermitQueue = FairQueue<oneshot::Sender<FlowPermit>>;
 
-/// The turns of all callers.
+/// Flow controller that shares the concurrency limit fairly among users.
 #[derive(Clone)]
-pub(crate) struct Seats {
-    turns: Arc<Mutex<Turns>>,
+pub(crate) struct FlowController {
+    queue: Arc<Mutex<PermitQueue>>,
     clock: SharedClock,
-    most: usize,
+    max_seats: usize,
 }
 
-/// The right to be worked for. Dropping it gives the next one his.
-pub(crate) struct Turn {
-    seats: Seats,
+/// Permission to run one request. Dropping it dispatches the next.
+pub(crate) struct FlowPermit {
+    controller: FlowController,
     flow: String,
     cost: usize,
-    /// Whether the next one has his already.
-    is_over: bool,
+    /// True if the seats were already returned to the queue.
+    released: bool,
 }
 
-/// A place among the requests in flight.
+/// The permits that a request holds while it is in flight.
 pub(crate) struct Seat {
-    _door: OwnedSemaphorePermit,
-    _turn: Turn,
+    _in_flight: OwnedSemaphorePermit,
+    _permit: FlowPermit,
 }
 
-/// What a request of the management API costs, as far as that can be known before.
+/// Estimates the cost in seats of a management API request.
 pub(crate) fn cost(info: &RequestInfo, limit: Option<&str>) -> usize {
-    let small = limit.and_then(|text| text.parse::<u32>().ok());
+    let parsed_limit = limit.and_then(|text| text.parse::<u32>().ok());
     match info.verb.as_str() {
-        "list" | "watch" | "deletecollection" if small.is_none_or(|limit| !(1..=SMALL).contains(&limit)) => WHOLE,
+        "list" | "watch" | "deletecollection"
+            if parsed_limit.is_none_or(|limit| !(1..=SMALL_LIST_LIMIT).contains(&limit)) =>
+        {
+            LIST_COST
+        }
         _ => 1,
     }
 }
 
-impl Seats {
-    /// For `most` requests in flight.
-    pub(crate) fn new(most: usize, clock: SharedClock) -> Self {
+impl FlowController {
+    /// Creates a flow controller for at most `max_seats` seats.
+    pub(crate) fn new(max_seats: usize, clock: SharedClock) -> Self {
         Self {
-            turns: Arc::new(Mutex::new(Fair::new(most, most / SHARE))),
+            queue: Arc::new(Mutex::new(FairQueue::new(max_seats, max_seats / FLOW_SHARE_DIVISOR))),
             clock,
-            most,
+            max_seats,
         }
     }
 
-    /// Waits for a turn of `flow`. None: it has too many requests here, or waited too long.
-    pub(crate) async fn turn(&self, flow: &str, cost: usize) -> Option<Turn> {
+    /// Waits for a permit in `flow`. Returns `None` if the flow has too many requests or the wait times out.
+    pub(crate) async fn acquire(&self, flow: &str, cost: usize) -> Option<FlowPermit> {
         let (sender, receiver) = oneshot::channel();
-        let arrival = self.turns.lock().arrive(flow, cost, sender, self.clock.mono());
-        match arrival {
-            Arrival::Now(_) => Some(self.given(flow.to_owned(), cost)),
-            Arrival::Waits => timeout(self.clock.as_ref(), PATIENCE, receiver).await.ok()?.ok(),
-            Arrival::Refused(_) => None,
+        let admission = self.queue.lock().admit(flow, cost, sender, self.clock.mono());
+        match admission {
+            Admission::Dispatched(_) => Some(self.new_permit(flow.to_owned(), cost)),
+            Admission::Queued => timeout(self.clock.as_ref(), QUEUE_TIMEOUT, receiver).await.ok()?.ok(),
+            Admission::Rejected(_) => None,
         }
     }
 
-    fn given(&self, flow: String, cost: usize) -> Turn {
-        Turn {
-            seats: self.clone(),
+    fn new_permit(&self, flow: String, cost: usize) -> FlowPermit {
+        FlowPermit {
+            controller: self.clone(),
             flow,
             cost,
-            is_over: false,
+            released: false,
         }
     }
 
-    /// Hands out turns. That of somebody who does not wait any more goes to others.
-    fn start(&self, mut started: Vec<(String, usize, oneshot::Sender<Turn>)>) {
-        while let Some((flow, cost, sender)) = started.pop() {
-            if let Err(mut turn) = sender.send(self.given(flow, cost)) {
-                turn.is_over = true;
-                started.extend(self.turns.lock().leave(&turn.flow, cost, self.clock.mono()));
+    /// Sends permits to dispatched requests. If a request was cancelled, its seats go to the next one.
+    fn grant_permits(&self, mut dispatched: Vec<(String, usize, oneshot::Sender<FlowPermit>)>) {
+        while let Some((flow, cost, sender)) = dispatched.pop() {
+            if let Err(mut permit) = sender.send(self.new_permit(flow, cost)) {
+                permit.released = true;
+                dispatched.extend(self.queue.lock().finish(&permit.flow, cost, self.clock.mono()));
             }
         }
     }
 
-    /// Follows how late tasks get a processor, until `stop`.
-    pub(crate) async fn follow(self, stop: CancellationToken) -> Result<(), BoxError> {
-        let mut width = Width::new(self.most);
-        let mut pause = LOOK_ALONE;
+    /// Measures the scheduling delay and adjusts the concurrency limit, until `stop` is cancelled.
+    pub(crate) async fn adjust_limit(self, stop: CancellationToken) -> Result<(), BoxError> {
+        let mut limit = ConcurrencyLimit::new(self.max_seats);
+        let mut interval = SAMPLE_INTERVAL_IDLE;
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = self.clock.sleep(pause) => {}
+                () = self.clock.sleep(interval) => {}
             }
             let before = self.clock.mono();
-            requeue().await;
+            yield_to_ready_tasks().await;
             let now = self.clock.mono();
-            let started = {
-                let mut turns = self.turns.lock();
-                let is_shared = turns.is_shared(now);
-                pause = if is_shared { LOOK } else { LOOK_ALONE };
-                let work = turns.work();
-                turns.widen(width.seen(now.saturating_sub(before), work, is_shared))
+            let dispatched = {
+                let mut queue = self.queue.lock();
+                let is_shared = queue.is_shared(now);
+                interval = if is_shared {
+                    SAMPLE_INTERVAL_SHARED
+                } else {
+                    SAMPLE_INTERVAL_IDLE
+                };
+                let in_flight = queue.in_flight();
+                queue.set_limit(limit.observe(now.saturating_sub(before), in_flight, is_shared))
             };
-            self.start(started);
+            self.grant_permits(dispatched);
         }
     }
 }
 
-/// Completes when all tasks that are ready now had their turn.
-pub(crate) async fn requeue() {
+/// Yields until every task that is ready now has been polled.
+pub(crate) async fn yield_to_ready_tasks() {
     let mut first = true;
     poll_fn(|context| {
         if std::mem::take(&mut first) {
@@ -137,31 +145,33 @@ pub(crate) async fn requeue() {
     .await;
 }
 
-impl Drop for Turn {
+impl Drop for FlowPermit {
     fn drop(&mut self) {
-        if self.is_over {
+        if self.released {
             return;
         }
-        let now = self.seats.clock.mono();
-        let started = self.seats.turns.lock().leave(&self.flow, self.cost, now);
-        self.seats.start(started);
+        let now = self.controller.clock.mono();
+        let dispatched = self.controller.queue.lock().finish(&self.flow, self.cost, now);
+        self.controller.grant_permits(dispatched);
     }
 }
 
 impl Inner {
-    /// A place for a request of `caller`, who came in by `door`; 429 when he has too many.
-    pub(crate) async fn seat(
+    /// Acquires a seat for a request of `caller`, which already holds the global `in_flight` permit. Fails with 429 if
+    /// the caller has too many requests.
+    pub(crate) async fn acquire_seat(
         &self,
-        seats: &Seats,
+        controller: &FlowController,
         caller: &str,
         cost: usize,
-        door: OwnedSemaphorePermit,
+        in_flight: OwnedSemaphorePermit,
     ) -> Result<Seat, Box<Status>> {
-        let turn = seats.turn(caller, cost).await;
-        turn.map(|turn| Seat {
-            _door: door,
-            _turn: turn,
-        })
-        .ok_or_else(|| self.too_many())
+        let permit = controller.acquire(caller, cost).await;
+        permit
+            .map(|permit| Seat {
+                _in_flight: in_flight,
+                _permit: permit,
+            })
+            .ok_or_else(|| self.too_many_requests())
     }
 }

@@ -1,8 +1,10 @@
-//! Takes away what is over: access keys, tokens and logins that have been refused by their own end for a while, and events that tell of
-//! what was an hour ago. Nothing depends on it but the room that they take; so it is slow, and a look that fails is made up for by the
-//! next one.
+//! TTL controller: deletes expired access keys, tokens and logins, and events that are older than an hour.
 //!
-//! The leader of the council does it, a few objects in each transaction. Whatever was changed since it was read stays.
+//! Expired credentials are rejected anyway, so this only reclaims storage. It runs infrequently, and the next pass
+//! retries whatever failed.
+//!
+//! The leader of the management group runs it, with a few objects per transaction. An object that changed after it was
+//! read is not deleted.
 
 use crate::apiserver::backend::Backend;
 use hanse_api::kinds::{
@@ -13,24 +15,24 @@ use hanse_api::resources::AccessKey;
 use hanse_api::{ObjectMeta, Timestamp};
 use hanse_runtime::BoxError;
 use hanse_state::Role;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use serde::Deserialize;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks at who leads.
-const TICK: Duration = Duration::from_secs(30);
-/// Between two looks at everything.
-const PAUSE: Duration = Duration::from_secs(600);
-/// Objects that are read at once, and at most taken away by one transaction.
-const AT_ONCE: i64 = 100;
+/// Interval between leadership checks.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between passes.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+/// Page size, and the maximum number of deletions per transaction.
+const BATCH_SIZE: i64 = 100;
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// How long Kubernetes keeps events, unless it is told otherwise.
+/// Default TTL of events in Kubernetes.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// What ends by itself, and for how long it is kept after that: what people have in their hands is kept for a day, so that
-/// they see that it ended, and when.
-const ENDING: [(KindName, Duration); 9] = [
+/// Kinds that expire, with their retention after expiry. Credentials that users hold are kept for a day, so that users
+/// can see that and when they expired.
+const EXPIRING_KINDS: [(KindName, Duration); 9] = [
     (EVENTS, HOUR),
     (ACCESS_KEYS, DAY),
     (KEY_ACTIVITIES, Duration::ZERO),
@@ -42,55 +44,62 @@ const ENDING: [(KindName, Duration); 9] = [
     (OIDC_GRANTS, Duration::ZERO),
 ];
 
-/// As much as has to be known of an object.
+/// The fields of an object that determine its expiry.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Ends {
+struct ExpiryFields {
     #[serde(default)]
-    spec: End,
+    spec: ExpirySpec,
     #[serde(default)]
     metadata: ObjectMeta,
-    /// Of events.
+    /// This and the following fields apply to events only.
     last_timestamp: Option<Timestamp>,
     event_time: Option<Timestamp>,
     #[serde(default)]
-    series: Series,
+    series: EventSeries,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Series {
+struct EventSeries {
     last_observed_time: Option<Timestamp>,
 }
 
 #[derive(Default, Deserialize)]
-struct End {
+struct ExpirySpec {
     expires: Option<Timestamp>,
 }
 
-impl Ends {
-    /// When an event told something last. Whatever it says itself, it is not kept for longer than a day after it was made.
-    fn told(&self) -> Option<Timestamp> {
-        let made = self.metadata.creation_timestamp?;
+impl ExpiryFields {
+    /// Returns when an event was last observed, capped at one day after its creation.
+    fn last_observed(&self) -> Option<Timestamp> {
+        let created = self.metadata.creation_timestamp?;
         let times = [self.last_timestamp, self.event_time, self.series.last_observed_time];
-        let last = times.into_iter().flatten().fold(made, Timestamp::max);
-        Some(last.min(made.plus(DAY)))
+        let last = times.into_iter().flatten().fold(created, Timestamp::max);
+        Some(last.min(created.plus(DAY)))
     }
 }
 
-/// Whether a stored object has been over for more than `kept`. One that cannot be read, or has no end, never is.
-fn is_over(kind: &KindName, value: &[u8], kept: Duration, now: Timestamp) -> bool {
-    let object = serde_json::from_slice::<Ends>(value).ok();
-    let ends = object.and_then(|o| if *kind == EVENTS { o.told() } else { o.spec.expires });
-    ends.is_some_and(|end| end.plus(kept) < now)
+/// Returns true if a stored object expired more than `retention` ago. Undecodable objects and those without an expiry
+/// never expire.
+fn is_expired(kind: &KindName, value: &[u8], retention: Duration, now: Timestamp) -> bool {
+    let object = serde_json::from_slice::<ExpiryFields>(value).ok();
+    let expiry = object.and_then(|o| {
+        if *kind == EVENTS {
+            o.last_observed()
+        } else {
+            o.spec.expires
+        }
+    });
+    expiry.is_some_and(|end| end.plus(retention) < now)
 }
 
-/// Whether nothing is lost with an object: it has been over for more than `kept`, or is about a key that is gone.
-async fn goes(
+/// Returns true if an object expired more than `retention` ago, or records the activity of a deleted key.
+async fn should_delete(
     backend: &Backend,
     kind: &KindName,
-    stored: &Stored,
-    (kept, now): (Duration, Timestamp),
+    stored: &StoredObject,
+    (retention, now): (Duration, Timestamp),
 ) -> Result<bool, ObjectError> {
     if *kind == KEY_ACTIVITIES {
         let key = ObjectKey::new(&ACCESS_KEYS, "", &stored.name);
@@ -98,20 +107,20 @@ async fn goes(
     }
     if *kind == ACCESS_KEYS
         && let Ok(key) = serde_json::from_slice::<AccessKey>(&stored.value)
-        && let Some(end) = backend.activity.idle_end(&key).await?
-        && end.plus(kept) < now
+        && let Some(end) = backend.activity.idle_expiry(&key).await?
+        && end.plus(retention) < now
     {
         return Ok(true);
     }
-    Ok(is_over(kind, &stored.value, kept, now))
+    Ok(is_expired(kind, &stored.value, retention, now))
 }
 
-/// Looks until `stop`.
+/// Runs the controller until `stop` is cancelled.
 pub(crate) async fn run(backend: Backend, stop: CancellationToken) -> Result<(), BoxError> {
     let clock = &backend.clock;
     let mut last: Option<Duration> = None;
     loop {
-        let due = last.is_none_or(|last| clock.mono().saturating_sub(last) >= PAUSE);
+        let due = last.is_none_or(|last| clock.mono().saturating_sub(last) >= SWEEP_INTERVAL);
         if due && backend.objects.store().status().role == Role::Leader {
             last = Some(clock.mono());
             tokio::select! {
@@ -121,47 +130,52 @@ pub(crate) async fn run(backend: Backend, stop: CancellationToken) -> Result<(),
         }
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            () = clock.sleep(TICK) => {}
+            () = clock.sleep(LEADER_CHECK_INTERVAL) => {}
         }
     }
 }
 
 async fn sweep(backend: &Backend, now: Timestamp) {
-    for (kind, kept) in &ENDING {
-        match sweep_kind(backend, kind, *kept, now).await {
+    for (kind, retention) in &EXPIRING_KINDS {
+        match sweep_kind(backend, kind, *retention, now).await {
             Ok(0) => {}
-            Ok(gone) => tracing::info!(kind = kind.plural, gone, "what was over was taken away"),
-            Err(error) => tracing::warn!(kind = kind.plural, %error, "what is over cannot be taken away now"),
+            Ok(deleted) => tracing::info!(kind = kind.plural, deleted, "deleted expired objects"),
+            Err(error) => tracing::warn!(kind = kind.plural, %error, "cannot delete expired objects"),
         }
     }
 }
 
-/// Takes away what is over of one kind; answers how much.
-async fn sweep_kind(backend: &Backend, kind: &KindName, kept: Duration, now: Timestamp) -> Result<usize, ObjectError> {
-    let (objects, mut gone) = (&backend.objects, 0);
-    let mut pages = objects.walk(kind, None).at_once(AT_ONCE);
+/// Deletes the expired objects of one kind and returns their number.
+async fn sweep_kind(
+    backend: &Backend,
+    kind: &KindName,
+    retention: Duration,
+    now: Timestamp,
+) -> Result<usize, ObjectError> {
+    let (objects, mut deleted) = (&backend.objects, 0);
+    let mut pages = objects.pager(kind, None).page_size(BATCH_SIZE);
     while let Some(list) = pages.next().await? {
-        let delete = |stored: &Stored| Op::Delete {
+        let delete = |stored: &StoredObject| Op::Delete {
             key: ObjectKey::new(kind, stored.namespace.as_str(), stored.name.as_str()),
             expected: stored.revision,
         };
         let mut ops: Vec<Op> = Vec::new();
         for stored in &list.items {
-            if goes(backend, kind, stored, (kept, now)).await? {
+            if should_delete(backend, kind, stored, (retention, now)).await? {
                 ops.push(delete(stored));
             }
         }
         let count = ops.len();
         if count > 0 {
             match objects.commit(ops).await {
-                Ok(_) => gone += count,
-                // One of them was changed, or taken away by whoever used it: the next look finds the others.
-                Err(ObjectError::Failed { .. }) => {}
+                Ok(_) => deleted += count,
+                // One object was changed or consumed concurrently. The next pass deletes the others.
+                Err(ObjectError::PreconditionFailed { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
     }
-    Ok(gone)
+    Ok(deleted)
 }
 
 #[cfg(test)]
@@ -169,45 +183,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_has_been_over_for_long_enough_goes() {
+    fn only_objects_past_their_retention_are_expired() {
         let day = Timestamp::from_millis(24 * 3600 * 1000);
-        let ends = |end: &str| format!("{{\"spec\":{{\"expires\":{end}}}}}");
-        let over = |object: &str, kept| is_over(&ACCESS_KEYS, object.as_bytes(), kept, day);
-        let (midnight, noon) = (ends("\"1970-01-01T00:00:00Z\""), ends("\"1970-01-01T12:00:00Z\""));
-        assert!(over(&midnight, Duration::ZERO) && over(&noon, Duration::ZERO));
-        assert!(!over(&midnight, DAY), "not a moment before the day is full");
-        assert!(over(&midnight, DAY - Duration::from_millis(1)) && !over(&noon, DAY));
-        let later = ends("\"1970-01-02T00:00:00Z\"");
+        let expiring_at = |end: &str| format!("{{\"spec\":{{\"expires\":{end}}}}}");
+        let expired = |object: &str, retention| is_expired(&ACCESS_KEYS, object.as_bytes(), retention, day);
+        let (midnight, noon) = (
+            expiring_at("\"1970-01-01T00:00:00Z\""),
+            expiring_at("\"1970-01-01T12:00:00Z\""),
+        );
+        assert!(expired(&midnight, Duration::ZERO) && expired(&noon, Duration::ZERO));
+        assert!(!expired(&midnight, DAY), "the retention must have passed completely");
+        assert!(expired(&midnight, DAY - Duration::from_millis(1)) && !expired(&noon, DAY));
+        let later = expiring_at("\"1970-01-02T00:00:00Z\"");
         for never in [
             later.as_str(),
-            &ends("null"),
+            &expiring_at("null"),
             "{\"spec\":{}}",
             "{}",
             "",
-            &ends("\"soon\""),
+            &expiring_at("\"soon\""),
         ] {
-            assert!(!over(never, Duration::ZERO), "{never}");
+            assert!(!expired(never, Duration::ZERO), "{never}");
         }
     }
 
     #[test]
-    fn events_go_an_hour_after_they_told_something_last() {
+    fn events_expire_an_hour_after_they_were_last_observed() {
         let event = |more: &str| format!("{{\"metadata\":{{\"creationTimestamp\":\"1970-01-01T00:00:00Z\"}}{more}}}");
-        let (plain, again, forever) = (
+        let (plain, repeated, far_future) = (
             event(""),
             event(",\"lastTimestamp\":null,\"series\":{\"lastObservedTime\":\"1970-01-01T02:00:00.5Z\"}"),
             event(",\"eventTime\":\"2999-01-01T00:00:00Z\""),
         );
-        let over = |event: &str, hours: i64| {
-            is_over(
+        let expired = |event: &str, hours: i64| {
+            is_expired(
                 &EVENTS,
                 event.as_bytes(),
                 HOUR,
                 Timestamp::from_millis(hours * 3_600_000 + 1),
             )
         };
-        assert!(over(&plain, 1) && !over(&plain, 0));
-        assert!(over(&again, 4) && !over(&again, 3));
-        assert!(over(&forever, 25) && !over(&forever, 24));
+        assert!(expired(&plain, 1) && !expired(&plain, 0));
+        assert!(expired(&repeated, 4) && !expired(&repeated, 3));
+        assert!(expired(&far_future, 25) && !expired(&far_future, 24));
     }
 }

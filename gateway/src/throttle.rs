@@ -1,32 +1,33 @@
-//! Logins that fail, by address and by account, and how soon more of them are looked at. Pure: time is an argument.
+//! Rate limits for failed logins, per IP address and per account. This module does no I/O; the time is an argument.
 //!
-//! Who shows what holds is let in, whatever others at his address or with his key's id have tried: ids are no secrets, and a
-//! throttle that shuts out the owner would be a weapon. Access keys and tokens cannot be guessed, so what is throttled is the
-//! work that failures make, and the room that they take in the audit trail. Steps of a login, which make work before anything is
-//! known, are counted whether they succeed or not.
+//! Valid credentials are always accepted, even after failed attempts from the same IP address or key ID. Key IDs are
+//! public, so a lockout would let an attacker deny service to the key's owner. Access keys and tokens cannot be
+//! guessed, so the throttle only limits the work and the audit log space that failures cost. Requests to login
+//! endpoints cause work before authentication, so they count whether or not they succeed.
 //!
-//! Passwords can be guessed, and to check one is work: too many tries are refused before they are looked at ([`Guesses`]).
+//! Passwords can be guessed and are expensive to verify, so excess attempts are rejected before verification
+//! ([`PasswordThrottle`]).
 
 use hanse_api::status::{Reason, Status};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-/// Addresses, and accounts, that are remembered. Of more, those that have failed least are forgotten.
-const MAX_REMEMBERED: usize = 10_000;
+/// Maximum number of tracked addresses or accounts. Beyond it, those with the fewest failures are evicted.
+const MAX_BUCKETS: usize = 10_000;
 
-/// How often something may happen.
+/// A token bucket rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// In a minute, on and on.
+    /// Sustained number of events per minute.
     pub per_minute: u32,
-    /// At once, after a pause.
+    /// Number of events allowed at once after an idle period.
     pub burst: u32,
 }
 
 impl Rate {
-    /// The part of one of so many servers: together they let in no more than one would.
-    fn part(self, servers: usize) -> Self {
+    /// Returns one server's share, so that all `servers` together allow no more than this rate.
+    fn per_server(self, servers: usize) -> Self {
         let servers = u32::try_from(servers).unwrap_or(u32::MAX).max(1);
         Self {
             per_minute: (self.per_minute / servers).max(1),
@@ -39,18 +40,19 @@ impl Rate {
     }
 }
 
-/// Bounds of logins.
+/// Rate limits for logins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoginLimits {
-    /// Failures from one address.
+    /// Failures per IP address.
     pub by_address: Rate,
-    /// Failures with one account.
+    /// Failures per account.
     pub by_account: Rate,
-    /// Steps of logins from one address.
-    pub steps: Rate,
-    /// Wrong passwords of one account from one address.
+    /// Requests to login endpoints per IP address.
+    pub requests: Rate,
+    /// Wrong passwords per account and IP address.
     pub passwords: Rate,
-    /// Wrong passwords of one account from everywhere, but for where he has logged in before, at all servers together.
+    /// Wrong passwords per account, across all addresses and servers. Addresses from which the account has logged in
+    /// before are exempt.
     pub account_passwords: Rate,
 }
 
@@ -65,7 +67,7 @@ impl Default for LoginLimits {
                 per_minute: 10,
                 burst: 10,
             },
-            steps: Rate {
+            requests: Rate {
                 per_minute: 300,
                 burst: 300,
             },
@@ -81,147 +83,159 @@ impl Default for LoginLimits {
     }
 }
 
-/// What is too much.
+/// A rate limit was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TooMany {
-    /// `address`, `account` or `steps`.
-    pub(crate) of: &'static str,
-    /// When to come again.
-    pub(crate) wait: Duration,
+pub(crate) struct Throttled {
+    /// The limit: `address`, `account` or `steps`.
+    pub(crate) limit: &'static str,
+    /// Time until the next attempt is allowed.
+    pub(crate) retry_after: Duration,
 }
 
-impl TooMany {
-    /// What a caller is told, and when he may come again.
-    pub(crate) fn told(self, message: &str) -> Box<Status> {
-        // Up, so that who waits that long is let in.
-        let seconds = u32::try_from(self.wait.as_secs()).unwrap_or(u32::MAX).saturating_add(1);
+impl Throttled {
+    /// Converts this into a 429 error with `Retry-After`.
+    pub(crate) fn into_status(self, message: &str) -> Box<Status> {
+        // Round up, so that a retry after this time succeeds.
+        let seconds = u32::try_from(self.retry_after.as_secs())
+            .unwrap_or(u32::MAX)
+            .saturating_add(1);
         Box::new(Status::new(Reason::TooManyRequests, message).retry_after(seconds))
     }
 }
 
-/// What has failed lately.
+/// Rate limiter for failed logins and login requests.
 #[derive(Debug)]
-pub(crate) struct Throttle {
+pub(crate) struct LoginThrottle {
     limits: LoginLimits,
     addresses: Buckets<IpAddr>,
     accounts: Buckets<String>,
-    steps: Buckets<IpAddr>,
+    requests: Buckets<IpAddr>,
 }
 
-impl Throttle {
+impl LoginThrottle {
     pub(crate) fn new(limits: LoginLimits) -> Self {
         Self {
             limits,
             addresses: Buckets::default(),
             accounts: Buckets::default(),
-            steps: Buckets::default(),
+            requests: Buckets::default(),
         }
     }
 
-    /// Notes a failure. Says whether it is one too many, for its address or for the account that was named; if it is not, how
-    /// many it stands for: itself, and those of its address that were too many since the last one that was not.
-    pub(crate) fn failed(&mut self, address: IpAddr, account: Option<&str>, now: Duration) -> Result<u64, TooMany> {
+    /// Counts a failure, and fails if the address or the account has exceeded its limit. Otherwise returns the number
+    /// of failures to audit: this one plus the address's throttled failures since the last audited one.
+    pub(crate) fn record_failure(
+        &mut self,
+        address: IpAddr,
+        account: Option<&str>,
+        now: Duration,
+    ) -> Result<u64, Throttled> {
         let by_address = self.addresses.take(network(address), self.limits.by_address, now);
         let by_account = match account {
             Some(account) => self.accounts.take(account.to_owned(), self.limits.by_account, now),
             None => Ok(()),
         };
-        let too_many = |of| move |wait| TooMany { of, wait };
+        let throttled = |limit| move |retry_after| Throttled { limit, retry_after };
         let counted = by_address
-            .map_err(too_many("address"))
-            .and(by_account.map_err(too_many("account")));
-        let untold = self.addresses.0.entry(network(address)).or_default();
-        untold.untold = untold.untold.saturating_add(1);
-        counted.map(|()| std::mem::take(&mut untold.untold))
+            .map_err(throttled("address"))
+            .and(by_account.map_err(throttled("account")));
+        let unreported = self.addresses.0.entry(network(address)).or_default();
+        unreported.unreported = unreported.unreported.saturating_add(1);
+        counted.map(|()| std::mem::take(&mut unreported.unreported))
     }
 
-    /// Notes a step of a login that is about to be taken. Says whether it is one too many.
-    pub(crate) fn step(&mut self, address: IpAddr, now: Duration) -> Result<(), TooMany> {
-        let taken = self.steps.take(network(address), self.limits.steps, now);
-        taken.map_err(|wait| TooMany { of: "steps", wait })
+    /// Counts a request to a login endpoint, and fails if the address has exceeded its limit.
+    pub(crate) fn record_request(&mut self, address: IpAddr, now: Duration) -> Result<(), Throttled> {
+        let taken = self.requests.take(network(address), self.limits.requests, now);
+        taken.map_err(|retry_after| Throttled {
+            limit: "steps",
+            retry_after,
+        })
     }
 }
 
-/// How long an address is known as one that somebody logs in from.
-const KNOWN: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Time for which an address stays trusted after a successful login.
+const TRUSTED_ADDRESS_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Passwords that were tried. A try is counted when it begins and given back if it was right, so many at once are no way around.
+/// Rate limiter for password attempts. An attempt is charged when it starts and refunded on success, so concurrent
+/// attempts cannot bypass the limit.
 #[derive(Debug)]
-pub(crate) struct Guesses {
+pub(crate) struct PasswordThrottle {
     limits: LoginLimits,
-    /// Servers at which there can be tries.
+    /// Number of servers that share the per-account limit.
     servers: usize,
     addresses: Buckets<IpAddr>,
-    places: Buckets<(String, IpAddr)>,
+    account_addresses: Buckets<(String, IpAddr)>,
     accounts: Buckets<String>,
-    /// From where accounts have logged in: others' guesses do not shut their owners out there.
-    known: Buckets<(String, IpAddr)>,
+    /// Addresses from which each account has logged in. Guesses from elsewhere cannot lock the owner out there.
+    trusted: Buckets<(String, IpAddr)>,
 }
 
-impl Guesses {
+impl PasswordThrottle {
     pub(crate) fn new(limits: LoginLimits) -> Self {
         Self {
             limits,
             servers: 1,
             addresses: Buckets::default(),
-            places: Buckets::default(),
+            account_addresses: Buckets::default(),
             accounts: Buckets::default(),
-            known: Buckets::default(),
+            trusted: Buckets::default(),
         }
     }
 
-    /// Says how many servers there are: each lets in its part of the tries of an account.
-    pub(crate) const fn share(&mut self, servers: usize) {
+    /// Sets the number of servers. Each allows its share of the per-account limit.
+    pub(crate) const fn set_servers(&mut self, servers: usize) {
         self.servers = servers;
     }
 
-    /// Counts a try that is about to be looked at. Says whether it is one too many.
-    pub(crate) fn begin(&mut self, address: IpAddr, account: &str, now: Duration) -> Result<(), TooMany> {
+    /// Charges an attempt before its password is verified, and fails if a limit is exceeded.
+    pub(crate) fn begin_attempt(&mut self, address: IpAddr, account: &str, now: Duration) -> Result<(), Throttled> {
         let (address, limits) = (network(address), self.limits);
-        let place = (account.to_owned(), address);
-        let too_many = |of| move |wait| TooMany { of, wait };
-        let known = self.known.0.get(&place).is_some_and(|bucket| bucket.paid > now);
+        let key = (account.to_owned(), address);
+        let throttled = |limit| move |retry_after| Throttled { limit, retry_after };
+        let trusted = self.trusted.0.get(&key).is_some_and(|bucket| bucket.full_at > now);
         self.addresses
             .take(address, limits.by_address, now)
-            .map_err(too_many("address"))?;
-        self.places
-            .take(place, limits.passwords, now)
-            .map_err(too_many("account"))?;
-        if known {
+            .map_err(throttled("address"))?;
+        self.account_addresses
+            .take(key, limits.passwords, now)
+            .map_err(throttled("account"))?;
+        if trusted {
             return Ok(());
         }
-        let part = limits.account_passwords.part(self.servers);
-        let account = self.accounts.take(account.to_owned(), part, now);
-        account.map_err(too_many("account"))
+        let per_server = limits.account_passwords.per_server(self.servers);
+        let account = self.accounts.take(account.to_owned(), per_server, now);
+        account.map_err(throttled("account"))
     }
 
-    /// Notes that a try was right.
-    pub(crate) fn right(&mut self, address: IpAddr, account: &str, now: Duration) {
+    /// Refunds a successful attempt and marks the address as trusted for the account.
+    pub(crate) fn record_success(&mut self, address: IpAddr, account: &str, now: Duration) {
         let address = network(address);
-        let place = (account.to_owned(), address);
-        self.addresses.give_back(&address, self.limits.by_address);
-        self.places.give_back(&place, self.limits.passwords);
-        let part = self.limits.account_passwords.part(self.servers);
-        self.accounts.give_back(account, part);
-        self.known.set(place, now + KNOWN, now);
+        let key = (account.to_owned(), address);
+        self.addresses.refund(&address, self.limits.by_address);
+        self.account_addresses.refund(&key, self.limits.passwords);
+        let per_server = self.limits.account_passwords.per_server(self.servers);
+        self.accounts.refund(account, per_server);
+        self.trusted.set(key, now + TRUSTED_ADDRESS_TTL, now);
     }
 }
 
-/// Whoever has one address of version 6 has a network of them.
+/// Returns the rate limiting key for an address. IPv6 addresses are grouped by /64, because one client usually controls
+/// the whole prefix.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V4(four) => four.into(),
-        IpAddr::V6(six) => Ipv6Addr::from_bits(six.to_bits() & (u128::MAX << 64)).into(),
+        IpAddr::V4(v4) => v4.into(),
+        IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & (u128::MAX << 64)).into(),
     }
 }
 
-/// What is remembered of one.
+/// Token bucket of one key, in the form of the generic cell rate algorithm (GCRA).
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
-    /// When all that it has used up is paid back.
-    paid: Duration,
-    /// Failures that are in no event yet.
-    untold: u64,
+    /// Time at which the bucket is full again.
+    full_at: Duration,
+    /// Number of failures that no audit event has reported yet.
+    unreported: u64,
 }
 
 #[derive(Debug)]
@@ -234,51 +248,51 @@ impl<K> Default for Buckets<K> {
 }
 
 impl<K: Ord + Clone> Buckets<K> {
-    /// Uses up one; says how long to wait when there is none.
+    /// Takes one token, or returns the time until one is available.
     fn take(&mut self, key: K, rate: Rate, now: Duration) -> Result<(), Duration> {
         let interval = rate.interval();
-        let paid = self.0.get(&key).map_or(now, |bucket| bucket.paid.max(now));
-        let most = now + interval * rate.burst.max(1);
-        let then = paid + interval;
-        if then > most {
-            return Err(then - most);
+        let full_at = self.0.get(&key).map_or(now, |bucket| bucket.full_at.max(now));
+        let burst_end = now + interval * rate.burst.max(1);
+        let new_full_at = full_at + interval;
+        if new_full_at > burst_end {
+            return Err(new_full_at - burst_end);
         }
-        self.set(key, then, now);
+        self.set(key, new_full_at, now);
         Ok(())
     }
 
-    /// Notes when all is paid back.
-    fn set(&mut self, key: K, paid: Duration, now: Duration) {
-        if self.0.len() >= MAX_REMEMBERED && !self.0.contains_key(&key) {
-            self.forget(now);
+    /// Sets the time at which the bucket is full again.
+    fn set(&mut self, key: K, full_at: Duration, now: Duration) {
+        if self.0.len() >= MAX_BUCKETS && !self.0.contains_key(&key) {
+            self.evict(now);
         }
-        self.0.entry(key).or_default().paid = paid;
+        self.0.entry(key).or_default().full_at = full_at;
     }
 
-    /// Undoes one [`Buckets::take`].
-    fn give_back<Q: Ord + ?Sized>(&mut self, key: &Q, rate: Rate)
+    /// Returns the token of one [`Buckets::take`].
+    fn refund<Q: Ord + ?Sized>(&mut self, key: &Q, rate: Rate)
     where
         K: std::borrow::Borrow<Q>,
     {
         if let Some(bucket) = self.0.get_mut(key) {
-            bucket.paid = bucket.paid.saturating_sub(rate.interval());
+            bucket.full_at = bucket.full_at.saturating_sub(rate.interval());
         }
     }
 
-    /// Forgets what is paid back, and of the others the half that has used up least.
-    fn forget(&mut self, now: Duration) {
-        self.0.retain(|_, bucket| bucket.paid > now);
-        if self.0.len() >= MAX_REMEMBERED {
-            let mut paid: Vec<Duration> = self.0.values().map(|bucket| bucket.paid).collect();
-            let middle = paid.len() / 2;
-            let (_, middle, _) = paid.select_nth_unstable(middle);
-            let middle = *middle;
-            let mut room = MAX_REMEMBERED / 2;
-            // Many may have used up the same: those of them that have no room go as well.
-            self.0.retain(|_, Bucket { paid, .. }| {
-                let stays = *paid > middle || *paid == middle && room > 0;
-                room = room.saturating_sub(usize::from(stays));
-                stays
+    /// Evicts full buckets and, if that is not enough, the half with the fewest tokens used.
+    fn evict(&mut self, now: Duration) {
+        self.0.retain(|_, bucket| bucket.full_at > now);
+        if self.0.len() >= MAX_BUCKETS {
+            let mut full_at: Vec<Duration> = self.0.values().map(|bucket| bucket.full_at).collect();
+            let median = full_at.len() / 2;
+            let (_, median, _) = full_at.select_nth_unstable(median);
+            let median = *median;
+            let mut capacity = MAX_BUCKETS / 2;
+            // Many buckets may tie with the median. Evict those that exceed the capacity.
+            self.0.retain(|_, Bucket { full_at, .. }| {
+                let keep = *full_at > median || *full_at == median && capacity > 0;
+                capacity = capacity.saturating_sub(usize::from(keep));
+                keep
             });
         }
     }
@@ -290,12 +304,12 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn throttle() -> Throttle {
+    fn throttle() -> LoginThrottle {
         let rate = |per_minute, burst| Rate { per_minute, burst };
-        Throttle::new(LoginLimits {
+        LoginThrottle::new(LoginLimits {
             by_address: rate(30, 5),
             by_account: rate(6, 3),
-            steps: rate(60, 2),
+            requests: rate(60, 2),
             ..LoginLimits::default()
         })
     }
@@ -304,137 +318,159 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn too_many(of: &'static str, seconds: u32) -> Result<u64, TooMany> {
-        let wait = SECOND * seconds;
-        Err(TooMany { of, wait })
+    fn throttled(limit: &'static str, seconds: u32) -> Result<u64, Throttled> {
+        let retry_after = SECOND * seconds;
+        Err(Throttled { limit, retry_after })
     }
 
     #[test]
-    fn an_address_may_fail_a_few_times_and_then_slowly() {
-        let (mut throttle, here) = (throttle(), address("192.0.2.1"));
+    fn address_gets_a_burst_and_then_the_sustained_rate() {
+        let (mut throttle, client) = (throttle(), address("192.0.2.1"));
         for _ in 0..5 {
-            assert_eq!(throttle.failed(here, None, SECOND), Ok(1));
+            assert_eq!(throttle.record_failure(client, None, SECOND), Ok(1));
         }
-        assert_eq!(throttle.failed(here, None, SECOND), too_many("address", 2));
+        assert_eq!(throttle.record_failure(client, None, SECOND), throttled("address", 2));
         assert_eq!(
-            throttle.failed(here, None, SECOND),
-            too_many("address", 2),
-            "more does not make it longer"
+            throttle.record_failure(client, None, SECOND),
+            throttled("address", 2),
+            "throttled attempts do not extend the wait"
         );
         assert_eq!(
-            throttle.failed(address("192.0.2.2"), None, SECOND),
+            throttle.record_failure(address("192.0.2.2"), None, SECOND),
             Ok(1),
-            "others are not concerned"
+            "other addresses are unaffected"
         );
         assert_eq!(
-            throttle.failed(here, None, SECOND * 3),
+            throttle.record_failure(client, None, SECOND * 3),
             Ok(3),
-            "with those nobody was told of"
+            "includes the unreported failures"
         );
-        assert_eq!(throttle.failed(here, None, SECOND * 3), too_many("address", 2));
-        let again: Vec<_> = (0..5).map(|_| throttle.failed(here, None, SECOND * 100)).collect();
-        assert_eq!(again, [Ok(2), Ok(1), Ok(1), Ok(1), Ok(1)], "all is paid back, and told");
+        assert_eq!(
+            throttle.record_failure(client, None, SECOND * 3),
+            throttled("address", 2)
+        );
+        let after_refill: Vec<_> = (0..5)
+            .map(|_| throttle.record_failure(client, None, SECOND * 100))
+            .collect();
+        assert_eq!(
+            after_refill,
+            [Ok(2), Ok(1), Ok(1), Ok(1), Ok(1)],
+            "the bucket is refilled and all failures are reported"
+        );
     }
 
     #[test]
-    fn an_account_is_counted_wherever_it_is_tried_from() {
+    fn account_failures_are_counted_across_addresses() {
         let mut throttle = throttle();
         for n in 0..3 {
             assert_eq!(
-                throttle.failed(address(&format!("192.0.2.{n}")), Some("admin"), SECOND),
+                throttle.record_failure(address(&format!("192.0.2.{n}")), Some("admin"), SECOND),
                 Ok(1)
             );
         }
         let elsewhere = address("192.0.2.9");
         assert_eq!(
-            throttle.failed(elsewhere, Some("admin"), SECOND),
-            too_many("account", 10)
+            throttle.record_failure(elsewhere, Some("admin"), SECOND),
+            throttled("account", 10)
         );
         assert_eq!(
-            throttle.failed(elsewhere, Some("bob"), SECOND),
+            throttle.record_failure(elsewhere, Some("bob"), SECOND),
             Ok(2),
-            "with the one before, which is in no event"
+            "includes the previous, unreported failure"
         );
     }
 
     #[test]
-    fn passwords_are_refused_before_they_are_looked_at_but_right_ones_cost_nothing() {
-        let (mut guesses, here) = (Guesses::new(LoginLimits::default()), address("192.0.2.1"));
+    fn password_attempts_are_limited_and_successes_are_refunded() {
+        let (mut throttle, client) = (PasswordThrottle::new(LoginLimits::default()), address("192.0.2.1"));
         for _ in 0..100 {
-            assert_eq!(guesses.begin(here, "ann", SECOND), Ok(()));
-            guesses.right(here, "ann", SECOND);
+            assert_eq!(throttle.begin_attempt(client, "ann", SECOND), Ok(()));
+            throttle.record_success(client, "ann", SECOND);
         }
-        let wrong: Vec<bool> = (0..12).map(|_| guesses.begin(here, "ann", SECOND).is_ok()).collect();
+        let wrong: Vec<bool> = (0..12)
+            .map(|_| throttle.begin_attempt(client, "ann", SECOND).is_ok())
+            .collect();
         assert_eq!(wrong.iter().filter(|ok| **ok).count(), 10);
-        assert_eq!(guesses.begin(here, "ann", SECOND).unwrap_err().of, "account");
         assert_eq!(
-            guesses.begin(here, "ann", SECOND * 14),
+            throttle.begin_attempt(client, "ann", SECOND).unwrap_err().limit,
+            "account"
+        );
+        assert_eq!(
+            throttle.begin_attempt(client, "ann", SECOND * 14),
             Ok(()),
             "one more after a while"
         );
-        assert_eq!(guesses.begin(here, "bob", SECOND), Ok(()));
+        assert_eq!(throttle.begin_attempt(client, "bob", SECOND), Ok(()));
     }
 
     #[test]
-    fn guesses_from_everywhere_shut_an_account_but_not_where_its_owner_logs_in() {
-        let (mut guesses, home) = (Guesses::new(LoginLimits::default()), address("198.51.100.7"));
-        assert_eq!(guesses.begin(home, "ann", SECOND), Ok(()));
-        guesses.right(home, "ann", SECOND);
+    fn distributed_guesses_lock_an_account_except_at_trusted_addresses() {
+        let (mut throttle, home) = (PasswordThrottle::new(LoginLimits::default()), address("198.51.100.7"));
+        assert_eq!(throttle.begin_attempt(home, "ann", SECOND), Ok(()));
+        throttle.record_success(home, "ann", SECOND);
         let from = |n: u32| IpAddr::from((0x0a00_0000 + n).to_be_bytes());
-        let let_in = (0..200)
-            .filter(|n| guesses.begin(from(*n), "ann", SECOND).is_ok())
+        let allowed = (0..200)
+            .filter(|n| throttle.begin_attempt(from(*n), "ann", SECOND).is_ok())
             .count();
-        assert_eq!(let_in, 50);
+        assert_eq!(allowed, 50);
         assert_eq!(
-            guesses.begin(address("192.0.2.1"), "ann", SECOND).unwrap_err().of,
+            throttle
+                .begin_attempt(address("192.0.2.1"), "ann", SECOND)
+                .unwrap_err()
+                .limit,
             "account"
         );
-        assert_eq!(guesses.begin(home, "ann", SECOND), Ok(()));
+        assert_eq!(throttle.begin_attempt(home, "ann", SECOND), Ok(()));
     }
 
     #[test]
-    fn servers_together_let_in_no_more_guesses_than_one() {
+    fn account_limit_is_divided_among_servers() {
         let from = |n: u32| IpAddr::from((0x0a00_0000 + n).to_be_bytes());
         for (servers, expected) in [(1, 50), (3, 48), (100, 100)] {
-            let mut each: Vec<Guesses> = (0..servers).map(|_| Guesses::new(LoginLimits::default())).collect();
-            let mut let_in = 0;
-            for guesses in &mut each {
-                guesses.share(servers);
-                let tries = (0..200).filter(|n| guesses.begin(from(*n), "ann", SECOND).is_ok());
-                let_in += tries.count();
+            let mut each: Vec<PasswordThrottle> = (0..servers)
+                .map(|_| PasswordThrottle::new(LoginLimits::default()))
+                .collect();
+            let mut allowed = 0;
+            for throttle in &mut each {
+                throttle.set_servers(servers);
+                let attempts = (0..200).filter(|n| throttle.begin_attempt(from(*n), "ann", SECOND).is_ok());
+                allowed += attempts.count();
             }
-            assert_eq!(let_in, expected, "{servers} servers");
+            assert_eq!(allowed, expected, "{servers} servers");
         }
     }
 
     #[test]
-    fn steps_have_a_count_of_their_own() {
-        let (mut throttle, here) = (throttle(), address("192.0.2.1"));
-        assert_eq!(throttle.step(here, SECOND), Ok(()));
-        assert_eq!(throttle.step(here, SECOND), Ok(()));
-        assert_eq!(throttle.step(here, SECOND).map(|()| 0), too_many("steps", 1));
-        assert_eq!(throttle.failed(here, None, SECOND), Ok(1));
+    fn login_requests_have_their_own_limit() {
+        let (mut throttle, client) = (throttle(), address("192.0.2.1"));
+        assert_eq!(throttle.record_request(client, SECOND), Ok(()));
+        assert_eq!(throttle.record_request(client, SECOND), Ok(()));
+        assert_eq!(
+            throttle.record_request(client, SECOND).map(|()| 0),
+            throttled("steps", 1)
+        );
+        assert_eq!(throttle.record_failure(client, None, SECOND), Ok(1));
     }
 
     #[test]
-    fn a_network_of_version_6_is_one_address_and_version_4_in_it_is_version_4() {
+    fn ipv6_is_grouped_by_prefix_and_mapped_ipv4_is_unwrapped() {
         assert_eq!(network(address("2001:db8::1")), network(address("2001:db8::ffff:1")));
         assert_ne!(network(address("2001:db8::1")), network(address("2001:db8:0:1::1")));
         assert_eq!(network(address("::ffff:192.0.2.1")), address("192.0.2.1"));
     }
 
     #[test]
-    fn what_is_remembered_is_bounded_and_who_failed_most_is_not_forgotten() {
-        let (mut throttle, here) = (throttle(), address("192.0.2.1"));
+    fn eviction_bounds_memory_and_keeps_the_worst_offenders() {
+        let (mut throttle, client) = (throttle(), address("192.0.2.1"));
         for _ in 0..5 {
-            assert_eq!(throttle.failed(here, None, SECOND), Ok(1));
+            assert_eq!(throttle.record_failure(client, None, SECOND), Ok(1));
         }
-        for n in 0..3 * u32::try_from(MAX_REMEMBERED).unwrap() {
+        for n in 0..3 * u32::try_from(MAX_BUCKETS).unwrap() {
             let other = IpAddr::from((0x0a00_0000 + n).to_be_bytes());
-            assert_eq!(throttle.failed(other, Some(&format!("key-{n}")), SECOND), Ok(1));
-            assert!(throttle.addresses.0.len() <= MAX_REMEMBERED);
+            assert_eq!(throttle.record_failure(other, Some(&format!("key-{n}")), SECOND), Ok(1));
+            assert!(throttle.addresses.0.len() <= MAX_BUCKETS);
         }
-        assert!(throttle.accounts.0.len() <= MAX_REMEMBERED);
-        assert_eq!(throttle.failed(here, None, SECOND), too_many("address", 2));
+        assert!(throttle.accounts.0.len() <= MAX_BUCKETS);
+        assert_eq!(throttle.record_failure(client, None, SECOND), throttled("address", 2));
     }
 }

@@ -1,21 +1,21 @@
-//! Where an object lives: namespace and name. Controllers use it as the key of their work, never as data.
+//! Object references. Controllers use them as work queue keys.
 
 use std::fmt;
 
 use hanse_api::kinds::KindName;
 use hanse_state::objects::ObjectKey;
 
-/// Namespace (empty for cluster-scoped kinds) and name of an object.
+/// Namespace and name of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Address {
-    /// Namespace; empty for cluster-scoped kinds.
+pub struct ObjectRef {
+    /// Namespace of the object. Empty for cluster-scoped kinds.
     pub namespace: String,
-    /// Name.
+    /// Name of the object.
     pub name: String,
 }
 
-impl Address {
-    /// Of an object in a namespace.
+impl ObjectRef {
+    /// Creates a reference to a namespaced object.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -23,12 +23,12 @@ impl Address {
         }
     }
 
-    /// Of an object of a cluster-scoped kind.
-    pub fn global(name: impl Into<String>) -> Self {
+    /// Creates a reference to a cluster-scoped object.
+    pub fn cluster_scoped(name: impl Into<String>) -> Self {
         Self::new("", name)
     }
 
-    /// The store's key of the object of `kind` at this address.
+    /// Returns the store key of the referenced object of `kind`.
     pub fn key(&self, kind: KindName) -> ObjectKey {
         ObjectKey {
             kind,
@@ -38,7 +38,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ObjectRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.namespace.is_empty() {
             return f.write_str(&self.name);

@@ -1,6 +1,7 @@
-//! What a server changes of its own accord, for the audit: the first objects, agents and servers that are let in, and what
-//! controllers make and take away. What they note about the state of things is left out: it is the system's memory and nobody's
-//! doing.
+//! Audit events for changes that a server makes itself: bootstrap objects, enrolled agents, joined servers, and objects
+//! that controllers create or delete.
+//!
+//! Status updates are not audited, because they only record state.
 
 use hanse_api::kinds::{
     ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, CLUSTERS, ENROLMENT_TOKENS, IDENTITIES, JOIN_TOKENS, KindName,
@@ -8,12 +9,12 @@ use hanse_api::kinds::{
 };
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
-use hanse_state::objects::{Author, ObjectKey, Op};
+use hanse_state::objects::{AuditAuthor, ObjectKey, Op};
 use serde_json::json;
 use std::sync::Arc;
 
-/// Kinds whose objects people make and delete.
-const SEEN: &[KindName] = &[
+/// Kinds whose creation and deletion are audited: those that users manage.
+const AUDITED_KINDS: &[KindName] = &[
     ACCESS_KEYS,
     CLUSTER_ROLE_TEMPLATES,
     CLUSTERS,
@@ -36,8 +37,8 @@ struct ServerAuthor {
     rng: SharedRng,
 }
 
-/// The author of what the server of this name does by itself.
-pub fn author(server: &str, clock: &SharedClock, rng: &SharedRng) -> Arc<dyn Author> {
+/// Returns the audit author for changes made by `server` itself.
+pub fn author(server: &str, clock: &SharedClock, rng: &SharedRng) -> Arc<dyn AuditAuthor> {
     Arc::new(ServerAuthor {
         server: server.to_owned(),
         clock: Arc::clone(clock),
@@ -47,7 +48,7 @@ pub fn author(server: &str, clock: &SharedClock, rng: &SharedRng) -> Arc<dyn Aut
 
 impl ServerAuthor {
     fn event(&self, verb: &str, key: &ObjectKey) -> String {
-        let now = self.clock.wall().micros();
+        let now = self.clock.wall().to_micro_time();
         let ObjectKey { kind, namespace, name } = key;
         let mut event = json!({
             "apiVersion": "audit.k8s.io/v1",
@@ -79,17 +80,17 @@ impl ServerAuthor {
     }
 }
 
-impl Author for ServerAuthor {
+impl AuditAuthor for ServerAuthor {
     fn events(&self, ops: &[Op]) -> Vec<String> {
         let event = |op: &Op| {
             let (verb, key) = match op {
                 Op::Create { key, .. } => ("create", key),
                 Op::Delete { key, .. } => ("delete", key),
-                // A token is used up when an agent or a server is let in.
+                // A token is updated when an agent enrols or a server joins with it.
                 Op::Update { key, .. } if [ENROLMENT_TOKENS, JOIN_TOKENS].contains(&key.kind) => ("update", key),
                 Op::Update { .. } | Op::Require { .. } | Op::RequireNone { .. } => return None,
             };
-            SEEN.contains(&key.kind).then(|| self.event(verb, key))
+            AUDITED_KINDS.contains(&key.kind).then(|| self.event(verb, key))
         };
         ops.iter().filter_map(event).collect()
     }
@@ -104,7 +105,7 @@ mod tests {
     use serde_json::Value;
 
     #[test]
-    fn what_is_made_and_taken_away_is_seen_and_what_is_noted_is_not() {
+    fn creations_and_deletions_are_audited_but_status_updates_are_not() {
         let author = author("eu-1", &SystemClock::shared(), &SystemRng::shared());
         let key = |kind: &KindName| {
             let namespace = if kind.namespaced { "p-a" } else { "" };
@@ -129,12 +130,12 @@ mod tests {
             update(&VIRTUAL_CLUSTER_INSTANCES),
             delete(&VIRTUAL_CLUSTER_INSTANCES),
             create(&INTENTS),
-            // Or trimming the trail would make it longer.
+            // Not audited, because trimming the audit log would then make it grow.
             delete(&AUDIT_EVENTS),
             update(&ENROLMENT_TOKENS),
             create(&SERVERS),
             update(&JOIN_TOKENS),
-            // It notes its own addresses at every start.
+            // Not audited: a server updates its own addresses at every start.
             update(&SERVERS),
         ]);
         let read = |event: &String| {
@@ -149,9 +150,9 @@ mod tests {
             assert_eq!(text("/user/username"), "system:hanse:server:eu-1");
             [text("/verb"), text("/objectRef/resource"), text("/objectRef/namespace")].join(" ")
         };
-        let seen: Vec<String> = events.iter().map(read).collect();
+        let audited: Vec<String> = events.iter().map(read).collect();
         assert_eq!(
-            seen,
+            audited,
             [
                 "create users ",
                 "delete virtualclusterinstances p-a",

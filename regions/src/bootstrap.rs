@@ -1,4 +1,4 @@
-//! The first objects: what a server makes sure of when it starts. Running it again changes nothing.
+//! Creates the initial objects when a server starts. It is idempotent.
 
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
@@ -19,72 +19,76 @@ use hanse_state::objects::{ObjectError, Objects, Op};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::address::Address;
+use crate::address::ObjectRef;
 use crate::error::{BootstrapError, StepError};
 use crate::reconciler::encode;
 
-/// The project that everybody starts with.
+/// Name of the project that every installation starts with.
 pub const DEFAULT_PROJECT: &str = "default";
-/// Tries when several servers start at once.
-const TRIES: usize = 8;
+/// Maximum number of attempts per object, for when several servers start at once.
+const MAX_ATTEMPTS: usize = 8;
 
-/// What a server makes sure of.
+/// Objects that a server ensures at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Seed {
     /// Name of this server.
     pub server: String,
-    /// Its id, region and addresses.
+    /// ID, region and addresses of this server.
     pub server_spec: ServerSpec,
-    /// The first administrator, if one is configured.
+    /// The initial administrator, if one is configured.
     pub admin: Option<AdminSeed>,
-    /// Connected clusters that the configuration names.
+    /// Connected clusters listed in the configuration.
     pub clusters: Vec<ClusterSeed>,
 }
 
-/// The first administrator.
+/// The initial administrator and its access key.
 #[derive(Clone, Debug, Default)]
 pub struct AdminSeed {
-    /// Login name.
+    /// User name.
     pub user: String,
-    /// Public id of the access key.
+    /// Public ID of the access key.
     pub key_id: String,
     /// SHA-256 of the key's secret, lower-case hex.
     pub secret_sha256: String,
 }
 
-/// A connected cluster.
+/// A connected cluster to create at startup.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSeed {
-    /// Name.
+    /// Name of the cluster.
     pub name: String,
-    /// Region.
+    /// Region of the cluster.
     pub region: String,
-    /// Token with which its agent may enrol.
+    /// Token with which the cluster's agent can enrol.
     pub token: Option<TokenSeed>,
 }
 
 /// An enrolment token.
 #[derive(Clone, Debug, Default)]
 pub struct TokenSeed {
-    /// Public id.
+    /// Public ID of the token.
     pub id: String,
     /// SHA-256 of the secret, lower-case hex.
     pub secret_sha256: String,
-    /// Refused after this time.
+    /// Expiry time.
     pub expires: Timestamp,
 }
 
-/// Makes sure of everything in `seed`. Needs a majority of servers, so a first server of three waits for its peers.
+/// Ensures that all objects in `seed` exist. This needs a quorum, so the first of three servers waits for its peers.
+///
+/// # Errors
+///
+/// Returns an error if an object cannot be read, decoded or committed, or keeps conflicting with other writers.
 pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed: &Seed) -> Result<(), BootstrapError> {
-    let maker = Maker { objects, clock, rng };
+    let bootstrapper = Bootstrapper { objects, clock, rng };
     let region = seed.server_spec.region.clone();
-    maker.region(&region).await?;
+    bootstrapper.ensure_region(&region).await?;
     let spec = seed.server_spec.clone();
-    // What is configured counts: addresses may change between two starts.
-    maker
+    // The configuration wins, because addresses may change between restarts.
+    bootstrapper
         .ensure::<ServerSpec, ServerStatus>(SERVERS, &seed.server, |server, _| server.spec = spec.clone())
         .await?;
-    maker
+    bootstrapper
         .ensure::<ProjectSpec, ProjectStatus>(PROJECTS, DEFAULT_PROJECT, |project, new| {
             if new {
                 "Default".clone_into(&mut project.spec.display_name);
@@ -93,37 +97,42 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
         })
         .await?;
     if let Some(admin) = &seed.admin {
-        maker.admin(admin).await?;
+        bootstrapper.ensure_admin(admin).await?;
     }
     for cluster in &seed.clusters {
-        maker.cluster(cluster).await?;
+        bootstrapper.ensure_cluster(cluster).await?;
     }
     Ok(())
 }
 
-struct Maker<'a> {
+struct Bootstrapper<'a> {
     objects: &'a Objects,
     clock: &'a dyn Clock,
     rng: &'a dyn Rng,
 }
 
-impl Maker<'_> {
-    async fn region(&self, region: &str) -> Result<(), BootstrapError> {
+impl Bootstrapper<'_> {
+    async fn ensure_region(&self, region: &str) -> Result<(), BootstrapError> {
         self.ensure::<RegionSpec, RegionStatus>(REGIONS, region, |_, _| {})
             .await
     }
 
-    /// Makes the administrator's key once: when it was ended since, a server that starts with the same configuration does not bring
-    /// it back. Another key in the configuration is another one to be made, which is how operators of the host come in again.
-    async fn admin(&self, admin: &AdminSeed) -> Result<(), BootstrapError> {
+    /// Creates the administrator's key, at most once per configured key.
+    ///
+    /// A marker object prevents a restart from recreating a revoked key. Configuring a different key creates that one,
+    /// which is how an operator with access to the host recovers access.
+    async fn ensure_admin(&self, admin: &AdminSeed) -> Result<(), BootstrapError> {
         let hash = sha256_hex(format!("{}.{}", admin.key_id, admin.secret_sha256).as_bytes());
-        let made = hash.get(..40).unwrap_or(&hash);
-        let council = |source: ObjectError| BootstrapError::Council {
-            what: format!("{} {made}", BOOTSTRAP_KEYS.kind),
+        let marker_name = hash.get(..40).unwrap_or(&hash);
+        let store_error = |source: ObjectError| BootstrapError::Management {
+            what: format!("{} {marker_name}", BOOTSTRAP_KEYS.kind),
             source,
         };
-        let marker = self.objects.get(&Address::global(made).key(BOOTSTRAP_KEYS)).await;
-        if marker.map_err(council)?.is_some() {
+        let marker = self
+            .objects
+            .get(&ObjectRef::cluster_scoped(marker_name).key(BOOTSTRAP_KEYS))
+            .await;
+        if marker.map_err(store_error)?.is_some() {
             return Ok(());
         }
         self.ensure::<UserSpec, ()>(USERS, &admin.user, |user, new| {
@@ -144,11 +153,11 @@ impl Maker<'_> {
             key.spec.secret_sha256.clone_from(&admin.secret_sha256);
         })
         .await?;
-        self.ensure::<(), ()>(BOOTSTRAP_KEYS, made, |_, _| {}).await
+        self.ensure::<(), ()>(BOOTSTRAP_KEYS, marker_name, |_, _| {}).await
     }
 
-    async fn cluster(&self, seed: &ClusterSeed) -> Result<(), BootstrapError> {
-        self.region(&seed.region).await?;
+    async fn ensure_cluster(&self, seed: &ClusterSeed) -> Result<(), BootstrapError> {
+        self.ensure_region(&seed.region).await?;
         self.ensure::<ClusterSpec, ClusterStatus>(CLUSTERS, &seed.name, |cluster, new| {
             if new {
                 cluster.spec.network_peer = true;
@@ -173,12 +182,13 @@ impl Maker<'_> {
         .await
     }
 
-    /// Makes the object as `shape` wants it; `shape` is told whether it is new.
+    /// Creates or updates an object so that it is as `mutate` sets it. The second argument of `mutate` is true for a
+    /// new object.
     async fn ensure<Spec, Stat>(
         &self,
         kind: KindName,
         name: &str,
-        shape: impl Fn(&mut Object<Spec, Stat>, bool) + Send + Sync,
+        mutate: impl Fn(&mut Object<Spec, Stat>, bool) + Send + Sync,
     ) -> Result<(), BootstrapError>
     where
         Spec: Default + PartialEq,
@@ -186,20 +196,20 @@ impl Maker<'_> {
         Object<Spec, Stat>: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync,
     {
         let what = || format!("{} {name}", kind.kind);
-        let key = Address::global(name).key(kind);
-        for _ in 0..TRIES {
-            let council = |source: ObjectError| BootstrapError::Council { what: what(), source };
-            let json = |source: serde_json::Error| BootstrapError::Json { what: what(), source };
-            let op = match self.objects.get(&key).await.map_err(council)? {
+        let key = ObjectRef::cluster_scoped(name).key(kind);
+        for _ in 0..MAX_ATTEMPTS {
+            let store_error = |source: ObjectError| BootstrapError::Management { what: what(), source };
+            let json_error = |source: serde_json::Error| BootstrapError::Json { what: what(), source };
+            let op = match self.objects.get(&key).await.map_err(store_error)? {
                 Some(stored) => {
-                    let old: Object<Spec, Stat> = serde_json::from_slice(&stored.value).map_err(json)?;
+                    let old: Object<Spec, Stat> = serde_json::from_slice(&stored.value).map_err(json_error)?;
                     let mut new = old.clone();
-                    shape(&mut new, false);
+                    mutate(&mut new, false);
                     if new == old {
                         return Ok(());
                     }
                     new.metadata.generation += 1;
-                    let value = encode(&new).map_err(|e| unwrap_json(e, what()))?;
+                    let value = encode(&new).map_err(|e| to_json_error(e, what()))?;
                     Op::Update {
                         key: key.clone(),
                         value,
@@ -207,25 +217,25 @@ impl Maker<'_> {
                     }
                 }
                 None => {
-                    let mut new = self.fresh(kind, name);
-                    shape(&mut new, true);
+                    let mut new = self.new_object(kind, name);
+                    mutate(&mut new, true);
                     Op::Create {
                         key: key.clone(),
-                        value: encode(&new).map_err(|e| unwrap_json(e, what()))?,
+                        value: encode(&new).map_err(|e| to_json_error(e, what()))?,
                     }
                 }
             };
             match self.objects.commit(vec![op]).await {
                 Ok(_) => return Ok(()),
-                // Another server of the same configuration was quicker.
-                Err(ObjectError::Failed { .. }) => {}
-                Err(error) => return Err(council(error)),
+                // Another server wrote the object first. Retry.
+                Err(ObjectError::PreconditionFailed { .. }) => {}
+                Err(error) => return Err(store_error(error)),
             }
         }
         Err(BootstrapError::Contended { what: what() })
     }
 
-    fn fresh<Spec: Default, Stat: Default>(&self, kind: KindName, name: &str) -> Object<Spec, Stat> {
+    fn new_object<Spec: Default, Stat: Default>(&self, kind: KindName, name: &str) -> Object<Spec, Stat> {
         Object {
             api_version: kind.api_version(),
             kind: kind.kind.to_owned(),
@@ -242,7 +252,7 @@ impl Maker<'_> {
     }
 }
 
-fn unwrap_json(error: StepError, what: String) -> BootstrapError {
+fn to_json_error(error: StepError, what: String) -> BootstrapError {
     match error {
         StepError::Json { source, .. } => BootstrapError::Json { what, source },
         other => BootstrapError::Json {
@@ -287,12 +297,16 @@ mod tests {
     }
 
     async fn read<T: DeserializeOwned>(objects: &Objects, kind: KindName, name: &str) -> T {
-        let stored = objects.get(&Address::global(name).key(kind)).await.unwrap().unwrap();
+        let stored = objects
+            .get(&ObjectRef::cluster_scoped(name).key(kind))
+            .await
+            .unwrap()
+            .unwrap();
         serde_json::from_slice(&stored.value).unwrap()
     }
 
     #[tokio::test]
-    async fn a_second_run_writes_nothing_and_a_changed_address_is_taken_over() {
+    async fn second_run_writes_only_changed_addresses() {
         let (objects, clock, rng) = (objects(), ManualClock::new(START), SeededRng::new(1));
         let run = |seed: Seed| {
             let (objects, clock, rng) = (&objects, &clock, &rng);
@@ -326,10 +340,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_people_changed_stays() {
+    async fn user_changes_are_preserved() {
         let (objects, clock, rng) = (objects(), ManualClock::new(START), SeededRng::new(1));
         bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
-        let key = Address::global(DEFAULT_PROJECT).key(PROJECTS);
+        let key = ObjectRef::cluster_scoped(DEFAULT_PROJECT).key(PROJECTS);
         let stored = objects.get(&key).await.unwrap().unwrap();
         let mut project: Project = serde_json::from_slice(&stored.value).unwrap();
         project.spec.allowed_clusters = vec![AllowedCluster { name: "eu".into() }];
@@ -348,16 +362,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_administrators_key_that_was_ended_does_not_come_back_and_another_one_does() {
+    async fn revoked_admin_key_is_not_recreated_but_a_new_one_is_created() {
         let (objects, clock, rng) = (objects(), ManualClock::new(START), SeededRng::new(1));
         bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
-        let key = Address::global("k1").key(ACCESS_KEYS);
+        let key = ObjectRef::cluster_scoped("k1").key(ACCESS_KEYS);
         let expected = objects.get(&key).await.unwrap().unwrap().revision;
-        let end = Op::Delete {
+        let revoke = Op::Delete {
             key: key.clone(),
             expected,
         };
-        objects.commit(vec![end]).await.unwrap();
+        objects.commit(vec![revoke]).await.unwrap();
         bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
         assert_eq!(objects.get(&key).await.unwrap(), None);
         let mut other = seed();
@@ -367,12 +381,12 @@ mod tests {
             secret_sha256: "cc".into(),
         });
         bootstrap(&objects, &clock, &rng, &other).await.unwrap();
-        let made: AccessKey = read(&objects, ACCESS_KEYS, "k2").await;
-        assert_eq!(made.spec.secret_sha256, "cc");
+        let created: AccessKey = read(&objects, ACCESS_KEYS, "k2").await;
+        assert_eq!(created.spec.secret_sha256, "cc");
     }
 
     #[tokio::test]
-    async fn servers_that_start_at_once_do_not_disturb_each_other() {
+    async fn concurrent_bootstraps_succeed() {
         let (objects, clock) = (objects(), ManualClock::new(START));
         let rngs: Vec<SeededRng> = (0..3).map(SeededRng::new).collect();
         let seed = seed();

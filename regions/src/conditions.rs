@@ -1,49 +1,49 @@
-//! Conditions of tenant clusters: their names, how they are set, and how phase, reason and message follow from them.
+//! Status conditions of tenant clusters, and the phase, reason and message derived from them.
 
 use hanse_api::meta::{Condition, set_condition};
 use hanse_api::resources::{Phase, VciStatus};
 use hanse_api::{Timestamp, meta::ObjectMeta};
 
-/// A host was chosen.
+/// A host has been chosen.
 pub const SCHEDULED: &str = "Scheduled";
-/// The spec was understood and reached the host's agent.
+/// The spec is valid and has reached the host's agent.
 pub const SYNCED: &str = "VirtualClusterSynced";
-/// The host's agent runs the control plane.
+/// The host's agent is running the control plane.
 pub const DEPLOYED: &str = "VirtualClusterDeployed";
-/// The API server answers on its host.
+/// The API server is ready on its host.
 pub const READY: &str = "VirtualClusterReady";
-/// The API server can be reached through the agent.
+/// The API server is reachable through the agent.
 pub const ONLINE: &str = "VirtualClusterOnline";
-/// Every key, file and process of the tenant is gone. Only while it is being deleted.
+/// All keys, files and processes of the tenant have been removed. Present only during deletion.
 pub const CLEANED_UP: &str = "CleanedUp";
-/// All of the others hold: what `kubectl wait --for=condition=Ready` and tools of GitOps look at.
+/// Summary of all other conditions, for `kubectl wait --for=condition=Ready` and GitOps tools.
 pub const SUMMARY: &str = "Ready";
-/// A controller does its work. Set to `False` when one gave up; absent otherwise.
+/// Set to `False` when a controller has given up on the object. Absent otherwise.
 pub const RECONCILED: &str = "Reconciled";
 
-/// Its store is limited; says to what. Absent without limits.
+/// The tenant's store has limits, which the message lists. Absent if there are none.
 pub const STORE_LIMITED: &str = "StoreLimited";
 
-/// In the order in which a tenant cluster passes them; the first that is not `True` gives reason and message.
+/// Conditions in lifecycle order. The first one that is not `True` provides the reason and message of the status.
 const ORDER: [&str; 7] = [CLEANED_UP, RECONCILED, SCHEDULED, SYNCED, DEPLOYED, READY, ONLINE];
-/// Longest message, in bytes; the rest is cut.
-const MESSAGE_MAX: usize = 1024;
+/// Maximum length of a message, in bytes. Longer ones are truncated.
+const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// What is observed, without its times.
+/// An observed condition, without generation and transition time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Observed {
+pub struct ObservedCondition {
     /// Type of the condition.
     pub kind: &'static str,
     /// `True`, `False` or `Unknown`.
     pub status: &'static str,
-    /// One CamelCase word.
+    /// Machine-readable reason, in CamelCase.
     pub reason: &'static str,
-    /// A sentence.
+    /// Human-readable message.
     pub message: String,
 }
 
-impl Observed {
-    /// It holds.
+impl ObservedCondition {
+    /// Creates a condition with status `True`.
     pub fn yes(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -53,7 +53,7 @@ impl Observed {
         }
     }
 
-    /// It does not hold.
+    /// Creates a condition with status `False`.
     pub fn no(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -63,7 +63,7 @@ impl Observed {
         }
     }
 
-    /// Nobody can say.
+    /// Creates a condition with status `Unknown`.
     pub fn unknown(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -73,17 +73,17 @@ impl Observed {
         }
     }
 
-    /// Whether it holds.
-    pub fn holds(&self) -> bool {
+    /// Returns true if the status is `True`.
+    pub fn is_true(&self) -> bool {
         self.status == "True"
     }
 }
 
-/// Sets `observed` among `conditions`.
-pub fn set(conditions: &mut Vec<Condition>, generation: i64, now: Timestamp, observed: Observed) {
+/// Adds or updates `observed` in `conditions`.
+pub fn set(conditions: &mut Vec<Condition>, generation: i64, now: Timestamp, observed: ObservedCondition) {
     let mut message = observed.message;
-    if message.len() > MESSAGE_MAX {
-        let end = (0..=MESSAGE_MAX)
+    if message.len() > MAX_MESSAGE_BYTES {
+        let end = (0..=MAX_MESSAGE_BYTES)
             .rev()
             .find(|at| message.is_char_boundary(*at))
             .unwrap_or(0);
@@ -102,33 +102,40 @@ pub fn set(conditions: &mut Vec<Condition>, generation: i64, now: Timestamp, obs
     );
 }
 
-/// Removes the condition of `kind`.
+/// Removes the condition of type `kind`.
 pub fn clear(conditions: &mut Vec<Condition>, kind: &str) {
     conditions.retain(|c| c.kind != kind);
 }
 
-/// Sets `observed` on a tenant cluster and derives phase, reason and message from all its conditions. `broken` says
-/// that what is wrong needs somebody.
-pub fn conclude(status: &mut VciStatus, meta: &ObjectMeta, now: Timestamp, observed: Vec<Observed>, broken: bool) {
+/// Sets the `observed` conditions on a tenant cluster, and derives its phase, reason and message from all conditions.
+///
+/// `failed` means that the problem needs manual intervention, and sets the phase to `Failed`.
+pub fn update_status(
+    status: &mut VciStatus,
+    meta: &ObjectMeta,
+    now: Timestamp,
+    observed: Vec<ObservedCondition>,
+    failed: bool,
+) {
     for condition in observed {
         set(&mut status.conditions, meta.generation, now, condition);
     }
-    let needed = |kind: &str| !matches!(kind, CLEANED_UP | RECONCILED);
-    let first_fault = ORDER
+    let required = |kind: &str| !matches!(kind, CLEANED_UP | RECONCILED);
+    let first_unmet = ORDER
         .iter()
         .find_map(|kind| status.conditions.iter().find(|c| c.kind == **kind && !c.is_true()));
     let complete = ORDER
         .iter()
-        .filter(|kind| needed(kind))
+        .filter(|kind| required(kind))
         .all(|kind| status.conditions.iter().any(|c| c.kind == **kind && c.is_true()));
     (status.reason, status.message) =
-        first_fault.map_or_else(Default::default, |fault| (fault.reason.clone(), fault.message.clone()));
-    status.phase = match (broken, complete && first_fault.is_none()) {
+        first_unmet.map_or_else(Default::default, |unmet| (unmet.reason.clone(), unmet.message.clone()));
+    status.phase = match (failed, complete && first_unmet.is_none()) {
         (true, _) => Phase::Failed,
         (false, true) => Phase::Ready,
         (false, false) => Phase::Pending,
     };
-    let (reason, message) = standing(status).unwrap_or_default();
+    let (reason, message) = status_summary(status).unwrap_or_default();
     let summary = Condition {
         kind: SUMMARY.to_owned(),
         status: if status.phase == Phase::Ready { "True" } else { "False" }.to_owned(),
@@ -140,13 +147,14 @@ pub fn conclude(status: &mut VciStatus, meta: &ObjectMeta, now: Timestamp, obser
     set_condition(&mut status.conditions, summary);
 }
 
-/// How far a tenant cluster is, as a reason and a message: what is wrong, or else what was reached last.
-pub fn standing(status: &VciStatus) -> Option<(&str, &str)> {
+/// Returns the reason and message that summarize a status: those of the current problem, or else of the last condition
+/// reached.
+pub fn status_summary(status: &VciStatus) -> Option<(&str, &str)> {
     if !status.reason.is_empty() {
         return Some((&status.reason, &status.message));
     }
-    let of = |kind: &&str| status.conditions.iter().find(|c| c.kind == **kind);
-    let last = ORDER.iter().rev().find_map(of)?;
+    let find_condition = |kind: &&str| status.conditions.iter().find(|c| c.kind == **kind);
+    let last = ORDER.iter().rev().find_map(find_condition)?;
     Some((&last.reason, &last.message))
 }
 
@@ -154,39 +162,39 @@ pub fn standing(status: &VciStatus) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
-    fn after(observed: Vec<Observed>, broken: bool) -> VciStatus {
+    fn status_after(observed: Vec<ObservedCondition>, failed: bool) -> VciStatus {
         let mut status = VciStatus::default();
-        conclude(
+        update_status(
             &mut status,
             &ObjectMeta::default(),
             Timestamp::default(),
             observed,
-            broken,
+            failed,
         );
         status
     }
 
     #[test]
-    fn phase_reason_and_message_follow_from_the_first_fault() {
+    fn status_is_derived_from_the_first_unmet_condition() {
         let all = || {
             [SCHEDULED, SYNCED, DEPLOYED, READY, ONLINE]
-                .map(|kind| Observed::yes(kind, "Ok", ""))
+                .map(|kind| ObservedCondition::yes(kind, "Ok", ""))
                 .to_vec()
         };
-        assert_eq!(after(all(), false).phase, Phase::Ready);
+        assert_eq!(status_after(all(), false).phase, Phase::Ready);
         assert_eq!(
-            after(all()[..4].to_vec(), false).phase,
+            status_after(all()[..4].to_vec(), false).phase,
             Phase::Pending,
             "one is missing"
         );
         let mut two = all();
-        two[4] = Observed::no(ONLINE, "Late", "late");
-        two[2] = Observed::no(DEPLOYED, "Early", "early");
-        let status = after(two.clone(), false);
+        two[4] = ObservedCondition::no(ONLINE, "Late", "late");
+        two[2] = ObservedCondition::no(DEPLOYED, "Early", "early");
+        let status = status_after(two.clone(), false);
         assert_eq!(
             (status.phase, status.reason.as_str(), status.message.as_str()),
             (Phase::Pending, "Early", "early")
         );
-        assert_eq!(after(two, true).phase, Phase::Failed);
+        assert_eq!(status_after(two, true).phase, Phase::Failed);
     }
 }

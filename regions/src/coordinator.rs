@@ -1,7 +1,7 @@
-//! Which scopes this server coordinates: watches their leases, and runs the controllers of those that it holds.
+//! Watches the lease of every scope, and runs the controllers of the scopes whose lease this server holds.
 //!
-//! One server may hold several leases: its own region's, those of regions that are down, and the fleet's. Each tenure
-//! has its own drivers and its own fencing token.
+//! A server may hold several leases: that of its own region, those of failed regions, and the fleet's. Each tenure has
+//! its own controllers and its own fencing token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,87 +20,88 @@ use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 
-use crate::controllers::{AgentHealth, Intents, Placement, TenantLifecycle};
-use crate::driver::{Driver, DriverStatus, Ended, SharedStatus};
+use crate::controllers::{AgentHealth, IntentCompiler, Placement, TenantLifecycle};
+use crate::driver::{Controller, ControllerStats, ExitReason, SharedStats};
 use crate::error::StepError;
-use crate::feed::SharedView;
-use crate::lease::{Decision, Held, LeaseWriter, STEP_DOWN_AFTER, Watcher, decide, preference};
+use crate::feed::SharedCache;
+use crate::lease::{HeldLease, LeaseAction, LeaseWatcher, LeaseWriter, STEP_DOWN_AFTER, decide, preference};
 use crate::reconciler::{Fence, Reconciler, StepCtx};
 use crate::scope::Scope;
 
-/// Leases are looked at this often.
+/// Interval between lease checks.
 const TICK: Duration = Duration::from_millis(500);
-/// Most scopes that one server coordinates; more regions than that at once are left to others.
-const SCOPES_MAX: usize = 256;
-/// How long drivers may take to end when the server stops, before leases are let go.
-const END_LIMIT: Duration = Duration::from_secs(6);
+/// Maximum number of scopes that one server coordinates. Further regions are left to other servers.
+const MAX_SCOPES: usize = 256;
+/// Time that controllers get to stop at shutdown, before their lease is released.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// What a coordinator works with.
+/// Dependencies of [`Coordinators`].
 #[derive(Clone)]
-pub struct CoordinatorParts {
+pub struct CoordinatorDeps {
     /// Name of this server.
     pub server: String,
-    /// The council.
+    /// Object store of the management group.
     pub objects: Objects,
-    /// The group that holds the tenants' key spaces.
+    /// Store of the tenant group.
     pub tenants: Arc<dyn Store>,
-    /// What this server knows of the council.
-    pub view: Arc<SharedView>,
-    /// Seals the tenants' keys.
+    /// Cache of management objects.
+    pub cache: Arc<SharedCache>,
+    /// Seals the tenants' private keys.
     pub sealer: Sealer,
-    /// Time.
+    /// Source of time.
     pub clock: SharedClock,
-    /// Randomness.
+    /// Source of randomness.
     pub rng: SharedRng,
-    /// Runs the drivers.
+    /// Runs the controller tasks.
     pub supervisor: Supervisor,
 }
 
-/// One controller under one lease.
+/// Status of one controller under one lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerStatus {
-    /// What is coordinated.
+    /// Scope of the lease.
     pub scope: Scope,
-    /// By which fencing token.
+    /// Fencing token of the lease.
     pub token: i64,
     /// Name of the controller.
     pub controller: &'static str,
-    /// What it is doing.
-    pub driver: DriverStatus,
+    /// Queue and progress counters of the controller.
+    pub stats: ControllerStats,
 }
 
-/// What runs on this server, for others to read.
-pub type SharedTenures = Arc<Mutex<BTreeMap<Scope, Vec<(i64, &'static str, SharedStatus)>>>>;
+/// Fencing token, name and counters of each controller running on this server, by scope.
+pub type SharedTenures = Arc<Mutex<BTreeMap<Scope, Vec<(i64, &'static str, SharedStats)>>>>;
 
+/// The period for which this server holds one lease and runs its controllers.
 struct Tenure {
-    held: Held,
+    held: HeldLease,
     cancel: CancellationToken,
-    /// Drivers of this tenure that still run.
-    drivers: watch::Receiver<usize>,
-    /// Cancelled by a driver that found the lease lost.
+    /// Number of this tenure's controllers that are still running.
+    running_controllers: watch::Receiver<usize>,
+    /// Cancelled by a controller that finds the lease lost.
     lost: CancellationToken,
 }
 
-/// Holds leases and runs controllers.
+/// Acquires and renews leases, and runs the controllers of each held lease.
 pub struct Coordinators {
-    parts: CoordinatorParts,
+    deps: CoordinatorDeps,
     writer: LeaseWriter,
-    watchers: BTreeMap<Scope, Watcher>,
+    watchers: BTreeMap<Scope, LeaseWatcher>,
     tenures: BTreeMap<Scope, Tenure>,
     shared: SharedTenures,
 }
 
 impl Coordinators {
-    /// Coordinators of the server in `parts`; what runs can be read from `shared`.
-    pub fn new(parts: CoordinatorParts, shared: SharedTenures) -> Self {
+    /// Creates the coordinators of a server. They publish their running controllers to `shared`.
+    pub fn new(deps: CoordinatorDeps, shared: SharedTenures) -> Self {
         let writer = LeaseWriter {
-            objects: parts.objects.clone(),
-            clock: Arc::clone(&parts.clock),
-            rng: Arc::clone(&parts.rng),
-            server: parts.server.clone(),
+            objects: deps.objects.clone(),
+            clock: Arc::clone(&deps.clock),
+            rng: Arc::clone(&deps.rng),
+            server: deps.server.clone(),
         };
         Self {
-            parts,
+            deps,
             writer,
             watchers: BTreeMap::new(),
             tenures: BTreeMap::new(),
@@ -108,42 +109,48 @@ impl Coordinators {
         }
     }
 
-    /// Works until `cancel`; then ends the controllers and lets all leases go.
+    /// Runs until `cancel` is cancelled, then stops the controllers and releases all leases.
     pub async fn run(mut self, cancel: CancellationToken) {
         loop {
             self.tick(&cancel).await;
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => break,
-                () = self.parts.clock.sleep(TICK) => {}
+                () = self.deps.clock.sleep(TICK) => {}
             }
         }
         let scopes: Vec<Scope> = self.tenures.keys().cloned().collect();
         let ended: Vec<(Scope, Tenure)> = scopes
             .into_iter()
-            .filter_map(|s| self.end(&s).map(|t| (s, t)))
+            .filter_map(|s| self.end_tenure(&s).map(|t| (s, t)))
             .collect();
-        let (writer, clock, objects) = (&self.writer, &self.parts.clock, &self.parts.objects);
+        let (writer, clock, objects) = (&self.writer, &self.deps.clock, &self.deps.objects);
         join_all(ended.into_iter().map(|(scope, mut tenure)| async move {
-            let ended = async { tenure.drivers.wait_for(|running| *running == 0).await.is_ok() };
-            if timeout(clock.as_ref(), END_LIMIT, ended).await.is_err() {
-                tracing::warn!(%scope, "controllers did not end in time; the fence keeps them out");
+            let ended = async {
+                tenure
+                    .running_controllers
+                    .wait_for(|running| *running == 0)
+                    .await
+                    .is_ok()
+            };
+            if timeout(clock.as_ref(), SHUTDOWN_TIMEOUT, ended).await.is_err() {
+                tracing::warn!(%scope, "controllers did not stop in time; fencing rejects their late writes");
             }
             let released = if objects.store().has_leader() {
                 writer.release(&scope, tenure.held).await
             } else {
-                Err(StepError::Timeout("a leader of the council"))
+                Err(StepError::Timeout("waiting for a leader of the management group"))
             };
             if let Err(error) = released {
-                tracing::info!(%scope, %error, "the lease was not let go; another server waits for it to run out");
+                tracing::info!(%scope, %error, "cannot release the lease; another server takes over when it expires");
             }
         }))
         .await;
     }
 
-    /// Looks at every lease once. Decides for all, writes for all at the same time, then starts and ends controllers.
+    /// Checks every lease once: decides for all, writes concurrently, and then starts or stops controllers.
     async fn tick(&mut self, cancel: &CancellationToken) {
-        let now = self.parts.clock.mono();
+        let now = self.deps.clock.mono();
         let lost: Vec<Scope> = self
             .tenures
             .iter()
@@ -151,30 +158,33 @@ impl Coordinators {
             .map(|(s, _)| s.clone())
             .collect();
         for scope in lost {
-            tracing::warn!(%scope, "another server took the lease over");
-            self.end(&scope);
+            tracing::warn!(%scope, "another server took over the lease");
+            self.end_tenure(&scope);
         }
         let mut work = Vec::new();
         for scope in self.scopes() {
             let held = self.tenures.get(&scope).map(|t| t.held);
-            let watcher = self.watchers.entry(scope.clone()).or_insert_with(|| Watcher::new(now));
-            let (observed, prefers) = self.parts.view.read(|view| {
+            let watcher = self
+                .watchers
+                .entry(scope.clone())
+                .or_insert_with(|| LeaseWatcher::new(now));
+            let (observed, lease_preference) = self.deps.cache.read(|cache| {
                 (
-                    watcher.observe(view, &scope, held, now),
-                    preference(view, &scope, &self.parts.server),
+                    watcher.observe(cache, &scope, held, now),
+                    preference(cache, &scope, &self.deps.server),
                 )
             });
-            if held.is_none() && !self.parts.view.is_live() {
+            if held.is_none() && !self.deps.cache.is_live() {
                 continue;
             }
-            match decide(&observed, now, &self.parts.server, prefers) {
-                Decision::Wait => {}
-                Decision::StepDown => {
-                    tracing::warn!(%scope, "the lease is lost or could not be renewed; its controllers stop");
-                    self.end(&scope);
+            match decide(&observed, now, &self.deps.server, lease_preference) {
+                LeaseAction::Wait => {}
+                LeaseAction::StepDown => {
+                    tracing::warn!(%scope, "lease lost or not renewed in time; stopping its controllers");
+                    self.end_tenure(&scope);
                 }
-                Decision::Renew => work.push((scope, observed, held)),
-                Decision::Acquire => work.push((scope, observed, None)),
+                LeaseAction::Renew => work.push((scope, observed, held)),
+                LeaseAction::Acquire => work.push((scope, observed, None)),
             }
         }
         let writer = &self.writer;
@@ -187,15 +197,16 @@ impl Coordinators {
         }))
         .await;
         for (scope, held, written) in written {
-            self.wrote(scope, held, written, cancel);
+            self.handle_lease_write(scope, held, written, cancel);
         }
     }
 
-    /// The fleet, every region, and what this server holds although its region is gone.
+    /// Returns the fleet scope, every region, and any scope that this server still holds after its region was deleted.
     fn scopes(&self) -> Vec<Scope> {
         let mut scopes: Vec<Scope> = self.tenures.keys().cloned().collect();
-        let regions = self.parts.view.read(|view| {
-            view.regions
+        let regions = self.deps.cache.read(|cache| {
+            cache
+                .regions
                 .iter()
                 .map(|(a, _)| Scope::Region(a.name.clone()))
                 .collect::<Vec<_>>()
@@ -204,15 +215,15 @@ impl Coordinators {
         scopes.extend(regions);
         scopes.sort();
         scopes.dedup();
-        scopes.truncate(SCOPES_MAX);
+        scopes.truncate(MAX_SCOPES);
         scopes
     }
 
-    fn wrote(
+    fn handle_lease_write(
         &mut self,
         scope: Scope,
-        before: Option<Held>,
-        written: Result<Held, StepError>,
+        before: Option<HeldLease>,
+        written: Result<HeldLease, StepError>,
         cancel: &CancellationToken,
     ) {
         match (before, written) {
@@ -222,101 +233,101 @@ impl Coordinators {
                 }
             }
             (None, Ok(held)) => {
-                tracing::info!(%scope, token = held.token, "this server coordinates it now");
-                self.end(&scope);
-                let tenure = self.start(&scope, held, cancel);
+                tracing::info!(%scope, token = held.token, "lease acquired; starting its controllers");
+                self.end_tenure(&scope);
+                let tenure = self.start_tenure(&scope, held, cancel);
                 self.tenures.insert(scope, tenure);
             }
             (Some(_), Err(StepError::Fenced(_))) => {
-                tracing::warn!(%scope, "another server took the lease over");
-                self.end(&scope);
+                tracing::warn!(%scope, "another server took over the lease");
+                self.end_tenure(&scope);
             }
             (Some(held), Err(error)) => {
-                let since = self.parts.clock.mono().saturating_sub(held.renewed_at);
-                tracing::warn!(%scope, %error, ?since, "a lease was not renewed");
+                let since = self.deps.clock.mono().saturating_sub(held.renewed_at);
+                tracing::warn!(%scope, %error, ?since, "cannot renew the lease");
                 if since >= STEP_DOWN_AFTER {
-                    self.end(&scope);
+                    self.end_tenure(&scope);
                 }
             }
-            (None, Err(error)) => tracing::debug!(%scope, %error, "a lease was not taken"),
+            (None, Err(error)) => tracing::debug!(%scope, %error, "cannot acquire the lease"),
         }
     }
 
-    fn end(&mut self, scope: &Scope) -> Option<Tenure> {
+    fn end_tenure(&mut self, scope: &Scope) -> Option<Tenure> {
         let tenure = self.tenures.remove(scope)?;
         tenure.cancel.cancel();
         self.shared.lock().remove(scope);
         Some(tenure)
     }
 
-    fn start(&self, scope: &Scope, held: Held, cancel: &CancellationToken) -> Tenure {
-        let (running, drivers) = watch::channel(0);
+    fn start_tenure(&self, scope: &Scope, held: HeldLease, cancel: &CancellationToken) -> Tenure {
+        let (running, running_controllers) = watch::channel(0);
         let tenure = Tenure {
             held,
             cancel: cancel.child_token(),
-            drivers,
+            running_controllers,
             lost: CancellationToken::new(),
         };
         let running = Arc::new(running);
-        let start = Start {
-            parts: &self.parts,
+        let spawner = ControllerSpawner {
+            deps: &self.deps,
             scope,
             tenure: &tenure,
             running: &running,
         };
         let health = AgentHealth {
             scope: scope.clone(),
-            server: self.parts.server.clone(),
+            server: self.deps.server.clone(),
             token: held.token,
         };
         let mut statuses = vec![
-            start.driver(Intents { scope: scope.clone() }),
-            start.driver(TenantLifecycle { scope: scope.clone() }),
-            start.driver(health),
+            spawner.spawn(IntentCompiler { scope: scope.clone() }),
+            spawner.spawn(TenantLifecycle { scope: scope.clone() }),
+            spawner.spawn(health),
         ];
         if *scope == Scope::Fleet {
-            statuses.push(start.driver(Placement));
+            statuses.push(spawner.spawn(Placement));
         }
         self.shared.lock().insert(scope.clone(), statuses);
         tenure
     }
 }
 
-struct Start<'a> {
-    parts: &'a CoordinatorParts,
+struct ControllerSpawner<'a> {
+    deps: &'a CoordinatorDeps,
     scope: &'a Scope,
     tenure: &'a Tenure,
     running: &'a Arc<watch::Sender<usize>>,
 }
 
-impl Start<'_> {
-    fn driver<R: Reconciler>(&self, reconciler: R) -> (i64, &'static str, SharedStatus) {
-        let parts = self.parts;
+impl ControllerSpawner<'_> {
+    fn spawn<R: Reconciler>(&self, reconciler: R) -> (i64, &'static str, SharedStats) {
+        let deps = self.deps;
         let token = self.tenure.held.token;
         let ctx = StepCtx {
-            objects: parts.objects.clone(),
-            tenants: Arc::clone(&parts.tenants),
-            sealer: parts.sealer.clone(),
+            objects: deps.objects.clone(),
+            tenants: Arc::clone(&deps.tenants),
+            sealer: deps.sealer.clone(),
             fence: Fence {
                 scope: self.scope.clone(),
                 token,
             },
-            clock: Arc::clone(&parts.clock),
-            rng: Arc::clone(&parts.rng),
+            clock: Arc::clone(&deps.clock),
+            rng: Arc::clone(&deps.rng),
         };
-        let status = SharedStatus::default();
-        let driver = Driver::new(reconciler, Arc::clone(&parts.view), ctx, Arc::clone(&status));
+        let status = SharedStats::default();
+        let controller = Controller::new(reconciler, Arc::clone(&deps.cache), ctx, Arc::clone(&status));
         let (cancel, lost, running) = (
             self.tenure.cancel.clone(),
             self.tenure.lost.clone(),
             Arc::clone(self.running),
         );
         running.send_modify(|n| *n += 1);
-        parts.supervisor.spawn(
+        deps.supervisor.spawn(
             TaskKind::Controller,
             format!("{} of {}", R::NAME, self.scope),
             async move {
-                if driver.run(cancel).await == Ended::Fenced {
+                if controller.run(cancel).await == ExitReason::Fenced {
                     lost.cancel();
                 }
                 running.send_modify(|n| *n -= 1);

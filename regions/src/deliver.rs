@@ -1,7 +1,9 @@
-//! Sends intents to the agents that have a session with this server: on change and on connect. Runs on every server.
+//! Delivers intents to the agents that have a session with this server, on every change and on connect. It runs on
+//! every server.
 //!
-//! An agent has sessions with several servers and gets the same intent from each; epoch and revision tell it which one
-//! counts. So no server waits for another, and an agent that is cut off from one region is served by the rest.
+//! An agent has sessions with several servers and receives the same intent from each. It picks the newest by epoch and
+//! revision. Servers therefore need no coordination, and an agent that is cut off from one region is served by the
+//! others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,42 +19,42 @@ use hanse_tunnel::AgentHub;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::StepError;
-use crate::feed::SharedView;
+use crate::feed::SharedCache;
 use crate::tenant_pki;
-use crate::view::{Item, View};
+use crate::view::{Cache, CachedObject};
 
-/// What could not be delivered is tried again this often, although nothing changed.
-const RETRY: Duration = Duration::from_secs(2);
+/// Interval between retries of undelivered intents when nothing changes.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// An intent with the sealed keys that belong to it.
-struct Sealed {
-    intent: Item<IntentObject>,
+/// An intent and the sealed keys of its tenants.
+struct SealedIntent {
+    intent: CachedObject<IntentObject>,
     keys: Vec<String>,
 }
 
-/// What was sent, and to which session.
+/// Revision of the last intent sent to a cluster, and the session that it was sent to.
 #[derive(PartialEq, Eq)]
-struct Sent {
+struct SentIntent {
     revision: i64,
     session: (Timestamp, String),
 }
 
-/// Sends intents.
-pub struct Delivery {
-    /// What this server knows of the council.
-    pub view: Arc<SharedView>,
-    /// Agents that are connected here.
+/// Task that sends intents to agents.
+pub struct IntentSender {
+    /// Cache of management objects.
+    pub cache: Arc<SharedCache>,
+    /// Tunnel hub with the agents connected to this server.
     pub hub: Arc<dyn AgentHub>,
-    /// Opens the tenants' keys.
+    /// Unseals the tenants' private keys.
     pub sealer: Sealer,
-    /// Time.
+    /// Source of time.
     pub clock: SharedClock,
 }
 
-impl Delivery {
-    /// Works until `cancel`.
+impl IntentSender {
+    /// Runs until `cancel` is cancelled.
     pub async fn run(self, cancel: CancellationToken) {
-        let (mut version, mut connected) = (self.view.version(), self.hub.changes());
+        let (mut version, mut connected) = (self.cache.version(), self.hub.changes());
         let mut sent = BTreeMap::new();
         loop {
             version.mark_unchanged();
@@ -62,7 +64,7 @@ impl Delivery {
                 if complete {
                     futures::future::pending::<()>().await;
                 }
-                self.clock.sleep(RETRY).await;
+                self.clock.sleep(RETRY_INTERVAL).await;
             };
             tokio::select! {
                 biased;
@@ -74,36 +76,39 @@ impl Delivery {
         }
     }
 
-    /// Sends what was not sent yet. Whether nothing is left to send.
-    fn deliver(&self, sent: &mut BTreeMap<String, Sent>) -> bool {
+    /// Sends all pending intents. Returns true if none remain.
+    fn deliver(&self, sent: &mut BTreeMap<String, SentIntent>) -> bool {
         let mut sessions = BTreeMap::new();
         for session in self.hub.sessions() {
             let latest = sessions
                 .entry(session.cluster)
-                .or_insert((session.since, session.boot_id.clone()));
-            if session.since >= latest.0 {
-                *latest = (session.since, session.boot_id);
+                .or_insert((session.connected_at, session.boot_id.clone()));
+            if session.connected_at >= latest.0 {
+                *latest = (session.connected_at, session.boot_id);
             }
         }
         sent.retain(|cluster, _| sessions.contains_key(cluster));
         let mut complete = true;
         for (cluster, session) in sessions {
-            let Some(revision) = self.view.read(|view| view.intents.named(&cluster).map(|i| i.revision)) else {
+            let Some(revision) = self
+                .cache
+                .read(|cache| cache.intents.get_by_name(&cluster).map(|i| i.revision))
+            else {
                 continue;
             };
-            let wanted = Sent { revision, session };
-            if sent.get(&cluster) == Some(&wanted) {
+            let desired = SentIntent { revision, session };
+            if sent.get(&cluster) == Some(&desired) {
                 continue;
             }
             match self.send(&cluster) {
                 Ok(Some(revision)) => {
-                    sent.insert(cluster, Sent { revision, ..wanted });
+                    sent.insert(cluster, SentIntent { revision, ..desired });
                 }
-                // No session any more, or the keys are not here yet: both come with a change.
+                // The session has ended or the keys are not cached yet. A change to either triggers another attempt.
                 Ok(None) => complete = false,
                 Err(error) => {
-                    // Not even in part: an agent that gets an intent without a tenant removes that tenant.
-                    tracing::error!(cluster, %error, "an intent cannot be sent by this server");
+                    // Never send a partial intent: an agent removes any tenant that its intent does not list.
+                    tracing::error!(cluster, %error, "cannot send the intent");
                     complete = false;
                 }
             }
@@ -112,11 +117,11 @@ impl Delivery {
     }
 
     fn send(&self, cluster: &str) -> Result<Option<i64>, StepError> {
-        let Some(sealed) = self.view.read(|view| collect(view, cluster)) else {
+        let Some(sealed) = self.cache.read(|cache| sealed_intent(cache, cluster)) else {
             return Ok(None);
         };
         let revision = sealed.intent.revision;
-        let tenants = open(&self.sealer, &sealed)?;
+        let tenants = unseal_tenants(&self.sealer, &sealed)?;
         let intent = Intent {
             cluster: cluster.to_owned(),
             epoch: sealed.intent.object.spec.epoch,
@@ -129,29 +134,30 @@ impl Delivery {
             what: format!("the intent of cluster {cluster}"),
             source,
         })?;
-        let taken = self.hub.send_intent(cluster, Bytes::from(bytes));
-        tracing::debug!(cluster, revision, taken, "intent sent");
-        Ok(taken.then_some(revision))
+        let accepted = self.hub.send_intent(cluster, Bytes::from(bytes));
+        tracing::debug!(cluster, revision, accepted, "intent sent");
+        Ok(accepted.then_some(revision))
     }
 }
 
-/// The intent of `cluster` with its keys; nothing while one of them is not here.
-fn collect(view: &View, cluster: &str) -> Option<Sealed> {
-    let intent = view.intents.named(cluster)?.clone();
+/// Returns the intent of `cluster` with its sealed keys, or `None` if any of them is not cached yet.
+fn sealed_intent(cache: &Cache, cluster: &str) -> Option<SealedIntent> {
+    let intent = cache.intents.get_by_name(cluster)?.clone();
     let keys = intent
         .object
         .spec
         .tenants
         .iter()
         .map(|tenant| {
-            view.host_of(&tenant.tenant)
+            cache
+                .host_of(&tenant.tenant)
                 .map(|store| store.object.spec.sealed_pki.clone())
         })
         .collect::<Option<Vec<_>>>()?;
-    Some(Sealed { intent, keys })
+    Some(SealedIntent { intent, keys })
 }
 
-fn open(sealer: &Sealer, sealed: &Sealed) -> Result<Vec<TenantIntent>, StepError> {
+fn unseal_tenants(sealer: &Sealer, sealed: &SealedIntent) -> Result<Vec<TenantIntent>, StepError> {
     let tenants = sealed.intent.object.spec.tenants.iter();
     tenants
         .zip(&sealed.keys)
@@ -169,7 +175,7 @@ fn open(sealer: &Sealer, sealed: &Sealed) -> Result<Vec<TenantIntent>, StepError
 mod tests {
     use super::*;
     use crate::testing::world::Agent;
-    use crate::testing::{Fixture, START, at, vci};
+    use crate::testing::{Fixture, START, tenant_ref, vci};
     use hanse_api::kinds::TENANT_STORES;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::rng::SeededRng;
@@ -177,7 +183,7 @@ mod tests {
     use hanse_tunnel::testing::LoopbackHub;
 
     #[test]
-    fn all_keys_or_nothing_once_per_session() {
+    fn intent_is_sent_with_all_keys_once_per_session() {
         let rng = SeededRng::new(4);
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
         let mut fixture = Fixture::new();
@@ -188,8 +194,8 @@ mod tests {
         let (hub, agent) = (Arc::new(LoopbackHub::new()), Agent::new("eu"));
         let connect = || hub.connect("eu", Arc::clone(&agent) as Arc<dyn AgentEvents>);
         connect();
-        let delivery = Delivery {
-            view: Arc::new(SharedView::new(fixture.view)),
+        let sender = IntentSender {
+            cache: Arc::new(SharedCache::new(fixture.cache)),
             hub: Arc::clone(&hub) as Arc<dyn AgentHub>,
             sealer: sealer.clone(),
             clock: Arc::new(ManualClock::new(START)),
@@ -198,34 +204,34 @@ mod tests {
         let seal = |name: &str| {
             let pki = tenant_pki::generate(&format!("uid-{name}"), START).unwrap();
             let sealed = tenant_pki::seal(&sealer, &rng, &format!("uid-{name}"), &pki).unwrap();
-            let mut store = delivery
-                .view
-                .read(|view| view.stores.get(&at(name)).unwrap().object.as_ref().clone());
+            let mut store = sender
+                .cache
+                .read(|cache| cache.stores.get(&tenant_ref(name)).unwrap().object.as_ref().clone());
             store.spec.sealed_pki = sealed;
             let value = serde_json::to_vec(&store).unwrap().into();
-            let raw = crate::view::Raw {
-                address: at(name),
+            let raw = crate::view::RawObject {
+                object_ref: tenant_ref(name),
                 value,
                 revision: 900,
             };
-            delivery
-                .view
-                .update(|view| view.put(TENANT_STORES, &raw).into_iter().collect());
+            sender
+                .cache
+                .update(|cache| cache.put(TENANT_STORES, &raw).into_iter().collect());
         };
         seal("a");
-        assert!(!delivery.deliver(&mut sent), "the keys of b cannot be opened");
+        assert!(!sender.deliver(&mut sent), "the keys of b cannot be opened");
         assert_eq!(agent.last_intent(), None);
         seal("b");
-        assert!(delivery.deliver(&mut sent));
+        assert!(sender.deliver(&mut sent));
         let intent = agent.take_intent().unwrap();
         assert_eq!((intent.revision, intent.tenants.len()), (revision, 2));
         assert!(intent.tenants.iter().all(|tenant| tenant.pki.is_some()));
-        assert!(delivery.deliver(&mut sent));
+        assert!(sender.deliver(&mut sent));
         assert_eq!(agent.last_intent(), None, "sent once");
         hub.disconnect("eu");
-        assert!(delivery.deliver(&mut sent));
+        assert!(sender.deliver(&mut sent));
         connect();
-        assert!(delivery.deliver(&mut sent));
+        assert!(sender.deliver(&mut sent));
         assert_eq!(
             agent.last_intent().unwrap().revision,
             revision,

@@ -1,8 +1,9 @@
-//! Runs one controller: queueing, one run per key, bounded concurrency, jittered backoff, periodic resync, giving up.
+//! The controller loop: runs a [`Reconciler`] with a work queue, one run per key at a time, bounded concurrency,
+//! jittered backoff and periodic resync.
 //!
-//! One task per controller and scope. Runs are futures inside that task, so ending the driver ends its work: on
-//! shutdown it lets the steps in flight finish first; when the lease is lost it need not, as the store refuses what
-//! is late.
+//! There is one task per controller and scope. Runs are futures inside that task, so they end with it. At shutdown,
+//! steps in flight are allowed to finish. After losing the lease there is no need to wait, because the store rejects
+//! late writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,124 +14,127 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use hanse_api::Timestamp;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::queue::{Queue, STORM};
+use hanse_runtime::queue::{HOT_LOOP_THRESHOLD, WorkQueue};
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{StepError, chain};
-use crate::feed::SharedView;
-use crate::reconciler::{Plan, Progress, Reconciler, StepCtx};
+use crate::feed::SharedCache;
+use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome};
 
-/// Every key is looked at again this often, whatever happened.
-pub const RESYNC: Duration = Duration::from_secs(300);
-/// Failures in a row after which a condition says so. The key is still tried, at the slowest pace.
+/// Interval at which every key is reconciled, even without changes.
+pub const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
+/// Consecutive failures after which the failure is reported in a condition. The key is still retried, with the maximum
+/// backoff.
 pub const GIVE_UP_AFTER: u32 = 8;
-/// Shortest wait after a failure.
+/// Minimum backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// Longest wait after a failure.
+/// Maximum backoff after a failure.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// How long a run waits for the view to show its own commit. Longer means that the watch is broken; then a plan on an
-/// old view is refused by its preconditions and made again.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
-/// How long steps in flight may take at shutdown.
-const DRAIN_LIMIT: Duration = Duration::from_secs(5);
-/// Between two looks at whether they still can end.
-const DRAIN_LOOK: Duration = Duration::from_millis(100);
+/// Time that a run waits for its own commit to appear in the cache.
+///
+/// A longer delay means that the watch is broken. Plans made from the stale cache then fail their preconditions and are
+/// retried.
+const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that steps in flight get to finish at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between checks for a leader while draining.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How a driver ended.
+/// Reason why a controller stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// It was told to.
+pub enum ExitReason {
+    /// It was cancelled.
     Cancelled,
-    /// The lease is another's now.
+    /// Another server has taken over the lease.
     Fenced,
 }
 
-/// What a driver is doing.
+/// Queue and progress counters of a controller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DriverStatus {
-    /// Keys that are due now.
+pub struct ControllerStats {
+    /// Number of keys that are due now.
     pub due: usize,
-    /// Keys that wait for a later time.
+    /// Number of keys scheduled for later.
     pub waiting: usize,
-    /// Keys that run.
+    /// Number of keys being reconciled.
     pub running: usize,
-    /// Keys whose last run failed.
+    /// Number of keys whose last run failed.
     pub failing: usize,
-    /// Plans made.
+    /// Total number of plans made.
     pub plans: u64,
-    /// Steps done.
+    /// Total number of plans whose steps were executed.
     pub steps: u64,
-    /// Last failure, for people.
+    /// Message of the most recent failure.
     pub last_error: Option<String>,
 }
 
-/// A status that a driver writes and others read.
-pub type SharedStatus = Arc<Mutex<DriverStatus>>;
+/// Counters that a controller writes and other tasks read.
+pub type SharedStats = Arc<Mutex<ControllerStats>>;
 
-enum Outcome {
-    Settled(Option<Timestamp>),
+enum RunOutcome {
+    Converged(Option<Timestamp>),
     Stepped,
     Failed(StepError),
-    /// Work beside the queue: says nothing about the key.
-    Aside,
+    /// Background work outside the queue. It does not affect the key's schedule.
+    Background,
 }
 
-type Run<K> = BoxFuture<'static, (K, Outcome)>;
+type Run<K> = BoxFuture<'static, (K, RunOutcome)>;
 
-/// Runs one controller.
-pub struct Driver<R: Reconciler> {
+/// Controller that runs one reconciler.
+pub struct Controller<R: Reconciler> {
     reconciler: Arc<R>,
-    view: Arc<SharedView>,
+    cache: Arc<SharedCache>,
     ctx: StepCtx,
-    status: SharedStatus,
-    queue: Queue<R::Key>,
+    stats: SharedStats,
+    queue: WorkQueue<R::Key>,
     backoffs: BTreeMap<R::Key, Backoff>,
     resync_at: Duration,
 }
 
-impl<R: Reconciler> Driver<R> {
-    /// A driver of `reconciler` that writes by the fence in `ctx`.
-    pub fn new(reconciler: R, view: Arc<SharedView>, ctx: StepCtx, status: SharedStatus) -> Self {
+impl<R: Reconciler> Controller<R> {
+    /// Creates a controller for `reconciler`. Its writes use the fence in `ctx`.
+    pub fn new(reconciler: R, cache: Arc<SharedCache>, ctx: StepCtx, stats: SharedStats) -> Self {
         Self {
             reconciler: Arc::new(reconciler),
-            view,
+            cache,
             ctx,
-            status,
-            queue: Queue::new(R::CONCURRENCY),
+            stats,
+            queue: WorkQueue::new(R::CONCURRENCY),
             backoffs: BTreeMap::new(),
             resync_at: Duration::ZERO,
         }
     }
 
-    /// Works until `cancel`, or until the lease is lost.
-    pub async fn run(mut self, cancel: CancellationToken) -> Ended {
-        let mut changes = self.view.subscribe();
+    /// Runs until `cancel` is cancelled or the lease is lost.
+    pub async fn run(mut self, cancel: CancellationToken) -> ExitReason {
+        let mut changes = self.cache.subscribe();
         let mut runs: FuturesUnordered<Run<R::Key>> = FuturesUnordered::new();
         loop {
             self.start_due(&mut runs);
             self.publish();
-            let wait = self.wait();
+            let wait = self.time_until_next_wake();
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => {
                     self.drain(runs).await;
-                    return Ended::Cancelled;
+                    return ExitReason::Cancelled;
                 }
                 Some((key, outcome)) = runs.next(), if !runs.is_empty() => {
-                    if self.finish(&key, outcome, &mut runs) == Some(Ended::Fenced) {
-                        return Ended::Fenced;
+                    if self.finish(&key, outcome, &mut runs) == Some(ExitReason::Fenced) {
+                        return ExitReason::Fenced;
                     }
                 }
                 change = changes.recv() => match change {
                     Ok(change) => {
-                        let keys = self.view.read(|view| self.reconciler.wakes_on(view, &change));
+                        let keys = self.cache.read(|cache| self.reconciler.affected_keys(cache, &change));
                         self.wake(keys);
                     }
-                    // Too many changes at once to hear each: look at everything.
+                    // Changes were dropped from the channel, so resync all keys.
                     Err(RecvError::Lagged(_)) => self.resync_at = Duration::ZERO,
-                    Err(RecvError::Closed) => return Ended::Cancelled,
+                    Err(RecvError::Closed) => return ExitReason::Cancelled,
                 },
                 () = self.ctx.clock.sleep(wait) => {}
             }
@@ -139,21 +143,21 @@ impl<R: Reconciler> Driver<R> {
 
     fn start_due(&mut self, runs: &mut FuturesUnordered<Run<R::Key>>) {
         let now = self.ctx.clock.mono();
-        if !self.view.is_live() {
+        if !self.cache.is_live() {
             return;
         }
         if now >= self.resync_at {
-            let keys = self.view.read(|view| self.reconciler.keys(view));
+            let keys = self.cache.read(|cache| self.reconciler.keys(cache));
             self.wake(keys);
-            // Spread, so that the controllers of all servers do not resync in step.
-            self.resync_at = now + RESYNC.mul_f64(0.8 + 0.4 * self.ctx.rng.unit());
+            // Add jitter so that controllers on different servers do not resync at the same time.
+            self.resync_at = now + RESYNC_INTERVAL.mul_f64(0.8 + 0.4 * self.ctx.rng.unit());
         }
         while let Some(key) = self.queue.take(now) {
-            let (reconciler, view, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.view), self.ctx.clone());
+            let (reconciler, cache, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.cache), self.ctx.clone());
             runs.push(Box::pin(async move {
                 let now = ctx.clock.wall();
-                let plan = view.read(|view| reconciler.plan(view, &key, now));
-                let outcome = execute(reconciler.as_ref(), &view, &ctx, &key, plan).await;
+                let plan = cache.read(|cache| reconciler.plan(cache, &key, now));
+                let outcome = execute(reconciler.as_ref(), &cache, &ctx, &key, plan).await;
                 (key, outcome)
             }));
         }
@@ -166,9 +170,9 @@ impl<R: Reconciler> Driver<R> {
         }
     }
 
-    fn wait(&self) -> Duration {
+    fn time_until_next_wake(&self) -> Duration {
         let now = self.ctx.clock.mono();
-        if !self.view.is_live() {
+        if !self.cache.is_live() {
             return BACKOFF_MIN;
         }
         let next = self
@@ -178,65 +182,71 @@ impl<R: Reconciler> Driver<R> {
         next.saturating_sub(now)
     }
 
-    fn finish(&mut self, key: &R::Key, outcome: Outcome, runs: &mut FuturesUnordered<Run<R::Key>>) -> Option<Ended> {
+    fn finish(
+        &mut self,
+        key: &R::Key,
+        outcome: RunOutcome,
+        runs: &mut FuturesUnordered<Run<R::Key>>,
+    ) -> Option<ExitReason> {
         let now = self.ctx.clock.mono();
-        self.status.lock().plans += 1;
+        self.stats.lock().plans += 1;
         match outcome {
-            Outcome::Settled(wake_at) => {
+            RunOutcome::Converged(wake_at) => {
                 self.backoffs.remove(key);
                 let next = wake_at.map(|at| now + at.since(self.ctx.clock.wall()));
-                self.queue.settled(key, next, now);
+                self.queue.finish_unchanged(key, next, now);
             }
-            Outcome::Stepped => {
-                self.status.lock().steps += 1;
-                let storm = self.queue.unsettled(key) + 1 >= STORM;
-                let next = if storm { now + self.backoff(key) } else { now };
-                if storm {
-                    tracing::warn!(controller = R::NAME, %key, "a plan does not settle; it is slowed down");
+            RunOutcome::Stepped => {
+                self.stats.lock().steps += 1;
+                let hot_loop = self.queue.consecutive_changes(key) + 1 >= HOT_LOOP_THRESHOLD;
+                let next = if hot_loop { now + self.backoff(key) } else { now };
+                if hot_loop {
+                    tracing::warn!(controller = R::NAME, %key, "reconciliation is not converging; backing off");
                 }
-                self.queue.stepped(key, next, now);
+                self.queue.finish_changed(key, next, now);
             }
-            Outcome::Failed(StepError::Fenced(scope)) => {
-                tracing::warn!(controller = R::NAME, %scope, "the lease is another server's; this controller stops");
-                return Some(Ended::Fenced);
+            RunOutcome::Failed(StepError::Fenced(scope)) => {
+                tracing::warn!(controller = R::NAME, %scope, "another server holds the lease; stopping the controller");
+                return Some(ExitReason::Fenced);
             }
-            Outcome::Failed(error) => self.fail(key, error, now, runs),
-            Outcome::Aside => {}
+            RunOutcome::Failed(error) => self.fail(key, error, now, runs),
+            RunOutcome::Background => {}
         }
         None
     }
 
     fn fail(&mut self, key: &R::Key, error: StepError, now: Duration, runs: &mut FuturesUnordered<Run<R::Key>>) {
         let next = now + self.backoff(key);
-        let (overtaken, hopeless) = (matches!(error, StepError::Conflict(_)), !error.retryable());
+        let (conflict, permanent) = (matches!(error, StepError::Conflict(_)), !error.retryable());
         let text = chain(error);
-        self.queue.failed(key, next, now);
+        self.queue.finish_failed(key, next, now);
         let failures = self.queue.failures(key);
-        if overtaken {
-            tracing::debug!(controller = R::NAME, %key, failures, error = text, "a plan was overtaken");
+        if conflict {
+            tracing::debug!(controller = R::NAME, %key, failures, error = text, "plan conflicted with a concurrent change");
         } else {
-            tracing::warn!(controller = R::NAME, %key, failures, error = text, "a step failed");
+            tracing::warn!(controller = R::NAME, %key, failures, error = text, "step failed");
         }
-        self.status.lock().last_error = Some(format!("{key}: {text}"));
-        if failures == if hopeless { 1 } else { GIVE_UP_AFTER } {
-            tracing::error!(controller = R::NAME, %key, error = text, "gave up; tried again at a slow pace");
+        self.stats.lock().last_error = Some(format!("{key}: {text}"));
+        if failures == if permanent { 1 } else { GIVE_UP_AFTER } {
+            tracing::error!(controller = R::NAME, %key, error = text, "giving up; retrying with backoff");
             runs.push(self.give_up(key.clone(), text));
         }
     }
 
-    /// Says on the object that its controller gave up. Runs beside the queue: the key itself waits for its next try.
+    /// Reports on the object that the controller gave up. This runs outside the queue, while the key waits for its next
+    /// retry.
     fn give_up(&self, key: R::Key, failure: String) -> Run<R::Key> {
-        let (reconciler, view, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.view), self.ctx.clone());
+        let (reconciler, cache, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.cache), self.ctx.clone());
         Box::pin(async move {
             let now = ctx.clock.wall();
-            let plan = view.read(|view| reconciler.gave_up(view, &key, now, &failure));
-            let outcome = match execute(reconciler.as_ref(), &view, &ctx, &key, plan).await {
-                Outcome::Failed(fenced @ StepError::Fenced(_)) => Outcome::Failed(fenced),
-                Outcome::Failed(error) => {
-                    tracing::warn!(controller = R::NAME, %key, %error, "the condition that says so was not written");
-                    Outcome::Aside
+            let plan = cache.read(|cache| reconciler.on_give_up(cache, &key, now, &failure));
+            let outcome = match execute(reconciler.as_ref(), &cache, &ctx, &key, plan).await {
+                RunOutcome::Failed(fenced @ StepError::Fenced(_)) => RunOutcome::Failed(fenced),
+                RunOutcome::Failed(error) => {
+                    tracing::warn!(controller = R::NAME, %key, %error, "cannot write the failure condition");
+                    RunOutcome::Background
                 }
-                Outcome::Settled(_) | Outcome::Stepped | Outcome::Aside => Outcome::Aside,
+                RunOutcome::Converged(_) | RunOutcome::Stepped | RunOutcome::Background => RunOutcome::Background,
             };
             (key, outcome)
         })
@@ -252,60 +262,59 @@ impl<R: Reconciler> Driver<R> {
 
     fn publish(&self) {
         let now = self.ctx.clock.mono();
-        let mut status = self.status.lock();
-        status.due = self.queue.due(now) + usize::from(now >= self.resync_at);
-        status.waiting = self.queue.waiting();
-        status.running = self.queue.running();
-        status.failing = self.queue.failing();
+        let mut stats = self.stats.lock();
+        stats.due = self.queue.due(now) + usize::from(now >= self.resync_at);
+        stats.waiting = self.queue.waiting();
+        stats.running = self.queue.running();
+        stats.failing = self.queue.failing();
     }
 
-    /// Lets the steps in flight end. Without a leader they cannot: what they wait for is the council's answer, which the last
-    /// servers of a system that is being stopped would wait for in vain.
+    /// Waits for the steps in flight to finish.
+    ///
+    /// Stops waiting if the management group has no leader, because they then cannot commit. This happens on the last
+    /// servers when a whole installation shuts down.
     async fn drain(&self, runs: FuturesUnordered<Run<R::Key>>) {
         let clock = self.ctx.clock.as_ref();
         let leaderless = async {
             while self.ctx.objects.store().has_leader() {
-                clock.sleep(DRAIN_LOOK).await;
+                clock.sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
         let drained = tokio::select! {
             biased;
-            drained = timeout(clock, DRAIN_LIMIT, runs.collect::<Vec<_>>()) => drained.is_ok(),
+            drained = timeout(clock, DRAIN_TIMEOUT, runs.collect::<Vec<_>>()) => drained.is_ok(),
             () = leaderless => false,
         };
         if !drained {
-            tracing::warn!(
-                controller = R::NAME,
-                "steps in flight did not end in time and were left behind"
-            );
+            tracing::warn!(controller = R::NAME, "abandoned steps that did not finish in time");
         }
     }
 }
 
 async fn execute<R: Reconciler>(
     reconciler: &R,
-    view: &SharedView,
+    cache: &SharedCache,
     ctx: &StepCtx,
     key: &R::Key,
     plan: Plan<R::Step>,
-) -> Outcome {
+) -> RunOutcome {
     if plan.steps.is_empty() {
-        return Outcome::Settled(plan.wake_at);
+        return RunOutcome::Converged(plan.requeue_at);
     }
     for planned in &plan.steps {
         tracing::info!(controller = R::NAME, scope = %ctx.fence.scope, %key, reason = planned.reason, "step");
         match reconciler.step(ctx, &planned.step).await {
-            Ok(Progress::Done) => {}
-            Ok(Progress::Committed(commit)) => {
-                let seen = timeout(ctx.clock.as_ref(), CATCH_UP_LIMIT, view.seen(&commit)).await;
-                if seen.is_err() {
-                    tracing::warn!(controller = R::NAME, %key, revision = commit.revision, "the view is behind");
+            Ok(StepOutcome::Done) => {}
+            Ok(StepOutcome::Committed(commit)) => {
+                let synced = timeout(ctx.clock.as_ref(), CACHE_SYNC_TIMEOUT, cache.wait_for_commit(&commit)).await;
+                if synced.is_err() {
+                    tracing::warn!(controller = R::NAME, %key, revision = commit.revision, "the cache is lagging behind a commit");
                 }
             }
-            Err(error) => return Outcome::Failed(error),
+            Err(error) => return RunOutcome::Failed(error),
         }
     }
-    Outcome::Stepped
+    RunOutcome::Stepped
 }
 
 #[cfg(test)]
@@ -314,7 +323,7 @@ mod tests {
     use crate::reconciler::Fence;
     use crate::scope::Scope;
     use crate::testing::{START, objects};
-    use crate::view::{Change, View};
+    use crate::view::{Cache, Change};
     use async_trait::async_trait;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::rng::SeededRng;
@@ -323,13 +332,13 @@ mod tests {
     #[derive(Default)]
     struct Log {
         steps: Vec<(Duration, String)>,
-        at_once: usize,
-        most_at_once: usize,
+        in_flight: usize,
+        max_in_flight: usize,
         done: std::collections::BTreeSet<String>,
         gave_up: Vec<String>,
     }
 
-    /// Keys that begin with `bad` never succeed; the others need one step, once.
+    /// Test reconciler. Keys that start with `bad` always fail, and the others converge after one step.
     struct Scripted {
         keys: Vec<String>,
         log: Arc<Mutex<Log>>,
@@ -342,7 +351,7 @@ mod tests {
         const NAME: &'static str = "scripted";
         const CONCURRENCY: usize = 3;
 
-        fn wakes_on(&self, _view: &View, change: &Change) -> Vec<String> {
+        fn affected_keys(&self, _cache: &Cache, change: &Change) -> Vec<String> {
             if let Change::Cluster(name) = change {
                 vec![name.clone()]
             } else {
@@ -350,11 +359,11 @@ mod tests {
             }
         }
 
-        fn keys(&self, _view: &View) -> Vec<String> {
+        fn keys(&self, _cache: &Cache) -> Vec<String> {
             self.keys.clone()
         }
 
-        fn plan(&self, _view: &View, key: &String, _now: Timestamp) -> Plan<String> {
+        fn plan(&self, _cache: &Cache, key: &String, _now: Timestamp) -> Plan<String> {
             let done = self.log.lock().done.contains(key);
             if done {
                 Plan::converged()
@@ -363,40 +372,40 @@ mod tests {
             }
         }
 
-        async fn step(&self, ctx: &StepCtx, step: &String) -> Result<Progress, StepError> {
+        async fn step(&self, ctx: &StepCtx, step: &String) -> Result<StepOutcome, StepError> {
             {
                 let mut log = self.log.lock();
                 log.steps.push((ctx.clock.mono(), step.clone()));
-                log.at_once += 1;
-                log.most_at_once = log.most_at_once.max(log.at_once);
+                log.in_flight += 1;
+                log.max_in_flight = log.max_in_flight.max(log.in_flight);
             }
             ctx.clock.sleep(Duration::from_millis(10)).await;
             let mut log = self.log.lock();
-            log.at_once -= 1;
+            log.in_flight -= 1;
             match step.as_str() {
                 "fenced" => return Err(StepError::Fenced(ctx.fence.scope.clone())),
                 bad if bad.starts_with("bad") => return Err(StepError::Timeout("trying")),
                 _ => {}
             }
             log.done.insert(step.clone());
-            Ok(Progress::Done)
+            Ok(StepOutcome::Done)
         }
 
-        fn gave_up(&self, _view: &View, key: &String, _now: Timestamp, _failure: &str) -> Plan<String> {
+        fn on_give_up(&self, _cache: &Cache, key: &String, _now: Timestamp, _failure: &str) -> Plan<String> {
             self.log.lock().gave_up.push(key.clone());
             Plan::converged()
         }
     }
 
-    struct Stage {
+    struct Harness {
         clock: ManualClock,
         log: Arc<Mutex<Log>>,
-        view: Arc<SharedView>,
-        status: SharedStatus,
+        cache: Arc<SharedCache>,
+        stats: SharedStats,
         cancel: CancellationToken,
     }
 
-    fn stage(keys: &[&str]) -> (Stage, impl Future<Output = Ended>) {
+    fn harness(keys: &[&str]) -> (Harness, impl Future<Output = ExitReason>) {
         let (clock, log) = (ManualClock::new(START), Arc::new(Mutex::new(Log::default())));
         let rng = Arc::new(SeededRng::new(9));
         let objects = objects();
@@ -411,42 +420,42 @@ mod tests {
             clock: Arc::new(clock.clone()),
             rng,
         };
-        let view = Arc::new(SharedView::live(View::new(START)));
-        let status = SharedStatus::default();
+        let cache = Arc::new(SharedCache::live(Cache::new(START)));
+        let stats = SharedStats::default();
         let keys = keys.iter().map(|k| (*k).to_owned()).collect();
         let reconciler = Scripted {
             keys,
             log: Arc::clone(&log),
         };
-        let driver = Driver::new(reconciler, Arc::clone(&view), ctx, Arc::clone(&status));
+        let controller = Controller::new(reconciler, Arc::clone(&cache), ctx, Arc::clone(&stats));
         let cancel = CancellationToken::new();
-        let run = driver.run(cancel.clone());
+        let run = controller.run(cancel.clone());
         (
-            Stage {
+            Harness {
                 clock,
                 log,
-                view,
-                status,
+                cache,
+                stats,
                 cancel,
             },
             run,
         )
     }
 
-    impl Stage {
-        /// Runs the driver to its end while time goes on in small steps.
-        async fn drive(&self, run: impl Future<Output = Ended>) -> Ended {
+    impl Harness {
+        /// Runs the controller to completion while advancing the clock in small steps.
+        async fn drive(&self, run: impl Future<Output = ExitReason>) -> ExitReason {
             tokio::pin!(run);
             loop {
                 tokio::select! {
                     biased;
-                    ended = &mut run => return ended,
+                    exit = &mut run => return exit,
                     () = tokio::task::yield_now() => self.clock.advance(Duration::from_millis(5)),
                 }
             }
         }
 
-        /// Waits until `condition` holds.
+        /// Waits until `condition` is true.
         async fn until(&self, condition: impl Fn(&Log) -> bool) {
             for _ in 0..200_000 {
                 if condition(&self.log.lock()) {
@@ -454,26 +463,26 @@ mod tests {
                 }
                 tokio::task::yield_now().await;
             }
-            panic!("never happened; {:?}", self.status.lock());
+            panic!("never happened; {:?}", self.stats.lock());
         }
     }
 
     #[tokio::test]
-    async fn every_key_runs_once_and_not_too_many_at_the_same_time() {
-        let (stage, run) = stage(&["a", "b", "c", "d", "e", "f", "g"]);
+    async fn every_key_runs_once_with_bounded_concurrency() {
+        let (stage, run) = harness(&["a", "b", "c", "d", "e", "f", "g"]);
         let watch = async {
             stage.until(|log| log.done.len() == 7).await;
             stage.cancel.cancel();
         };
-        let (ended, ()) = tokio::join!(stage.drive(run), watch);
-        assert_eq!(ended, Ended::Cancelled);
+        let (exit, ()) = tokio::join!(stage.drive(run), watch);
+        assert_eq!(exit, ExitReason::Cancelled);
         let log = stage.log.lock();
-        assert_eq!((log.steps.len(), log.most_at_once), (7, 3));
+        assert_eq!((log.steps.len(), log.max_in_flight), (7, 3));
     }
 
     #[tokio::test]
-    async fn a_failing_key_backs_off_is_given_up_once_and_still_tried() {
-        let (stage, run) = stage(&["bad"]);
+    async fn failing_key_backs_off_is_reported_once_and_keeps_retrying() {
+        let (stage, run) = harness(&["bad"]);
         let watch = async {
             stage.until(|log| log.steps.len() >= 12).await;
             stage.cancel.cancel();
@@ -489,28 +498,28 @@ mod tests {
         );
         assert!(
             stage
-                .status
+                .stats
                 .lock()
                 .last_error
                 .as_ref()
                 .unwrap()
-                .contains("bad: no answer in time")
+                .contains("bad: timed out")
         );
     }
 
     #[tokio::test]
-    async fn changes_wake_their_key_and_a_lost_lease_ends_everything() {
-        let (stage, run) = stage(&[]);
+    async fn changes_wake_their_key_and_lost_lease_stops_the_controller() {
+        let (stage, run) = harness(&[]);
         let watch = async {
-            // The change must come after the driver has begun to listen.
+            // Publish the change only after the controller has subscribed.
             stage
-                .until(|_| stage.status.lock().waiting == 0 && stage.view.listeners() > 0)
+                .until(|_| stage.stats.lock().waiting == 0 && stage.cache.subscriber_count() > 0)
                 .await;
-            stage.view.update(|_| vec![Change::Cluster("a".into())]);
+            stage.cache.update(|_| vec![Change::Cluster("a".into())]);
             stage.until(|log| log.done.contains("a")).await;
-            stage.view.update(|_| vec![Change::Cluster("fenced".into())]);
+            stage.cache.update(|_| vec![Change::Cluster("fenced".into())]);
         };
-        let (ended, ()) = tokio::join!(stage.drive(run), watch);
-        assert_eq!(ended, Ended::Fenced);
+        let (exit, ()) = tokio::join!(stage.drive(run), watch);
+        assert_eq!(exit, ExitReason::Fenced);
     }
 }

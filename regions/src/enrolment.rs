@@ -1,9 +1,11 @@
-//! Gives agents their certificates in exchange for one-time tokens.
+//! Agent enrolment: exchanges a one-time token for a client certificate.
 //!
-//! A token is `<id>.<secret>`. The council keeps the id, the cluster, the hash of the secret and when it expires. The
-//! names in the certificate come from the token's cluster alone; whatever the request asks for is ignored. A token
-//! works once, but the same key may ask again, because an answer can get lost. Its use makes this key the one by which the cluster's
-//! agent is known: an older one is not let in any more, and one that was revoked never enrols again.
+//! A token has the form `<id>.<secret>`. The management group stores its ID, cluster, secret hash and expiry time. The
+//! names in the certificate come only from the token's cluster, and those in the CSR are ignored.
+//!
+//! A token works for one key only, but that key may repeat the request in case the response was lost. Enrolment
+//! registers the key as the cluster's agent key. The previous key is then rejected, and a revoked key can never enrol
+//! again.
 
 use std::time::Duration;
 
@@ -15,25 +17,30 @@ use hanse_api::resources::{AgentKey, EnrolmentToken, EnrolmentTokenSpec, agent_k
 use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectError, Objects, Op};
-use hanse_tunnel::Enrolled;
+use hanse_tunnel::EnrolledAgent;
 
-use crate::address::Address;
+use crate::address::ObjectRef;
 use crate::error::{EnrolError, StepError};
 use crate::reconciler::encode;
 
 /// Lifetime of an agent's certificate, in days.
 const CERTIFICATE_DAYS: u32 = 365;
-/// Longest token and longest request, in bytes.
-const INPUT_MAX: usize = 64 << 10;
-/// Tries when two requests use the same token at once.
-const TRIES: usize = 3;
+/// Maximum size of a token or CSR, in bytes.
+const MAX_INPUT_BYTES: usize = 64 << 10;
+/// Maximum number of attempts when concurrent requests use the same token.
+const MAX_ATTEMPTS: usize = 3;
 
-/// URI name of the agent of `cluster` in its certificate.
+/// Returns the URI that identifies the agent of `cluster` in its certificate.
 pub fn agent_uri(cluster: &str) -> String {
     format!("hanse://agent/{cluster}")
 }
 
-/// Creates a token for the agent of `cluster` that is good for `lifetime`. The secret in the answer is stored nowhere.
+/// Creates a token for the agent of `cluster` that is valid for `lifetime`. Only the hash of the returned secret is
+/// stored.
+///
+/// # Errors
+///
+/// Returns an error if the token cannot be stored.
 pub async fn issue(
     objects: &Objects,
     rng: &dyn Rng,
@@ -48,16 +55,16 @@ pub async fn issue(
         expires: now.plus(lifetime),
         used_by_key_sha256: None,
     };
-    let value = encode(&token_object(&id, spec, rng.uuid(), now)).map_err(json)?;
-    let key = Address::global(&id).key(ENROLMENT_TOKENS);
+    let value = encode(&token_object(&id, spec, rng.uuid(), now)).map_err(to_json_error)?;
+    let key = ObjectRef::cluster_scoped(&id).key(ENROLMENT_TOKENS);
     objects
         .commit(vec![Op::Create { key, value }])
         .await
-        .map_err(EnrolError::Council)?;
+        .map_err(EnrolError::Management)?;
     Ok(format!("{id}.{secret}"))
 }
 
-/// The object of a token.
+/// Builds the stored object of a token.
 pub(crate) fn token_object(id: &str, spec: EnrolmentTokenSpec, uid: String, now: Timestamp) -> EnrolmentToken {
     Object {
         api_version: ENROLMENT_TOKENS.api_version(),
@@ -74,77 +81,83 @@ pub(crate) fn token_object(id: &str, spec: EnrolmentTokenSpec, uid: String, now:
     }
 }
 
-/// A certificate for the key in `csr_pem`, with the name of the cluster that `token` is for.
+/// Issues a certificate for the key in `csr_pem`, named after the cluster that `token` belongs to.
+///
+/// # Errors
+///
+/// Returns an error if the token is invalid, expired, revoked or used by another key, if the key is revoked, if the CSR
+/// is invalid, or if the store is unavailable.
 pub async fn enrol(
     objects: &Objects,
     ca: &Ca,
     token: &str,
     csr_pem: &str,
     now: Timestamp,
-) -> Result<Enrolled, EnrolError> {
-    if token.len() > INPUT_MAX || csr_pem.len() > INPUT_MAX {
-        return Err(EnrolError::BadToken);
+) -> Result<EnrolledAgent, EnrolError> {
+    if token.len() > MAX_INPUT_BYTES || csr_pem.len() > MAX_INPUT_BYTES {
+        return Err(EnrolError::InvalidToken);
     }
-    let (id, secret) = token.trim().split_once('.').ok_or(EnrolError::BadToken)?;
-    check_subdomain(id).map_err(|_| EnrolError::BadToken)?;
-    let key = Address::global(id).key(ENROLMENT_TOKENS);
-    for _ in 0..TRIES {
+    let (id, secret) = token.trim().split_once('.').ok_or(EnrolError::InvalidToken)?;
+    check_subdomain(id).map_err(|_| EnrolError::InvalidToken)?;
+    let key = ObjectRef::cluster_scoped(id).key(ENROLMENT_TOKENS);
+    for _ in 0..MAX_ATTEMPTS {
         let stored = objects
             .get(&key)
             .await
-            .map_err(EnrolError::Council)?
-            .ok_or(EnrolError::BadToken)?;
+            .map_err(EnrolError::Management)?
+            .ok_or(EnrolError::InvalidToken)?;
         let mut object: EnrolmentToken = serde_json::from_slice(&stored.value).map_err(EnrolError::Json)?;
-        let enrolled = examine(&object.spec, ca, secret, csr_pem, now)?;
-        let key_sha256 = csr_key_sha256(csr_pem).map_err(EnrolError::Request)?;
-        let known = become_known(objects, &object.spec.cluster, (&key_sha256, stored.created), now).await?;
+        let enrolled = validate_and_sign(&object.spec, ca, secret, csr_pem, now)?;
+        let key_sha256 = csr_key_sha256(csr_pem).map_err(EnrolError::InvalidCsr)?;
+        let register = register_key_op(objects, &object.spec.cluster, (&key_sha256, stored.created), now).await?;
         if object.spec.used_by_key_sha256.is_some() {
             return Ok(enrolled);
         }
         object.spec.used_by_key_sha256 = Some(key_sha256);
         let used = Op::Update {
             key: key.clone(),
-            value: encode(&object).map_err(json)?,
+            value: encode(&object).map_err(to_json_error)?,
             expected: stored.revision,
         };
-        match objects.commit(vec![used, known]).await {
+        match objects.commit(vec![used, register]).await {
             Ok(_) => return Ok(enrolled),
-            // Somebody used it at the same moment: look who.
-            Err(ObjectError::Failed { .. }) => {}
-            Err(error) => return Err(EnrolError::Council(error)),
+            // A concurrent request used the token. Read it again to see which key won.
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(EnrolError::Management(error)),
         }
     }
-    Err(EnrolError::BadToken)
+    Err(EnrolError::InvalidToken)
 }
 
-/// What makes this key the one by which the agent of `cluster` is known. `made` is the revision at which its token was made.
-async fn become_known(
+/// Returns the operation that registers the key as the agent key of `cluster`. `token_revision` is the revision at
+/// which the token was created.
+async fn register_key_op(
     objects: &Objects,
     cluster: &str,
-    (key_sha256, made): (&str, i64),
+    (key_sha256, token_revision): (&str, i64),
     now: Timestamp,
 ) -> Result<Op, EnrolError> {
-    let key = Address::global(cluster).key(AGENT_KEYS);
-    let stored = objects.get(&key).await.map_err(EnrolError::Council)?;
+    let key = ObjectRef::cluster_scoped(cluster).key(AGENT_KEYS);
+    let stored = objects.get(&key).await.map_err(EnrolError::Management)?;
     let cluster_owned = || cluster.to_owned();
     let Some(stored) = stored else {
         let first = agent_key(None, cluster, Some(key_sha256.to_owned()), now);
-        let value = encode(&first).map_err(json)?;
+        let value = encode(&first).map_err(to_json_error)?;
         return Ok(Op::Create { key, value });
     };
-    let found: AgentKey = serde_json::from_slice(&stored.value).map_err(EnrolError::Json)?;
-    if made < found.spec.last_revocation(stored.revision) {
+    let existing: AgentKey = serde_json::from_slice(&stored.value).map_err(EnrolError::Json)?;
+    if token_revision < existing.spec.last_revocation(stored.revision) {
         return Err(EnrolError::TokenRevoked {
             cluster: cluster_owned(),
         });
     }
-    if found.spec.revoked.iter().any(|revoked| revoked == key_sha256) {
+    if existing.spec.revoked.iter().any(|revoked| revoked == key_sha256) {
         return Err(EnrolError::KeyRevoked {
             cluster: cluster_owned(),
         });
     }
-    let found = Some((found, stored.revision));
-    let value = encode(&agent_key(found, cluster, Some(key_sha256.to_owned()), now)).map_err(json)?;
+    let existing = Some((existing, stored.revision));
+    let value = encode(&agent_key(existing, cluster, Some(key_sha256.to_owned()), now)).map_err(to_json_error)?;
     Ok(Op::Update {
         key,
         value,
@@ -152,17 +165,17 @@ async fn become_known(
     })
 }
 
-/// Checks the token and signs the request; changes nothing.
-fn examine(
+/// Validates the token and signs the CSR, without writing anything.
+fn validate_and_sign(
     spec: &EnrolmentTokenSpec,
     ca: &Ca,
     secret: &str,
     csr_pem: &str,
     now: Timestamp,
-) -> Result<Enrolled, EnrolError> {
-    // Hashes are compared, so the time that it takes says nothing about the secret.
+) -> Result<EnrolledAgent, EnrolError> {
+    // Comparing hashes means that timing reveals nothing about the secret.
     if sha256_hex(secret.as_bytes()) != spec.secret_sha256 {
-        return Err(EnrolError::BadToken);
+        return Err(EnrolError::InvalidToken);
     }
     let cluster = &spec.cluster;
     if now >= spec.expires {
@@ -171,7 +184,7 @@ fn examine(
             expires: spec.expires,
         });
     }
-    let key = csr_key_sha256(csr_pem).map_err(EnrolError::Request)?;
+    let key = csr_key_sha256(csr_pem).map_err(EnrolError::InvalidCsr)?;
     if spec.used_by_key_sha256.as_ref().is_some_and(|used| *used != key) {
         return Err(EnrolError::Used {
             cluster: cluster.clone(),
@@ -184,15 +197,15 @@ fn examine(
         days: CERTIFICATE_DAYS,
         ..LeafSpec::default()
     };
-    let cert_pem = ca.sign_csr(csr_pem, &leaf, now).map_err(EnrolError::Request)?;
-    Ok(Enrolled {
+    let cert_pem = ca.sign_csr(csr_pem, &leaf, now).map_err(EnrolError::InvalidCsr)?;
+    Ok(EnrolledAgent {
         cert_pem,
         ca_pem: ca.cert_pem().to_owned(),
         cluster: cluster.clone(),
     })
 }
 
-fn json(error: StepError) -> EnrolError {
+fn to_json_error(error: StepError) -> EnrolError {
     match error {
         StepError::Json { source, .. } => EnrolError::Json(source),
         other => EnrolError::Json(serde::ser::Error::custom(other)),
@@ -210,7 +223,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[tokio::test]
-    async fn the_certificate_names_the_tokens_cluster_whatever_was_asked_for() {
+    async fn certificate_names_the_tokens_cluster_regardless_of_the_csr() {
         let (objects, rng) = (objects(), SeededRng::new(5));
         let ca = Ca::generate("system", 10, START).unwrap();
         let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
@@ -234,16 +247,16 @@ mod tests {
         let again = csr_for_key("again", &key).unwrap();
         enrol(&objects, &ca, &token, &again, START).await.unwrap();
         let (_, thief) = generate_csr("x").unwrap();
-        let refused = enrol(&objects, &ca, &token, &thief, START).await;
-        assert!(matches!(refused, Err(EnrolError::Used { .. })), "{refused:?}");
+        let rejected = enrol(&objects, &ca, &token, &thief, START).await;
+        assert!(matches!(rejected, Err(EnrolError::Used { .. })), "{rejected:?}");
     }
 
     #[tokio::test]
-    async fn the_key_that_enrolled_last_is_the_agents_and_a_revoked_one_never_is_again() {
+    async fn latest_key_is_registered_and_revoked_key_cannot_enrol() {
         let (objects, rng) = (objects(), SeededRng::new(8));
         let ca = Ca::generate("system", 10, START).unwrap();
-        let known = async || {
-            let key = Address::global("eu").key(AGENT_KEYS);
+        let read_agent_key = async || {
+            let key = ObjectRef::cluster_scoped("eu").key(AGENT_KEYS);
             let stored = objects.get(&key).await.unwrap().unwrap();
             (
                 key,
@@ -256,27 +269,27 @@ mod tests {
         for csr in [&a, &b] {
             let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
             enrol(&objects, &ca, &token, csr, START).await.unwrap();
-            assert_eq!(known().await.2.spec.key_sha256, csr_key_sha256(csr).unwrap());
+            assert_eq!(read_agent_key().await.2.spec.key_sha256, csr_key_sha256(csr).unwrap());
         }
         let before = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
-        let (key, expected, found) = known().await;
-        let value = encode(&agent_key(Some((found, expected)), "eu", None, START)).unwrap();
+        let (key, expected, existing) = read_agent_key().await;
+        let value = encode(&agent_key(Some((existing, expected)), "eu", None, START)).unwrap();
         objects.commit(vec![Op::Update { key, value, expected }]).await.unwrap();
         let (_, c) = generate_csr("c").unwrap();
-        let late = enrol(&objects, &ca, &before, &c, START).await;
-        assert!(matches!(late, Err(EnrolError::TokenRevoked { .. })), "{late:?}");
+        let stale = enrol(&objects, &ca, &before, &c, START).await;
+        assert!(matches!(stale, Err(EnrolError::TokenRevoked { .. })), "{stale:?}");
         let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
-        let refused = enrol(&objects, &ca, &token, &b, START).await;
-        assert!(matches!(refused, Err(EnrolError::KeyRevoked { .. })), "{refused:?}");
-        // The token is still good, for another key; one that was only replaced may come back.
+        let rejected = enrol(&objects, &ca, &token, &b, START).await;
+        assert!(matches!(rejected, Err(EnrolError::KeyRevoked { .. })), "{rejected:?}");
+        // The token is still valid for another key. A key that was only replaced, not revoked, may enrol again.
         enrol(&objects, &ca, &token, &a, START).await.unwrap();
-        assert!(!known().await.2.spec.is_revoked());
-        let late = enrol(&objects, &ca, &before, &c, START).await;
-        assert!(matches!(late, Err(EnrolError::TokenRevoked { .. })), "{late:?}");
+        assert!(!read_agent_key().await.2.spec.is_revoked());
+        let stale = enrol(&objects, &ca, &before, &c, START).await;
+        assert!(matches!(stale, Err(EnrolError::TokenRevoked { .. })), "{stale:?}");
     }
 
     #[tokio::test]
-    async fn every_refusal_leaves_the_token_good() {
+    async fn rejected_requests_do_not_consume_the_token() {
         let (objects, rng) = (objects(), SeededRng::new(6));
         let ca = Ca::generate("system", 10, START).unwrap();
         let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
@@ -290,18 +303,18 @@ mod tests {
             &format!("{id}.wrong"),
             &format!("{id}/../x.y"),
         ] {
-            let refused = enrol(&objects, &ca, bad, &csr, START).await;
-            assert!(matches!(refused, Err(EnrolError::BadToken)), "{bad}: {refused:?}");
+            let rejected = enrol(&objects, &ca, bad, &csr, START).await;
+            assert!(matches!(rejected, Err(EnrolError::InvalidToken)), "{bad}: {rejected:?}");
         }
-        let refused = enrol(&objects, &ca, &token, "no request", START).await;
-        assert!(matches!(refused, Err(EnrolError::Request(_))), "{refused:?}");
-        let refused = enrol(&objects, &ca, &token, &csr, START.plus(HOUR)).await;
-        assert!(matches!(refused, Err(EnrolError::Expired { .. })), "{refused:?}");
+        let rejected = enrol(&objects, &ca, &token, "no request", START).await;
+        assert!(matches!(rejected, Err(EnrolError::InvalidCsr(_))), "{rejected:?}");
+        let rejected = enrol(&objects, &ca, &token, &csr, START.plus(HOUR)).await;
+        assert!(matches!(rejected, Err(EnrolError::Expired { .. })), "{rejected:?}");
         enrol(&objects, &ca, &token, &csr, START).await.unwrap();
     }
 
     #[tokio::test]
-    async fn of_two_keys_at_once_one_gets_the_certificate() {
+    async fn only_one_of_two_concurrent_keys_gets_a_certificate() {
         let (objects, rng) = (objects(), SeededRng::new(7));
         let ca = Ca::generate("system", 10, START).unwrap();
         let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();

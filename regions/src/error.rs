@@ -1,4 +1,4 @@
-//! What can go wrong here, and whether trying again helps.
+//! Error types of this crate, each with a check for whether a retry can succeed.
 
 use hanse_runtime::BoxError;
 use hanse_runtime::pki::PkiError;
@@ -8,81 +8,82 @@ use hanse_state::objects::ObjectError;
 
 use crate::scope::Scope;
 
-/// Why a step of a controller, or a lease, had no effect.
+/// Error of a reconciler step or a lease operation.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
-    /// Another server took the lease over: nothing more may be written by its token.
-    #[error("the lease of {0} is held by another server now; this server stops coordinating it")]
+    /// Another server took over the lease, so nothing more can be written with its fencing token.
+    #[error("another server now holds the lease of {0}; this server stops coordinating it")]
     Fenced(Scope),
-    /// An object that the plan rests on has changed meanwhile.
-    #[error("{0} has changed since the plan was made; it is planned anew")]
+    /// An object that the plan depends on has changed.
+    #[error("{0} changed after the plan was made; replanning")]
     Conflict(String),
-    /// The council did not answer in time, or could not commit.
-    #[error("the council did not take the change; is a majority of servers alive?")]
-    Council(#[source] ObjectError),
-    /// The tenant store did not take a fence or a removal.
-    #[error("the tenant store did not take the change; is a majority of servers alive?")]
+    /// The management group timed out or could not commit.
+    #[error("the management group did not commit the change; check that a majority of servers is running")]
+    Management(#[source] ObjectError),
+    /// The tenant store did not commit a fence or a removal.
+    #[error("the tenant store did not commit the change; check that a majority of servers is running")]
     TenantStore(#[source] StoreError),
-    /// No answer in time. The change may have been made.
-    #[error("no answer in time while {0}; it is tried again")]
+    /// The operation timed out. The change may have been applied.
+    #[error("timed out while {0}; retrying")]
     Timeout(&'static str),
-    /// Keys and certificates of a tenant could not be made.
-    #[error("the keys of a tenant cannot be made")]
+    /// A tenant's keys and certificates could not be generated.
+    #[error("cannot generate the tenant's keys")]
     Pki(#[from] PkiError),
-    /// Keys of a tenant could not be sealed or opened.
-    #[error("the keys of a tenant cannot be sealed or opened; do all servers have the same seal key?")]
+    /// A tenant's keys could not be sealed or unsealed.
+    #[error("cannot seal or unseal the tenant's keys; check that all servers have the same seal key")]
     Seal(#[from] SealError),
-    /// An object could not be written as or read from JSON.
-    #[error("{what} is not valid JSON of its kind")]
+    /// An object could not be encoded or decoded as JSON.
+    #[error("cannot encode or decode {what} as JSON")]
     Json {
-        /// Which object.
+        /// Description of the object.
         what: String,
-        /// The parser's words.
+        /// The JSON error.
         source: serde_json::Error,
     },
 }
 
 impl StepError {
-    /// Whether the same step may succeed later without anybody's help.
+    /// Returns true if a retry may succeed without manual intervention.
     pub fn retryable(&self) -> bool {
         match self {
             Self::Conflict(_) | Self::Timeout(_) => true,
-            Self::Council(error) => error.retryable(),
+            Self::Management(error) => error.retryable(),
             Self::TenantStore(error) => error.retryable(),
             Self::Fenced(_) | Self::Pki(_) | Self::Seal(_) | Self::Json { .. } => false,
         }
     }
 }
 
-/// Why a report of an agent was not taken in.
+/// Error of processing an agent's report.
 #[derive(Debug, thiserror::Error)]
 pub enum ReportError {
-    /// Longer than allowed.
+    /// The report exceeds the size limit.
     #[error(
-        "the report of cluster {cluster} has {length} bytes, more than {max}; is its agent of another version?",
-        max = crate::reports::REPORT_MAX
+        "the report of cluster {cluster} has {length} bytes, more than the limit of {max}; check that its agent \
+         has a compatible version",
+        max = crate::reports::MAX_REPORT_BYTES
     )]
     TooLarge {
-        /// The cluster.
+        /// Name of the cluster.
         cluster: String,
-        /// Its length in bytes.
+        /// Size of the report, in bytes.
         length: usize,
     },
-    /// Not a report.
-    #[error("the report of cluster {cluster} cannot be read; is its agent of another version?")]
+    /// The report could not be decoded.
+    #[error("cannot decode the report of cluster {cluster}; check that its agent has a compatible version")]
     Json {
-        /// The cluster.
+        /// Name of the cluster.
         cluster: String,
-        /// The parser's words.
+        /// The JSON error.
         source: serde_json::Error,
     },
-    /// It could not be stored. The next report is.
-    #[error("a report could not be stored")]
+    /// The report could not be stored. The next report replaces it.
+    #[error("cannot store the report")]
     Store(#[source] StepError),
 }
 
 impl ReportError {
-    /// Whether the same report may be taken in later.
+    /// Returns true if the same report may be accepted later.
     pub fn retryable(&self) -> bool {
         match self {
             Self::Store(error) => error.retryable(),
@@ -91,184 +92,189 @@ impl ReportError {
     }
 }
 
-/// Why an agent did not get its certificate. The words go to the agent's operator.
+/// Error of an agent enrolment. The message is shown to the agent's operator.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolError {
-    /// Not of the form `<id>.<secret>`, unknown, or the secret is wrong. One message for all, so that nobody can probe.
+    /// The token is malformed or unknown, or its secret is wrong. These cases share one message to prevent probing.
     #[error("the enrolment token is not valid; create a new one for the cluster")]
-    BadToken,
-    /// Its time is over.
+    InvalidToken,
+    /// The token has expired.
     #[error("the enrolment token of cluster {cluster:?} expired at {expires}; create a new one")]
     Expired {
-        /// Cluster that it was for.
+        /// Cluster of the token.
         cluster: String,
-        /// Until when it was good.
+        /// Expiry time of the token.
         expires: hanse_api::Timestamp,
     },
-    /// Another key used it.
+    /// The token was already used with another key.
     #[error(
-        "the enrolment token of cluster {cluster:?} was used by another key; create a new one, and find out who did"
+        "the enrolment token of cluster {cluster:?} was used by another key; create a new one, and investigate who \
+         used it"
     )]
     Used {
-        /// Cluster that it was for.
+        /// Cluster of the token.
         cluster: String,
     },
-    /// The cluster's agent was revoked after the token had been made.
-    #[error("the enrolment token was made before the agent of cluster {cluster:?} was revoked; create a new one")]
+    /// The cluster's agent was revoked after the token was created.
+    #[error("the enrolment token was created before the agent of cluster {cluster:?} was revoked; create a new one")]
     TokenRevoked {
-        /// Cluster that it was for.
+        /// Cluster of the token.
         cluster: String,
     },
-    /// The agent that had this key was revoked.
+    /// The key belongs to a revoked agent.
     #[error(
-        "the agent of cluster {cluster:?} that had this key was revoked; remove agent.key from its data_dir, so that it makes another"
+        "the agent of cluster {cluster:?} that had this key was revoked; remove agent.key from its data_dir so \
+         that it generates a new key"
     )]
     KeyRevoked {
-        /// Its cluster.
+        /// Cluster of the revoked agent.
         cluster: String,
     },
-    /// The request for a certificate cannot be read or signed.
+    /// The CSR could not be parsed or signed.
     #[error("the certificate request is not valid")]
-    Request(#[source] PkiError),
-    /// The council did not answer.
-    #[error("the council did not answer; is a majority of servers alive? Try again")]
-    Council(#[source] ObjectError),
-    /// A stored object cannot be read.
-    #[error("the stored enrolment token cannot be read")]
+    InvalidCsr(#[source] PkiError),
+    /// The management group is unavailable.
+    #[error("the management group is unavailable; check that a majority of servers is running, and try again")]
+    Management(#[source] ObjectError),
+    /// A stored object could not be decoded.
+    #[error("cannot decode the stored enrolment token")]
     Json(#[source] serde_json::Error),
 }
 
 impl EnrolError {
-    /// Whether the same request may succeed later.
+    /// Returns true if the same request may succeed later.
     pub fn retryable(&self) -> bool {
         match self {
-            Self::Council(error) => error.retryable(),
-            Self::BadToken
+            Self::Management(error) => error.retryable(),
+            Self::InvalidToken
             | Self::Expired { .. }
             | Self::Used { .. }
             | Self::TokenRevoked { .. }
             | Self::KeyRevoked { .. }
-            | Self::Request(_)
+            | Self::InvalidCsr(_)
             | Self::Json(_) => false,
         }
     }
 }
 
-/// Why a new server did not get its place. The words go to its operator.
+/// Error of a server's join request. The message is shown to the server's operator.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Not of the form `<id>.<secret>`, unknown, not for a server, or the secret is wrong. One message for all, so that nobody
-    /// can probe.
-    #[error("the token is not valid, or not for a server; make a new one with `hanse server token create`")]
-    BadToken,
-    /// Its time is over.
+    /// The token is malformed, unknown or not a join token, or its secret is wrong. These cases share one message to
+    /// prevent probing.
+    #[error("the token is not valid, or not for a server; create a new one with `hanse server token create`")]
+    InvalidToken,
+    /// The token has expired.
     #[error(
-        "the token for a server of region {region:?} expired at {expires}; make a new one with `hanse server token create`"
+        "the token for a server of region {region:?} expired at {expires}; create a new one with `hanse server \
+         token create`"
     )]
     Expired {
-        /// Region that it was for.
+        /// Region of the token.
         region: String,
-        /// Until when it was good.
+        /// Expiry time of the token.
         expires: hanse_api::Timestamp,
     },
-    /// Another key used it.
+    /// The token was already used with another key.
     #[error(
-        "the token for a server of region {region:?} was used by another key; make a new one, and find out who did"
+        "the token for a server of region {region:?} was used by another key; create a new one, and investigate \
+         who used it"
     )]
     Used {
-        /// Region that it was for.
+        /// Region of the token.
         region: String,
     },
-    /// It was used for a server of another name.
-    #[error("the token was used for the server {name:?}; go on with that name, or make a new token")]
-    OtherName {
-        /// That server.
+    /// The token was already used for a server with another name.
+    #[error("the token was used for the server {name:?}; continue with that name, or create a new token")]
+    NameMismatch {
+        /// Name of that server.
         name: String,
     },
-    /// The server that it made was removed.
+    /// The server that joined with this token has been removed.
     #[error(
-        "the server {name:?} that this token made was removed for good; make a new token, and join with an empty folder"
+        "the server {name:?} that joined with this token was permanently removed; create a new token, and join \
+         with an empty directory"
     )]
     Removed {
-        /// That server.
+        /// Name of that server.
         name: String,
     },
-    /// Its key was that of a server that was removed.
-    #[error("the key in this folder was that of a server that was removed for good; join with an empty folder")]
+    /// The key belongs to a removed server.
+    #[error("the key in this directory belongs to a server that was permanently removed; join with an empty directory")]
     KeyRevoked,
-    /// The name is another server's.
-    #[error("there is a server {name:?} already; choose another name, or remove that one first")]
+    /// Another server already has the name.
+    #[error("a server named {name:?} already exists; choose another name, or remove that server first")]
     NameTaken {
-        /// The name.
+        /// The requested name.
         name: String,
     },
-    /// Others kept changing the same objects.
-    #[error("others joined or left at the same time; try again")]
+    /// Every attempt conflicted with a concurrent change.
+    #[error("other servers joined or left at the same time; try again")]
     Contended,
-    /// The request for a certificate cannot be read or signed.
+    /// The CSR could not be parsed or signed.
     #[error("the certificate request is not valid")]
-    Request(#[source] PkiError),
-    /// The council did not answer.
-    #[error("the council did not answer; is a majority of servers alive? Try again")]
-    Council(#[source] ObjectError),
-    /// A stored object cannot be read.
-    #[error("a stored token or server cannot be read")]
+    InvalidCsr(#[source] PkiError),
+    /// The management group is unavailable.
+    #[error("the management group is unavailable; check that a majority of servers is running, and try again")]
+    Management(#[source] ObjectError),
+    /// A stored object could not be decoded.
+    #[error("cannot decode a stored token or server")]
     Json(#[source] serde_json::Error),
 }
 
 impl JoinError {
-    /// Whether the same request may succeed later.
+    /// Returns true if the same request may succeed later.
     pub fn retryable(&self) -> bool {
         match self {
-            Self::Council(error) => error.retryable(),
+            Self::Management(error) => error.retryable(),
             Self::Contended => true,
-            Self::BadToken | Self::Expired { .. } | Self::Used { .. } | Self::OtherName { .. } => false,
+            Self::InvalidToken | Self::Expired { .. } | Self::Used { .. } | Self::NameMismatch { .. } => false,
             Self::Removed { .. } | Self::KeyRevoked | Self::NameTaken { .. } => false,
-            Self::Request(_) | Self::Json(_) => false,
+            Self::InvalidCsr(_) | Self::Json(_) => false,
         }
     }
 }
 
-/// Why the first objects of a server could not be made.
+/// Error of creating a server's initial objects.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// The council did not answer.
-    #[error("{what} cannot be stored; is a majority of servers alive?")]
-    Council {
-        /// Which object.
+    /// The management group is unavailable.
+    #[error("cannot store {what}; check that a majority of servers is running")]
+    Management {
+        /// Description of the object.
         what: String,
-        /// Why.
+        /// The store error.
         source: ObjectError,
     },
-    /// It kept changing under our hands.
+    /// Every attempt conflicted with a concurrent change.
     #[error("{what} kept changing while it was being stored; try again")]
     Contended {
-        /// Which object.
+        /// Description of the object.
         what: String,
     },
-    /// A stored object cannot be read.
-    #[error("{what} is stored in a form that this version cannot read")]
+    /// A stored object could not be decoded.
+    #[error("{what} is stored in a format that this version cannot read")]
     Json {
-        /// Which object.
+        /// Description of the object.
         what: String,
-        /// The parser's words.
+        /// The JSON error.
         source: serde_json::Error,
     },
 }
 
 impl BootstrapError {
-    /// Whether a later try may succeed.
+    /// Returns true if a retry may succeed.
     pub fn retryable(&self) -> bool {
         match self {
-            Self::Council { source, .. } => source.retryable(),
+            Self::Management { source, .. } => source.retryable(),
             Self::Contended { .. } => true,
             Self::Json { .. } => false,
         }
     }
 }
 
-/// The messages of `error` and its sources, for conditions and logs.
+/// Formats `error` and its sources as one message, for conditions and logs.
 pub(crate) fn chain(error: StepError) -> String {
     let error: BoxError = Box::new(error);
-    hanse_runtime::supervisor::chain(error.as_ref())
+    hanse_runtime::supervisor::error_chain(error.as_ref())
 }

@@ -1,5 +1,7 @@
-//! Events of Kubernetes that tell what became of tenant clusters, for `kubectl describe` and `kubectl events`. There is one for each tenant
-//! cluster and reason, which counts: a host that comes and goes does not fill the namespace. They are in the commit of what they tell.
+//! Kubernetes events for status changes of tenant clusters, shown by `kubectl describe` and `kubectl events`.
+//!
+//! There is one event per tenant cluster and reason, with a count, so a flapping host does not flood the namespace. An
+//! event is committed in the same transaction as the change that it describes.
 
 use hanse_api::Timestamp;
 use hanse_api::kinds::{EVENTS, VIRTUAL_CLUSTER_INSTANCES};
@@ -7,49 +9,50 @@ use hanse_api::resources::{Phase, VciStatus, VirtualClusterInstance};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
-use crate::address::Address;
-use crate::conditions::standing;
+use crate::address::ObjectRef;
+use crate::conditions::status_summary;
 use crate::error::StepError;
-use crate::reconciler::{Progress, StepCtx, encode};
+use crate::reconciler::{StepCtx, StepOutcome, encode};
 
-/// Who tells it.
+/// Name of the reporting component.
 const REPORTER: &str = "hanse.dev/regions";
 
-/// What is worth telling of a change.
+/// Type, reason and message of the event for a status change.
 #[derive(Debug, PartialEq, Eq)]
-struct News<'a> {
+struct StatusEvent<'a> {
     kind: &'static str,
     reason: &'a str,
     message: &'a str,
 }
 
-fn news<'a>(before: &VciStatus, tenant: &'a VirtualClusterInstance) -> Option<News<'a>> {
+fn status_event<'a>(before: &VciStatus, tenant: &'a VirtualClusterInstance) -> Option<StatusEvent<'a>> {
     let now = &tenant.status;
-    let (reason, message) = standing(now)?;
-    if before.phase == now.phase && standing(before).is_some_and(|(before, _)| before == reason) {
+    let (reason, message) = status_summary(now)?;
+    if before.phase == now.phase && status_summary(before).is_some_and(|(before, _)| before == reason) {
         return None;
     }
-    let lost = before.phase == Phase::Ready && tenant.metadata.deletion_timestamp.is_none();
+    let was_ready = before.phase == Phase::Ready && tenant.metadata.deletion_timestamp.is_none();
     let kind = match now.phase {
         Phase::Failed => "Warning",
-        Phase::Pending if lost => "Warning",
+        Phase::Pending if was_ready => "Warning",
         _ => "Normal",
     };
-    Some(News { kind, reason, message })
+    Some(StatusEvent { kind, reason, message })
 }
 
-/// The event under `key` as it is to be stored; `known` is what is there, `fresh` the uid of a new one.
+/// Builds the event to store under `key`. `existing` is the stored event, if any, and `new_uid` is used if there is
+/// none.
 fn event(
     key: &ObjectKey,
     tenant: &VirtualClusterInstance,
-    news: &News<'_>,
-    (now, fresh): (Timestamp, String),
-    known: Option<Value>,
+    news: &StatusEvent<'_>,
+    (now, new_uid): (Timestamp, String),
+    existing: Option<Value>,
 ) -> Value {
     let uid = &tenant.metadata.uid;
-    // One of the same name that is gone has told its own.
-    let known = known.filter(|event| event["involvedObject"]["uid"] == **uid);
-    let (metadata, first, count) = match &known {
+    // Ignore an event of a deleted tenant cluster that had the same name.
+    let existing = existing.filter(|event| event["involvedObject"]["uid"] == **uid);
+    let (metadata, first, count) = match &existing {
         Some(event) => (
             event["metadata"].clone(),
             event["firstTimestamp"].clone(),
@@ -57,7 +60,7 @@ fn event(
         ),
         None => {
             let metadata = json!({
-                "name": key.name, "namespace": key.namespace, "uid": fresh, "creationTimestamp": now,
+                "name": key.name, "namespace": key.namespace, "uid": new_uid, "creationTimestamp": now,
             });
             (metadata, json!(now), 0)
         }
@@ -75,45 +78,46 @@ fn event(
 }
 
 impl StepCtx {
-    /// Commits a tenant cluster that stands at `expected`, and `more`, with the event that tells what is new.
+    /// Commits an update of a tenant cluster at revision `expected`, together with `extra_ops` and an event for the
+    /// status change.
     pub(crate) async fn update_tenant(
         &self,
-        address: &Address,
+        object_ref: &ObjectRef,
         tenant: &VirtualClusterInstance,
         expected: i64,
-        more: Vec<Op>,
-    ) -> Result<Progress, StepError> {
-        let key = address.key(VIRTUAL_CLUSTER_INSTANCES);
-        let before = self.objects.get_local(&key).await.map_err(StepError::Council)?;
+        extra_ops: Vec<Op>,
+    ) -> Result<StepOutcome, StepError> {
+        let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
+        let before = self.objects.get_local(&key).await.map_err(StepError::Management)?;
         let mut ops = vec![Op::Update {
             key,
             value: encode(tenant)?,
             expected,
         }];
-        ops.extend(more);
-        // If another one is there, the commit fails.
+        ops.extend(extra_ops);
+        // If the stored revision differs, the commit fails anyway.
         let before = before.filter(|before| before.revision == expected);
         let before = before.and_then(|before| serde_json::from_slice::<VirtualClusterInstance>(&before.value).ok());
-        if let Some(news) = before.as_ref().and_then(|before| news(&before.status, tenant)) {
-            ops.push(self.telling(address, tenant, &news).await?);
+        if let Some(news) = before.as_ref().and_then(|before| status_event(&before.status, tenant)) {
+            ops.push(self.event_op(object_ref, tenant, &news).await?);
         }
         self.commit(ops).await
     }
 
-    async fn telling(
+    async fn event_op(
         &self,
-        address: &Address,
+        object_ref: &ObjectRef,
         tenant: &VirtualClusterInstance,
-        news: &News<'_>,
+        news: &StatusEvent<'_>,
     ) -> Result<Op, StepError> {
-        let name = format!("{}.{}", address.name, news.reason.to_lowercase());
-        let key = ObjectKey::new(&EVENTS, &address.namespace, name);
-        let known = self.objects.get_local(&key).await.map_err(StepError::Council)?;
-        let (revision, known) = match known {
-            Some(known) => (Some(known.revision), serde_json::from_slice(&known.value).ok()),
+        let name = format!("{}.{}", object_ref.name, news.reason.to_lowercase());
+        let key = ObjectKey::new(&EVENTS, &object_ref.namespace, name);
+        let existing = self.objects.get_local(&key).await.map_err(StepError::Management)?;
+        let (revision, existing) = match existing {
+            Some(existing) => (Some(existing.revision), serde_json::from_slice(&existing.value).ok()),
             None => (None, None),
         };
-        let value = event(&key, tenant, news, (self.clock.wall(), self.rng.uuid()), known)
+        let value = event(&key, tenant, news, (self.clock.wall(), self.rng.uuid()), existing)
             .to_string()
             .into();
         Ok(match revision {
@@ -126,45 +130,51 @@ impl StepCtx {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conditions::{DEPLOYED, ONLINE, Observed, READY, SCHEDULED, SYNCED, conclude};
+    use crate::conditions::{DEPLOYED, ONLINE, ObservedCondition, READY, SCHEDULED, SYNCED, update_status};
 
-    fn tenant(observed: Vec<Observed>, broken: bool) -> VirtualClusterInstance {
+    fn tenant(observed: Vec<ObservedCondition>, broken: bool) -> VirtualClusterInstance {
         let mut tenant = VirtualClusterInstance::default();
         tenant.metadata.name = "web".into();
         tenant.metadata.uid = "u1".into();
         let meta = tenant.metadata.clone();
-        conclude(&mut tenant.status, &meta, Timestamp::default(), observed, broken);
+        update_status(&mut tenant.status, &meta, Timestamp::default(), observed, broken);
         tenant
     }
 
-    fn up() -> Vec<Observed> {
-        let yes = |kind| Observed::yes(kind, "Fine", "it is fine");
+    fn up() -> Vec<ObservedCondition> {
+        let yes = |kind| ObservedCondition::yes(kind, "Fine", "it is fine");
         let mut all = [SCHEDULED, SYNCED, DEPLOYED, READY].map(yes).to_vec();
-        all.push(Observed::yes(ONLINE, "Reachable", "it can be reached"));
+        all.push(ObservedCondition::yes(ONLINE, "Reachable", "it can be reached"));
         all
     }
 
-    fn with(fault: Observed) -> Vec<Observed> {
+    fn with(unmet: ObservedCondition) -> Vec<ObservedCondition> {
         let mut all = up();
-        all.retain(|observed| observed.kind != fault.kind);
-        all.push(fault);
+        all.retain(|observed| observed.kind != unmet.kind);
+        all.push(unmet);
         all
     }
 
     #[test]
-    fn what_people_would_call_a_change_is_told() {
-        let placed = tenant(vec![Observed::yes(SCHEDULED, "ClusterChosen", "placed on eu")], false);
-        let starting = tenant(with(Observed::no(READY, "Starting", "it starts")), false);
-        let still = tenant(with(Observed::no(READY, "Starting", "it starts, 40 s")), false);
+    fn events_are_recorded_for_phase_and_reason_changes() {
+        let placed = tenant(
+            vec![ObservedCondition::yes(SCHEDULED, "ClusterChosen", "placed on eu")],
+            false,
+        );
+        let starting = tenant(with(ObservedCondition::no(READY, "Starting", "it starts")), false);
+        let still = tenant(with(ObservedCondition::no(READY, "Starting", "it starts, 40 s")), false);
         let ready = tenant(up(), false);
-        let offline = tenant(with(Observed::no(ONLINE, "AgentOffline", "its agent is away")), false);
-        let failed = tenant(with(Observed::no(DEPLOYED, "DeployFailed", "no disk")), true);
+        let offline = tenant(
+            with(ObservedCondition::no(ONLINE, "AgentOffline", "its agent is away")),
+            false,
+        );
+        let failed = tenant(with(ObservedCondition::no(DEPLOYED, "DeployFailed", "no disk")), true);
         let mut leaving = offline.clone();
         leaving.metadata.deletion_timestamp = Some(Timestamp::default());
-        let fresh = VirtualClusterInstance::default();
-        for (before, after, told) in [
-            (&fresh, &fresh, None),
-            (&fresh, &placed, Some(("Normal", "ClusterChosen"))),
+        let initial = VirtualClusterInstance::default();
+        for (before, after, expected) in [
+            (&initial, &initial, None),
+            (&initial, &placed, Some(("Normal", "ClusterChosen"))),
             (&placed, &starting, Some(("Normal", "Starting"))),
             (&starting, &still, None),
             (&starting, &ready, Some(("Normal", "Reachable"))),
@@ -172,27 +182,30 @@ mod tests {
             (&ready, &leaving, Some(("Normal", "AgentOffline"))),
             (&starting, &failed, Some(("Warning", "DeployFailed"))),
         ] {
-            let news = news(&before.status, after);
-            assert_eq!(news.map(|news| (news.kind, news.reason)), told);
+            let news = status_event(&before.status, after);
+            assert_eq!(news.map(|news| (news.kind, news.reason)), expected);
         }
     }
 
     #[test]
-    fn the_same_again_is_counted_and_of_another_one_begun_anew() {
+    fn repeated_event_is_counted_and_recreated_tenant_starts_over() {
         let key = ObjectKey::new(&EVENTS, "p-shop", "web.agentoffline");
-        let mut offline = tenant(with(Observed::no(ONLINE, "AgentOffline", "its agent is away")), false);
+        let mut offline = tenant(
+            with(ObservedCondition::no(ONLINE, "AgentOffline", "its agent is away")),
+            false,
+        );
         let at = Timestamp::from_millis;
-        let told = |tenant: &VirtualClusterInstance, now, known| {
+        let record = |tenant: &VirtualClusterInstance, now, existing| {
             event(
                 &key,
                 tenant,
-                &news(&VciStatus::default(), tenant).unwrap(),
+                &status_event(&VciStatus::default(), tenant).unwrap(),
                 (now, "e1".into()),
-                known,
+                existing,
             )
         };
-        let first = told(&offline, at(1000), None);
-        let second = told(&offline, at(5000), Some(first.clone()));
+        let first = record(&offline, at(1000), None);
+        let second = record(&offline, at(5000), Some(first.clone()));
         assert_eq!((&first["count"], &second["count"]), (&json!(1), &json!(2)));
         assert_eq!(
             (&second["metadata"], &second["firstTimestamp"]),
@@ -200,6 +213,6 @@ mod tests {
         );
         assert_eq!(second["lastTimestamp"], json!(at(5000)));
         offline.metadata.uid = "u2".into();
-        assert_eq!(told(&offline, at(9000), Some(second))["count"], 1);
+        assert_eq!(record(&offline, at(9000), Some(second))["count"], 1);
     }
 }

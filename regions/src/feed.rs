@@ -1,4 +1,4 @@
-//! Keeps a [`View`] current: lists every kind at one revision, then follows one watch per kind.
+//! The reflector: keeps a [`Cache`] current by listing every kind at one revision and then running one watch per kind.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,88 +8,88 @@ use hanse_api::kinds::KindName;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
-use hanse_state::objects::{ObjectError, ObjectEvent, Objects, Page, Stored};
+use hanse_state::objects::{ObjectError, ObjectEvent, Objects, Page, StoredObject};
 use hanse_tunnel::AgentHub;
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::address::Address;
+use crate::address::ObjectRef;
 use crate::reconciler::Commit;
-use crate::view::{Change, FOLLOWED, Raw, View};
+use crate::view::{CACHED_KINDS, Cache, Change, RawObject};
 
-/// Changes that a slow controller may be behind before it looks at everything instead.
-const CHANGES_MAX: usize = 4096;
-/// Objects per page of a list.
-const PAGE: i64 = 500;
-/// Waits after the feed broke.
+/// Number of changes that a controller may lag behind before it has to resync all keys.
+const CHANGE_BUFFER: usize = 4096;
+/// Number of objects per list page.
+const PAGE_SIZE: i64 = 500;
+/// Minimum and maximum backoff after a list or watch fails.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
-/// How long the lists may take before they are started anew.
-const LIST_LIMIT: Duration = Duration::from_secs(30);
+/// Timeout for the initial lists.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A view that one task feeds and many read.
-pub struct SharedView {
-    view: RwLock<View>,
+/// A cache that one reflector task writes and many tasks read.
+pub struct SharedCache {
+    cache: RwLock<Cache>,
     changes: broadcast::Sender<Change>,
     version: watch::Sender<u64>,
     live: watch::Sender<bool>,
 }
 
-impl std::fmt::Debug for SharedView {
+impl std::fmt::Debug for SharedCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SharedView")
+        f.debug_struct("SharedCache")
             .field("live", &self.is_live())
             .finish_non_exhaustive()
     }
 }
 
-impl SharedView {
-    /// A view that is not live yet.
-    pub fn new(view: View) -> Self {
+impl SharedCache {
+    /// Wraps `cache`. It is not live until the reflector has synced it.
+    pub fn new(cache: Cache) -> Self {
         Self {
-            view: RwLock::new(view),
-            changes: broadcast::Sender::new(CHANGES_MAX),
+            cache: RwLock::new(cache),
+            changes: broadcast::Sender::new(CHANGE_BUFFER),
             version: watch::Sender::new(0),
             live: watch::Sender::new(false),
         }
     }
 
-    /// A view that counts as live although nobody feeds it.
+    /// Creates a cache that counts as live without a reflector.
     #[cfg(test)]
-    pub(crate) fn live(view: View) -> Self {
-        let view = Self::new(view);
-        view.live.send_replace(true);
-        view
+    pub(crate) fn live(cache: Cache) -> Self {
+        let cache = Self::new(cache);
+        cache.live.send_replace(true);
+        cache
     }
 
-    /// How many listen to changes.
+    /// Returns the number of change subscribers.
     #[cfg(test)]
-    pub(crate) fn listeners(&self) -> usize {
+    pub(crate) fn subscriber_count(&self) -> usize {
         self.changes.receiver_count()
     }
 
-    /// Reads at one moment. `read` must be quick: the feed waits for it.
-    pub fn read<T>(&self, read: impl FnOnce(&View) -> T) -> T {
-        read(&self.view.read())
+    /// Calls `read` with a consistent state of the cache. It must be quick, because it blocks the reflector.
+    pub fn read<T>(&self, read: impl FnOnce(&Cache) -> T) -> T {
+        read(&self.cache.read())
     }
 
-    /// Every change from now on.
+    /// Subscribes to all future changes.
     pub fn subscribe(&self) -> broadcast::Receiver<Change> {
         self.changes.subscribe()
     }
 
-    /// A number that grows with every change.
+    /// Returns a counter that increases with every update.
     pub fn version(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 
-    /// Whether the watches run. A view that is not live is old, and nothing may be planned by it.
+    /// Returns true if the watches are running. Otherwise the cache is stale and must not be used for planning.
     pub fn is_live(&self) -> bool {
         *self.live.borrow()
     }
 
-    /// Completes when `condition` holds.
-    pub async fn wait_until(&self, mut condition: impl FnMut(&View) -> bool) {
+    /// Waits until `condition` is true.
+    pub async fn wait_until(&self, mut condition: impl FnMut(&Cache) -> bool) {
         let mut version = self.version();
         loop {
             version.mark_unchanged();
@@ -102,34 +102,45 @@ impl SharedView {
         }
     }
 
-    /// Completes when the view has everything that `commit` wrote.
-    pub async fn seen(&self, commit: &Commit) {
-        self.wait_until(|view| commit.keys.iter().all(|key| view.seen(key.kind) >= commit.revision))
-            .await;
+    /// Waits until the cache contains everything that `commit` wrote.
+    pub async fn wait_for_commit(&self, commit: &Commit) {
+        self.wait_until(|cache| {
+            commit
+                .keys
+                .iter()
+                .all(|key| cache.applied_revision(key.kind) >= commit.revision)
+        })
+        .await;
     }
 
-    /// Takes in what `update` does to the view and tells everybody.
-    pub fn update(&self, update: impl FnOnce(&mut View) -> Vec<Change>) {
-        let changes = update(&mut self.view.write());
+    /// Applies `update` to the cache and notifies subscribers of the changes that it returns.
+    pub fn update(&self, update: impl FnOnce(&mut Cache) -> Vec<Change>) {
+        let changes = update(&mut self.cache.write());
         for change in changes {
-            // Nobody listens while no controller runs; that is no fault.
+            // Sending fails if no controller is running, which is fine.
             self.changes.send(change).ok();
         }
         self.version.send_modify(|n| *n += 1);
     }
 
-    /// Feeds the view until `cancel`.
-    pub async fn follow(&self, objects: &Objects, clock: &SharedClock, rng: &SharedRng, cancel: CancellationToken) {
+    /// Runs the reflector until `cancel` is cancelled.
+    pub async fn run_reflector(
+        &self,
+        objects: &Objects,
+        clock: &SharedClock,
+        rng: &SharedRng,
+        cancel: CancellationToken,
+    ) {
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         loop {
-            let broken = tokio::select! {
+            let reason = tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,
-                broken = self.follow_once(objects, clock, &mut backoff) => broken,
+                reason = self.list_and_watch(objects, clock, &mut backoff) => reason,
             };
             self.live.send_replace(false);
             let wait = backoff.next(rng.as_ref());
-            tracing::info!(reason = broken, "the view of the council starts over");
+            tracing::info!(reason = reason, "restarting the list and watch of management objects");
             tokio::select! {
                 () = cancel.cancelled() => return,
                 () = clock.sleep(wait) => {}
@@ -137,14 +148,14 @@ impl SharedView {
         }
     }
 
-    async fn follow_once(&self, objects: &Objects, clock: &SharedClock, backoff: &mut Backoff) -> String {
-        let (revision, raws) = match timeout(clock.as_ref(), LIST_LIMIT, list_all(objects)).await {
+    async fn list_and_watch(&self, objects: &Objects, clock: &SharedClock, backoff: &mut Backoff) -> String {
+        let (revision, raw_objects) = match timeout(clock.as_ref(), LIST_TIMEOUT, list_all(objects)).await {
             Ok(Ok(listed)) => listed,
             Ok(Err(error)) => return format!("cannot list: {error}"),
             Err(elapsed) => return format!("cannot list: {elapsed}"),
         };
         let mut events: SelectAll<BoxStream<'_, (KindName, Result<ObjectEvent, ObjectError>)>> = SelectAll::new();
-        for kind in FOLLOWED {
+        for kind in CACHED_KINDS {
             match objects.watch(&kind, None, revision).await {
                 Ok(watch) => events.push(
                     futures::stream::unfold(watch, move |mut watch| async move {
@@ -155,53 +166,53 @@ impl SharedView {
                 Err(error) => return format!("cannot watch {}: {error}", kind.plural),
             }
         }
-        self.replace(revision, raws);
+        self.replace(revision, raw_objects);
         self.live.send_replace(true);
         self.version.send_modify(|n| *n += 1);
         backoff.reset();
-        let all = events.len();
+        let watch_count = events.len();
         while let Some((kind, event)) = events.next().await {
-            let taken = event.map_err(|error| format!("watch of {}: {error}", kind.plural));
-            if let Err(broken) = taken.and_then(|event| self.take(kind, event)) {
-                return broken;
+            let event_result = event.map_err(|error| format!("watch of {}: {error}", kind.plural));
+            if let Err(reason) = event_result.and_then(|event| self.apply_event(kind, event)) {
+                return reason;
             }
-            if events.len() < all {
+            if events.len() < watch_count {
                 break;
             }
         }
         "a watch ended".to_owned()
     }
 
-    /// Starts over with everything as of `revision`; who is connected is kept.
-    fn replace(&self, revision: i64, raws: Vec<(KindName, Raw)>) {
-        self.update(|view| {
+    /// Replaces all cached objects with the list at `revision`. Session state is preserved.
+    fn replace(&self, revision: i64, raw_objects: Vec<(KindName, RawObject)>) {
+        self.update(|cache| {
             let mut changes = Vec::new();
-            let gone = view.forget_absent(&raws);
-            for (kind, address) in gone {
-                changes.extend(view.delete(kind, &address, revision));
+            let absent = cache.absent_from(&raw_objects);
+            for (kind, object_ref) in absent {
+                changes.extend(cache.delete(kind, &object_ref, revision));
             }
-            for (kind, raw) in &raws {
-                changes.extend(view.put(*kind, raw));
+            for (kind, raw) in &raw_objects {
+                changes.extend(cache.put(*kind, raw));
             }
-            for kind in FOLLOWED {
-                view.saw(kind, revision);
+            for kind in CACHED_KINDS {
+                cache.advance_revision(kind, revision);
             }
             changes
         });
     }
 
-    fn take(&self, kind: KindName, event: ObjectEvent) -> Result<(), String> {
+    fn apply_event(&self, kind: KindName, event: ObjectEvent) -> Result<(), String> {
         match event {
             ObjectEvent::Put { new, .. } => {
-                let raw = raw(new);
-                self.update(|view| view.put(kind, &raw).into_iter().collect());
+                let raw = to_raw(new);
+                self.update(|cache| cache.put(kind, &raw).into_iter().collect());
             }
             ObjectEvent::Deleted { old, revision } => {
-                let address = Address::new(old.namespace, old.name);
-                self.update(|view| view.delete(kind, &address, revision).into_iter().collect());
+                let object_ref = ObjectRef::new(old.namespace, old.name);
+                self.update(|cache| cache.delete(kind, &object_ref, revision).into_iter().collect());
             }
-            ObjectEvent::Progress { revision } => self.update(|view| {
-                view.saw(kind, revision);
+            ObjectEvent::Progress { revision } => self.update(|cache| {
+                cache.advance_revision(kind, revision);
                 Vec::new()
             }),
             ObjectEvent::Expired { compacted } => {
@@ -211,14 +222,14 @@ impl SharedView {
         Ok(())
     }
 
-    /// Follows who has a session with this server, until `cancel`.
-    pub async fn follow_sessions(&self, hub: &dyn AgentHub, clock: &SharedClock, cancel: CancellationToken) {
+    /// Tracks which agents have a session with this server, until `cancel` is cancelled.
+    pub async fn track_sessions(&self, hub: &dyn AgentHub, clock: &SharedClock, cancel: CancellationToken) {
         let mut changes = hub.changes();
         loop {
             changes.mark_unchanged();
             let connected: BTreeSet<String> = hub.sessions().into_iter().map(|s| s.cluster).collect();
             let now = clock.wall();
-            self.update(|view| view.set_sessions(&connected, now));
+            self.update(|cache| cache.set_sessions(&connected, now));
             tokio::select! {
                 () = cancel.cancelled() => return,
                 changed = changes.changed() => if changed.is_err() {
@@ -229,22 +240,22 @@ impl SharedView {
     }
 }
 
-fn raw(stored: Stored) -> Raw {
-    Raw {
-        address: Address::new(stored.namespace, stored.name),
+fn to_raw(stored: StoredObject) -> RawObject {
+    RawObject {
+        object_ref: ObjectRef::new(stored.namespace, stored.name),
         value: stored.value,
         revision: stored.revision,
     }
 }
 
-async fn list_all(objects: &Objects) -> Result<(i64, Vec<(KindName, Raw)>), ObjectError> {
-    let mut raws = Vec::new();
+async fn list_all(objects: &Objects) -> Result<(i64, Vec<(KindName, RawObject)>), ObjectError> {
+    let mut raw_objects = Vec::new();
     let mut at = 0;
-    for kind in FOLLOWED {
+    for kind in CACHED_KINDS {
         let mut after = None;
         loop {
             let page = Page {
-                limit: PAGE,
+                limit: PAGE_SIZE,
                 after: after.take(),
                 revision: at,
                 local: false,
@@ -255,11 +266,11 @@ async fn list_all(objects: &Objects) -> Result<(i64, Vec<(KindName, Raw)>), Obje
                 .items
                 .last()
                 .map(|last| (last.namespace.clone(), last.name.clone()));
-            raws.extend(list.items.into_iter().map(|stored| (kind, raw(stored))));
+            raw_objects.extend(list.items.into_iter().map(|stored| (kind, to_raw(stored))));
             if !list.more || after.is_none() {
                 break;
             }
         }
     }
-    Ok((at, raws))
+    Ok((at, raw_objects))
 }

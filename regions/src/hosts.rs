@@ -1,108 +1,113 @@
-//! Which cluster hosts which tenant, and by which epoch: the early refusal of a store call from the wrong host.
+//! Maps each tenant to its host cluster and host epoch, so that store requests from the wrong host are rejected early.
 //!
-//! The fence in the store is the guarantee: it refuses a stale epoch whatever this says. But the fence does not know
-//! who calls; this check does, as the tunnel names the cluster by its certificate. What it knows may be a moment old,
-//! so what it does not know is refused for now, and the caller may ask again or elsewhere.
+//! The store's fence is what guarantees safety: it rejects a stale epoch regardless of this check. But the fence does
+//! not know the caller, whereas this check gets the cluster name from the tunnel's client certificate. The cache may be
+//! slightly stale, so anything unknown is rejected with a retryable error.
 
 use std::sync::Arc;
 
-use crate::feed::SharedView;
+use crate::feed::SharedCache;
 
-/// Why a cluster may not use a tenant's key space.
+/// Reason why a cluster may not access a tenant's key space.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HostRefusal {
-    /// No such tenant, as far as this server knows.
-    #[error("tenant {tenant} has no host, as far as this server knows")]
-    Unknown {
-        /// The tenant.
+pub enum HostCheckError {
+    /// The tenant is not in this server's cache.
+    #[error("tenant {tenant} has no host known to this server")]
+    UnknownTenant {
+        /// ID of the tenant.
         tenant: String,
     },
-    /// Another cluster hosts it.
+    /// Another cluster hosts the tenant.
     #[error("tenant {tenant} is not hosted by cluster {cluster}")]
-    NotTheHost {
-        /// The tenant.
+    WrongHost {
+        /// ID of the tenant.
         tenant: String,
-        /// Who called.
+        /// Name of the calling cluster.
         cluster: String,
     },
-    /// The caller hosts it by an older right.
-    #[error("tenant {tenant}: epoch {called} is over, {current} counts now")]
-    Stale {
-        /// The tenant.
+    /// The caller is the host, but uses an old epoch.
+    #[error("tenant {tenant}: epoch {called} is stale, the current epoch is {current}")]
+    StaleEpoch {
+        /// ID of the tenant.
         tenant: String,
-        /// Epoch of the call.
+        /// Epoch in the request.
         called: u64,
-        /// Epoch that counts.
+        /// Current epoch.
         current: u64,
     },
-    /// The caller knows more than this server.
+    /// The caller's epoch is newer than the one in this server's cache.
     #[error("tenant {tenant}: this server does not know epoch {called} yet")]
-    Ahead {
-        /// The tenant.
+    UnknownEpoch {
+        /// ID of the tenant.
         tenant: String,
-        /// Epoch of the call.
+        /// Epoch in the request.
         called: u64,
     },
 }
 
-impl HostRefusal {
-    /// Whether the same call may be allowed later or by another server.
+impl HostCheckError {
+    /// Returns true if the same request may succeed later or on another server.
     pub const fn retryable(&self) -> bool {
         match self {
-            Self::Unknown { .. } | Self::Ahead { .. } => true,
-            Self::NotTheHost { .. } | Self::Stale { .. } => false,
+            Self::UnknownTenant { .. } | Self::UnknownEpoch { .. } => true,
+            Self::WrongHost { .. } | Self::StaleEpoch { .. } => false,
         }
     }
 }
 
-/// Hosts of all tenants, from this server's view.
+/// Lookup of tenants' hosts in this server's cache.
 #[derive(Clone, Debug)]
 pub struct Hosts {
-    view: Arc<SharedView>,
+    cache: Arc<SharedCache>,
 }
 
 impl Hosts {
-    /// As `view` knows them.
-    pub fn new(view: Arc<SharedView>) -> Self {
-        Self { view }
+    /// Creates a lookup that reads from `cache`.
+    pub fn new(cache: Arc<SharedCache>) -> Self {
+        Self { cache }
     }
 
-    /// Cluster and epoch of the host of `tenant`.
+    /// Returns the host cluster and host epoch of `tenant`.
     pub fn host(&self, tenant: &str) -> Option<(String, u64)> {
-        self.view.read(|view| {
-            view.host_of(tenant)
+        self.cache.read(|cache| {
+            cache
+                .host_of(tenant)
                 .map(|s| (s.object.spec.cluster.clone(), s.object.spec.epoch))
         })
     }
 
-    /// Namespace and name of the tenant cluster `tenant`.
-    pub fn address(&self, tenant: &str) -> Option<(String, String)> {
-        self.view.read(|view| {
-            let metadata = &view.host_of(tenant)?.object.metadata;
+    /// Returns the namespace and name of the tenant cluster with the ID `tenant`.
+    pub fn namespaced_name(&self, tenant: &str) -> Option<(String, String)> {
+        self.cache.read(|cache| {
+            let metadata = &cache.host_of(tenant)?.object.metadata;
             Some((metadata.namespace.clone()?, metadata.name.clone()))
         })
     }
 
-    /// Whether `cluster` may use the key space of `tenant` by `epoch`.
-    pub fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<(), HostRefusal> {
+    /// Checks that `cluster` may access the key space of `tenant` with `epoch`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error unless `cluster` is the tenant's host and `epoch` is the current host epoch in the cache.
+    pub fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<(), HostCheckError> {
         let tenant_owned = || tenant.to_owned();
         let Some((host, current)) = self.host(tenant) else {
-            return Err(HostRefusal::Unknown { tenant: tenant_owned() });
+            return Err(HostCheckError::UnknownTenant { tenant: tenant_owned() });
         };
         if epoch > current {
-            return Err(HostRefusal::Ahead {
+            return Err(HostCheckError::UnknownEpoch {
                 tenant: tenant_owned(),
                 called: epoch,
             });
         }
         if host != cluster {
-            return Err(HostRefusal::NotTheHost {
+            return Err(HostCheckError::WrongHost {
                 tenant: tenant_owned(),
                 cluster: cluster.to_owned(),
             });
         }
         if epoch < current {
-            return Err(HostRefusal::Stale {
+            return Err(HostCheckError::StaleEpoch {
                 tenant: tenant_owned(),
                 called: epoch,
                 current,

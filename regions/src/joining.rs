@@ -1,9 +1,13 @@
-//! Gives new servers their place in exchange for one-time tokens.
+//! Server join: registers a new server in exchange for a one-time token.
 //!
-//! A token is `<id>.<secret>`, as an agent's is, but of a kind of its own: neither can ever be used as the other. The council keeps
-//! the region that it is for. Its first use binds it to one key, one name and one id, in the transaction that enters the server, so
-//! that of two newcomers with one token or one name only one gets through; the same key may ask again, because an answer can
-//! get lost. Whether the members may change is not decided here, and the server is no member yet when this is done.
+//! A join token has the form `<id>.<secret>`, like an enrolment token, but is a separate kind, so neither can be used
+//! as the other. It is stored with the region that it is for.
+//!
+//! Its first use binds it to one key, name and ID, in the same transaction that creates the `Server` object. Of two
+//! servers that race for one token or name, only one succeeds. The same key may repeat the request in case the response
+//! was lost.
+//!
+//! This module does not change the Raft membership: a registered server is not a member yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,80 +20,86 @@ use hanse_api::name::check_subdomain;
 use hanse_api::resources::{JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, ServerStatus};
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
-use hanse_state::objects::{ObjectError, Objects, Op, Page, Stored};
+use hanse_state::objects::{ObjectError, Objects, Op, Page, StoredObject};
 
-use crate::address::Address;
+use crate::address::ObjectRef;
 use crate::error::{JoinError, StepError};
 use crate::reconciler::encode;
 
-/// Lifetime of a server's certificate, in days: as long as that of the founders' ones.
+/// Lifetime of a server's certificate, in days. It is the same as for the initial servers.
 const CERTIFICATE_DAYS: u32 = 3650;
-/// Longest token and longest request, in bytes.
-const INPUT_MAX: usize = 64 << 10;
-/// Tries when others change the same objects.
-const TRIES: usize = 5;
+/// Maximum size of a token or CSR, in bytes.
+const MAX_INPUT_BYTES: usize = 64 << 10;
+/// Maximum number of attempts when a write conflicts.
+const MAX_ATTEMPTS: usize = 5;
 
-/// URI name of the server `name` in its certificate.
+/// Returns the URI that identifies the server `name` in its certificate.
 pub fn server_uri(name: &str) -> String {
     format!("hanse://server/{name}")
 }
 
-/// What a new server shows and says.
+/// Join request of a new server.
 #[derive(Clone, Copy, Debug)]
-pub struct Request<'a> {
-    /// Its token. A secret.
+pub struct JoinReservation<'a> {
+    /// The secret join token.
     pub token: &'a str,
-    /// A certificate request; only its key counts.
+    /// Certificate signing request. Only its key is used.
     pub csr_pem: &'a str,
-    /// The name that it wants.
+    /// Requested server name.
     pub name: &'a str,
-    /// Its addresses; id and region do not count.
-    pub wanted: &'a ServerSpec,
+    /// Addresses of the server. Its ID and region are ignored.
+    pub addresses: &'a ServerSpec,
 }
 
-/// Who the members are and were.
+/// Current and former Raft members.
 #[derive(Clone, Debug, Default)]
-pub struct Members {
-    /// Names by id.
-    pub seats: BTreeMap<u64, String>,
-    /// Ids of servers that were removed.
+pub struct MemberIds {
+    /// Names of the current members, by ID.
+    pub current: BTreeMap<u64, String>,
+    /// IDs of removed members.
     pub removed: BTreeSet<u64>,
 }
 
-/// Binds the token to the server that shows it, and enters that server. Gives its id and region.
+/// Binds the token to the requesting server and creates its `Server` object. Returns the spec with the assigned ID and
+/// region.
+///
+/// # Errors
+///
+/// Returns an error if the token or CSR is not valid for this server, if the key is revoked or the name is taken, or if
+/// the write cannot be committed.
 pub async fn reserve(
     objects: &Objects,
-    request: &Request<'_>,
-    members: &Members,
+    request: &JoinReservation<'_>,
+    members: &MemberIds,
     rng: &dyn Rng,
     now: Timestamp,
 ) -> Result<ServerSpec, JoinError> {
-    if request.token.len() > INPUT_MAX || request.csr_pem.len() > INPUT_MAX {
-        return Err(JoinError::BadToken);
+    if request.token.len() > MAX_INPUT_BYTES || request.csr_pem.len() > MAX_INPUT_BYTES {
+        return Err(JoinError::InvalidToken);
     }
-    let (id, secret) = request.token.trim().split_once('.').ok_or(JoinError::BadToken)?;
-    check_subdomain(id).map_err(|_| JoinError::BadToken)?;
-    let token_key = Address::global(id).key(JOIN_TOKENS);
-    let server_key = Address::global(request.name).key(SERVERS);
-    for _ in 0..TRIES {
-        let stored = objects.get(&token_key).await.map_err(JoinError::Council)?;
-        let stored = stored.ok_or(JoinError::BadToken)?;
+    let (id, secret) = request.token.trim().split_once('.').ok_or(JoinError::InvalidToken)?;
+    check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
+    let token_key = ObjectRef::cluster_scoped(id).key(JOIN_TOKENS);
+    let server_key = ObjectRef::cluster_scoped(request.name).key(SERVERS);
+    for _ in 0..MAX_ATTEMPTS {
+        let stored = objects.get(&token_key).await.map_err(JoinError::Management)?;
+        let stored = stored.ok_or(JoinError::InvalidToken)?;
         let mut token: JoinToken = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
-        let key_sha256 = examine(&token, secret, request, now)?;
+        let key_sha256 = validate_token(&token, secret, request, now)?;
         if is_revoked(objects, &key_sha256).await? {
             return Err(JoinError::KeyRevoked);
         }
         let servers = objects.list(&SERVERS, None, Page::default()).await;
-        let servers = entered(&servers.map_err(JoinError::Council)?.items)?;
-        let id = place(&token, request.name, members, &servers)?;
+        let servers = decode_servers(&servers.map_err(JoinError::Management)?.items)?;
+        let id = assign_id(&token, request.name, members, &servers)?;
         let spec = ServerSpec {
             id,
             region: token.spec.region.clone(),
             key_sha256: key_sha256.clone(),
-            ..request.wanted.clone()
+            ..request.addresses.clone()
         };
         let mut ops = Vec::new();
-        if let Some(op) = enter(servers.get(request.name), &spec, request.name, rng, now)? {
+        if let Some(op) = register_op(servers.get(request.name), &spec, request.name, rng, now)? {
             ops.push(op(server_key.clone()));
         }
         let used = JoinTokenUse {
@@ -101,7 +111,7 @@ pub async fn reserve(
             token.spec.used = Some(used);
             ops.push(Op::Update {
                 key: token_key.clone(),
-                value: encode(&token).map_err(json)?,
+                value: encode(&token).map_err(to_json_error)?,
                 expected: stored.revision,
             });
         }
@@ -110,38 +120,52 @@ pub async fn reserve(
         }
         match objects.commit(ops).await {
             Ok(_) => return Ok(spec),
-            // Somebody used the token or took the name at the same moment: look who.
-            Err(ObjectError::Failed { .. }) => {}
-            Err(error) => return Err(JoinError::Council(error)),
+            // A concurrent request used the token or took the name. Read both again.
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(JoinError::Management(error)),
         }
     }
     Err(JoinError::Contended)
 }
 
 async fn is_revoked(objects: &Objects, key_sha256: &str) -> Result<bool, JoinError> {
-    let key = Address::global(key_sha256).key(REVOKED_KEYS);
+    let key = ObjectRef::cluster_scoped(key_sha256).key(REVOKED_KEYS);
     objects
         .get(&key)
         .await
-        .map(|found| found.is_some())
-        .map_err(JoinError::Council)
+        .map(|existing| existing.is_some())
+        .map_err(JoinError::Management)
 }
 
-/// Takes a server out again that was entered with this id and never became a member; nothing if there is none.
+/// Deletes the `Server` object of a server that registered with `id` but never became a member. Does nothing if there
+/// is none.
+///
+/// # Errors
+///
+/// Returns an error if the object cannot be read or the deletion cannot be committed.
 pub async fn withdraw(objects: &Objects, name: &str, id: u64) -> Result<(), JoinError> {
-    take_out(objects, name, id, false).await
+    delete_server(objects, name, id, false).await
 }
 
-/// Takes a server out that was removed from the members, and has its key refused from then on.
+/// Deletes the `Server` object of a removed member and revokes its key.
+///
+/// # Errors
+///
+/// Returns an error if the object cannot be read or the deletion cannot be committed.
 pub async fn retire(objects: &Objects, name: &str, id: u64) -> Result<(), JoinError> {
-    take_out(objects, name, id, true).await
+    delete_server(objects, name, id, true).await
 }
 
-/// Has a server's entry say the id under which it came back. Its key stays good: it is the same server, on the same machine.
-pub async fn succeed(objects: &Objects, name: &str, old: u64, new: u64) -> Result<(), JoinError> {
-    let key = Address::global(name).key(SERVERS);
-    for _ in 0..TRIES {
-        let Some(stored) = objects.get(&key).await.map_err(JoinError::Council)? else {
+/// Updates the ID of a server that rejoined under a new one. Its key stays valid, because it is the same server on the
+/// same machine.
+///
+/// # Errors
+///
+/// Returns an error if the object cannot be read or the update cannot be committed.
+pub async fn update_rejoined_id(objects: &Objects, name: &str, old: u64, new: u64) -> Result<(), JoinError> {
+    let key = ObjectRef::cluster_scoped(name).key(SERVERS);
+    for _ in 0..MAX_ATTEMPTS {
+        let Some(stored) = objects.get(&key).await.map_err(JoinError::Management)? else {
             return Ok(());
         };
         let mut server: Server = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
@@ -152,20 +176,20 @@ pub async fn succeed(objects: &Objects, name: &str, old: u64, new: u64) -> Resul
         server.metadata.generation += 1;
         let ops = vec![Op::Update {
             key: key.clone(),
-            value: encode(&server).map_err(json)?,
+            value: encode(&server).map_err(to_json_error)?,
             expected: stored.revision,
         }];
         match objects.commit(ops).await {
             Ok(_) => return Ok(()),
-            Err(ObjectError::Failed { .. }) => {}
-            Err(error) => return Err(JoinError::Council(error)),
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(JoinError::Management(error)),
         }
     }
     Err(JoinError::Contended)
 }
 
-/// What has the key of a server refused.
-fn revocation(server: &Server) -> Result<Op, JoinError> {
+/// Returns the operation that revokes a server's key.
+fn revoke_key_op(server: &Server) -> Result<Op, JoinError> {
     let hash = &server.spec.key_sha256;
     let revoked = RevokedKey {
         api_version: REVOKED_KEYS.api_version(),
@@ -180,15 +204,15 @@ fn revocation(server: &Server) -> Result<Op, JoinError> {
         },
         status: (),
     };
-    let value = encode(&revoked).map_err(json)?;
-    let key = Address::global(hash).key(REVOKED_KEYS);
+    let value = encode(&revoked).map_err(to_json_error)?;
+    let key = ObjectRef::cluster_scoped(hash).key(REVOKED_KEYS);
     Ok(Op::Create { key, value })
 }
 
-async fn take_out(objects: &Objects, name: &str, id: u64, for_good: bool) -> Result<(), JoinError> {
-    let key = Address::global(name).key(SERVERS);
-    for _ in 0..TRIES {
-        let Some(stored) = objects.get(&key).await.map_err(JoinError::Council)? else {
+async fn delete_server(objects: &Objects, name: &str, id: u64, revoke_key: bool) -> Result<(), JoinError> {
+    let key = ObjectRef::cluster_scoped(name).key(SERVERS);
+    for _ in 0..MAX_ATTEMPTS {
+        let Some(stored) = objects.get(&key).await.map_err(JoinError::Management)? else {
             return Ok(());
         };
         let server: Server = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
@@ -199,21 +223,25 @@ async fn take_out(objects: &Objects, name: &str, id: u64, for_good: bool) -> Res
             key: key.clone(),
             expected: stored.revision,
         }];
-        // An entry of an older version does not say which key it is.
+        // Objects written by older versions do not record the key.
         let hash = &server.spec.key_sha256;
-        if for_good && !hash.is_empty() && !is_revoked(objects, hash).await? {
-            ops.push(revocation(&server)?);
+        if revoke_key && !hash.is_empty() && !is_revoked(objects, hash).await? {
+            ops.push(revoke_key_op(&server)?);
         }
         match objects.commit(ops).await {
             Ok(_) => return Ok(()),
-            Err(ObjectError::Failed { .. }) => {}
-            Err(error) => return Err(JoinError::Council(error)),
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(JoinError::Management(error)),
         }
     }
     Err(JoinError::Contended)
 }
 
-/// A certificate for the key of `csr_pem`, for a server of this name that clients reach at `hosts`.
+/// Issues a certificate for the key in `csr_pem`, for the server `name` that clients reach at `hosts`.
+///
+/// # Errors
+///
+/// Returns an error if the CSR is invalid or cannot be signed.
 pub fn certificate(ca: &Ca, csr_pem: &str, name: &str, hosts: &[String], now: Timestamp) -> Result<String, PkiError> {
     let (mut ips, mut dns) = (Vec::new(), Vec::new());
     for host in hosts {
@@ -235,13 +263,18 @@ pub fn certificate(ca: &Ca, csr_pem: &str, name: &str, hosts: &[String], now: Ti
     ca.sign_csr(csr_pem, &leaf, now)
 }
 
-/// Checks token, secret and key; gives the key's hash.
-fn examine(token: &JoinToken, secret: &str, request: &Request<'_>, now: Timestamp) -> Result<String, JoinError> {
+/// Validates the token, its secret and the key. Returns the key's hash.
+fn validate_token(
+    token: &JoinToken,
+    secret: &str,
+    request: &JoinReservation<'_>,
+    now: Timestamp,
+) -> Result<String, JoinError> {
     let spec = &token.spec;
     let region = || spec.region.clone();
-    // Hashes are compared, so the time that it takes says nothing about the secret.
+    // Comparing hashes means that timing reveals nothing about the secret.
     if sha256_hex(secret.as_bytes()) != spec.secret_sha256 {
-        return Err(JoinError::BadToken);
+        return Err(JoinError::InvalidToken);
     }
     if now >= spec.expires {
         return Err(JoinError::Expired {
@@ -249,58 +282,68 @@ fn examine(token: &JoinToken, secret: &str, request: &Request<'_>, now: Timestam
             expires: spec.expires,
         });
     }
-    let key = csr_key_sha256(request.csr_pem).map_err(JoinError::Request)?;
+    let key = csr_key_sha256(request.csr_pem).map_err(JoinError::InvalidCsr)?;
     match &spec.used {
         Some(used) if used.key_sha256 != key => Err(JoinError::Used { region: region() }),
-        Some(used) if used.name != request.name => Err(JoinError::OtherName {
+        Some(used) if used.name != request.name => Err(JoinError::NameMismatch {
             name: used.name.clone(),
         }),
         Some(_) | None => Ok(key),
     }
 }
 
-type Entered = BTreeMap<String, (i64, Server)>;
+type RegisteredServers = BTreeMap<String, (i64, Server)>;
 
-fn entered(stored: &[Stored]) -> Result<Entered, JoinError> {
-    let read = |stored: &Stored| {
+fn decode_servers(stored: &[StoredObject]) -> Result<RegisteredServers, JoinError> {
+    let read = |stored: &StoredObject| {
         let server: Server = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
         Ok((stored.name.clone(), (stored.revision, server)))
     };
     stored.iter().map(read).collect()
 }
 
-/// The id of the newcomer: the one that it was given before, else one that was never used. Pure.
-fn place(token: &JoinToken, name: &str, members: &Members, servers: &Entered) -> Result<u64, JoinError> {
+/// Returns the ID for the joining server: the one assigned earlier, or else one that has never been used.
+fn assign_id(
+    token: &JoinToken,
+    name: &str,
+    members: &MemberIds,
+    servers: &RegisteredServers,
+) -> Result<u64, JoinError> {
     let used = token.spec.used.as_ref().map(|used| used.id);
     if used.is_some_and(|id| members.removed.contains(&id)) {
         return Err(JoinError::Removed { name: name.to_owned() });
     }
-    let others = |id: &u64| members.seats.get(id).is_some_and(|seat| seat != name);
-    let own = used.filter(|id| !others(id));
-    let entered = servers.get(name).map(|(_, server)| server.spec.id);
-    let member = members.seats.iter().find(|(_, seat)| *seat == name).map(|(id, _)| *id);
-    // Another newcomer may have become a member by the id that was meant for this one; its entry is still its own.
-    if entered.is_some_and(|id| used != Some(id)) || member.is_some_and(|id| own != Some(id)) {
+    let taken_by_other = |id: &u64| members.current.get(id).is_some_and(|member_name| member_name != name);
+    let reserved = used.filter(|id| !taken_by_other(id));
+    let registered_id = servers.get(name).map(|(_, server)| server.spec.id);
+    let member = members
+        .current
+        .iter()
+        .find(|(_, member_name)| *member_name == name)
+        .map(|(id, _)| *id);
+    // Another server may have become a member with the ID reserved for this one. The `Server` object still belongs to
+    // this one.
+    if registered_id.is_some_and(|id| used != Some(id)) || member.is_some_and(|id| reserved != Some(id)) {
         return Err(JoinError::NameTaken { name: name.to_owned() });
     }
-    let known = members.seats.keys().chain(&members.removed).copied();
-    let known = known.chain(servers.values().map(|(_, server)| server.spec.id));
-    let fresh = known.max().unwrap_or(0) + 1;
-    Ok(own.unwrap_or(fresh))
+    let used_ids = members.current.keys().chain(&members.removed).copied();
+    let used_ids = used_ids.chain(servers.values().map(|(_, server)| server.spec.id));
+    let next_id = used_ids.max().unwrap_or(0) + 1;
+    Ok(reserved.unwrap_or(next_id))
 }
 
-type OpOn = Box<dyn FnOnce(hanse_state::objects::ObjectKey) -> Op + Send>;
+type OpBuilder = Box<dyn FnOnce(hanse_state::objects::ObjectKey) -> Op + Send>;
 
-/// What enters the server; nothing if it stands there like that.
-fn enter(
-    found: Option<&(i64, Server)>,
+/// Returns the operation that creates or updates the `Server` object, or `None` if it is up to date.
+fn register_op(
+    existing: Option<&(i64, Server)>,
     spec: &ServerSpec,
     name: &str,
     rng: &dyn Rng,
     now: Timestamp,
-) -> Result<Option<OpOn>, JoinError> {
-    let bytes = |server: &Server| -> Result<Bytes, JoinError> { encode(server).map_err(json) };
-    match found {
+) -> Result<Option<OpBuilder>, JoinError> {
+    let bytes = |server: &Server| -> Result<Bytes, JoinError> { encode(server).map_err(to_json_error) };
+    match existing {
         Some((_, server)) if server.spec == *spec => Ok(None),
         Some((revision, server)) => {
             let mut server = server.clone();
@@ -332,7 +375,7 @@ fn server_object(name: &str, spec: ServerSpec, uid: String, now: Timestamp) -> S
     }
 }
 
-fn json(error: StepError) -> JoinError {
+fn to_json_error(error: StepError) -> JoinError {
     match error {
         StepError::Json { source, .. } => JoinError::Json(source),
         other => JoinError::Json(serde::ser::Error::custom(other)),
@@ -351,7 +394,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// Puts a token for a server of `region` in.
+    /// Stores a join token for `region` and returns it.
     async fn issue(objects: &Objects, id: &str, region: &str) -> String {
         let mut token = JoinToken {
             api_version: JOIN_TOKENS.api_version(),
@@ -365,120 +408,120 @@ mod tests {
             ..JoinToken::default()
         };
         token.metadata.name = id.to_owned();
-        let key = Address::global(id).key(JOIN_TOKENS);
+        let key = ObjectRef::cluster_scoped(id).key(JOIN_TOKENS);
         let value = encode(&token).unwrap();
         objects.commit(vec![Op::Create { key, value }]).await.unwrap();
         format!("{id}.secret")
     }
 
-    fn founders() -> Members {
-        Members {
-            seats: BTreeMap::from([(1, "eu-1".to_owned())]),
+    fn initial_members() -> MemberIds {
+        MemberIds {
+            current: BTreeMap::from([(1, "eu-1".to_owned())]),
             removed: BTreeSet::from([4]),
         }
     }
 
-    async fn asked(
+    async fn join(
         objects: &Objects,
         (token, csr_pem, name): (&str, &str, &str),
-        members: &Members,
+        members: &MemberIds,
         now: Timestamp,
     ) -> Result<ServerSpec, JoinError> {
-        let wanted = ServerSpec {
+        let addresses = ServerSpec {
             id: 77,
             region: "moon".into(),
             raft: format!("{name}:8444"),
             ..ServerSpec::default()
         };
-        let request = Request {
+        let request = JoinReservation {
             token,
             csr_pem,
             name,
-            wanted: &wanted,
+            addresses: &addresses,
         };
         reserve(objects, &request, members, &SeededRng::new(1), now).await
     }
 
     #[tokio::test]
-    async fn a_token_places_one_server_in_its_region_under_an_id_that_was_never_used() {
+    async fn token_registers_one_server_in_its_region_with_an_unused_id() {
         let objects = objects();
         let token = issue(&objects, "t1", "us").await;
         let (_, csr) = generate_csr("x").unwrap();
-        let members = founders();
-        let spec = asked(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        let members = initial_members();
+        let spec = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         assert_eq!(
             (spec.id, spec.region.as_str(), spec.raft.as_str()),
             (5, "us", "us-1:8444")
         );
-        // The answer was lost.
-        let again = asked(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        // Retry, as if the response was lost.
+        let again = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         assert_eq!(again, spec);
         let (_, thief) = generate_csr("x").unwrap();
-        let refused = asked(&objects, (&token, &thief, "us-1"), &members, START).await;
-        assert!(matches!(refused, Err(JoinError::Used { .. })), "{refused:?}");
-        let refused = asked(&objects, (&token, &csr, "us-2"), &members, START).await;
-        assert!(matches!(refused, Err(JoinError::OtherName { .. })), "{refused:?}");
+        let rejected = join(&objects, (&token, &thief, "us-1"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::Used { .. })), "{rejected:?}");
+        let rejected = join(&objects, (&token, &csr, "us-2"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::NameMismatch { .. })), "{rejected:?}");
         let mut removed = members;
         removed.removed.insert(5);
-        let refused = asked(&objects, (&token, &csr, "us-1"), &removed, START).await;
-        assert!(matches!(refused, Err(JoinError::Removed { .. })), "{refused:?}");
+        let rejected = join(&objects, (&token, &csr, "us-1"), &removed, START).await;
+        assert!(matches!(rejected, Err(JoinError::Removed { .. })), "{rejected:?}");
     }
 
     #[tokio::test]
-    async fn refusals_leave_the_token_good_and_nothing_behind() {
+    async fn rejected_requests_write_nothing_and_keep_the_token_valid() {
         let objects = objects();
         let token = issue(&objects, "t1", "us").await;
         let (_, csr) = generate_csr("x").unwrap();
-        let members = founders();
+        let members = initial_members();
         let revision = objects.store().revision();
         for bad in ["", "t1", "t1.wrong", "t2.secret", "../t1.secret"] {
-            let refused = asked(&objects, (bad, &csr, "us-1"), &members, START).await;
-            assert!(matches!(refused, Err(JoinError::BadToken)), "{bad}: {refused:?}");
+            let rejected = join(&objects, (bad, &csr, "us-1"), &members, START).await;
+            assert!(matches!(rejected, Err(JoinError::InvalidToken)), "{bad}: {rejected:?}");
         }
-        let refused = asked(&objects, (&token, &csr, "us-1"), &members, START.plus(HOUR)).await;
-        assert!(matches!(refused, Err(JoinError::Expired { .. })), "{refused:?}");
-        let refused = asked(&objects, (&token, "nonsense", "us-1"), &members, START).await;
-        assert!(matches!(refused, Err(JoinError::Request(_))), "{refused:?}");
-        let refused = asked(&objects, (&token, &csr, "eu-1"), &members, START).await;
-        assert!(matches!(refused, Err(JoinError::NameTaken { .. })), "{refused:?}");
+        let rejected = join(&objects, (&token, &csr, "us-1"), &members, START.plus(HOUR)).await;
+        assert!(matches!(rejected, Err(JoinError::Expired { .. })), "{rejected:?}");
+        let rejected = join(&objects, (&token, "nonsense", "us-1"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::InvalidCsr(_))), "{rejected:?}");
+        let rejected = join(&objects, (&token, &csr, "eu-1"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::NameTaken { .. })), "{rejected:?}");
         assert_eq!(objects.store().revision(), revision);
-        asked(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_token_of_an_agent_makes_no_server_and_the_reverse() {
+    async fn enrolment_and_join_tokens_are_not_interchangeable() {
         let (objects, rng) = (objects(), SeededRng::new(3));
         let ca = Ca::generate("system", 10, START).unwrap();
         let (_, csr) = generate_csr("x").unwrap();
         let agents = enrolment::issue(&objects, &rng, "us", HOUR, START).await.unwrap();
-        let refused = asked(&objects, (&agents, &csr, "us-1"), &founders(), START).await;
-        assert!(matches!(refused, Err(JoinError::BadToken)), "{refused:?}");
+        let rejected = join(&objects, (&agents, &csr, "us-1"), &initial_members(), START).await;
+        assert!(matches!(rejected, Err(JoinError::InvalidToken)), "{rejected:?}");
         let servers = issue(&objects, "t1", "us").await;
-        let refused = enrolment::enrol(&objects, &ca, &servers, &csr, START).await;
+        let rejected = enrolment::enrol(&objects, &ca, &servers, &csr, START).await;
         assert!(
-            matches!(refused, Err(crate::error::EnrolError::BadToken)),
-            "{refused:?}"
+            matches!(rejected, Err(crate::error::EnrolError::InvalidToken)),
+            "{rejected:?}"
         );
     }
 
     #[tokio::test]
-    async fn two_newcomers_get_two_ids_and_never_one_name() {
+    async fn concurrent_joins_get_distinct_ids_and_names() {
         let objects = objects();
         let (a, b) = (issue(&objects, "a", "us").await, issue(&objects, "b", "ap").await);
         let ((_, csr_a), (_, csr_b)) = (generate_csr("x").unwrap(), generate_csr("x").unwrap());
-        let members = founders();
+        let members = initial_members();
         let (first, second) = tokio::join!(
-            asked(&objects, (&a, &csr_a, "n"), &members, START),
-            asked(&objects, (&b, &csr_b, "n"), &members, START)
+            join(&objects, (&a, &csr_a, "n"), &members, START),
+            join(&objects, (&b, &csr_b, "n"), &members, START)
         );
         assert!(first.is_ok() != second.is_ok(), "{first:?} {second:?}");
         let (token, csr) = if first.is_ok() { (b, csr_b) } else { (a, csr_a) };
-        let spec = asked(&objects, (&token, &csr, "m"), &members, START).await.unwrap();
+        let spec = join(&objects, (&token, &csr, "m"), &members, START).await.unwrap();
         assert_eq!(spec.id, 6);
-        // Somebody else became the member 6: there is another id.
-        let mut late = members;
-        late.seats.insert(6, "k".into());
-        let spec = asked(&objects, (&token, &csr, "m"), &late, START).await.unwrap();
+        // Another server became member 6, so a new ID is assigned.
+        let mut changed = members;
+        changed.current.insert(6, "k".into());
+        let spec = join(&objects, (&token, &csr, "m"), &changed, START).await.unwrap();
         assert_eq!(spec.id, 7);
         withdraw(&objects, "m", 6).await.unwrap();
         assert_eq!(
@@ -493,17 +536,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_came_back_keeps_its_entry_and_its_key() {
+    async fn rejoined_server_keeps_its_object_and_key() {
         let objects = objects();
         let token = issue(&objects, "a", "us").await;
         let (_, csr) = generate_csr("x").unwrap();
-        asked(&objects, (&token, &csr, "us-1"), &founders(), START)
+        join(&objects, (&token, &csr, "us-1"), &initial_members(), START)
             .await
             .unwrap();
         for (old, new, now) in [(4, 9, 5), (5, 9, 9), (5, 10, 9)] {
-            succeed(&objects, "us-1", old, new).await.unwrap();
+            update_rejoined_id(&objects, "us-1", old, new).await.unwrap();
             let stored = objects
-                .get(&Address::global("us-1").key(SERVERS))
+                .get(&ObjectRef::cluster_scoped("us-1").key(SERVERS))
                 .await
                 .unwrap()
                 .unwrap();
@@ -513,33 +556,31 @@ mod tests {
         retire(&objects, "us-1", 5).await.unwrap();
         let revoked = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
         assert!(revoked.items.is_empty(), "the old id has gone, the server has not");
-        succeed(&objects, "nobody", 5, 9).await.unwrap();
+        update_rejoined_id(&objects, "nobody", 5, 9).await.unwrap();
     }
 
     #[tokio::test]
-    async fn the_key_of_a_removed_server_makes_no_other_and_that_of_a_refused_one_does() {
+    async fn key_is_revoked_on_removal_but_not_on_withdrawal() {
         let objects = objects();
         let (_, csr) = generate_csr("x").unwrap();
         let revoked = || async {
             let list = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
             list.items.into_iter().map(|stored| stored.name).collect::<Vec<_>>()
         };
-        let members = founders();
+        let members = initial_members();
         let token = issue(&objects, "a", "us").await;
-        asked(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         withdraw(&objects, "us-1", 5).await.unwrap();
         assert_eq!(revoked().await, Vec::<String>::new());
-        let spec = asked(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+        let spec = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         retire(&objects, "us-1", 4).await.unwrap();
         assert_eq!(revoked().await, Vec::<String>::new(), "another id");
         retire(&objects, "us-1", 5).await.unwrap();
         assert_eq!(revoked().await, [spec.key_sha256]);
         let fresh = issue(&objects, "b", "us").await;
-        let refused = asked(&objects, (&fresh, &csr, "us-2"), &members, START).await;
-        assert!(matches!(refused, Err(JoinError::KeyRevoked)), "{refused:?}");
+        let rejected = join(&objects, (&fresh, &csr, "us-2"), &members, START).await;
+        assert!(matches!(rejected, Err(JoinError::KeyRevoked)), "{rejected:?}");
         let (_, other) = generate_csr("x").unwrap();
-        asked(&objects, (&fresh, &other, "us-2"), &members, START)
-            .await
-            .unwrap();
+        join(&objects, (&fresh, &other, "us-2"), &members, START).await.unwrap();
     }
 }

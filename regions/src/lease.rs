@@ -1,12 +1,12 @@
-//! The lease of a scope: which one server may run its controllers.
+//! Scope leases, which elect the one server that may run a scope's controllers.
 //!
-//! Two objects: the lease itself, written only when the holder changes, whose mod revision is the fencing token; and
-//! its renewal, which the holder rewrites every two seconds. Every commit of a controller requires the token, so the
-//! store refuses whatever a deposed holder still sends, however late. Timing therefore decides only how soon a lost
-//! region is taken over, never who may write.
+//! A lease consists of two objects. The lease object is written only when the holder changes, and its mod revision is
+//! the fencing token. The renewal object is rewritten by the holder every two seconds. Every commit of a controller
+//! requires the token, so the store rejects any write from a former holder, however late. Timing therefore affects only
+//! how quickly a failed region is taken over, never who may write.
 //!
-//! Nobody compares clocks of two machines: a server takes over when it has itself watched neither object change for
-//! [`TTL`] of its own monotonic time, and its take-over requires both to be as it saw them.
+//! Clocks of different machines are never compared. A server takes over after it has seen neither object change for
+//! [`TTL`] on its own monotonic clock, and the takeover commits only if both are still unchanged.
 
 use std::time::Duration;
 
@@ -21,198 +21,201 @@ use hanse_state::objects::{ObjectError, Objects, Op};
 use crate::error::StepError;
 use crate::reconciler::encode;
 use crate::scope::Scope;
-use crate::view::View;
+use crate::view::Cache;
 
-/// A lease that was not renewed for this long, as watched by another server, may be taken over.
+/// Time without a renewal, as observed by another server, after which a lease may be taken over.
 pub const TTL: Duration = Duration::from_secs(6);
-/// The holder renews this often.
-pub const RENEW_EVERY: Duration = Duration::from_secs(2);
-/// A holder that could not renew for this long stops its controllers: others may act soon.
+/// Interval between renewals.
+pub const RENEW_INTERVAL: Duration = Duration::from_secs(2);
+/// Time without a successful renewal after which the holder stops its controllers, because another server may take over
+/// soon.
 pub const STEP_DOWN_AFTER: Duration = Duration::from_secs(5);
-/// A server of the region itself takes its lease back after it has been up for this long, so that one that restarts in
-/// a loop does not make the lease go to and fro.
-pub const SETTLED_AFTER: Duration = Duration::from_secs(4);
-/// Servers of other regions take over one after the other, this far apart, so that they do not all try at once.
+/// Uptime after which a server takes its own region's lease back. The delay keeps a crash-looping server from making
+/// the lease flap.
+pub const RECLAIM_AFTER: Duration = Duration::from_secs(4);
+/// Additional takeover delay per rank, so that servers of other regions do not all try at once.
 const STAGGER: Duration = Duration::from_millis(500);
-/// Longest such delay.
-const STAGGER_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for the council to take a lease or a renewal. Two renewals fit between the first that fails and the
-/// end.
-const COMMIT_LIMIT: Duration = Duration::from_millis(1500);
+/// Maximum total stagger delay.
+const MAX_STAGGER: Duration = Duration::from_secs(5);
+/// Timeout for committing an acquisition or renewal. It leaves time for two attempts before the holder must step down.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// How much this server is meant to hold a lease.
+/// Priority of this server for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Preference {
-    /// It is of the region itself.
-    Own,
-    /// It steps in; lower ranks first.
-    StandIn(u32),
+pub enum LeasePreference {
+    /// The server belongs to the lease's region.
+    Local,
+    /// The server takes over only as a fallback. Lower ranks go first.
+    Fallback(u32),
 }
 
-/// The tenure of this server.
+/// State of a lease that this server holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
-    /// Fencing token: mod revision of the lease.
+pub struct HeldLease {
+    /// Fencing token: the mod revision of the lease object.
     pub token: i64,
-    /// Mod revision of the renewal that this server wrote last.
+    /// Mod revision of this server's latest renewal.
     pub renewal: i64,
-    /// When the last successful renewal was begun.
+    /// Start time of the latest successful renewal.
     pub renewed_at: Duration,
 }
 
-/// A lease as this server sees it.
+/// State of a lease as observed by this server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Observed {
-    /// Holder (empty: released) and mod revision of the lease.
+pub struct ObservedLease {
+    /// Holder and mod revision of the lease object. An empty holder means that it was released.
     pub lease: Option<(String, i64)>,
-    /// Mod revision of the renewal, 0 if there is none.
+    /// Mod revision of the renewal object, or 0 if there is none.
     pub renewal: i64,
-    /// Whether the holder is a server of the region itself.
-    pub holder_is_own: bool,
-    /// When this server first saw this pair of revisions.
+    /// True if the holder belongs to the lease's region.
+    pub holder_is_local: bool,
+    /// Time at which this server first saw this pair of revisions.
     pub unchanged_since: Duration,
-    /// When this server began to watch.
+    /// Time at which this server started watching the lease.
     pub watching_since: Duration,
-    /// The tenure of this server, if it has one.
-    pub held: Option<Held>,
+    /// Set if this server holds the lease.
+    pub held: Option<HeldLease>,
 }
 
-/// What to do about a lease now.
+/// Next action for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
-    /// Take it.
+pub enum LeaseAction {
+    /// Acquire the lease.
     Acquire,
-    /// Show that its holder, this server, lives.
+    /// Renew the lease, which this server holds.
     Renew,
-    /// Nothing.
+    /// Do nothing.
     Wait,
-    /// Stop the controllers: the lease is lost, or may be.
+    /// Stop the controllers, because the lease is or may be lost.
     StepDown,
 }
 
-/// Decides; pure. All times are of one monotonic clock.
-pub fn decide(observed: &Observed, now: Duration, me: &str, prefers: Preference) -> Decision {
+/// Decides the next action for a lease. All times must come from the same monotonic clock.
+pub fn decide(observed: &ObservedLease, now: Duration, me: &str, priority: LeasePreference) -> LeaseAction {
     if let Some(held) = observed.held {
         return decide_held(observed, held, now, me);
     }
     let unchanged = now.saturating_sub(observed.unchanged_since);
     let Some((holder, _)) = observed.lease.as_ref().filter(|(holder, _)| !holder.is_empty()) else {
-        return match prefers {
-            Preference::Own => Decision::Acquire,
-            // Nobody ever held it, or its holder let it go: a server of the region goes first.
-            Preference::StandIn(rank) => when(unchanged >= STEP_IN_EMPTY + stagger(rank)),
+        return match priority {
+            LeasePreference::Local => LeaseAction::Acquire,
+            // The lease is new or was released. Give the region's own servers a head start.
+            LeasePreference::Fallback(rank) => acquire_if(unchanged >= FALLBACK_DELAY + stagger(rank)),
         };
     };
     if holder == me {
-        // An earlier life of this server: its controllers are gone, and its token goes with the new one.
-        return Decision::Acquire;
+        // This server held the lease before a restart. Acquiring it again invalidates the old token.
+        return LeaseAction::Acquire;
     }
-    match prefers {
-        Preference::Own if !observed.holder_is_own => {
+    match priority {
+        LeasePreference::Local if !observed.holder_is_local => {
             let up = now.saturating_sub(observed.watching_since);
-            when(up >= SETTLED_AFTER || unchanged >= TTL)
+            acquire_if(up >= RECLAIM_AFTER || unchanged >= TTL)
         }
-        Preference::Own => when(unchanged >= TTL),
-        Preference::StandIn(rank) => when(unchanged >= TTL + stagger(rank)),
+        LeasePreference::Local => acquire_if(unchanged >= TTL),
+        LeasePreference::Fallback(rank) => acquire_if(unchanged >= TTL + stagger(rank)),
     }
 }
 
-/// How long stand-ins leave an empty lease to the region's own servers.
-const STEP_IN_EMPTY: Duration = Duration::from_secs(3);
+/// Time for which fallback servers leave a free lease to the region's own servers.
+const FALLBACK_DELAY: Duration = Duration::from_secs(3);
 
-fn decide_held(observed: &Observed, held: Held, now: Duration, me: &str) -> Decision {
+fn decide_held(observed: &ObservedLease, held: HeldLease, now: Duration, me: &str) -> LeaseAction {
     let still_ours = match &observed.lease {
-        // Ours, or the view has not seen our own write yet.
+        // The lease is ours, or the cache has not seen our write yet.
         Some((holder, revision)) => *revision < held.token || *revision == held.token && holder == me,
         None => true,
     };
     let since = now.saturating_sub(held.renewed_at);
     if !still_ours || since >= STEP_DOWN_AFTER {
-        return Decision::StepDown;
+        return LeaseAction::StepDown;
     }
-    if since >= RENEW_EVERY {
-        Decision::Renew
+    if since >= RENEW_INTERVAL {
+        LeaseAction::Renew
     } else {
-        Decision::Wait
+        LeaseAction::Wait
     }
 }
 
-fn when(due: bool) -> Decision {
-    if due { Decision::Acquire } else { Decision::Wait }
+fn acquire_if(due: bool) -> LeaseAction {
+    if due { LeaseAction::Acquire } else { LeaseAction::Wait }
 }
 
 fn stagger(rank: u32) -> Duration {
-    STAGGER.saturating_mul(rank).min(STAGGER_MAX)
+    STAGGER.saturating_mul(rank).min(MAX_STAGGER)
 }
 
-/// How much `me` is meant to hold the lease of `scope`. For the fleet's, the first servers by name go first.
-pub fn preference(view: &View, scope: &Scope, me: &str) -> Preference {
+/// Returns the priority of the server `me` for the lease of `scope`. For the fleet lease, servers are ranked by name.
+pub fn preference(cache: &Cache, scope: &Scope, me: &str) -> LeasePreference {
     let region = scope.region();
-    if region.is_some() && view.region_of_server(me) == region {
-        return Preference::Own;
+    if region.is_some() && cache.region_of_server(me) == region {
+        return LeasePreference::Local;
     }
-    let others = view
+    let others = cache
         .servers
         .iter()
         .filter(|(_, s)| Some(s.object.spec.region.as_str()) != region);
     let rank = others.take_while(|(a, _)| a.name != me).count();
     if region.is_none() && rank == 0 {
-        return Preference::Own;
+        return LeasePreference::Local;
     }
-    Preference::StandIn(u32::try_from(rank).unwrap_or(u32::MAX))
+    LeasePreference::Fallback(u32::try_from(rank).unwrap_or(u32::MAX))
 }
 
-/// Watches one lease from the view: remembers since when it has not changed.
+/// Tracks one lease in the cache, and how long it has been unchanged.
 #[derive(Debug)]
-pub struct Watcher {
-    seen: Observed,
+pub struct LeaseWatcher {
+    last: ObservedLease,
 }
 
-impl Watcher {
-    /// Begins to watch at `now`.
+impl LeaseWatcher {
+    /// Starts watching at `now`.
     pub fn new(now: Duration) -> Self {
         Self {
-            seen: Observed {
+            last: ObservedLease {
                 watching_since: now,
                 unchanged_since: now,
-                ..Observed::default()
+                ..ObservedLease::default()
             },
         }
     }
 
-    /// The lease of `scope` as it is in `view` at `now`.
-    pub fn observe(&mut self, view: &View, scope: &Scope, held: Option<Held>, now: Duration) -> Observed {
-        let lease = view
+    /// Returns the state of the lease of `scope` in `cache` at time `now`.
+    pub fn observe(&mut self, cache: &Cache, scope: &Scope, held: Option<HeldLease>, now: Duration) -> ObservedLease {
+        let lease = cache
             .leases
-            .named(scope.lease_name())
+            .get_by_name(scope.lease_name())
             .map(|l| (l.object.spec.holder.clone(), l.revision));
-        let renewal = view.leases.named(&scope.renewal_name()).map_or(0, |r| r.revision);
-        if lease != self.seen.lease || renewal != self.seen.renewal {
-            self.seen.unchanged_since = now;
+        let renewal = cache
+            .leases
+            .get_by_name(&scope.renewal_name())
+            .map_or(0, |r| r.revision);
+        if lease != self.last.lease || renewal != self.last.renewal {
+            self.last.unchanged_since = now;
         }
-        self.seen.holder_is_own = match (&lease, scope.region()) {
-            (Some((holder, _)), Some(region)) => view.region_of_server(holder) == Some(region),
-            // Any server may hold the fleet's lease; there is nobody to hand it back to.
+        self.last.holder_is_local = match (&lease, scope.region()) {
+            (Some((holder, _)), Some(region)) => cache.region_of_server(holder) == Some(region),
+            // Any server may hold the fleet lease, so it is never taken back.
             (Some(_), None) => true,
             (None, _) => false,
         };
-        self.seen.lease = lease;
-        self.seen.renewal = renewal;
-        self.seen.held = held;
-        self.seen.clone()
+        self.last.lease = lease;
+        self.last.renewal = renewal;
+        self.last.held = held;
+        self.last.clone()
     }
 }
 
-/// Writes leases.
+/// Acquires, renews and releases leases.
 #[derive(Clone)]
 pub struct LeaseWriter {
-    /// The council.
+    /// Object store of the management group.
     pub objects: Objects,
-    /// Time.
+    /// Source of time.
     pub clock: SharedClock,
-    /// Randomness, for uids.
+    /// Source of randomness, for UIDs.
     pub rng: SharedRng,
-    /// This server.
+    /// Name of this server.
     pub server: String,
 }
 
@@ -225,21 +228,25 @@ impl std::fmt::Debug for LeaseWriter {
 }
 
 impl LeaseWriter {
-    /// Takes the lease if it and its renewal are still as `observed`.
-    pub async fn acquire(&self, scope: &Scope, observed: &Observed) -> Result<Held, StepError> {
-        let begun = self.clock.mono();
+    /// Acquires the lease, provided that the lease and its renewal still match `observed`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if either object has changed, or if the commit fails or times out.
+    pub async fn acquire(&self, scope: &Scope, observed: &ObservedLease) -> Result<HeldLease, StepError> {
+        let started_at = self.clock.mono();
         let lease = match &observed.lease {
             Some((_, revision)) => Op::Update {
                 key: scope.lease_key(),
-                value: self.value(scope.lease_name(), &self.server)?,
+                value: self.encode_lease(scope.lease_name(), &self.server)?,
                 expected: *revision,
             },
             None => Op::Create {
                 key: scope.lease_key(),
-                value: self.value(scope.lease_name(), &self.server)?,
+                value: self.encode_lease(scope.lease_name(), &self.server)?,
             },
         };
-        let renewal = self.value(&scope.renewal_name(), &self.server)?;
+        let renewal = self.encode_lease(&scope.renewal_name(), &self.server)?;
         let renewal = if observed.renewal == 0 {
             Op::Create {
                 key: scope.renewal_key(),
@@ -253,42 +260,46 @@ impl LeaseWriter {
             }
         };
         let revision = self.commit(scope, vec![lease, renewal]).await?;
-        Ok(Held {
+        Ok(HeldLease {
             token: revision,
             renewal: revision,
-            renewed_at: begun,
+            renewed_at: started_at,
         })
     }
 
-    /// Shows that this server lives.
-    pub async fn renew(&self, scope: &Scope, held: Held) -> Result<Held, StepError> {
-        let begun = self.clock.mono();
+    /// Renews a lease that this server holds.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StepError::Fenced`] if the lease was taken over, or another error if the commit fails or times out.
+    pub async fn renew(&self, scope: &Scope, held: HeldLease) -> Result<HeldLease, StepError> {
+        let started_at = self.clock.mono();
         let require = Op::Require {
             key: scope.lease_key(),
             revision: held.token,
         };
-        let value = self.value(&scope.renewal_name(), &self.server)?;
+        let value = self.encode_lease(&scope.renewal_name(), &self.server)?;
         let touch = Op::Update {
             key: scope.renewal_key(),
             value,
             expected: held.renewal,
         };
         match self.commit(scope, vec![require, touch]).await {
-            Ok(revision) => Ok(Held {
+            Ok(revision) => Ok(HeldLease {
                 renewal: revision,
-                renewed_at: begun,
+                renewed_at: started_at,
                 ..held
             }),
-            // An earlier renewal was made although its answer got lost: go on from what is there.
+            // An earlier renewal was committed but its response was lost. Continue from the stored revision.
             Err(StepError::Conflict(_)) => {
                 let key = scope.renewal_key();
-                match timeout(self.clock.as_ref(), COMMIT_LIMIT, self.objects.get(&key)).await {
-                    Ok(Ok(Some(stored))) => Ok(Held {
+                match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.get(&key)).await {
+                    Ok(Ok(Some(stored))) => Ok(HeldLease {
                         renewal: stored.revision,
                         ..held
                     }),
                     Ok(Ok(None)) => Err(StepError::Fenced(scope.clone())),
-                    Ok(Err(error)) => Err(StepError::Council(error)),
+                    Ok(Err(error)) => Err(StepError::Management(error)),
                     Err(_) => Err(StepError::Timeout("reading a lease")),
                 }
             }
@@ -296,9 +307,13 @@ impl LeaseWriter {
         }
     }
 
-    /// Lets the lease go, so that another server need not wait for it to run out.
-    pub async fn release(&self, scope: &Scope, held: Held) -> Result<(), StepError> {
-        let value = self.value(scope.lease_name(), "")?;
+    /// Releases the lease, so that another server need not wait for it to expire.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the lease was taken over, or if the commit fails or times out.
+    pub async fn release(&self, scope: &Scope, held: HeldLease) -> Result<(), StepError> {
+        let value = self.encode_lease(scope.lease_name(), "")?;
         let op = Op::Update {
             key: scope.lease_key(),
             value,
@@ -308,16 +323,18 @@ impl LeaseWriter {
     }
 
     async fn commit(&self, scope: &Scope, ops: Vec<Op>) -> Result<i64, StepError> {
-        match timeout(self.clock.as_ref(), COMMIT_LIMIT, self.objects.commit(ops)).await {
+        match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.commit(ops)).await {
             Ok(Ok(revision)) => Ok(revision),
-            Ok(Err(ObjectError::Failed { index: 0, .. })) => Err(StepError::Fenced(scope.clone())),
-            Ok(Err(ObjectError::Failed { .. })) => Err(StepError::Conflict(format!("the lease of {scope}"))),
-            Ok(Err(error)) => Err(StepError::Council(error)),
+            Ok(Err(ObjectError::PreconditionFailed { index: 0, .. })) => Err(StepError::Fenced(scope.clone())),
+            Ok(Err(ObjectError::PreconditionFailed { .. })) => {
+                Err(StepError::Conflict(format!("the lease of {scope}")))
+            }
+            Ok(Err(error)) => Err(StepError::Management(error)),
             Err(_) => Err(StepError::Timeout("writing a lease")),
         }
     }
 
-    fn value(&self, name: &str, holder: &str) -> Result<Bytes, StepError> {
+    fn encode_lease(&self, name: &str, holder: &str) -> Result<Bytes, StepError> {
         let now = self.clock.wall();
         let lease: RegionLease = Object {
             api_version: REGION_LEASES.api_version(),
@@ -346,128 +363,128 @@ mod tests {
     }
 
     const ME: &str = "eu-1";
-    const OWN: Preference = Preference::Own;
-    const fn stand_in(rank: u32) -> Preference {
-        Preference::StandIn(rank)
+    const LOCAL: LeasePreference = LeasePreference::Local;
+    const fn fallback(rank: u32) -> LeasePreference {
+        LeasePreference::Fallback(rank)
     }
 
-    fn seen(holder: Option<&str>, own: bool, unchanged_since: u64) -> Observed {
-        Observed {
+    fn seen(holder: Option<&str>, own: bool, unchanged_since: u64) -> ObservedLease {
+        ObservedLease {
             lease: holder.map(|h| (h.to_owned(), 10)),
             renewal: 11,
-            holder_is_own: own,
+            holder_is_local: own,
             unchanged_since: ms(unchanged_since),
-            ..Observed::default()
+            ..ObservedLease::default()
         }
     }
 
-    fn check(case: &str, observed: Observed, now: u64, prefers: Preference, expected: Decision) {
-        assert_eq!(decide(&observed, ms(now), ME, prefers), expected, "{case}");
+    fn check(case: &str, observed: ObservedLease, now: u64, priority: LeasePreference, expected: LeaseAction) {
+        assert_eq!(decide(&observed, ms(now), ME, priority), expected, "{case}");
     }
 
     #[test]
-    fn an_empty_lease_goes_to_the_regions_own_server_first() {
-        use Decision::{Acquire, Wait};
-        check("own at once", seen(None, false, 0), 0, OWN, Acquire);
+    fn free_lease_goes_to_the_regions_own_server_first() {
+        use LeaseAction::{Acquire, Wait};
+        check("own at once", seen(None, false, 0), 0, LOCAL, Acquire);
         check(
             "others wait for the own server",
             seen(None, false, 0),
             2999,
-            stand_in(0),
+            fallback(0),
             Wait,
         );
-        check("others step in then", seen(None, false, 0), 3000, stand_in(0), Acquire);
-        check("a released lease is free", seen(Some(""), false, 0), 0, OWN, Acquire);
+        check("others step in then", seen(None, false, 0), 3000, fallback(0), Acquire);
+        check("a released lease is free", seen(Some(""), false, 0), 0, LOCAL, Acquire);
         check(
             "others one after the other",
             seen(Some(""), false, 0),
             3000,
-            stand_in(1),
+            fallback(1),
             Wait,
         );
         check(
             "the second of them",
             seen(Some(""), false, 0),
             3500,
-            stand_in(1),
+            fallback(1),
             Acquire,
         );
     }
 
     #[test]
-    fn a_lease_is_taken_over_when_it_was_not_renewed() {
-        use Decision::{Acquire, Wait};
+    fn unrenewed_lease_is_taken_over() {
+        use LeaseAction::{Acquire, Wait};
         check(
             "renewed: left alone",
             seen(Some("us-1"), true, 1000),
             6999,
-            stand_in(0),
+            fallback(0),
             Wait,
         );
-        check("expired", seen(Some("us-1"), true, 1000), 7000, stand_in(0), Acquire);
+        check("expired", seen(Some("us-1"), true, 1000), 7000, fallback(0), Acquire);
         check(
             "staggered by rank",
             seen(Some("us-1"), true, 1000),
             7499,
-            stand_in(1),
+            fallback(1),
             Wait,
         );
         check(
             "stagger is bounded",
             seen(Some("us-1"), true, 0),
             11_000,
-            stand_in(1000),
+            fallback(1000),
             Acquire,
         );
         check(
             "own, settled: back from a stand-in",
             seen(Some("us-1"), false, 3900),
             4000,
-            OWN,
+            LOCAL,
             Acquire,
         );
         check(
             "own, just up: not yet",
             seen(Some("us-1"), false, 3900),
             3999,
-            OWN,
+            LOCAL,
             Wait,
         );
         check(
-            "own, of two: no hand-over among equals",
+            "own, of two: no takeover among equals",
             seen(Some("eu-2"), true, 3900),
             9000,
-            OWN,
+            LOCAL,
             Wait,
         );
         check(
             "own, of two: the other is dead",
             seen(Some("eu-2"), true, 0),
             6000,
-            OWN,
+            LOCAL,
             Acquire,
         );
         check(
             "a restarted holder starts a new tenure",
             seen(Some(ME), true, 0),
             1,
-            stand_in(3),
+            fallback(3),
             Acquire,
         );
     }
 
     #[test]
-    fn who_holds_it() {
-        use Decision::{Renew, StepDown, Wait};
-        let held = Held {
+    fn holder_renews_or_steps_down() {
+        use LeaseAction::{Renew, StepDown, Wait};
+        let held = HeldLease {
             token: 10,
             renewal: 11,
             renewed_at: ms(1000),
         };
-        let with = |lease: Option<(&str, i64)>| Observed {
+        let with = |lease: Option<(&str, i64)>| ObservedLease {
             lease: lease.map(|(h, r)| (h.to_owned(), r)),
             held: Some(held),
-            ..Observed::default()
+            ..ObservedLease::default()
         };
         for (case, observed, now, expected) in [
             ("fresh", with(Some((ME, 10))), 2999, Wait),
@@ -483,13 +500,13 @@ mod tests {
             ("the view is behind our own write", with(Some(("us-1", 5))), 1500, Wait),
             ("the view has nothing yet", with(None), 1500, Wait),
         ] {
-            assert_eq!(decide(&observed, ms(now), ME, OWN), expected, "{case}");
+            assert_eq!(decide(&observed, ms(now), ME, LOCAL), expected, "{case}");
         }
     }
 
     #[test]
-    fn a_holder_stops_before_others_may_take_over() {
+    fn holder_steps_down_before_others_may_take_over() {
         assert!(STEP_DOWN_AFTER < TTL);
-        assert!(RENEW_EVERY * 2 < STEP_DOWN_AFTER);
+        assert!(RENEW_INTERVAL * 2 < STEP_DOWN_AFTER);
     }
 }

@@ -1,15 +1,18 @@
-//! Controllers of Hanse: which server coordinates which region, and what it makes of what is wanted.
+//! Hanse's controllers, and the leases that decide which server runs them for each region.
 //!
-//! - [`view`], [`feed`]: what a server knows of the council, fed by watches.
-//! - [`lease`], [`coordinator`]: one coordinator per region under a fenced lease.
-//! - [`reconciler`], [`driver`]: what a controller is, and what runs it.
-//! - [`controllers`]: the controllers, one file each; [`conditions`]: how far a tenant cluster is, in words
-//!   (`tenant_conditions`: as its host tells; `events`: what became of it, for `kubectl describe`).
-//! - [`reports`], [`observation`]: what agents observe, stored when it changes.
-//! - [`deliver`]: intents to agents. [`hosts`]: who may use which key space.
-//! - [`enrolment`], [`joining`], [`bootstrap`]: certificates of agents, places of new servers, and the first objects.
-//!   [`author`]: what a server does by itself, for the audit.
-//! - [`service`]: all of it on one server.
+//! - [`view`], [`feed`]: the cache of management objects, and the reflector that keeps it current.
+//! - [`lease`], [`coordinator`]: one coordinator per region, elected through a fenced lease.
+//! - [`reconciler`], [`driver`]: the reconciler trait, and the controller loop that runs it.
+//! - [`controllers`]: the reconcilers, one per file.
+//! - [`conditions`]: status conditions of tenant clusters. `tenant_conditions` derives them from the host's
+//!   observation, and `events` records their changes as Kubernetes events.
+//! - [`reports`], [`observation`]: agents' observations, stored only when they change.
+//! - [`deliver`]: delivery of intents to agents.
+//! - [`hosts`]: authorization of agents' access to key spaces.
+//! - [`enrolment`], [`joining`], [`bootstrap`]: agent certificates, registration of new servers, and the initial
+//!   objects.
+//! - [`author`]: audit events for changes that a server makes itself.
+//! - [`service`]: starts all of the above on one server.
 
 pub mod address;
 pub mod author;
@@ -42,6 +45,6 @@ mod testing;
 
 pub use coordinator::ControllerStatus;
 pub use enrolment::enrol;
-pub use hosts::{HostRefusal, Hosts};
+pub use hosts::{HostCheckError, Hosts};
 pub use reports::Reports;
-pub use service::{Regions, RegionsParts};
+pub use service::{Regions, RegionsDeps};

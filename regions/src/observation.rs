@@ -1,8 +1,8 @@
-//! What an agent observed, in the compact form that is kept in the council.
+//! Observations: the compact form of agents' reports that is stored in the management group.
 //!
-//! An agent reports every few seconds to one server, and that server need not be the one that coordinates its region.
-//! So the server that gets a report stores this object, but only when something a controller looks at has changed: a
-//! heartbeat costs no write. Every coordinator reads it from its own view, before and after a take-over alike.
+//! An agent reports to one server every few seconds, and that server need not coordinate its region. The receiving
+//! server therefore stores the observation, but only when something relevant to controllers has changed, so a heartbeat
+//! costs no write. Every coordinator reads observations from its own cache, which also works across a takeover.
 
 use hanse_api::Timestamp;
 use hanse_api::intent::{AgentReport, TenantReport};
@@ -10,7 +10,7 @@ use hanse_api::kinds::{HANSE_GROUP, KindName};
 use hanse_api::meta::Object;
 use serde::{Deserialize, Serialize};
 
-/// Last stored observation of each connected cluster; the object's name is the cluster's. Never served.
+/// Kind of the latest stored observation of each connected cluster, named after the cluster. The API does not serve it.
 pub const OBSERVATIONS: KindName = KindName {
     group: HANSE_GROUP,
     version: "v1",
@@ -19,41 +19,43 @@ pub const OBSERVATIONS: KindName = KindName {
     namespaced: false,
 };
 
-/// Longest message of one tenant that is stored, in bytes.
-pub const MESSAGE_MAX: usize = 256;
-/// Most tenants of one report, and of one cluster: with them the largest observation and the largest intent stay below
-/// what one transaction may carry (1.5 MiB).
-pub const TENANTS_MAX: usize = 2_000;
-/// An older report than the stored one is ignored, unless it is this much older: then the agent's clock was set back.
+/// Maximum stored length of one tenant's message, in bytes.
+pub const MAX_MESSAGE_BYTES: usize = 256;
+/// Maximum number of tenants per report and per cluster. It keeps the largest observation and intent below the
+/// transaction limit of 1.5 MiB.
+pub const MAX_TENANTS: usize = 2_000;
+/// A report older than the stored one is ignored, unless it is older by more than this. In that case, the agent's clock
+/// was set back.
 const CLOCK_SET_BACK_MILLIS: i64 = 60_000;
 
-/// An observation as stored.
+/// A stored observation.
 pub type Observation = Object<ObservationSpec, ()>;
 
-/// What the agent of one cluster observed.
+/// State of one connected cluster, as observed by its agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ObservationSpec {
-    /// Version of the agent's program.
+    /// Version of the agent.
     pub version: String,
-    /// Epoch of the intent that the agent works on.
+    /// Epoch of the intent that the agent is applying.
     pub intent_epoch: i64,
-    /// Revision of the intent that the agent works on.
+    /// Revision of the intent that the agent is applying.
     pub intent_revision: i64,
-    /// When it was observed, by the agent's clock. Not a change by itself.
+    /// Time of the observation, by the agent's clock. A new time alone does not count as a change.
     pub observed_at: Timestamp,
-    /// One entry per tenant on the host, by tenant id.
+    /// One entry per tenant on the host, sorted by tenant ID.
     pub tenants: Vec<TenantReport>,
 }
 
 impl ObservationSpec {
-    /// The compact form of a report: sorted, bounded, without what changes with every heartbeat.
+    /// Converts a report to its compact form: sorted, bounded in size, and without fields that change on every
+    /// heartbeat.
     pub fn compact(report: &AgentReport) -> Self {
-        let mut tenants: Vec<TenantReport> = report.tenants.iter().take(TENANTS_MAX).map(compact_tenant).collect();
+        let mut tenants: Vec<TenantReport> = report.tenants.iter().take(MAX_TENANTS).map(compact_tenant).collect();
         tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
         tenants.dedup_by(|a, b| a.tenant == b.tenant);
         Self {
-            version: shorten(&report.version, MESSAGE_MAX),
+            version: truncate(&report.version, MAX_MESSAGE_BYTES),
             intent_epoch: report.intent_epoch,
             intent_revision: report.intent_revision,
             observed_at: report.observed_at,
@@ -61,7 +63,7 @@ impl ObservationSpec {
         }
     }
 
-    /// What the agent observed of `tenant`.
+    /// Returns the agent's report for `tenant`.
     pub fn tenant(&self, tenant: &str) -> Option<&TenantReport> {
         self.tenants
             .binary_search_by(|t| t.tenant.as_str().cmp(tenant))
@@ -69,7 +71,7 @@ impl ObservationSpec {
             .map(|at| &self.tenants[at])
     }
 
-    /// How `new` differs from this stored observation.
+    /// Compares `new` with this stored observation.
     pub fn compare(&self, new: &Self) -> Difference {
         let set_back = self.observed_at.as_millis() - new.observed_at.as_millis() > CLOCK_SET_BACK_MILLIS;
         let older = (new.intent_epoch, new.intent_revision) < (self.intent_epoch, self.intent_revision)
@@ -77,17 +79,17 @@ impl ObservationSpec {
         if older && !set_back {
             return Difference::Older;
         }
-        if self.without_words() != new.without_words() {
-            return Difference::Facts;
+        if self.without_messages() != new.without_messages() {
+            return Difference::State;
         }
         if self.tenants != new.tenants {
-            Difference::Words
+            Difference::Messages
         } else {
             Difference::None
         }
     }
 
-    fn without_words(&self) -> Self {
+    fn without_messages(&self) -> Self {
         let tenants = self
             .tenants
             .iter()
@@ -104,34 +106,34 @@ impl ObservationSpec {
     }
 }
 
-/// How a new observation differs from the stored one.
+/// Difference between a new observation and the stored one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// Not at all, but for its time.
+    /// Only the time differs.
     None,
-    /// Only in messages for people.
-    Words,
-    /// In something a controller acts on.
-    Facts,
-    /// It was overtaken by the stored one on another way.
+    /// Only human-readable messages differ.
+    Messages,
+    /// State that controllers act on differs.
+    State,
+    /// The new observation is older than the stored one, which arrived by another route.
     Older,
 }
 
-/// Stored times have whole seconds, so within one second the later arrival counts.
+/// Stored times have a resolution of one second. Within the same second, the report that arrives later wins.
 fn same_second(a: Timestamp, b: Timestamp) -> bool {
     a.as_millis().div_euclid(1000) == b.as_millis().div_euclid(1000)
 }
 
 fn compact_tenant(report: &TenantReport) -> TenantReport {
     TenantReport {
-        message: shorten(&report.message, MESSAGE_MAX),
-        kubernetes_version: shorten(&report.kubernetes_version, MESSAGE_MAX),
+        message: truncate(&report.message, MAX_MESSAGE_BYTES),
+        kubernetes_version: truncate(&report.kubernetes_version, MAX_MESSAGE_BYTES),
         restarts: 0,
         ..report.clone()
     }
 }
 
-fn shorten(text: &str, max: usize) -> String {
+fn truncate(text: &str, max: usize) -> String {
     if text.len() <= max {
         return text.to_owned();
     }
@@ -165,33 +167,33 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_is_no_change_and_an_overtaken_report_is_ignored() {
+    fn heartbeat_is_no_change_and_stale_report_is_ignored() {
         use TenantState::{Ready, Starting};
         let stored = report(10_000, 5, Starting, "x");
         for (new, expected) in [
             (report(15_000, 5, Starting, "x"), Difference::None),
-            (report(15_000, 5, Starting, "y"), Difference::Words),
-            (report(15_000, 5, Ready, "y"), Difference::Facts),
-            (report(15_000, 6, Starting, "x"), Difference::Facts),
+            (report(15_000, 5, Starting, "y"), Difference::Messages),
+            (report(15_000, 5, Ready, "y"), Difference::State),
+            (report(15_000, 6, Starting, "x"), Difference::State),
             (report(15_000, 4, Ready, "x"), Difference::Older),
             (report(9_000, 5, Ready, "x"), Difference::Older),
-            (report(10_500, 5, Ready, "x"), Difference::Facts),
+            (report(10_500, 5, Ready, "x"), Difference::State),
         ] {
             assert_eq!(stored.compare(&new), expected, "{new:?}");
         }
         let later = report(100_000, 5, Starting, "x");
         assert_eq!(
             later.compare(&report(20_000, 5, Ready, "x")),
-            Difference::Facts,
+            Difference::State,
             "a clock that was set back"
         );
     }
 
     #[test]
     fn tenants_are_found_and_messages_are_bounded() {
-        let long = "ä".repeat(MESSAGE_MAX);
+        let long = "ä".repeat(MAX_MESSAGE_BYTES);
         let spec = report(0, 1, TenantState::Failed, &long);
-        assert_eq!(spec.tenant("a").unwrap().message.len(), MESSAGE_MAX);
+        assert_eq!(spec.tenant("a").unwrap().message.len(), MAX_MESSAGE_BYTES);
         assert!(spec.tenant("c").is_none());
     }
 }

@@ -1,8 +1,8 @@
-//! What a controller is: which changes concern it, what it plans, and how one step of a plan is done.
+//! The [`Reconciler`] trait: maps changes to keys, plans the steps for a key, and executes one step.
 //!
-//! A controller contains no loop, timer, retry or spawn; those are the driver's ([`crate::driver`]). `plan` is a pure
-//! function of the view, so it can be tested as a table. `step` does one idempotent effect; it names the revisions that
-//! the plan rests on, so a plan that was overtaken has no effect and is made anew.
+//! A reconciler has no loops, timers, retries or tasks. The controller in [`crate::driver`] provides those. `plan` is a
+//! pure function of the cache, so it suits table-driven tests. `step` performs one idempotent effect and requires the
+//! revisions that the plan was based on, so a stale plan has no effect and is made again.
 
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
@@ -22,147 +22,155 @@ use serde::Serialize;
 
 use crate::error::StepError;
 use crate::scope::Scope;
-use crate::view::{Change, View};
+use crate::view::{Cache, Change};
 
-/// How long one commit may take before it counts as failed.
-pub const COMMIT_LIMIT: Duration = Duration::from_secs(5);
+/// Timeout for one commit.
+pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One controller.
+/// Reconciliation logic of one controller.
 #[async_trait]
 pub trait Reconciler: Send + Sync + 'static {
-    /// Address of one piece of work. Never data: that is in the view.
+    /// Work queue key. It identifies an object and carries no data, which is read from the cache.
     type Key: Ord + Clone + Display + Debug + Send + Sync + 'static;
-    /// One effect.
+    /// One effect of a plan.
     type Step: Debug + Send + Sync + 'static;
 
-    /// Name in logs and status.
+    /// Name of the controller in logs and status.
     const NAME: &'static str;
-    /// Keys worked on at the same time.
+    /// Maximum number of keys reconciled concurrently.
     const CONCURRENCY: usize = 8;
 
-    /// Keys that `change` may concern. `view` has the change already.
-    fn wakes_on(&self, view: &View, change: &Change) -> Vec<Self::Key>;
-    /// Every key there is, for a full resync.
-    fn keys(&self, view: &View) -> Vec<Self::Key>;
-    /// What to do for `key`; no steps when all is as it should be.
-    fn plan(&self, view: &View, key: &Self::Key, now: Timestamp) -> Plan<Self::Step>;
-    /// Does one step.
-    async fn step(&self, ctx: &StepCtx, step: &Self::Step) -> Result<Progress, StepError>;
-    /// What to do when `key` failed many times in a row: usually a condition that says so.
-    fn gave_up(&self, view: &View, key: &Self::Key, now: Timestamp, failure: &str) -> Plan<Self::Step> {
-        let _ = (view, key, now, failure);
+    /// Returns the keys that `change` may affect. `cache` already includes the change.
+    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<Self::Key>;
+    /// Returns all keys, for a full resync.
+    fn keys(&self, cache: &Cache) -> Vec<Self::Key>;
+    /// Plans the steps for `key`. The plan is empty if the actual state matches the desired state.
+    fn plan(&self, cache: &Cache, key: &Self::Key, now: Timestamp) -> Plan<Self::Step>;
+    /// Executes one step.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the lease is lost, the plan is stale, or the effect fails.
+    async fn step(&self, ctx: &StepCtx, step: &Self::Step) -> Result<StepOutcome, StepError>;
+    /// Plans the reaction to repeated failures of `key`, usually a condition that reports them.
+    fn on_give_up(&self, cache: &Cache, key: &Self::Key, now: Timestamp, failure: &str) -> Plan<Self::Step> {
+        let _ = (cache, key, now, failure);
         Plan::converged()
     }
 }
 
-/// A step and why it is needed.
+/// A step and the reason for it.
 #[derive(Debug)]
-pub struct Planned<S> {
-    /// For logs.
+pub struct PlannedStep<S> {
+    /// Reason for the step, for logs.
     pub reason: String,
     /// The step.
     pub step: S,
 }
 
-/// Steps, in order, and when to look again although nothing changed.
+/// An ordered list of steps, and an optional time at which to requeue the key.
 #[derive(Debug)]
 pub struct Plan<S> {
-    /// Steps in order; the rest is dropped when one fails.
-    pub steps: Vec<Planned<S>>,
-    /// Look again at this time (the end of a grace period, say).
-    pub wake_at: Option<Timestamp>,
+    /// Steps to execute in order. If one fails, the rest are dropped.
+    pub steps: Vec<PlannedStep<S>>,
+    /// Time at which to reconcile again without a change, such as the end of a grace period.
+    pub requeue_at: Option<Timestamp>,
 }
 
 impl<S> Plan<S> {
-    /// Nothing to do.
+    /// Returns a plan with nothing to do.
     pub const fn converged() -> Self {
         Self {
             steps: Vec::new(),
-            wake_at: None,
+            requeue_at: None,
         }
     }
 
-    /// Nothing to do before `at`.
-    pub const fn look_again(at: Timestamp) -> Self {
+    /// Returns an empty plan that requeues the key at `at`.
+    pub const fn requeue(at: Timestamp) -> Self {
         Self {
             steps: Vec::new(),
-            wake_at: Some(at),
+            requeue_at: Some(at),
         }
     }
 
-    /// One step.
+    /// Returns a plan with one step.
     pub fn one(reason: impl Into<String>, step: S) -> Self {
         Self::converged().then(reason, step)
     }
 
-    /// The same with one more step.
+    /// Appends a step.
     pub fn then(mut self, reason: impl Into<String>, step: S) -> Self {
-        self.steps.push(Planned {
+        self.steps.push(PlannedStep {
             reason: reason.into(),
             step,
         });
         self
     }
 
-    /// The same, to be looked at again at `at`.
-    pub fn and_look_again(mut self, at: Option<Timestamp>) -> Self {
-        self.wake_at = at;
+    /// Also requeues the key at `at`.
+    pub fn with_requeue(mut self, at: Option<Timestamp>) -> Self {
+        self.requeue_at = at;
         self
     }
 }
 
-/// What a step achieved.
+/// Result of a successful step.
 #[derive(Debug)]
-pub enum Progress {
-    /// An effect outside the council, or none was needed.
+pub enum StepOutcome {
+    /// The step had no effect on the management group, so there is nothing to wait for.
     Done,
-    /// A commit; the driver plans again only after the view has it.
+    /// The step committed a change. The controller waits for it to reach the cache before planning again.
     Committed(Commit),
 }
 
-/// A commit and what it touched.
+/// A committed transaction.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    /// Its revision.
+    /// Revision of the commit.
     pub revision: i64,
-    /// Objects that it wrote.
+    /// Keys of the objects that it wrote.
     pub keys: Vec<ObjectKey>,
 }
 
-/// By which right a coordinator writes.
+/// The lease under which a coordinator writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
-    /// What it coordinates.
+    /// Scope of the lease.
     pub scope: Scope,
-    /// Mod revision of its lease.
+    /// Fencing token: the mod revision of the lease object.
     pub token: i64,
 }
 
-/// What steps may use.
+/// Dependencies available to steps.
 #[derive(Clone)]
 pub struct StepCtx {
-    /// The council.
+    /// Object store of the management group.
     pub objects: Objects,
-    /// The group that holds the tenants' key spaces.
+    /// Store of the tenant group.
     pub tenants: Arc<dyn Store>,
-    /// Seals the tenants' keys.
+    /// Seals the tenants' private keys.
     pub sealer: Sealer,
-    /// By which right.
+    /// Lease that every commit requires.
     pub fence: Fence,
-    /// Time.
+    /// Source of time.
     pub clock: SharedClock,
-    /// Randomness.
+    /// Source of randomness.
     pub rng: SharedRng,
 }
 
 impl StepCtx {
-    /// Commits a new content of one object that stands at `expected`.
+    /// Commits a new version of one object whose current revision is `expected`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the object cannot be encoded, or if [`Self::commit`] fails.
     pub async fn update<Spec, Stat>(
         &self,
         key: ObjectKey,
         object: &Object<Spec, Stat>,
         expected: i64,
-    ) -> Result<Progress, StepError>
+    ) -> Result<StepOutcome, StepError>
     where
         Object<Spec, Stat>: Serialize + Clone,
     {
@@ -170,25 +178,32 @@ impl StepCtx {
         self.commit(vec![Op::Update { key, value, expected }]).await
     }
 
-    /// Commits `ops` if this coordinator still holds its lease and every expected revision holds: all or nothing.
-    pub async fn commit(&self, ops: Vec<Op>) -> Result<Progress, StepError> {
-        // No controller looks at events, so no view ever has them.
-        let seen = |op: &&Op| op.changes() && op.key().kind != EVENTS;
-        let keys: Vec<ObjectKey> = ops.iter().filter(seen).map(Op::key).cloned().collect();
+    /// Commits `ops` atomically, provided that this coordinator still holds its lease and all expected revisions match.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StepError::Fenced`] if the lease is lost, [`StepError::Conflict`] if a revision differs, or another
+    /// error if the commit fails or times out.
+    pub async fn commit(&self, ops: Vec<Op>) -> Result<StepOutcome, StepError> {
+        // Events are not cached, so the controller must not wait for them.
+        let is_cached = |op: &&Op| op.is_write() && op.key().kind != EVENTS;
+        let keys: Vec<ObjectKey> = ops.iter().filter(is_cached).map(Op::key).cloned().collect();
         let names: Vec<String> = ops.iter().map(|op| describe(op.key())).collect();
         let mut fenced = vec![Op::Require {
             key: self.fence.scope.lease_key(),
             revision: self.fence.token,
         }];
         fenced.extend(ops);
-        match timeout(self.clock.as_ref(), COMMIT_LIMIT, self.objects.commit(fenced)).await {
-            Ok(Ok(revision)) => Ok(Progress::Committed(Commit { revision, keys })),
-            Ok(Err(ObjectError::Failed { index: 0, .. })) => Err(StepError::Fenced(self.fence.scope.clone())),
-            Ok(Err(ObjectError::Failed { index, .. })) => Err(StepError::Conflict(
+        match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.commit(fenced)).await {
+            Ok(Ok(revision)) => Ok(StepOutcome::Committed(Commit { revision, keys })),
+            Ok(Err(ObjectError::PreconditionFailed { index: 0, .. })) => {
+                Err(StepError::Fenced(self.fence.scope.clone()))
+            }
+            Ok(Err(ObjectError::PreconditionFailed { index, .. })) => Err(StepError::Conflict(
                 names.into_iter().nth(index - 1).unwrap_or_default(),
             )),
-            Ok(Err(error)) => Err(StepError::Council(error)),
-            Err(_) => Err(StepError::Timeout("committing to the council")),
+            Ok(Err(error)) => Err(StepError::Management(error)),
+            Err(_) => Err(StepError::Timeout("committing to the management group")),
         }
     }
 }
@@ -200,7 +215,11 @@ fn describe(key: &ObjectKey) -> String {
     format!("{} {}/{}", key.kind.kind, key.namespace, key.name)
 }
 
-/// The stored form of an object: JSON without the revision, which is filled in on read.
+/// Encodes an object for storage: JSON without the resource version, which is filled in on read.
+///
+/// # Errors
+///
+/// Returns an error if the object cannot be serialized.
 pub fn encode<Spec, Stat>(object: &Object<Spec, Stat>) -> Result<Bytes, StepError>
 where
     Object<Spec, Stat>: Serialize + Clone,

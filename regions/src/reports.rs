@@ -1,9 +1,10 @@
-//! Takes agents' reports in, and stores them when something has changed.
+//! Receives agents' reports and stores them as observations when they change.
 //!
-//! The last report of each agent is kept in memory. It becomes an [`Observation`] in the council only when it says
-//! something that the stored one does not, so a heartbeat writes nothing; words that change without a fact are stored
-//! seldom. The writes need no lease: whichever server an agent reports to tells the truth, and an overtaken report is
-//! recognised ([`ObservationSpec::compare`]).
+//! The latest report of each agent is held in memory. It is written to the management group as an [`Observation`] only
+//! if it differs from the stored one, so a heartbeat writes nothing. Changes to messages alone are rate-limited.
+//!
+//! These writes need no lease: any server that receives a report may store it, and stale reports are detected by
+//! [`ObservationSpec::compare`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,36 +17,36 @@ use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{ObjectError, Objects, Op};
 use parking_lot::Mutex;
 
-use crate::address::Address;
+use crate::address::ObjectRef;
 use crate::error::{ReportError, StepError};
-use crate::feed::SharedView;
+use crate::feed::SharedCache;
 use crate::observation::{Difference, OBSERVATIONS, Observation, ObservationSpec};
-use crate::reconciler::{COMMIT_LIMIT, encode};
+use crate::reconciler::{COMMIT_TIMEOUT, encode};
 
-/// Longest report, in bytes.
-pub const REPORT_MAX: usize = 8 << 20;
-/// Agents whose last report is kept; beyond, the one that was silent longest is forgotten.
-const AGENTS_MAX: usize = 10_000;
-/// Changes of words alone are stored at most this often per agent.
-const WORDS_EVERY: Duration = Duration::from_secs(10);
-/// Tries to store one report; after that the next report does.
-const TRIES: usize = 3;
+/// Maximum size of a report, in bytes.
+pub const MAX_REPORT_BYTES: usize = 8 << 20;
+/// Maximum number of agents whose latest report is held. Beyond that, the least recently heard agent is evicted.
+const MAX_AGENTS: usize = 10_000;
+/// Minimum interval per agent between writes that change only messages.
+const MESSAGE_WRITE_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of attempts to store one report. After that, the next report takes over.
+const MAX_ATTEMPTS: usize = 3;
 
-struct Latest {
+struct LatestReport {
     spec: ObservationSpec,
     received: Duration,
-    number: u64,
+    sequence: u64,
     writing: bool,
     stored_at: Option<Duration>,
 }
 
-/// The last report of each agent that reports here.
+/// The latest report of each agent that reports to this server.
 pub struct Reports {
     objects: Objects,
-    view: Arc<SharedView>,
+    cache: Arc<SharedCache>,
     clock: SharedClock,
     rng: SharedRng,
-    latest: Mutex<BTreeMap<String, Latest>>,
+    latest: Mutex<BTreeMap<String, LatestReport>>,
 }
 
 impl std::fmt::Debug for Reports {
@@ -56,13 +57,13 @@ impl std::fmt::Debug for Reports {
     }
 }
 
-/// Ends the claim to write for a cluster, also when the future that holds it is dropped.
-struct Claim<'a> {
+/// Exclusive right to write a cluster's observation. It is released on drop, so cancellation is safe.
+struct WriteGuard<'a> {
     reports: &'a Reports,
     cluster: &'a str,
 }
 
-impl Drop for Claim<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         if let Some(latest) = self.reports.latest.lock().get_mut(self.cluster) {
             latest.writing = false;
@@ -71,22 +72,27 @@ impl Drop for Claim<'_> {
 }
 
 impl Reports {
-    /// Without reports yet.
-    pub fn new(objects: Objects, view: Arc<SharedView>, clock: SharedClock, rng: SharedRng) -> Self {
+    /// Creates a receiver with no reports.
+    pub fn new(objects: Objects, cache: Arc<SharedCache>, clock: SharedClock, rng: SharedRng) -> Self {
         Self {
             objects,
-            view,
+            cache,
             clock,
             rng,
             latest: Mutex::default(),
         }
     }
 
-    /// Takes in a report of the agent of `cluster`, as its certificate names it. Returns when it is stored, if it had
-    /// to be. May be called for the same agent again meanwhile: then the newest report is stored, by one of the
-    /// callers.
+    /// Processes a report from the agent of `cluster`, as named in its certificate, and stores it if needed.
+    ///
+    /// Calls for the same agent may overlap. One of the callers then stores the newest report, and the others return at
+    /// once.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the report is too large, cannot be decoded, or cannot be stored.
     pub async fn receive(&self, cluster: &str, report: &[u8]) -> Result<(), ReportError> {
-        if report.len() > REPORT_MAX {
+        if report.len() > MAX_REPORT_BYTES {
             return Err(ReportError::TooLarge {
                 cluster: cluster.to_owned(),
                 length: report.len(),
@@ -96,12 +102,12 @@ impl Reports {
             cluster: cluster.to_owned(),
             source,
         })?;
-        if !self.keep(cluster, ObservationSpec::compact(&report)) {
+        if !self.record(cluster, ObservationSpec::compact(&report)) {
             return Ok(());
         }
-        let _claim = Claim { reports: self, cluster };
-        for _ in 0..TRIES {
-            let Some((number, spec)) = self.latest.lock().get(cluster).map(|l| (l.number, l.spec.clone())) else {
+        let _guard = WriteGuard { reports: self, cluster };
+        for _ in 0..MAX_ATTEMPTS {
+            let Some((sequence, spec)) = self.latest.lock().get(cluster).map(|l| (l.sequence, l.spec.clone())) else {
                 break;
             };
             self.store(cluster, &spec).await.map_err(ReportError::Store)?;
@@ -109,7 +115,7 @@ impl Reports {
                 .latest
                 .lock()
                 .get(cluster)
-                .is_none_or(|latest| latest.number == number)
+                .is_none_or(|latest| latest.sequence == sequence)
             {
                 break;
             }
@@ -117,7 +123,7 @@ impl Reports {
         Ok(())
     }
 
-    /// The last report of the agent of `cluster`, and how long ago it came here.
+    /// Returns the latest report of the agent of `cluster`, and the time since it was received.
     pub fn last(&self, cluster: &str) -> Option<(ObservationSpec, Duration)> {
         let now = self.clock.mono();
         self.latest
@@ -126,48 +132,49 @@ impl Reports {
             .map(|latest| (latest.spec.clone(), now.saturating_sub(latest.received)))
     }
 
-    /// Keeps `spec`; whether the caller shall store it.
-    fn keep(&self, cluster: &str, spec: ObservationSpec) -> bool {
+    /// Records `spec` as the latest report. Returns true if the caller should store it.
+    fn record(&self, cluster: &str, spec: ObservationSpec) -> bool {
         let now = self.clock.mono();
         let mut all = self.latest.lock();
-        if all.len() >= AGENTS_MAX && !all.contains_key(cluster) {
-            let silent = all
+        if all.len() >= MAX_AGENTS && !all.contains_key(cluster) {
+            let oldest = all
                 .iter()
                 .filter(|(_, l)| !l.writing)
                 .min_by_key(|(_, l)| l.received)
                 .map(|(c, _)| c.clone());
-            if let Some(silent) = silent {
-                all.remove(&silent);
+            if let Some(oldest) = oldest {
+                all.remove(&oldest);
             }
         }
-        let latest = all.entry(cluster.to_owned()).or_insert_with(|| Latest {
+        let latest = all.entry(cluster.to_owned()).or_insert_with(|| LatestReport {
             spec: ObservationSpec::default(),
             received: now,
-            number: 0,
+            sequence: 0,
             writing: false,
             stored_at: None,
         });
         latest.spec = spec;
         latest.received = now;
-        latest.number += 1;
+        latest.sequence += 1;
         !std::mem::replace(&mut latest.writing, true)
     }
 
     async fn store(&self, cluster: &str, spec: &ObservationSpec) -> Result<(), StepError> {
-        let seen = self.view.read(|view| {
-            view.clusters
-                .named(cluster)
-                .map(|_| view.observations.named(cluster).cloned())
+        let cached = self.cache.read(|cache| {
+            cache
+                .clusters
+                .get_by_name(cluster)
+                .map(|_| cache.observations.get_by_name(cluster).cloned())
         });
-        let Some(mut stored) = seen.map(|item| item.map(|i| (i.object.as_ref().clone(), i.revision))) else {
-            tracing::debug!(cluster, "a report of a cluster that does not exist (yet) is not stored");
+        let Some(mut stored) = cached.map(|item| item.map(|i| (i.object.as_ref().clone(), i.revision))) else {
+            tracing::debug!(cluster, "not storing a report of an unknown cluster");
             return Ok(());
         };
-        for _ in 0..TRIES {
-            if !self.worth_storing(cluster, stored.as_ref().map(|(o, _)| &o.spec), spec) {
+        for _ in 0..MAX_ATTEMPTS {
+            if !self.should_store(cluster, stored.as_ref().map(|(o, _)| &o.spec), spec) {
                 return Ok(());
             }
-            let key = Address::global(cluster).key(OBSERVATIONS);
+            let key = ObjectRef::cluster_scoped(cluster).key(OBSERVATIONS);
             let op = match &stored {
                 Some((old, expected)) => {
                     let new = Observation {
@@ -185,7 +192,7 @@ impl Reports {
                     value: encode(&self.new_observation(cluster, spec))?,
                 },
             };
-            match timeout(self.clock.as_ref(), COMMIT_LIMIT, self.objects.commit(vec![op])).await {
+            match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.commit(vec![op])).await {
                 Ok(Ok(_)) => {
                     let now = self.clock.mono();
                     if let Some(latest) = self.latest.lock().get_mut(cluster) {
@@ -193,23 +200,23 @@ impl Reports {
                     }
                     return Ok(());
                 }
-                // Another server stored one meanwhile, or the view is behind: compare with what is there.
-                Ok(Err(ObjectError::Failed { found, .. })) => stored = decode(cluster, found)?,
-                Ok(Err(error)) => return Err(StepError::Council(error)),
+                // Another server stored a report first, or the cache is stale. Compare with the stored object instead.
+                Ok(Err(ObjectError::PreconditionFailed { found, .. })) => stored = decode(cluster, found)?,
+                Ok(Err(error)) => return Err(StepError::Management(error)),
                 Err(_) => return Err(StepError::Timeout("storing a report")),
             }
         }
         Err(StepError::Conflict(format!("the observation of cluster {cluster}")))
     }
 
-    fn worth_storing(&self, cluster: &str, stored: Option<&ObservationSpec>, new: &ObservationSpec) -> bool {
+    fn should_store(&self, cluster: &str, stored: Option<&ObservationSpec>, new: &ObservationSpec) -> bool {
         match stored.map(|old| old.compare(new)) {
-            None | Some(Difference::Facts) => true,
+            None | Some(Difference::State) => true,
             Some(Difference::None | Difference::Older) => false,
-            Some(Difference::Words) => {
+            Some(Difference::Messages) => {
                 let now = self.clock.mono();
                 let stored_at = self.latest.lock().get(cluster).and_then(|latest| latest.stored_at);
-                stored_at.is_none_or(|at| now.saturating_sub(at) >= WORDS_EVERY)
+                stored_at.is_none_or(|at| now.saturating_sub(at) >= MESSAGE_WRITE_INTERVAL)
             }
         }
     }
@@ -231,7 +238,10 @@ impl Reports {
     }
 }
 
-fn decode(cluster: &str, found: Option<hanse_state::objects::Stored>) -> Result<Option<(Observation, i64)>, StepError> {
+fn decode(
+    cluster: &str,
+    found: Option<hanse_state::objects::StoredObject>,
+) -> Result<Option<(Observation, i64)>, StepError> {
     let Some(found) = found else { return Ok(None) };
     let object = serde_json::from_slice(&found.value).map_err(|source| StepError::Json {
         what: format!("the observation of cluster {cluster}"),
@@ -251,11 +261,11 @@ mod tests {
 
     fn reports(objects: &Objects) -> (Reports, ManualClock) {
         let clock = ManualClock::new(START);
-        let view = Arc::new(SharedView::new(Fixture::new().view));
+        let cache = Arc::new(SharedCache::new(Fixture::new().cache));
         (
             Reports::new(
                 objects.clone(),
-                view,
+                cache,
                 Arc::new(clock.clone()),
                 Arc::new(SeededRng::new(2)),
             ),
@@ -279,11 +289,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn heartbeats_write_nothing_facts_at_once_and_words_seldom() {
+    async fn state_changes_are_stored_at_once_messages_rate_limited_and_heartbeats_never() {
         let objects = objects();
         let (reports, clock) = reports(&objects);
         let mut revision = objects.store().revision();
-        // The view of this test is not fed: what is stored is found by the refused commit.
+        // This cache has no reflector, so the stored object is learned from the failed commit.
         for (after, state, message, writes) in [
             (0, TenantState::Starting, "etcd", 1),
             (5, TenantState::Starting, "etcd", 0),
@@ -303,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_report_or_of_no_cluster_is_not_stored() {
+    async fn invalid_reports_and_unknown_clusters_are_not_stored() {
         let objects = objects();
         let (reports, clock) = reports(&objects);
         let revision = objects.store().revision();
@@ -311,7 +321,7 @@ mod tests {
             reports.receive("eu", b"{").await,
             Err(ReportError::Json { .. })
         ));
-        let long = vec![b' '; REPORT_MAX + 1];
+        let long = vec![b' '; MAX_REPORT_BYTES + 1];
         assert!(matches!(
             reports.receive("eu", &long).await,
             Err(ReportError::TooLarge { .. })

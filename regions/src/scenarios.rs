@@ -1,4 +1,4 @@
-//! Whole stories: servers, agents and controllers together, over one store.
+//! End-to-end tests of servers, agents and controllers that share one store.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use hanse_state::{Access, StoreError, pb};
 
 use crate::conditions::{CLEANED_UP, DEPLOYED, ONLINE, READY, SCHEDULED};
 use crate::error::StepError;
-use crate::hosts::HostRefusal;
-use crate::lease::{LeaseWriter, Observed, TTL};
-use crate::reconciler::{Fence, Progress, StepCtx, encode};
+use crate::hosts::HostCheckError;
+use crate::lease::{LeaseWriter, ObservedLease, TTL};
+use crate::reconciler::{Fence, StepCtx, StepOutcome, encode};
 use crate::scope::Scope;
-use crate::testing::at;
-use crate::testing::gate::Way;
-use crate::testing::world::{Manner, World};
+use crate::testing::gate::LinkState;
+use crate::testing::tenant_ref;
+use crate::testing::world::{AgentBehaviour, World};
 
 fn condition<'a>(vci: &'a VirtualClusterInstance, kind: &str) -> (&'a str, &'a str) {
     let found = vci.status.conditions.iter().find(|c| c.kind == kind);
@@ -46,7 +46,7 @@ async fn put(world: &World, tenant: &str, epoch: u64) -> Result<pb::TxnResponse,
 }
 
 #[tokio::test]
-async fn a_tenant_is_placed_told_run_and_ready_and_then_nothing_is_written_any_more() {
+async fn tenant_becomes_ready_and_steady_state_writes_nothing() {
     let world = World::three_regions().await;
     world.create_vci("demo", Some("us")).await;
     world.run_until_quiet().await;
@@ -82,17 +82,23 @@ async fn a_tenant_is_placed_told_run_and_ready_and_then_nothing_is_written_any_m
     assert_eq!(hosts.check("us", &tenant, 1), Ok(()));
     assert!(matches!(
         hosts.check("eu", &tenant, 1),
-        Err(HostRefusal::NotTheHost { .. })
+        Err(HostCheckError::WrongHost { .. })
     ));
-    assert!(matches!(hosts.check("us", &tenant, 0), Err(HostRefusal::Stale { .. })));
-    assert!(matches!(hosts.check("us", &tenant, 2), Err(HostRefusal::Ahead { .. })));
+    assert!(matches!(
+        hosts.check("us", &tenant, 0),
+        Err(HostCheckError::StaleEpoch { .. })
+    ));
+    assert!(matches!(
+        hosts.check("us", &tenant, 2),
+        Err(HostCheckError::UnknownEpoch { .. })
+    ));
     assert!(matches!(
         hosts.check("us", "other", 1),
-        Err(HostRefusal::Unknown { .. })
+        Err(HostCheckError::UnknownTenant { .. })
     ));
 
     let writes = world.writes();
-    world.pass(Duration::from_secs(700)).await;
+    world.advance(Duration::from_secs(700)).await;
     assert_eq!(
         world.writes(),
         writes,
@@ -101,11 +107,11 @@ async fn a_tenant_is_placed_told_run_and_ready_and_then_nothing_is_written_any_m
 }
 
 #[tokio::test]
-async fn no_cluster_online_is_said_and_then_mended_by_itself() {
+async fn unplaceable_tenant_is_reported_and_placed_once_an_agent_connects() {
     let mut world = World::new().await;
     world.start("eu").await;
     world.run_until_quiet().await;
-    world.pass(Duration::from_secs(12)).await;
+    world.advance(Duration::from_secs(12)).await;
     world.create_vci("demo", None).await;
     world.run_until_quiet().await;
     let vci = world.vci("demo").await.unwrap();
@@ -131,14 +137,14 @@ async fn no_cluster_online_is_said_and_then_mended_by_itself() {
 }
 
 #[tokio::test]
-async fn deletion_takes_processes_then_keys_then_records() {
+async fn deletion_removes_processes_then_keys_then_objects() {
     let world = World::three_regions().await;
     world.create_vci("demo", Some("eu")).await;
     world.run_until_quiet().await;
     let tenant = world.vci("demo").await.unwrap().metadata.uid;
     put(&world, &tenant, 1).await.unwrap();
 
-    *world.agents["eu"].manner.lock() = Manner::Clinging;
+    *world.agents["eu"].behaviour.lock() = AgentBehaviour::NeverStops;
     world.delete_vci("demo").await;
     world.run_until_quiet().await;
     let vci = world.vci("demo").await.unwrap();
@@ -147,7 +153,7 @@ async fn deletion_takes_processes_then_keys_then_records() {
     assert!(world.store("demo").await.is_some());
     put(&world, &tenant, 1).await.unwrap();
 
-    *world.agents["eu"].manner.lock() = Manner::Obedient;
+    *world.agents["eu"].behaviour.lock() = AgentBehaviour::Normal;
     world.run_until_quiet().await;
     assert!(world.vci("demo").await.is_none());
     assert!(world.store("demo").await.is_none());
@@ -162,14 +168,14 @@ async fn deletion_takes_processes_then_keys_then_records() {
 }
 
 #[tokio::test]
-async fn another_finalizer_keeps_the_object_but_not_the_tenant() {
+async fn foreign_finalizer_keeps_the_object_but_not_the_tenant() {
     let world = World::three_regions().await;
     world.create_vci("demo", Some("eu")).await;
     world.run_until_quiet().await;
-    let (mut vci, revision) = world.get(VIRTUAL_CLUSTER_INSTANCES, &at("demo")).await.unwrap();
+    let (mut vci, revision) = world.get(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("demo")).await.unwrap();
     let held: &mut VirtualClusterInstance = &mut vci;
     held.metadata.finalizers.push("example.com/keep".into());
-    let key = at("demo").key(VIRTUAL_CLUSTER_INSTANCES);
+    let key = tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES);
     let op = Op::Update {
         key,
         value: encode(&vci).unwrap(),
@@ -186,15 +192,15 @@ async fn another_finalizer_keeps_the_object_but_not_the_tenant() {
 }
 
 #[tokio::test]
-async fn a_dead_coordinator_is_replaced_and_takes_its_region_back() {
+async fn failed_coordinator_is_replaced_and_later_reclaims_its_region() {
     let mut world = World::three_regions().await;
     world.create_vci("demo", Some("eu")).await;
     world.run_until_quiet().await;
     let before = world.lease(&region("eu")).await;
     assert_eq!(before.0, "eu-1");
     world.kill("eu");
-    world.pass(TTL - Duration::from_secs(1)).await;
-    assert_eq!(world.lease(&region("eu")).await, before, "nobody takes over early");
+    world.advance(TTL - Duration::from_secs(1)).await;
+    assert_eq!(world.lease(&region("eu")).await, before, "no server takes over early");
     world.run_until_quiet().await;
     let taken = world.lease(&region("eu")).await;
     assert_eq!(taken.0, "ap-1", "the first by name goes first");
@@ -207,7 +213,7 @@ async fn a_dead_coordinator_is_replaced_and_takes_its_region_back() {
     );
     assert!(status.conditions.iter().any(|c| c.reason == "TakenOver"));
 
-    // The stand-in does the work: reports reach it through the council, intents go out by its token.
+    // The fallback coordinator does the work: it reads observations from the store, and intents carry its token.
     world.create_vci("later", Some("eu")).await;
     world.run_until_quiet().await;
     assert_eq!(world.vci("later").await.unwrap().status.phase, Phase::Ready);
@@ -216,7 +222,7 @@ async fn a_dead_coordinator_is_replaced_and_takes_its_region_back() {
 
     world.start("eu").await;
     world.run_until_quiet().await;
-    world.pass(Duration::from_secs(6)).await;
+    world.advance(Duration::from_secs(6)).await;
     world.run_until_quiet().await;
     assert_eq!(world.lease(&region("eu")).await.0, "eu-1");
     assert_eq!(world.coordinators(&region("eu")), ["eu-1".to_owned()].into());
@@ -225,7 +231,7 @@ async fn a_dead_coordinator_is_replaced_and_takes_its_region_back() {
 }
 
 #[tokio::test]
-async fn a_server_that_stops_in_good_order_lets_its_leases_go() {
+async fn graceful_shutdown_releases_leases() {
     let mut world = World::three_regions().await;
     let fleet = world.lease(&Scope::Fleet).await.0;
     assert_eq!(fleet, "ap-1");
@@ -237,19 +243,19 @@ async fn a_server_that_stops_in_good_order_lets_its_leases_go() {
     assert_eq!(world.lease(&region("ap")).await.0, "eu-1");
     assert!(
         world.clock_now() - stopped < TTL + Duration::from_secs(1),
-        "nobody waited for a lease to run out"
+        "no server waited for a lease to expire"
     );
 }
 
 #[tokio::test]
-async fn a_paused_coordinator_wakes_up_deposed_and_commits_nothing() {
+async fn paused_coordinator_is_fenced_after_takeover() {
     let world = World::three_regions().await;
     world.create_vci("demo", Some("eu")).await;
     world.run_until_quiet().await;
     let (_, token) = world.lease(&region("eu")).await;
     let paused = &world.nodes["eu-1"];
     let ctx = |world: &World| StepCtx {
-        objects: hanse_state::objects::Objects::new(paused.council.clone()),
+        objects: hanse_state::objects::Objects::new(paused.management.clone()),
         tenants: paused.tenants.clone(),
         sealer: world.sealer().clone(),
         fence: Fence {
@@ -259,22 +265,25 @@ async fn a_paused_coordinator_wakes_up_deposed_and_commits_nothing() {
         clock: hanse_runtime::clock::SystemClock::shared(),
         rng: hanse_runtime::rng::SystemRng::shared(),
     };
-    let (vci, revision) = world.get::<_, _>(VIRTUAL_CLUSTER_INSTANCES, &at("demo")).await.unwrap();
+    let (vci, revision) = world
+        .get::<_, _>(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("demo"))
+        .await
+        .unwrap();
     let vci: VirtualClusterInstance = vci;
-    let late = || Op::Update {
-        key: at("demo").key(VIRTUAL_CLUSTER_INSTANCES),
+    let late_write = || Op::Update {
+        key: tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES),
         value: encode(&vci).unwrap(),
         expected: revision,
     };
-    world.way("eu", Way::Paused);
+    world.set_link("eu", LinkState::Paused);
     world
         .until("another takes over", |w| w.coordinators(&region("eu")).contains("ap-1"))
         .await;
     assert_ne!(world.lease(&region("eu")).await.1, token);
-    world.way("eu", Way::Open);
-    let refused = ctx(&world).commit(vec![late()]).await;
-    assert!(matches!(refused, Err(StepError::Fenced(_))), "{refused:?}");
-    // The object itself had not changed: only the fence stood in the way.
+    world.set_link("eu", LinkState::Open);
+    let rejected = ctx(&world).commit(vec![late_write()]).await;
+    assert!(matches!(rejected, Err(StepError::Fenced(_))), "{rejected:?}");
+    // The object itself has not changed, so only the fence rejected the commit.
     let by_holder = StepCtx {
         fence: Fence {
             scope: region("eu"),
@@ -283,13 +292,13 @@ async fn a_paused_coordinator_wakes_up_deposed_and_commits_nothing() {
         ..ctx(&world)
     };
     assert!(matches!(
-        by_holder.commit(vec![late()]).await,
-        Ok(Progress::Committed(_))
+        by_holder.commit(vec![late_write()]).await,
+        Ok(StepOutcome::Committed(_))
     ));
 }
 
 #[tokio::test]
-async fn of_two_that_race_for_a_lease_one_gets_it_and_only_that_one_may_commit() {
+async fn only_one_of_two_racing_servers_gets_the_lease() {
     let world = World::new().await;
     let scope = region("eu");
     let writer = |server: &str| LeaseWriter {
@@ -299,7 +308,7 @@ async fn of_two_that_race_for_a_lease_one_gets_it_and_only_that_one_may_commit()
         server: server.into(),
     };
     let (a, b) = (writer("a"), writer("b"));
-    let mut observed = Observed::default();
+    let mut observed = ObservedLease::default();
     for round in 0..20 {
         let (by_a, by_b) = tokio::join!(a.acquire(&scope, &observed), b.acquire(&scope, &observed));
         assert!(by_a.is_ok() != by_b.is_ok(), "round {round}: {by_a:?} {by_b:?}");
@@ -310,22 +319,22 @@ async fn of_two_that_race_for_a_lease_one_gets_it_and_only_that_one_may_commit()
         };
         assert!(
             loser.renew(&scope, held).await.is_ok(),
-            "whoever knows the token renews; names do not count"
+            "renewal depends on the token, not on the server name"
         );
-        let stale = crate::lease::Held {
+        let stale = crate::lease::HeldLease {
             token: held.token - 1,
             ..held
         };
         assert!(matches!(winner.renew(&scope, stale).await, Err(StepError::Fenced(_))));
         let renewal = world.objects.get(&scope.renewal_key()).await.unwrap().unwrap().revision;
-        observed = Observed {
+        observed = ObservedLease {
             lease: Some((winner.server.clone(), held.token)),
             renewal,
-            ..Observed::default()
+            ..ObservedLease::default()
         };
-        // A holder that renews after a rival looked defeats the rival.
+        // A renewal after the rival's observation makes the rival's takeover fail.
         let again = winner
-            .renew(&scope, crate::lease::Held { renewal, ..held })
+            .renew(&scope, crate::lease::HeldLease { renewal, ..held })
             .await
             .unwrap();
         assert!(matches!(
@@ -341,13 +350,13 @@ async fn of_two_that_race_for_a_lease_one_gets_it_and_only_that_one_may_commit()
             revision: 1,
         }])
         .await;
-    assert!(matches!(wrong, Err(ObjectError::Failed { .. })));
+    assert!(matches!(wrong, Err(ObjectError::PreconditionFailed { .. })));
 }
 
 #[tokio::test]
-async fn a_server_without_a_majority_steps_down_and_disturbs_nobody_when_it_is_back() {
+async fn partitioned_server_steps_down_and_takes_no_other_lease_on_return() {
     let world = World::three_regions().await;
-    world.way("us", Way::Cut);
+    world.set_link("us", LinkState::Partitioned);
     world
         .until("it steps down", |w| {
             w.coordinators(&region("us")).iter().all(|server| server != "us-1")
@@ -356,38 +365,38 @@ async fn a_server_without_a_majority_steps_down_and_disturbs_nobody_when_it_is_b
     world
         .until("another takes over", |w| !w.coordinators(&region("us")).is_empty())
         .await;
-    world.pass(Duration::from_secs(20)).await;
+    world.advance(Duration::from_secs(20)).await;
     let eu = world.lease(&region("eu")).await;
-    world.way("us", Way::Open);
+    world.set_link("us", LinkState::Open);
     world
         .until("it takes its own region back", |w| {
             w.coordinators(&region("us")) == ["us-1".to_owned()].into()
         })
         .await;
-    world.pass(Duration::from_secs(10)).await;
+    world.advance(Duration::from_secs(10)).await;
     assert_eq!(
         world.lease(&region("eu")).await,
         eu,
-        "old news made it take nothing from others"
+        "its stale cache did not make it take another region's lease"
     );
 }
 
 #[tokio::test]
-async fn a_lost_agent_shows_and_a_short_break_does_not() {
+async fn agent_loss_is_reported_but_a_short_disconnect_is_not() {
     let mut world = World::three_regions().await;
     world.create_vci("demo", Some("us")).await;
     world.run_until_quiet().await;
     let writes = world.writes();
     let agent = std::sync::Arc::clone(&world.agents["us"]);
     world.cluster_offline("us");
-    world.pass(Duration::from_secs(5)).await;
+    world.advance(Duration::from_secs(5)).await;
     world.agents.insert("us".into(), agent);
     world.cluster_online("us");
     world.run_until_quiet().await;
     assert_eq!(world.writes(), writes, "a short break writes nothing");
 
     world.cluster_offline("us");
-    world.pass(Duration::from_secs(11)).await;
+    world.advance(Duration::from_secs(11)).await;
     world.run_until_quiet().await;
     let vci = world.vci("demo").await.unwrap();
     assert_eq!(condition(&vci, ONLINE), ("False", "AgentOffline"));
@@ -404,9 +413,9 @@ async fn a_lost_agent_shows_and_a_short_break_does_not() {
 }
 
 #[tokio::test]
-async fn one_that_still_starts_is_pending_and_says_so() {
+async fn starting_tenant_is_pending() {
     let mut world = World::three_regions().await;
-    *world.agents["eu"].manner.lock() = Manner::Slow;
+    *world.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
     world.create_vci("demo", Some("eu")).await;
     world.run_until_quiet().await;
     let vci = world.vci("demo").await.unwrap();
@@ -414,7 +423,7 @@ async fn one_that_still_starts_is_pending_and_says_so() {
         (vci.status.phase, vci.status.reason.as_str()),
         (Phase::Pending, "Starting")
     );
-    *world.cluster_online("eu").manner.lock() = Manner::Obedient;
+    *world.cluster_online("eu").behaviour.lock() = AgentBehaviour::Normal;
     world.run_until_quiet().await;
     assert_eq!(world.vci("demo").await.unwrap().status.phase, Phase::Ready);
 }
@@ -427,7 +436,10 @@ async fn many_tenants_spread_evenly() {
     }
     world.run_until_quiet().await;
     for cluster in ["ap", "eu", "us"] {
-        let count = world.nodes["eu-1"].regions.view().read(|view| view.tenants_on(cluster));
+        let count = world.nodes["eu-1"]
+            .regions
+            .cache()
+            .read(|cache| cache.tenants_on(cluster));
         assert_eq!(count, 4, "{cluster}");
         assert_eq!(world.agents[cluster].last_intent().unwrap().tenants.len(), 4);
     }

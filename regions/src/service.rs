@@ -1,4 +1,4 @@
-//! Everything of this crate that one server runs, wired together.
+//! Starts and connects all components of this crate on one server.
 
 use std::sync::Arc;
 
@@ -11,37 +11,37 @@ use hanse_state::Store;
 use hanse_state::objects::Objects;
 use hanse_tunnel::AgentHub;
 
-use crate::coordinator::{ControllerStatus, CoordinatorParts, Coordinators, SharedTenures};
-use crate::deliver::Delivery;
-use crate::feed::SharedView;
+use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
+use crate::deliver::IntentSender;
+use crate::feed::SharedCache;
 use crate::hosts::Hosts;
 use crate::reports::Reports;
-use crate::view::View;
+use crate::view::Cache;
 
-/// What a server gives.
-pub struct RegionsParts {
-    /// Name of this server, as in its Server object.
+/// Dependencies of [`Regions`].
+pub struct RegionsDeps {
+    /// Name of this server, as in its `Server` object.
     pub server: String,
-    /// The council.
+    /// Object store of the management group.
     pub objects: Objects,
-    /// The store of the group that holds the tenants' key spaces.
+    /// Store of the tenant group.
     pub tenants: Arc<dyn Store>,
-    /// Agents that are connected here.
+    /// Tunnel hub with the agents connected to this server.
     pub hub: Arc<dyn AgentHub>,
-    /// Seals the tenants' keys; the same key on every server.
+    /// Seals the tenants' private keys. All servers use the same seal key.
     pub sealer: Sealer,
-    /// Time.
+    /// Source of time.
     pub clock: SharedClock,
-    /// Randomness.
+    /// Source of randomness.
     pub rng: SharedRng,
     /// Runs the tasks.
     pub supervisor: Supervisor,
 }
 
-/// Coordination of regions on one server.
+/// Region coordination on one server.
 #[derive(Clone)]
 pub struct Regions {
-    view: Arc<SharedView>,
+    cache: Arc<SharedCache>,
     reports: Arc<Reports>,
     hosts: Hosts,
     tenures: SharedTenures,
@@ -50,15 +50,15 @@ pub struct Regions {
 impl std::fmt::Debug for Regions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Regions")
-            .field("view", &self.view)
+            .field("cache", &self.cache)
             .finish_non_exhaustive()
     }
 }
 
 impl Regions {
-    /// Starts the view, the coordinators and the delivery of intents. All end with the supervisor's shutdown.
-    pub fn start(parts: RegionsParts) -> Self {
-        let RegionsParts {
+    /// Starts the reflector, the coordinators and the intent sender. They all stop when the supervisor shuts down.
+    pub fn start(deps: RegionsDeps) -> Self {
+        let RegionsDeps {
             server,
             objects,
             tenants,
@@ -67,46 +67,46 @@ impl Regions {
             clock,
             rng,
             supervisor,
-        } = parts;
-        let view = Arc::new(SharedView::new(View::new(clock.wall())));
+        } = deps;
+        let cache = Arc::new(SharedCache::new(Cache::new(clock.wall())));
         let reports = Arc::new(Reports::new(
             objects.clone(),
-            Arc::clone(&view),
+            Arc::clone(&cache),
             Arc::clone(&clock),
             Arc::clone(&rng),
         ));
         let tenures = SharedTenures::default();
         let regions = Self {
-            hosts: Hosts::new(Arc::clone(&view)),
+            hosts: Hosts::new(Arc::clone(&cache)),
             reports,
             tenures: Arc::clone(&tenures),
-            view: Arc::clone(&view),
+            cache: Arc::clone(&cache),
         };
-        let delivery = Delivery {
-            view: Arc::clone(&view),
+        let intent_sender = IntentSender {
+            cache: Arc::clone(&cache),
             hub: Arc::clone(&hub),
             sealer: sealer.clone(),
             clock: Arc::clone(&clock),
         };
-        let parts = CoordinatorParts {
+        let deps = CoordinatorDeps {
             server,
             objects,
             tenants,
-            view,
+            cache,
             sealer,
             clock,
             rng,
             supervisor,
         };
-        feed(&parts, hub);
-        let (supervisor, shutdown) = (parts.supervisor.clone(), parts.supervisor.shutdown_token());
+        spawn_reflectors(&deps, hub);
+        let (supervisor, shutdown) = (deps.supervisor.clone(), deps.supervisor.shutdown_token());
         let token = shutdown.phase(Phase::Agents);
-        supervisor.spawn(TaskKind::Session, "delivery of intents", async move {
-            delivery.run(token).await;
+        supervisor.spawn(TaskKind::Session, "intent sender", async move {
+            intent_sender.run(token).await;
             Ok(())
         });
         let token = shutdown.phase(Phase::Controllers);
-        let coordinators = Coordinators::new(parts, tenures);
+        let coordinators = Coordinators::new(deps, tenures);
         supervisor.spawn(TaskKind::Controller, "coordinators", async move {
             coordinators.run(token).await;
             Ok(())
@@ -114,58 +114,57 @@ impl Regions {
         regions
     }
 
-    /// What this server knows of the council.
-    pub fn view(&self) -> &Arc<SharedView> {
-        &self.view
+    /// Returns the cache of management objects.
+    pub fn cache(&self) -> &Arc<SharedCache> {
+        &self.cache
     }
 
-    /// Takes agents' reports in.
+    /// Returns the receiver of agents' reports.
     pub fn reports(&self) -> &Arc<Reports> {
         &self.reports
     }
 
-    /// Which cluster hosts which tenant.
+    /// Returns the lookup of tenants' hosts.
     pub fn hosts(&self) -> &Hosts {
         &self.hosts
     }
 
-    /// The controllers that run here.
+    /// Returns the status of the controllers that run on this server.
     pub fn status(&self) -> Vec<ControllerStatus> {
         let tenures = self.tenures.lock();
         tenures
             .iter()
-            .flat_map(|(scope, drivers)| {
-                drivers.iter().map(|(token, controller, status)| ControllerStatus {
+            .flat_map(|(scope, controllers)| {
+                controllers.iter().map(|(token, controller, status)| ControllerStatus {
                     scope: scope.clone(),
                     token: *token,
                     controller,
-                    driver: status.lock().clone(),
+                    stats: status.lock().clone(),
                 })
             })
             .collect()
     }
 }
 
-/// The view must outlive the controllers, whose last steps wait for it, so it ends one phase later.
-fn feed(parts: &CoordinatorParts, hub: Arc<dyn AgentHub>) {
-    let token = parts.supervisor.shutdown_token().phase(Phase::Agents);
-    let (of_council, cancel) = (parts.clone(), token.clone());
-    parts
-        .supervisor
-        .spawn(TaskKind::Apply, "view of the council", async move {
-            of_council
-                .view
-                .follow(&of_council.objects, &of_council.clock, &of_council.rng, cancel)
+/// Spawns the tasks that update the cache. They stop one phase after the controllers, whose last steps wait for the
+/// cache.
+fn spawn_reflectors(deps: &CoordinatorDeps, hub: Arc<dyn AgentHub>) {
+    let token = deps.supervisor.shutdown_token().phase(Phase::Agents);
+    let (objects_deps, cancel) = (deps.clone(), token.clone());
+    deps.supervisor
+        .spawn(TaskKind::Apply, "management cache reflector", async move {
+            objects_deps
+                .cache
+                .run_reflector(&objects_deps.objects, &objects_deps.clock, &objects_deps.rng, cancel)
                 .await;
             Ok(())
         });
-    let of_sessions = parts.clone();
-    parts
-        .supervisor
-        .spawn(TaskKind::Apply, "view of agent sessions", async move {
-            of_sessions
-                .view
-                .follow_sessions(hub.as_ref(), &of_sessions.clock, token)
+    let sessions_deps = deps.clone();
+    deps.supervisor
+        .spawn(TaskKind::Apply, "agent session tracker", async move {
+            sessions_deps
+                .cache
+                .track_sessions(hub.as_ref(), &sessions_deps.clock, token)
                 .await;
             Ok(())
         });

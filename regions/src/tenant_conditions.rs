@@ -1,95 +1,117 @@
-//! What is heard of a tenant from the cluster that hosts it, as conditions in words for people.
+//! Derives a tenant cluster's conditions from the state of its host and from the agent's report.
 
 use hanse_api::intent::{TenantReport, TenantState};
 
-use crate::address::Address;
-use crate::conditions::{DEPLOYED, ONLINE, Observed, READY};
-use crate::view::View;
+use crate::address::ObjectRef;
+use crate::conditions::{DEPLOYED, ONLINE, ObservedCondition, READY};
+use crate::view::Cache;
 
-/// What counts of the cluster that hosts a tenant.
-pub(crate) struct Host<'a> {
+/// State of the connected cluster that hosts a tenant.
+pub(crate) struct HostState<'a> {
     pub(crate) cluster: &'a str,
-    pub(crate) known: bool,
+    pub(crate) exists: bool,
     pub(crate) online: bool,
 }
 
-impl<'a> Host<'a> {
-    pub(crate) fn of(view: &View, cluster: &'a str) -> Self {
-        let object = view.clusters.named(cluster);
-        let known = object.is_some() || view.clusters.is_unreadable(&Address::global(cluster));
+impl<'a> HostState<'a> {
+    pub(crate) fn from_cache(cache: &Cache, cluster: &'a str) -> Self {
+        let object = cache.clusters.get_by_name(cluster);
+        let exists = object.is_some() || cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(cluster));
         Self {
             cluster,
-            known,
+            exists,
             online: object.is_some_and(|c| c.object.status.online),
         }
     }
 
-    /// Reason and message when nothing is heard of the host.
-    pub(crate) fn silent(&self) -> Option<(&'static str, String)> {
+    /// Returns a reason and message if the host is removed or offline.
+    pub(crate) fn unavailable(&self) -> Option<(&'static str, String)> {
         let cluster = self.cluster;
-        if !self.known {
+        if !self.exists {
             let message = format!("cluster {cluster} was removed; connect it again, or delete this tenant cluster");
             return Some(("ClusterNotFound", message));
         }
         (!self.online).then(|| {
             let message = format!(
-                "the agent of cluster {cluster} is not connected; what runs there runs on, but cannot be reached; \
-                 start the agent or restore its network"
+                "the agent of cluster {cluster} is not connected; its tenant clusters keep running but are \
+                 unreachable; start the agent or restore its network"
             );
             ("AgentOffline", message)
         })
     }
 }
 
-pub(crate) fn deployed(host: &Host<'_>, report: Option<&TenantReport>) -> Observed {
+pub(crate) fn deployed(host: &HostState<'_>, report: Option<&TenantReport>) -> ObservedCondition {
     let cluster = host.cluster;
     let Some(report) = report else {
-        let (reason, message) = host.silent().unwrap_or_else(|| {
+        let (reason, message) = host.unavailable().unwrap_or_else(|| {
             (
                 "WaitingForAgent",
-                format!("the agent of cluster {cluster} has not taken the tenant up yet"),
+                format!("the agent of cluster {cluster} has not reported the tenant cluster yet"),
             )
         });
-        return Observed::no(DEPLOYED, reason, message);
+        return ObservedCondition::no(DEPLOYED, reason, message);
     };
     match report.state {
-        TenantState::Failed => Observed::no(DEPLOYED, "DeployFailed", words(report, "its agent cannot run it")),
-        TenantState::Stopping => Observed::no(DEPLOYED, "Stopping", words(report, "its agent is stopping it")),
-        TenantState::Starting | TenantState::Ready | TenantState::Unhealthy => Observed::yes(
+        TenantState::Failed => ObservedCondition::no(
+            DEPLOYED,
+            "DeployFailed",
+            message_or(report, "the agent cannot run the control plane"),
+        ),
+        TenantState::Stopping => ObservedCondition::no(
+            DEPLOYED,
+            "Stopping",
+            message_or(report, "the agent is stopping the control plane"),
+        ),
+        TenantState::Starting | TenantState::Ready | TenantState::Unhealthy => ObservedCondition::yes(
             DEPLOYED,
             "ControlPlaneDeployed",
-            format!("cluster {cluster} runs its control plane"),
+            format!("the control plane is deployed on cluster {cluster}"),
         ),
     }
 }
 
-pub(crate) fn ready(host: &Host<'_>, report: Option<&TenantReport>) -> Observed {
-    if let Some((reason, message)) = host.silent() {
-        return Observed::unknown(READY, reason, message);
+pub(crate) fn ready(host: &HostState<'_>, report: Option<&TenantReport>) -> ObservedCondition {
+    if let Some((reason, message)) = host.unavailable() {
+        return ObservedCondition::unknown(READY, reason, message);
     }
     let Some(report) = report else {
-        return Observed::no(READY, "NotDeployed", "its control plane does not run yet");
+        return ObservedCondition::no(READY, "NotDeployed", "the control plane is not running yet");
     };
     match report.state {
-        TenantState::Ready => Observed::yes(READY, "ApiServerReady", "its API server answers"),
-        TenantState::Starting => Observed::no(READY, "Starting", words(report, "its control plane is starting")),
-        TenantState::Unhealthy => Observed::no(READY, "Unhealthy", words(report, "its API server does not answer")),
-        TenantState::Stopping => Observed::no(READY, "Stopping", words(report, "its agent is stopping it")),
-        TenantState::Failed => Observed::no(READY, "DeployFailed", words(report, "its agent cannot run it")),
+        TenantState::Ready => ObservedCondition::yes(READY, "ApiServerReady", "the API server is ready"),
+        TenantState::Starting => {
+            ObservedCondition::no(READY, "Starting", message_or(report, "the control plane is starting"))
+        }
+        TenantState::Unhealthy => ObservedCondition::no(
+            READY,
+            "Unhealthy",
+            message_or(report, "the API server is not responding"),
+        ),
+        TenantState::Stopping => ObservedCondition::no(
+            READY,
+            "Stopping",
+            message_or(report, "the agent is stopping the control plane"),
+        ),
+        TenantState::Failed => ObservedCondition::no(
+            READY,
+            "DeployFailed",
+            message_or(report, "the agent cannot run the control plane"),
+        ),
     }
 }
 
-pub(crate) fn online(host: &Host<'_>, ready: bool) -> Observed {
-    match (host.silent(), ready) {
-        (Some((reason, message)), _) => Observed::no(ONLINE, reason, message),
-        (None, true) => Observed::yes(ONLINE, "Reachable", "its API can be reached through its agent"),
-        (None, false) => Observed::no(ONLINE, "NotReady", "its API server is not ready"),
+pub(crate) fn online(host: &HostState<'_>, ready: bool) -> ObservedCondition {
+    match (host.unavailable(), ready) {
+        (Some((reason, message)), _) => ObservedCondition::no(ONLINE, reason, message),
+        (None, true) => ObservedCondition::yes(ONLINE, "Reachable", "the API server is reachable through the agent"),
+        (None, false) => ObservedCondition::no(ONLINE, "NotReady", "the API server is not ready"),
     }
 }
 
-fn words(report: &TenantReport, otherwise: &str) -> String {
+fn message_or(report: &TenantReport, default_message: &str) -> String {
     if report.message.is_empty() {
-        otherwise.to_owned()
+        default_message.to_owned()
     } else {
         report.message.clone()
     }

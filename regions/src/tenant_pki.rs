@@ -1,5 +1,7 @@
-//! Keys and certificates of a tenant's control plane: made once, when the tenant is placed, and kept sealed in the
-//! council, so that every region can host the tenant without anybody carrying files around.
+//! Keys and certificates of a tenant's control plane.
+//!
+//! They are generated once, at placement, and stored sealed in the management group. Any region can therefore host the
+//! tenant without copying files.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,19 +13,23 @@ use hanse_runtime::seal::{SealError, Sealer};
 
 use crate::error::StepError;
 
-/// Lifetime of everything in it. Rotation comes with a later issue; until then it must outlive the tenant.
-const DAYS: u32 = 3650;
-const WHAT: &str = "the PKI of a tenant";
+/// Lifetime of all certificates, in days. Rotation is not implemented yet, so they must outlive the tenant.
+const CERTIFICATE_DAYS: u32 = 3650;
+const DESCRIPTION: &str = "the PKI of a tenant";
 
-/// New keys and certificates for the tenant with the key space `tenant`.
+/// Generates keys and certificates for the tenant with the key space `tenant`.
+///
+/// # Errors
+///
+/// Returns an error if a key or certificate cannot be generated.
 pub fn generate(tenant: &str, now: Timestamp) -> Result<TenantPki, StepError> {
-    let ca = Ca::generate(&format!("hanse tenant {tenant}"), DAYS, now)?;
+    let ca = Ca::generate(&format!("hanse tenant {tenant}"), CERTIFICATE_DAYS, now)?;
     let client = |common_name: &str, organization: Option<&str>| {
         let spec = LeafSpec {
             common_name: common_name.to_owned(),
             organizations: organization.into_iter().map(str::to_owned).collect(),
             client: true,
-            days: DAYS,
+            days: CERTIFICATE_DAYS,
             ..LeafSpec::default()
         };
         ca.issue(&spec, now)
@@ -38,21 +44,29 @@ pub fn generate(tenant: &str, now: Timestamp) -> Result<TenantPki, StepError> {
     })
 }
 
-/// Seals `pki` for the tenant with the key space `tenant`; opens for no other.
+/// Seals `pki` so that it can be opened only for the key space `tenant`.
+///
+/// # Errors
+///
+/// Returns an error if serialization or encryption fails.
 pub fn seal(sealer: &Sealer, rng: &dyn Rng, tenant: &str, pki: &TenantPki) -> Result<String, StepError> {
     let plain = serde_json::to_vec(pki).map_err(|source| StepError::Json {
-        what: WHAT.to_owned(),
+        what: DESCRIPTION.to_owned(),
         source,
     })?;
     Ok(STANDARD.encode(sealer.seal(rng, &plain, tenant.as_bytes())?))
 }
 
-/// Opens what [`seal`] made for the same tenant.
+/// Opens the result of [`seal`] for the same tenant.
+///
+/// # Errors
+///
+/// Returns an error if the data is corrupt, or was sealed for another tenant or with another key.
 pub fn open(sealer: &Sealer, tenant: &str, sealed: &str) -> Result<TenantPki, StepError> {
     let sealed = STANDARD.decode(sealed).map_err(|_| SealError::Open)?;
     let plain = sealer.open(&sealed, tenant.as_bytes())?;
     serde_json::from_slice(&plain).map_err(|source| StepError::Json {
-        what: WHAT.to_owned(),
+        what: DESCRIPTION.to_owned(),
         source,
     })
 }

@@ -1,8 +1,9 @@
-//! What one server knows of the council: typed objects with their revisions, and indexes over them.
+//! Cache of management objects: typed objects with their revisions, and indexes over them.
 //!
-//! Planners read this and nothing else. It starts from lists at one revision and then follows one watch per kind
-//! ([`crate::feed`]), so within a kind it is exact and in order. Between kinds it may be a few events apart; a plan
-//! that matters therefore names the revisions it rests on and the store refuses it when one of them moved.
+//! Reconcilers plan from this cache only. The reflector in [`crate::feed`] fills it from lists at one revision and then
+//! from one watch per kind. Each kind is therefore exact and in order, but different kinds may be a few events apart. A
+//! plan that depends on consistency names the revisions that it is based on, and the store rejects it if any has
+//! changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,12 +21,12 @@ use hanse_api::resources::{
 };
 use serde::de::DeserializeOwned;
 
-use crate::address::Address;
+use crate::address::ObjectRef;
 use crate::observation::{OBSERVATIONS, Observation};
 use crate::scope::Scope;
 
-/// Every kind that the view follows.
-pub const FOLLOWED: [KindName; 12] = [
+/// All kinds that are cached.
+pub const CACHED_KINDS: [KindName; 12] = [
     PROJECTS,
     CLUSTERS,
     VIRTUAL_CLUSTER_INSTANCES,
@@ -40,16 +41,16 @@ pub const FOLLOWED: [KindName; 12] = [
     CLUSTER_ACCESSES,
 ];
 
-/// An object and the revision of its last change.
+/// A cached object and its mod revision.
 #[derive(Debug)]
-pub struct Item<T> {
-    /// Revision of the last change.
+pub struct CachedObject<T> {
+    /// Revision of the object's last change.
     pub revision: i64,
     /// The object.
     pub object: Arc<T>,
 }
 
-impl<T> Clone for Item<T> {
+impl<T> Clone for CachedObject<T> {
     fn clone(&self) -> Self {
         Self {
             revision: self.revision,
@@ -58,61 +59,61 @@ impl<T> Clone for Item<T> {
     }
 }
 
-/// A stored object as it comes from a list or a watch.
+/// An undecoded object from a list or a watch.
 #[derive(Clone, Debug)]
-pub struct Raw {
-    /// Where it lives.
-    pub address: Address,
-    /// Its JSON.
+pub struct RawObject {
+    /// Namespace and name of the object.
+    pub object_ref: ObjectRef,
+    /// The object as JSON.
     pub value: Bytes,
-    /// Revision of its last change.
+    /// Revision of the object's last change.
     pub revision: i64,
 }
 
-/// Whether an agent has a session with this server.
+/// Session state of an agent on this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Presence {
-    /// It has one.
+pub struct SessionState {
+    /// True if the agent has a session.
     pub connected: bool,
-    /// Since when it has one or none, by this server's clock.
+    /// Time of the last change of `connected`, by this server's clock.
     pub since: Timestamp,
 }
 
-/// What changed, so that controllers can say which of their keys it concerns.
+/// A change to the cache. Reconcilers map it to the keys that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A project.
     Project(String),
-    /// A connected cluster, or the key by which its agent is known.
+    /// A connected cluster, or its agent's key.
     Cluster(String),
-    /// A tenant cluster (VirtualClusterInstance).
-    Tenant(Address),
-    /// Host or secrets of a tenant; with the clusters that hosted it before and host it now.
-    Store(Address, Vec<String>),
+    /// A tenant cluster (`VirtualClusterInstance`).
+    Tenant(ObjectRef),
+    /// A tenant's `TenantStore`, with the names of its previous and current host.
+    Store(ObjectRef, Vec<String>),
     /// A region.
     Region(String),
     /// A server.
     Server(String),
-    /// Intent of a cluster.
+    /// The intent of a cluster.
     Intent(String),
-    /// A lease of a coordinator.
+    /// A coordinator's lease or its renewal.
     Lease(String),
-    /// A role that administrators define, or who has some in connected clusters.
+    /// A `ClusterRoleTemplate` or a `ClusterAccess`.
     Role(String),
-    /// What the agent of a cluster observed.
+    /// The observation of a cluster.
     Observation(String),
     /// The agent of a cluster connected to or disconnected from this server.
-    Presence(String),
+    SessionState(String),
 }
 
-/// Objects of one kind.
+/// Cached objects of one kind.
 #[derive(Debug)]
-pub struct Table<T> {
-    items: BTreeMap<Address, Item<T>>,
-    unreadable: BTreeSet<Address>,
+pub struct KindCache<T> {
+    items: BTreeMap<ObjectRef, CachedObject<T>>,
+    unreadable: BTreeSet<ObjectRef>,
 }
 
-impl<T> Default for Table<T> {
+impl<T> Default for KindCache<T> {
     fn default() -> Self {
         Self {
             items: BTreeMap::new(),
@@ -121,59 +122,60 @@ impl<T> Default for Table<T> {
     }
 }
 
-impl<T> Table<T> {
-    /// The object at `address`.
-    pub fn get(&self, address: &Address) -> Option<&Item<T>> {
-        self.items.get(address)
+impl<T> KindCache<T> {
+    /// Returns the object that `object_ref` refers to.
+    pub fn get(&self, object_ref: &ObjectRef) -> Option<&CachedObject<T>> {
+        self.items.get(object_ref)
     }
 
-    /// The object of a cluster-scoped kind.
-    pub fn named(&self, name: &str) -> Option<&Item<T>> {
-        self.items.get(&Address::global(name))
+    /// Returns the cluster-scoped object called `name`.
+    pub fn get_by_name(&self, name: &str) -> Option<&CachedObject<T>> {
+        self.items.get(&ObjectRef::cluster_scoped(name))
     }
 
-    /// All, by address.
-    pub fn iter(&self) -> impl Iterator<Item = (&Address, &Item<T>)> {
+    /// Iterates over all objects, ordered by namespace and name.
+    pub fn iter(&self) -> impl Iterator<Item = (&ObjectRef, &CachedObject<T>)> {
         self.items.iter()
     }
 
-    /// Whether an object that this version cannot read is stored at `address`: it must not be taken for absent.
-    pub fn is_unreadable(&self, address: &Address) -> bool {
-        self.unreadable.contains(address)
+    /// Returns true if the object exists but this version cannot decode it. Callers must not treat it as absent.
+    pub fn is_unreadable(&self, object_ref: &ObjectRef) -> bool {
+        self.unreadable.contains(object_ref)
     }
 
-    /// Whether any object of the kind cannot be read by this version.
+    /// Returns true if this version cannot decode some object of this kind.
     pub fn has_unreadable(&self) -> bool {
         !self.unreadable.is_empty()
     }
 
-    fn addresses(&self) -> Vec<Address> {
+    fn object_refs(&self) -> Vec<ObjectRef> {
         self.items.keys().chain(&self.unreadable).cloned().collect()
     }
 
-    fn delete(&mut self, address: &Address) {
-        self.items.remove(address);
-        self.unreadable.remove(address);
+    fn delete(&mut self, object_ref: &ObjectRef) {
+        self.items.remove(object_ref);
+        self.unreadable.remove(object_ref);
     }
 }
 
-impl<Spec, Stat> Table<Object<Spec, Stat>>
+impl<Spec, Stat> KindCache<Object<Spec, Stat>>
 where
     Object<Spec, Stat>: DeserializeOwned,
 {
-    fn put(&mut self, kind: KindName, raw: &Raw) {
+    fn put(&mut self, kind: KindName, raw: &RawObject) {
         match serde_json::from_slice::<Object<Spec, Stat>>(&raw.value) {
             Ok(mut object) => {
-                object.metadata.name.clone_from(&raw.address.name);
-                object.metadata.namespace = Some(raw.address.namespace.clone()).filter(|n| !n.is_empty());
+                object.metadata.name.clone_from(&raw.object_ref.name);
+                object.metadata.namespace = Some(raw.object_ref.namespace.clone()).filter(|n| !n.is_empty());
                 if kind.plural == PROJECTS.plural {
-                    // Parsed, `managedFields` are several times as large as all the rest, and no controller writes a project back.
+                    // Drop `managedFields`: parsed, they are several times larger than the rest, and no controller
+                    // writes projects back.
                     object.metadata.other = BTreeMap::new();
                 }
-                self.unreadable.remove(&raw.address);
+                self.unreadable.remove(&raw.object_ref);
                 self.items.insert(
-                    raw.address.clone(),
-                    Item {
+                    raw.object_ref.clone(),
+                    CachedObject {
                         revision: raw.revision,
                         object: Arc::new(object),
                     },
@@ -181,53 +183,53 @@ where
             }
             Err(error) => {
                 tracing::error!(
-                    kind = kind.kind, object = %raw.address, revision = raw.revision, %error,
-                    "a stored object cannot be read; it is left alone until it is repaired"
+                    kind = kind.kind, object = %raw.object_ref, revision = raw.revision, %error,
+                    "cannot decode a stored object; ignoring it until it is repaired"
                 );
-                self.items.remove(&raw.address);
-                self.unreadable.insert(raw.address.clone());
+                self.items.remove(&raw.object_ref);
+                self.unreadable.insert(raw.object_ref.clone());
             }
         }
     }
 }
 
-/// What one server knows of the council.
+/// One server's cache of management objects.
 #[derive(Debug, Default)]
-pub struct View {
-    /// Projects, without the metadata that has no field of its own: for reading only.
-    pub projects: Table<Project>,
+pub struct Cache {
+    /// Projects. Untyped metadata is dropped, so they must not be written back.
+    pub projects: KindCache<Project>,
     /// Connected clusters.
-    pub clusters: Table<Cluster>,
+    pub clusters: KindCache<Cluster>,
     /// Tenant clusters.
-    pub tenants: Table<VirtualClusterInstance>,
+    pub tenants: KindCache<VirtualClusterInstance>,
     /// Regions.
-    pub regions: Table<Region>,
+    pub regions: KindCache<Region>,
     /// Servers.
-    pub servers: Table<Server>,
-    /// Hosts and secrets of tenants.
-    pub stores: Table<TenantStore>,
+    pub servers: KindCache<Server>,
+    /// Host assignments and sealed keys of tenants.
+    pub stores: KindCache<TenantStore>,
     /// Intents of clusters.
-    pub intents: Table<IntentObject>,
+    pub intents: KindCache<IntentObject>,
     /// Leases and their renewals.
-    pub leases: Table<RegionLease>,
-    /// What agents observed.
-    pub observations: Table<Observation>,
-    /// By which key the agent of each cluster is known.
-    pub agent_keys: Table<AgentKey>,
-    /// Roles that administrators define.
-    pub roles: Table<ClusterRoleTemplate>,
-    /// Who is let into connected clusters, and what he is there.
-    pub accesses: Table<ClusterAccess>,
-    by_tenant: BTreeMap<String, Address>,
-    by_cluster: BTreeMap<String, BTreeSet<Address>>,
-    presence: BTreeMap<String, Presence>,
+    pub leases: KindCache<RegionLease>,
+    /// Agents' observations.
+    pub observations: KindCache<Observation>,
+    /// Registered agent key of each cluster.
+    pub agent_keys: KindCache<AgentKey>,
+    /// Roles defined by administrators.
+    pub roles: KindCache<ClusterRoleTemplate>,
+    /// Grants of access to connected clusters.
+    pub accesses: KindCache<ClusterAccess>,
+    by_tenant: BTreeMap<String, ObjectRef>,
+    by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
+    presence: BTreeMap<String, SessionState>,
     started: Timestamp,
-    /// Highest revision seen of each kind, by plural name.
+    /// Highest applied revision of each kind, by plural name.
     revisions: BTreeMap<&'static str, i64>,
 }
 
-impl View {
-    /// An empty view of a server that started at `started`.
+impl Cache {
+    /// Creates an empty cache for a server that started at `started`.
     pub fn new(started: Timestamp) -> Self {
         Self {
             started,
@@ -235,10 +237,10 @@ impl View {
         }
     }
 
-    /// Takes in one changed object; says what changed.
-    pub fn put(&mut self, kind: KindName, raw: &Raw) -> Option<Change> {
-        self.saw(kind, raw.revision);
-        let name = || raw.address.name.clone();
+    /// Inserts or updates an object, and returns the change.
+    pub fn put(&mut self, kind: KindName, raw: &RawObject) -> Option<Change> {
+        self.advance_revision(kind, raw.revision);
+        let name = || raw.object_ref.name.clone();
         match kind.plural {
             p if p == PROJECTS.plural => self.projects.put(kind, raw),
             p if p == CLUSTERS.plural => self.clusters.put(kind, raw),
@@ -252,159 +254,167 @@ impl View {
             p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.put(kind, raw),
             p if p == CLUSTER_ACCESSES.plural => self.accesses.put(kind, raw),
             p if p == TENANT_STORES.plural => {
-                let mut clusters = self.unindex(&raw.address);
+                let mut clusters = self.unindex(&raw.object_ref);
                 self.stores.put(kind, raw);
-                clusters.extend(self.index(&raw.address));
+                clusters.extend(self.index(&raw.object_ref));
                 clusters.dedup();
-                return Some(Change::Store(raw.address.clone(), clusters));
+                return Some(Change::Store(raw.object_ref.clone(), clusters));
             }
             _ => return None,
         }
-        change(kind, &raw.address, name())
+        change(kind, &raw.object_ref, name())
     }
 
-    /// Takes in one deletion; says what changed.
-    pub fn delete(&mut self, kind: KindName, address: &Address, revision: i64) -> Option<Change> {
-        self.saw(kind, revision);
+    /// Removes an object, and returns the change.
+    pub fn delete(&mut self, kind: KindName, object_ref: &ObjectRef, revision: i64) -> Option<Change> {
+        self.advance_revision(kind, revision);
         match kind.plural {
-            p if p == PROJECTS.plural => self.projects.delete(address),
-            p if p == CLUSTERS.plural => self.clusters.delete(address),
-            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.delete(address),
-            p if p == REGIONS.plural => self.regions.delete(address),
-            p if p == SERVERS.plural => self.servers.delete(address),
-            p if p == INTENTS.plural => self.intents.delete(address),
-            p if p == REGION_LEASES.plural => self.leases.delete(address),
-            p if p == OBSERVATIONS.plural => self.observations.delete(address),
-            p if p == AGENT_KEYS.plural => self.agent_keys.delete(address),
-            p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.delete(address),
-            p if p == CLUSTER_ACCESSES.plural => self.accesses.delete(address),
+            p if p == PROJECTS.plural => self.projects.delete(object_ref),
+            p if p == CLUSTERS.plural => self.clusters.delete(object_ref),
+            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.delete(object_ref),
+            p if p == REGIONS.plural => self.regions.delete(object_ref),
+            p if p == SERVERS.plural => self.servers.delete(object_ref),
+            p if p == INTENTS.plural => self.intents.delete(object_ref),
+            p if p == REGION_LEASES.plural => self.leases.delete(object_ref),
+            p if p == OBSERVATIONS.plural => self.observations.delete(object_ref),
+            p if p == AGENT_KEYS.plural => self.agent_keys.delete(object_ref),
+            p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.delete(object_ref),
+            p if p == CLUSTER_ACCESSES.plural => self.accesses.delete(object_ref),
             p if p == TENANT_STORES.plural => {
-                let clusters = self.unindex(address);
-                self.stores.delete(address);
-                return Some(Change::Store(address.clone(), clusters));
+                let clusters = self.unindex(object_ref);
+                self.stores.delete(object_ref);
+                return Some(Change::Store(object_ref.clone(), clusters));
             }
             _ => return None,
         }
-        change(kind, address, address.name.clone())
+        change(kind, object_ref, object_ref.name.clone())
     }
 
-    /// Objects that the view has and a new list does not: they went while nobody watched.
-    pub fn forget_absent(&self, listed: &[(KindName, Raw)]) -> Vec<(KindName, Address)> {
-        let there: BTreeSet<(&str, &Address)> = listed.iter().map(|(k, raw)| (k.plural, &raw.address)).collect();
-        FOLLOWED
+    /// Returns the cached objects that are missing from a new list, because they were deleted while no watch was
+    /// running.
+    pub fn absent_from(&self, listed: &[(KindName, RawObject)]) -> Vec<(KindName, ObjectRef)> {
+        let present: BTreeSet<(&str, &ObjectRef)> = listed.iter().map(|(k, raw)| (k.plural, &raw.object_ref)).collect();
+        CACHED_KINDS
             .into_iter()
-            .flat_map(|kind| self.addresses(kind).into_iter().map(move |address| (kind, address)))
-            .filter(|(kind, address)| !there.contains(&(kind.plural, address)))
+            .flat_map(|kind| {
+                self.object_refs(kind)
+                    .into_iter()
+                    .map(move |object_ref| (kind, object_ref))
+            })
+            .filter(|(kind, object_ref)| !present.contains(&(kind.plural, object_ref)))
             .collect()
     }
 
-    fn addresses(&self, kind: KindName) -> Vec<Address> {
+    fn object_refs(&self, kind: KindName) -> Vec<ObjectRef> {
         match kind.plural {
-            p if p == PROJECTS.plural => self.projects.addresses(),
-            p if p == CLUSTERS.plural => self.clusters.addresses(),
-            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.addresses(),
-            p if p == REGIONS.plural => self.regions.addresses(),
-            p if p == SERVERS.plural => self.servers.addresses(),
-            p if p == INTENTS.plural => self.intents.addresses(),
-            p if p == REGION_LEASES.plural => self.leases.addresses(),
-            p if p == OBSERVATIONS.plural => self.observations.addresses(),
-            p if p == AGENT_KEYS.plural => self.agent_keys.addresses(),
-            p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.addresses(),
-            p if p == CLUSTER_ACCESSES.plural => self.accesses.addresses(),
-            p if p == TENANT_STORES.plural => self.stores.addresses(),
+            p if p == PROJECTS.plural => self.projects.object_refs(),
+            p if p == CLUSTERS.plural => self.clusters.object_refs(),
+            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.object_refs(),
+            p if p == REGIONS.plural => self.regions.object_refs(),
+            p if p == SERVERS.plural => self.servers.object_refs(),
+            p if p == INTENTS.plural => self.intents.object_refs(),
+            p if p == REGION_LEASES.plural => self.leases.object_refs(),
+            p if p == OBSERVATIONS.plural => self.observations.object_refs(),
+            p if p == AGENT_KEYS.plural => self.agent_keys.object_refs(),
+            p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.object_refs(),
+            p if p == CLUSTER_ACCESSES.plural => self.accesses.object_refs(),
+            p if p == TENANT_STORES.plural => self.stores.object_refs(),
             _ => Vec::new(),
         }
     }
 
-    /// Notes that everything of `kind` up to `revision` has been taken in.
-    pub fn saw(&mut self, kind: KindName, revision: i64) {
-        let seen = self.revisions.entry(kind.plural).or_default();
-        *seen = revision.max(*seen);
+    /// Records that all events of `kind` up to `revision` have been applied.
+    pub fn advance_revision(&mut self, kind: KindName, revision: i64) {
+        let applied = self.revisions.entry(kind.plural).or_default();
+        *applied = revision.max(*applied);
     }
 
-    /// Revision up to which `kind` has been taken in.
-    pub fn seen(&self, kind: KindName) -> i64 {
+    /// Returns the revision up to which events of `kind` have been applied.
+    pub fn applied_revision(&self, kind: KindName) -> i64 {
         self.revisions.get(kind.plural).copied().unwrap_or(0)
     }
 
-    /// Whether the agent of a cluster was revoked, and none has enrolled since.
+    /// Returns true if the agent of `cluster` was revoked and no new one has enrolled.
     pub fn is_revoked(&self, cluster: &str) -> bool {
         self.agent_keys
-            .named(cluster)
+            .get_by_name(cluster)
             .is_some_and(|key| key.object.spec.is_revoked())
     }
 
-    /// Takes in who has a session now; says whose state changed.
+    /// Updates the set of agents that have a session, and returns the changes.
     pub fn set_sessions(&mut self, connected: &BTreeSet<String>, now: Timestamp) -> Vec<Change> {
         let mut changes = Vec::new();
         for cluster in connected {
             if !self.presence.get(cluster).is_some_and(|p| p.connected) {
                 self.presence.insert(
                     cluster.clone(),
-                    Presence {
+                    SessionState {
                         connected: true,
                         since: now,
                     },
                 );
-                changes.push(Change::Presence(cluster.clone()));
+                changes.push(Change::SessionState(cluster.clone()));
             }
         }
         for (cluster, presence) in &mut self.presence {
             if presence.connected && !connected.contains(cluster) {
-                *presence = Presence {
+                *presence = SessionState {
                     connected: false,
                     since: now,
                 };
-                changes.push(Change::Presence(cluster.clone()));
+                changes.push(Change::SessionState(cluster.clone()));
             }
         }
         changes
     }
 
-    /// Whether the agent of `cluster` has a session here. One that was never seen is absent since this server started.
-    pub fn presence(&self, cluster: &str) -> Presence {
-        self.presence.get(cluster).copied().unwrap_or(Presence {
+    /// Returns the session state of the agent of `cluster`. An agent that never connected counts as disconnected since
+    /// this server started.
+    pub fn session_state(&self, cluster: &str) -> SessionState {
+        self.presence.get(cluster).copied().unwrap_or(SessionState {
             connected: false,
             since: self.started,
         })
     }
 
-    /// Who is responsible for `cluster`: the region that its annotation names, if that exists; else the fleet.
+    /// Returns the scope responsible for `cluster`: the region in its annotation if that exists, otherwise the fleet.
     pub fn scope_of_cluster(&self, cluster: &str) -> Scope {
         self.clusters
-            .named(cluster)
+            .get_by_name(cluster)
             .and_then(|c| c.object.metadata.annotations.get(ANNOTATION_REGION))
-            .filter(|region| self.regions.named(region).is_some())
+            .filter(|region| self.regions.get_by_name(region).is_some())
             .map_or(Scope::Fleet, |region| Scope::Region(region.clone()))
     }
 
-    /// Who is responsible for the tenant at `address`: the scope of its host, or the fleet while it has none.
-    pub fn scope_of_tenant(&self, address: &Address) -> Scope {
+    /// Returns the scope responsible for a tenant: that of its host, or the fleet if it has no host.
+    pub fn scope_of_tenant(&self, object_ref: &ObjectRef) -> Scope {
         self.stores
-            .get(address)
+            .get(object_ref)
             .map_or(Scope::Fleet, |store| self.scope_of_cluster(&store.object.spec.cluster))
     }
 
-    /// Tenants that `cluster` hosts.
-    pub fn hosted_by(&self, cluster: &str) -> impl Iterator<Item = (&Address, &Item<TenantStore>)> {
+    /// Iterates over the tenants that `cluster` hosts.
+    pub fn hosted_by(&self, cluster: &str) -> impl Iterator<Item = (&ObjectRef, &CachedObject<TenantStore>)> {
         self.by_cluster
             .get(cluster)
             .into_iter()
             .flatten()
-            .filter_map(|address| self.stores.get(address).map(|store| (address, store)))
+            .filter_map(|object_ref| self.stores.get(object_ref).map(|store| (object_ref, store)))
     }
 
-    /// How many tenants `cluster` hosts.
+    /// Returns the number of tenants that `cluster` hosts.
     pub fn tenants_on(&self, cluster: &str) -> usize {
         self.by_cluster.get(cluster).map_or(0, BTreeSet::len)
     }
 
-    /// Host record of the tenant with the key space `tenant`.
-    pub fn host_of(&self, tenant: &str) -> Option<&Item<TenantStore>> {
-        self.by_tenant.get(tenant).and_then(|address| self.stores.get(address))
+    /// Returns the `TenantStore` of the tenant with the key space `tenant`.
+    pub fn host_of(&self, tenant: &str) -> Option<&CachedObject<TenantStore>> {
+        self.by_tenant
+            .get(tenant)
+            .and_then(|object_ref| self.stores.get(object_ref))
     }
 
-    /// Names of the servers of `region`.
+    /// Iterates over the names of the servers in `region`.
     pub fn servers_of<'a>(&'a self, region: &'a str) -> impl Iterator<Item = &'a str> {
         self.servers
             .iter()
@@ -412,28 +422,28 @@ impl View {
             .map(|(a, _)| a.name.as_str())
     }
 
-    /// Region of a server.
+    /// Returns the region of `server`.
     pub fn region_of_server(&self, server: &str) -> Option<&str> {
-        self.servers.named(server).map(|s| s.object.spec.region.as_str())
+        self.servers.get_by_name(server).map(|s| s.object.spec.region.as_str())
     }
 
-    fn index(&mut self, address: &Address) -> Option<String> {
-        let spec = self.stores.get(address).map(|s| s.object.spec.clone())?;
-        self.by_tenant.insert(spec.tenant, address.clone());
+    fn index(&mut self, object_ref: &ObjectRef) -> Option<String> {
+        let spec = self.stores.get(object_ref).map(|s| s.object.spec.clone())?;
+        self.by_tenant.insert(spec.tenant, object_ref.clone());
         self.by_cluster
             .entry(spec.cluster.clone())
             .or_default()
-            .insert(address.clone());
+            .insert(object_ref.clone());
         Some(spec.cluster)
     }
 
-    fn unindex(&mut self, address: &Address) -> Vec<String> {
-        let Some(spec) = self.stores.get(address).map(|s| s.object.spec.clone()) else {
+    fn unindex(&mut self, object_ref: &ObjectRef) -> Vec<String> {
+        let Some(spec) = self.stores.get(object_ref).map(|s| s.object.spec.clone()) else {
             return Vec::new();
         };
         self.by_tenant.remove(&spec.tenant);
         if let Some(hosted) = self.by_cluster.get_mut(&spec.cluster) {
-            hosted.remove(address);
+            hosted.remove(object_ref);
             if hosted.is_empty() {
                 self.by_cluster.remove(&spec.cluster);
             }
@@ -442,11 +452,11 @@ impl View {
     }
 }
 
-fn change(kind: KindName, address: &Address, name: String) -> Option<Change> {
+fn change(kind: KindName, object_ref: &ObjectRef, name: String) -> Option<Change> {
     Some(match kind.plural {
         p if p == PROJECTS.plural => Change::Project(name),
         p if p == CLUSTERS.plural || p == AGENT_KEYS.plural => Change::Cluster(name),
-        p if p == VIRTUAL_CLUSTER_INSTANCES.plural => Change::Tenant(address.clone()),
+        p if p == VIRTUAL_CLUSTER_INSTANCES.plural => Change::Tenant(object_ref.clone()),
         p if p == REGIONS.plural => Change::Region(name),
         p if p == SERVERS.plural => Change::Server(name),
         p if p == INTENTS.plural => Change::Intent(name),
@@ -460,122 +470,141 @@ fn change(kind: KindName, address: &Address, name: String) -> Option<Change> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Fixture, START, at, vci};
+    use crate::testing::{Fixture, START, tenant_ref, vci};
 
     #[test]
     fn indexes_follow_the_host_of_a_tenant() {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("a")).store("a", "eu");
-        assert_eq!(fixture.view.scope_of_tenant(&at("a")), Scope::Region("eu".into()));
-        assert_eq!((fixture.view.tenants_on("eu"), fixture.view.tenants_on("us")), (1, 0));
+        assert_eq!(
+            fixture.cache.scope_of_tenant(&tenant_ref("a")),
+            Scope::Region("eu".into())
+        );
+        assert_eq!((fixture.cache.tenants_on("eu"), fixture.cache.tenants_on("us")), (1, 0));
         fixture.store("a", "us");
-        assert_eq!((fixture.view.tenants_on("eu"), fixture.view.tenants_on("us")), (0, 1));
-        assert_eq!(fixture.view.host_of("uid-a").unwrap().object.spec.cluster, "us");
-        let change = fixture.view.delete(TENANT_STORES, &at("a"), 999);
-        assert_eq!(change, Some(Change::Store(at("a"), vec!["us".into()])));
-        assert!(fixture.view.host_of("uid-a").is_none());
-        assert_eq!(fixture.view.scope_of_tenant(&at("a")), Scope::Fleet);
+        assert_eq!((fixture.cache.tenants_on("eu"), fixture.cache.tenants_on("us")), (0, 1));
+        assert_eq!(fixture.cache.host_of("uid-a").unwrap().object.spec.cluster, "us");
+        let change = fixture.cache.delete(TENANT_STORES, &tenant_ref("a"), 999);
+        assert_eq!(change, Some(Change::Store(tenant_ref("a"), vec!["us".into()])));
+        assert!(fixture.cache.host_of("uid-a").is_none());
+        assert_eq!(fixture.cache.scope_of_tenant(&tenant_ref("a")), Scope::Fleet);
     }
 
     #[test]
-    fn managed_fields_are_kept_of_tenants_which_are_written_back_and_not_of_projects() {
-        let mut view = View::new(START);
-        let raw = |address| Raw {
-            address,
+    fn managed_fields_are_dropped_for_projects_only() {
+        let mut cache = Cache::new(START);
+        let raw = |object_ref| RawObject {
+            object_ref,
             value: r#"{"metadata":{"uid":"u","managedFields":[{"manager":"kubectl"}]},"spec":{}}"#.into(),
             revision: 2,
         };
-        view.put(PROJECTS, &raw(Address::global("a")));
-        view.put(VIRTUAL_CLUSTER_INSTANCES, &raw(at("a")));
-        let project = &view.projects.named("a").unwrap().object.metadata;
+        cache.put(PROJECTS, &raw(ObjectRef::cluster_scoped("a")));
+        cache.put(VIRTUAL_CLUSTER_INSTANCES, &raw(tenant_ref("a")));
+        let project = &cache.projects.get_by_name("a").unwrap().object.metadata;
         assert_eq!((project.uid.as_str(), project.other.len()), ("u", 0));
-        let tenant = &view.tenants.get(&at("a")).unwrap().object.metadata;
+        let tenant = &cache.tenants.get(&tenant_ref("a")).unwrap().object.metadata;
         assert!(tenant.other.contains_key("managedFields"));
     }
 
     #[test]
-    fn a_moved_tenant_concerns_both_clusters() {
+    fn moved_tenant_affects_both_clusters() {
         let mut fixture = Fixture::new();
         fixture.store("a", "eu");
-        let mut store = fixture.view.stores.get(&at("a")).unwrap().object.as_ref().clone();
+        let mut store = fixture
+            .cache
+            .stores
+            .get(&tenant_ref("a"))
+            .unwrap()
+            .object
+            .as_ref()
+            .clone();
         store.spec.cluster = "us".into();
         let value = serde_json::to_vec(&store).unwrap().into();
-        let change = fixture.view.put(
+        let change = fixture.cache.put(
             TENANT_STORES,
-            &Raw {
-                address: at("a"),
+            &RawObject {
+                object_ref: tenant_ref("a"),
                 value,
                 revision: 900,
             },
         );
-        assert_eq!(change, Some(Change::Store(at("a"), vec!["eu".into(), "us".into()])));
+        assert_eq!(
+            change,
+            Some(Change::Store(tenant_ref("a"), vec!["eu".into(), "us".into()]))
+        );
     }
 
     #[test]
-    fn a_cluster_of_an_unknown_region_is_the_fleets() {
+    fn cluster_in_unknown_region_belongs_to_the_fleet() {
         let mut fixture = Fixture::new();
         fixture.cluster("x", "nowhere", true);
-        assert_eq!(fixture.view.scope_of_cluster("x"), Scope::Fleet);
-        assert_eq!(fixture.view.scope_of_cluster("absent"), Scope::Fleet);
+        assert_eq!(fixture.cache.scope_of_cluster("x"), Scope::Fleet);
+        assert_eq!(fixture.cache.scope_of_cluster("absent"), Scope::Fleet);
         fixture.region("nowhere");
-        assert_eq!(fixture.view.scope_of_cluster("x"), Scope::Region("nowhere".into()));
+        assert_eq!(fixture.cache.scope_of_cluster("x"), Scope::Region("nowhere".into()));
     }
 
     #[test]
-    fn what_cannot_be_read_is_neither_there_nor_absent() {
+    fn undecodable_object_is_marked_unreadable() {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("a"));
-        let broken = Raw {
-            address: at("a"),
+        let broken = RawObject {
+            object_ref: tenant_ref("a"),
             value: "{".into(),
             revision: 900,
         };
-        fixture.view.put(VIRTUAL_CLUSTER_INSTANCES, &broken);
-        assert!(fixture.view.tenants.get(&at("a")).is_none() && fixture.view.tenants.is_unreadable(&at("a")));
+        fixture.cache.put(VIRTUAL_CLUSTER_INSTANCES, &broken);
+        assert!(
+            fixture.cache.tenants.get(&tenant_ref("a")).is_none()
+                && fixture.cache.tenants.is_unreadable(&tenant_ref("a"))
+        );
         fixture.tenant(&vci("a"));
-        assert!(!fixture.view.tenants.is_unreadable(&at("a")));
+        assert!(!fixture.cache.tenants.is_unreadable(&tenant_ref("a")));
     }
 
     #[test]
-    fn sessions_change_once_each_way() {
-        let mut view = View::new(START);
+    fn session_changes_are_reported_once() {
+        let mut cache = Cache::new(START);
         let later = Timestamp::from_millis(START.as_millis() + 1000);
         let connected = BTreeSet::from(["eu".to_owned()]);
-        assert_eq!(view.set_sessions(&connected, later), [Change::Presence("eu".into())]);
-        assert_eq!(view.set_sessions(&connected, later), []);
         assert_eq!(
-            view.presence("eu"),
-            Presence {
+            cache.set_sessions(&connected, later),
+            [Change::SessionState("eu".into())]
+        );
+        assert_eq!(cache.set_sessions(&connected, later), []);
+        assert_eq!(
+            cache.session_state("eu"),
+            SessionState {
                 connected: true,
                 since: later
             }
         );
         assert_eq!(
-            view.presence("us"),
-            Presence {
+            cache.session_state("us"),
+            SessionState {
                 connected: false,
                 since: START
             }
         );
         assert_eq!(
-            view.set_sessions(&BTreeSet::new(), later),
-            [Change::Presence("eu".into())]
+            cache.set_sessions(&BTreeSet::new(), later),
+            [Change::SessionState("eu".into())]
         );
-        assert_eq!(view.set_sessions(&BTreeSet::new(), later), []);
+        assert_eq!(cache.set_sessions(&BTreeSet::new(), later), []);
     }
 
     #[test]
-    fn a_new_list_shows_what_went_while_nobody_watched() {
+    fn relist_finds_objects_deleted_without_a_watch() {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("a")).tenant(&vci("b"));
-        let kept = Raw {
-            address: at("b"),
+        let remaining = RawObject {
+            object_ref: tenant_ref("b"),
             value: Bytes::new(),
             revision: 1,
         };
-        let gone = fixture.view.forget_absent(&[(VIRTUAL_CLUSTER_INSTANCES, kept)]);
-        assert!(gone.contains(&(VIRTUAL_CLUSTER_INSTANCES, at("a"))));
-        assert!(!gone.contains(&(VIRTUAL_CLUSTER_INSTANCES, at("b"))));
-        assert!(gone.contains(&(PROJECTS, Address::global("default"))));
+        let absent = fixture.cache.absent_from(&[(VIRTUAL_CLUSTER_INSTANCES, remaining)]);
+        assert!(absent.contains(&(VIRTUAL_CLUSTER_INSTANCES, tenant_ref("a"))));
+        assert!(!absent.contains(&(VIRTUAL_CLUSTER_INSTANCES, tenant_ref("b"))));
+        assert!(absent.contains(&(PROJECTS, ObjectRef::cluster_scoped("default"))));
     }
 }

@@ -1,38 +1,40 @@
-//! Waiting times between tries: exponential with full jitter, so that a crowd does not come back in step.
+//! Exponential backoff with jitter, so that clients do not retry in lockstep.
 
 use crate::rng::Rng;
 use std::time::Duration;
 
-/// The wait before try n is uniform between zero and `min * 2^n`, capped at `max` (never below a tenth of that bound,
-/// so that it cannot spin).
+/// Exponential backoff with jitter.
+///
+/// The bound for retry `n` is `min * 2^n`, capped at `max`. The delay is uniformly distributed between a tenth of the
+/// bound and the bound, so a retry loop cannot spin.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     min: Duration,
     max: Duration,
-    tries: u32,
+    attempts: u32,
 }
 
 impl Backoff {
-    /// `min` must not exceed `max`; if it does, `max` counts.
+    /// Creates a backoff. If `min` exceeds `max`, `max` applies.
     pub const fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, tries: 0 }
+        Self { min, max, attempts: 0 }
     }
 
-    /// The next wait.
+    /// Returns the next delay.
     pub fn next(&mut self, rng: &dyn Rng) -> Duration {
-        let bound = self.min.saturating_mul(1 << self.tries.min(20)).min(self.max);
-        self.tries = self.tries.saturating_add(1);
+        let bound = self.min.saturating_mul(1 << self.attempts.min(20)).min(self.max);
+        self.attempts = self.attempts.saturating_add(1);
         bound.mul_f64(0.1 + 0.9 * rng.unit())
     }
 
-    /// Starts over after a success.
+    /// Resets the backoff after a success.
     pub fn reset(&mut self) {
-        self.tries = 0;
+        self.attempts = 0;
     }
 
-    /// How many waits were handed out since the last reset.
-    pub fn tries(&self) -> u32 {
-        self.tries
+    /// Returns the number of delays since the last reset.
+    pub fn attempts(&self) -> u32 {
+        self.attempts
     }
 }
 
@@ -42,7 +44,7 @@ mod tests {
     use crate::rng::SeededRng;
 
     #[test]
-    fn grows_to_its_bound_and_starts_over() {
+    fn delay_grows_to_the_cap_and_resets() {
         let rng = SeededRng::new(1);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
         for n in 0..40u32 {

@@ -1,4 +1,4 @@
-//! Time as an argument. `wall` says *when* (stored), `mono` says *how long* (never stored).
+//! Injectable clock. Use `wall` for timestamps that are stored, and `mono` for durations, which are never stored.
 
 use futures::future::{BoxFuture, FutureExt};
 use hanse_api::Timestamp;
@@ -6,32 +6,32 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A source of time. All code outside this crate takes one.
+/// A source of time. All code outside this crate takes one as an argument.
 pub trait Clock: Send + Sync + 'static {
-    /// Wall-clock time.
+    /// Returns the wall-clock time.
     fn wall(&self) -> Timestamp;
-    /// Time since an arbitrary start; never runs backwards.
+    /// Returns the monotonic time since an arbitrary start.
     fn mono(&self) -> Duration;
     /// Completes after `duration`.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 }
 
-/// A clock that is handed around.
+/// A shared [`Clock`].
 pub type SharedClock = Arc<dyn Clock>;
 
-/// The machine's own clock.
+/// The system clock.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
 }
 
 impl SystemClock {
-    /// A clock whose `mono` starts now.
+    /// Creates a clock whose monotonic time starts now.
     pub fn new() -> Self {
         Self { start: Instant::now() }
     }
 
-    /// The same, ready to be handed around.
+    /// Creates a [`SharedClock`] backed by the system clock.
     pub fn shared() -> SharedClock {
         Arc::new(Self::new())
     }
@@ -58,19 +58,23 @@ impl Clock for SystemClock {
     }
 }
 
-/// What [`timeout`] answers when time ran out.
+/// Error that [`timeout`] returns when the time limit has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed(pub Duration);
 
 impl fmt::Display for Elapsed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no answer within {:?}", self.0)
+        write!(f, "no response within {:?}", self.0)
     }
 }
 
 impl std::error::Error for Elapsed {}
 
 /// Runs `future` for at most `limit`.
+///
+/// # Errors
+///
+/// Returns [`Elapsed`] if the future does not complete in time.
 pub async fn timeout<F: Future>(clock: &dyn Clock, limit: Duration, future: F) -> Result<F::Output, Elapsed> {
     tokio::select! {
         biased;
@@ -79,13 +83,13 @@ pub async fn timeout<F: Future>(clock: &dyn Clock, limit: Duration, future: F) -
     }
 }
 
-/// A clock for tests, moved by hand.
+/// A manually advanced clock for tests.
 pub mod testing {
     use super::{BoxFuture, Clock, Duration, FutureExt, Timestamp};
     use std::sync::Arc;
     use tokio::sync::watch;
 
-    /// Time stands still until [`ManualClock::advance`].
+    /// A clock that moves only when [`ManualClock::advance`] is called.
     #[derive(Clone, Debug)]
     pub struct ManualClock {
         now: Arc<watch::Sender<Duration>>,
@@ -93,7 +97,7 @@ pub mod testing {
     }
 
     impl ManualClock {
-        /// A clock that shows `start`.
+        /// Creates a clock whose wall time is `start`.
         pub fn new(start: Timestamp) -> Self {
             Self {
                 now: Arc::new(watch::Sender::new(Duration::ZERO)),
@@ -101,9 +105,9 @@ pub mod testing {
             }
         }
 
-        /// Moves time on; sleepers whose time has come wake.
-        pub fn advance(&self, by: Duration) {
-            self.now.send_modify(|now| *now += by);
+        /// Advances the time and wakes the sleepers that are due.
+        pub fn advance(&self, duration: Duration) {
+            self.now.send_modify(|now| *now += duration);
         }
     }
 
@@ -124,10 +128,11 @@ pub mod testing {
 
         fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
             let mut now = self.now.subscribe();
-            let until = self.mono() + duration;
+            let deadline = self.mono() + duration;
             async move {
-                // The sender lives as long as the clock; a dropped clock ends the sleep, as no time can come.
-                let _ended = now.wait_for(|now| *now >= until).await.is_err();
+                // The sender lives as long as the clock. If the clock is dropped, time cannot advance, so the sleep
+                // ends.
+                let _ended = now.wait_for(|now| *now >= deadline).await.is_err();
             }
             .boxed()
         }
@@ -140,7 +145,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn manual_time_wakes_sleepers_in_due_time_only() {
+    async fn manual_clock_wakes_sleepers_only_when_due() {
         let clock = ManualClock::default();
         let mut sleep = clock.sleep(Duration::from_secs(5));
         clock.advance(Duration::from_secs(4));
@@ -151,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn timeout_prefers_an_answer() {
+    async fn timeout_prefers_a_ready_future() {
         let clock = SystemClock::new();
         assert_eq!(timeout(&clock, Duration::ZERO, async { 1 }).await, Ok(1));
         let never = timeout(&clock, Duration::from_millis(1), futures::future::pending::<()>()).await;

@@ -1,38 +1,38 @@
-//! One TOML file per process. Unknown keys are faults, and every fault is told at once.
+//! Loads a process's TOML configuration file. Unknown keys are errors, and all errors are reported together.
 
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Checks that types cannot express. Implementations report every fault, each with the path of its key.
+/// Validation that types cannot express. Implementations report every error, each with the path of its key.
 pub trait Validate {
-    /// Adds each fault to `errors`.
+    /// Adds each validation error to `errors`.
     fn validate(&self, errors: &mut ConfigErrors);
 }
 
-/// All faults of one configuration file.
+/// All errors in one configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigErrors {
     path: PathBuf,
-    faults: Vec<(String, String)>,
+    entries: Vec<(String, String)>,
 }
 
 impl ConfigErrors {
-    /// Adds the fault of `key`: what is wrong and what is allowed.
-    pub fn add(&mut self, key: impl Into<String>, fault: impl Into<String>) {
-        self.faults.push((key.into(), fault.into()));
+    /// Adds an error for `key`. The message should state what is wrong and what is allowed.
+    pub fn add(&mut self, key: impl Into<String>, message: impl Into<String>) {
+        self.entries.push((key.into(), message.into()));
     }
 
-    /// Adds a fault unless `holds`.
-    pub fn require(&mut self, holds: bool, key: &str, fault: &str) {
-        if !holds {
-            self.add(key, fault);
+    /// Adds an error unless `is_valid` is true.
+    pub fn require(&mut self, is_valid: bool, key: &str, message: &str) {
+        if !is_valid {
+            self.add(key, message);
         }
     }
 
-    /// The faults: key and text.
-    pub fn faults(&self) -> &[(String, String)] {
-        &self.faults
+    /// Returns the key and message of each error.
+    pub fn entries(&self) -> &[(String, String)] {
+        &self.entries
     }
 }
 
@@ -40,15 +40,15 @@ impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "configuration {} has {} fault(s):",
+            "configuration {} has {} error(s):",
             self.path.display(),
-            self.faults.len()
+            self.entries.len()
         )?;
-        for (key, fault) in &self.faults {
+        for (key, message) in &self.entries {
             if key.is_empty() {
-                write!(f, "\n  {fault}")?;
+                write!(f, "\n  {message}")?;
             } else {
-                write!(f, "\n  {key}: {fault}")?;
+                write!(f, "\n  {key}: {message}")?;
             }
         }
         Ok(())
@@ -57,11 +57,15 @@ impl fmt::Display for ConfigErrors {
 
 impl std::error::Error for ConfigErrors {}
 
-/// Reads, parses and checks the file at `path`.
+/// Reads, parses and validates the file at `path`.
+///
+/// # Errors
+///
+/// Returns all errors if the file is unreadable or invalid.
 pub fn load<T: DeserializeOwned + Validate>(path: &Path) -> Result<T, ConfigErrors> {
     let mut errors = ConfigErrors {
         path: path.to_owned(),
-        faults: Vec::new(),
+        entries: Vec::new(),
     };
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
@@ -73,13 +77,17 @@ pub fn load<T: DeserializeOwned + Validate>(path: &Path) -> Result<T, ConfigErro
     parse(&text, errors)
 }
 
-/// The same for a text that is already there; `path` only names it in faults.
+/// Parses and validates `text`. `path` is used only in error messages.
+///
+/// # Errors
+///
+/// Returns all errors if the text is invalid.
 pub fn parse_text<T: DeserializeOwned + Validate>(text: &str, path: &Path) -> Result<T, ConfigErrors> {
     parse(
         text,
         ConfigErrors {
             path: path.to_owned(),
-            faults: Vec::new(),
+            entries: Vec::new(),
         },
     )
 }
@@ -88,30 +96,30 @@ fn parse<T: DeserializeOwned + Validate>(text: &str, mut errors: ConfigErrors) -
     match toml::from_str::<T>(text) {
         Ok(config) => {
             config.validate(&mut errors);
-            if errors.faults.is_empty() {
+            if errors.entries.is_empty() {
                 return Ok(config);
             }
         }
-        Err(first) => shape_faults::<T>(text, first, &mut errors),
+        Err(first) => collect_parse_errors::<T>(text, first, &mut errors),
     }
     Err(errors)
 }
 
-/// Faults of shape, in the order of their lines: the parser stops at the first that it meets, so what it objects to is blotted
-/// out and the rest is parsed again.
-fn shape_faults<T: DeserializeOwned>(text: &str, first: toml::de::Error, errors: &mut ConfigErrors) {
-    /// More than anybody mends at a time.
-    const MOST: usize = 50;
+/// Collects syntax and type errors in line order. The parser stops at the first error, so the offending line or section
+/// is blanked and the rest is parsed again.
+fn collect_parse_errors<T: DeserializeOwned>(text: &str, first: toml::de::Error, errors: &mut ConfigErrors) {
+    /// Maximum number of errors reported at once.
+    const MAX_ERRORS: usize = 50;
     let mut lines: Vec<&str> = text.lines().collect();
-    let (mut error, mut blotted, mut found) = (first, Vec::new(), Vec::new());
-    while found.len() < MOST {
-        // Only position and message: the excerpt that the parser would show may hold a secret.
-        let (message, now) = (error.message().to_owned(), lines.join("\n"));
-        let at = error.span().and_then(|span| now.get(..span.start));
+    let (mut error, mut blanked, mut found) = (first, Vec::new(), Vec::new());
+    while found.len() < MAX_ERRORS {
+        // Report only the position and message. The parser's source excerpt could contain a secret.
+        let (message, remaining) = (error.message().to_owned(), lines.join("\n"));
+        let at = error.span().and_then(|span| remaining.get(..span.start));
         let at = at.map(|before| before.matches('\n').count());
-        // What is blotted out is not missing; and without it the text may no longer be TOML.
-        let known = blotted.iter().any(|key| message == format!("missing field `{key}`"));
-        if known || (!found.is_empty() && now.parse::<toml::Table>().is_err()) {
+        // Stop at errors that the blanking itself caused: a missing field, or text that is no longer TOML.
+        let caused_by_blanking = blanked.iter().any(|key| message == format!("missing field `{key}`"));
+        if caused_by_blanking || (!found.is_empty() && remaining.parse::<toml::Table>().is_err()) {
             break;
         }
         found.push((at, message));
@@ -122,7 +130,7 @@ fn shape_faults<T: DeserializeOwned>(text: &str, first: toml::de::Error, errors:
             break;
         }
         let key = line.split(['=', ']']).next().unwrap_or_default();
-        blotted.push(key.trim_matches([' ', '[']).to_owned());
+        blanked.push(key.trim_matches([' ', '[']).to_owned());
         let section = line.trim_start().starts_with('[');
         let body = lines.iter().skip(at + 1);
         let body = body.take_while(|next| section && !next.trim_start().starts_with('['));
@@ -158,52 +166,52 @@ mod tests {
         }
     }
 
-    fn faults(text: &str) -> String {
+    fn error_text(text: &str) -> String {
         parse_text::<Sample>(text, Path::new("x.toml")).unwrap_err().to_string()
     }
 
     #[test]
-    fn every_fault_of_shape_is_told_at_once() {
+    fn all_parse_errors_are_reported_together() {
         assert_eq!(
-            faults("name = 3\nnick = \"a\"\n[more]\nname = 1\nport = 2\n[[list]]\nx = 1\n[[list]]\nx = 2\n"),
-            "configuration x.toml has 5 fault(s):\n  line 1: invalid type: integer `3`, expected a string\n  \
-             line 2: unknown field `nick`, expected `name` or `port`\n  \
-             line 3: unknown field `more`, expected `name` or `port`\n  \
-             line 6: unknown field `list`, expected `name` or `port`\n  \
-             line 8: unknown field `list`, expected `name` or `port`"
+            error_text("name = 3\nnick = \"a\"\n[more]\nname = 1\nport = 2\n[[list]]\nx = 1\n[[list]]\nx = 2\n"),
+            "configuration x.toml has 5 error(s):\n  line 1: invalid type: integer `3`, expected a string\n  line \
+             2: unknown field `nick`, expected `name` or `port`\n  line 3: unknown field `more`, expected `name` or \
+             `port`\n  line 6: unknown field `list`, expected `name` or `port`\n  line 8: unknown field `list`, \
+             expected `name` or `port`"
         );
-        // A value over several lines: its rest is no TOML, so what comes after it is told the next time.
+        // Blanking the first line of a multi-line value leaves invalid TOML, so later errors are not reported yet.
         assert_eq!(
-            faults("nick = [\n1,\n]\nport = \"a\"\n"),
-            "configuration x.toml has 1 fault(s):\n  line 1: unknown field `nick`, expected `name` or `port`"
+            error_text("nick = [\n1,\n]\nport = \"a\"\n"),
+            "configuration x.toml has 1 error(s):\n  line 1: unknown field `nick`, expected `name` or `port`"
         );
         assert_eq!(
-            faults("port = \"a\"\n"),
-            "configuration x.toml has 2 fault(s):\n  line 1: invalid type: string \"a\", expected u16\n  line 1: missing field `name`"
+            error_text("port = \"a\"\n"),
+            "configuration x.toml has 2 error(s):\n  line 1: invalid type: string \"a\", expected u16\n  line 1: \
+             missing field `name`"
         );
     }
 
     #[test]
-    fn every_fault_is_told_at_once() {
+    fn all_validation_errors_are_reported_together() {
         assert_eq!(
-            faults("name = \"\"\nport = 80\n"),
-            "configuration x.toml has 2 fault(s):\n  name: must not be empty\n  port: must be above 1023"
+            error_text("name = \"\"\nport = 80\n"),
+            "configuration x.toml has 2 error(s):\n  name: must not be empty\n  port: must be above 1023"
         );
     }
 
     #[test]
     fn unknown_keys_and_wrong_types_name_line_and_key() {
-        let text = faults("name = \"a\"\nport = 8080\nprot = 1\n");
+        let text = error_text("name = \"a\"\nport = 8080\nprot = 1\n");
         assert!(
             text.contains("line 3") && text.contains("prot") && text.contains("expected"),
             "{text}"
         );
-        let text = faults("name = 1\nport = 8080\n");
+        let text = error_text("name = 1\nport = 8080\n");
         assert!(text.contains("line 1") && text.contains("string"), "{text}");
     }
 
     #[test]
-    fn a_missing_file_is_named() {
+    fn error_names_the_missing_file() {
         let text = load::<Sample>(Path::new("/nowhere/x.toml")).unwrap_err().to_string();
         assert!(
             text.contains("/nowhere/x.toml") && text.contains("cannot read"),

@@ -1,5 +1,7 @@
-//! Gathers what an HTTP/2 connection writes. hyper flushes after every frame, which makes each event of each watch a TLS record and
-//! a system call of its own. Here frames wait until the connection has nothing more to say for now, and go out together.
+//! Coalesces the writes of an HTTP/2 connection, like `TCP_CORK`.
+//!
+//! hyper flushes after every frame, so each watch event would cost a TLS record and a system call. This module buffers
+//! frames until the connection has nothing more to write, and then sends them together.
 
 use futures::future::poll_fn;
 use parking_lot::Mutex;
@@ -9,123 +11,131 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that are gathered at most.
-const MOST: usize = 64 * 1024;
-/// From so many bytes on, waiting for more gains nothing.
-const ENOUGH: usize = 16 * 1024;
-/// Bytes that are written before other tasks get their turn: a long list must not hold a processor until all of it is sent.
-const TURN: usize = 256 * 1024;
-/// Writes after which a connection on which waiting was for nothing is given another try. Rare enough not to be among the
-/// slowest hundredth of its answers.
-const TRY_AGAIN: u32 = 256;
+/// Maximum number of buffered bytes.
+const MAX_BUFFER_BYTES: usize = 64 * 1024;
+/// Buffer size at which it is flushed without waiting for more frames.
+const FLUSH_THRESHOLD_BYTES: usize = 16 * 1024;
+/// Bytes written before yielding to other tasks, so that a large list cannot monopolize a worker thread.
+const YIELD_AFTER_BYTES: usize = 256 * 1024;
+/// Number of writes after which a connection that did not benefit from delaying tries it again. It is rare enough not
+/// to affect the 99th latency percentile.
+const RETRY_DELAY_AFTER_WRITES: u32 = 256;
 
-/// Whether it pays to let others have their turn first. It does where many watches share the connection and are told of
-/// the same change: each of them is a task that was just woken.
+/// Adaptive decision whether to yield to other tasks before flushing.
+///
+/// Yielding helps when many watches share the connection and receive the same change, because each of them is a task
+/// that was just woken.
 #[derive(Debug, Default)]
-struct Patience {
-    /// The peer has sent something since the last write, so that he may be waiting for an answer.
-    asked: bool,
-    pays: bool,
+struct FlushPolicy {
+    /// True if the peer has sent data since the last write, and may be waiting for a response.
+    peer_waiting: bool,
+    /// True if the last delay gathered more data.
+    delay_helped: bool,
     writes: u32,
-    /// What there was when waiting began.
-    had: Option<usize>,
+    /// Number of buffered bytes when the current delay began.
+    bytes_before_delay: Option<usize>,
 }
 
-impl Patience {
-    /// Whether to wait although `bytes` could be written. Where an answer may be waited for, never twice in a row; else as long as
-    /// more comes.
-    fn waits(&mut self, bytes: usize) -> bool {
-        let waits = match self.had.take() {
-            Some(had) => {
-                self.pays = bytes > had;
-                self.pays && !self.asked
+impl FlushPolicy {
+    /// Returns true if the flush of `bytes` should be delayed. If the peer may be waiting for a response, it is delayed
+    /// at most once. Otherwise it is delayed as long as more data arrives.
+    fn should_delay(&mut self, bytes: usize) -> bool {
+        let delay = match self.bytes_before_delay.take() {
+            Some(bytes_before_delay) => {
+                self.delay_helped = bytes > bytes_before_delay;
+                self.delay_helped && !self.peer_waiting
             }
             None => {
                 self.writes += 1;
-                self.pays || !self.asked || self.writes >= TRY_AGAIN
+                self.delay_helped || !self.peer_waiting || self.writes >= RETRY_DELAY_AFTER_WRITES
             }
         };
-        let waits = waits && bytes < ENOUGH;
-        if waits {
+        let delay = delay && bytes < FLUSH_THRESHOLD_BYTES;
+        if delay {
             self.writes = 0;
-            self.had = Some(bytes);
+            self.bytes_before_delay = Some(bytes);
         } else {
-            self.asked = false;
+            self.peer_waiting = false;
         }
-        waits
+        delay
     }
 }
 
 #[derive(Debug)]
 struct State<S> {
     io: S,
-    out: Vec<u8>,
-    /// How much of `out` was written.
-    done: usize,
-    /// How much was written in this turn.
-    turn: usize,
-    patience: Patience,
+    buffer: Vec<u8>,
+    /// Number of bytes of `buffer` that have been written.
+    flushed: usize,
+    /// Number of bytes written since the task last yielded.
+    written_since_yield: usize,
+    policy: FlushPolicy,
 }
 
 impl<S: AsyncWrite + Unpin> State<S> {
-    fn poll_out(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.done < self.out.len() {
-            let written = ready!(Pin::new(&mut self.io).poll_write(context, &self.out[self.done..]))?;
+    fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.flushed < self.buffer.len() {
+            let written = ready!(Pin::new(&mut self.io).poll_write(context, &self.buffer[self.flushed..]))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.done += written;
-            self.turn += written;
+            self.flushed += written;
+            self.written_since_yield += written;
         }
-        self.done = 0;
-        if self.out.capacity() > ENOUGH {
-            // Of many thousand connections most are idle.
-            self.out = Vec::new();
+        self.flushed = 0;
+        if self.buffer.capacity() > FLUSH_THRESHOLD_BYTES {
+            // Release the buffer, because most of many thousand connections are idle.
+            self.buffer = Vec::new();
         }
-        self.out.clear();
+        self.buffer.clear();
         Pin::new(&mut self.io).poll_flush(context)
     }
 }
 
-/// A stream that gathers what is written to it. Nothing goes out unless [`Cork::drive`] runs what writes.
+/// A stream that buffers its writes. Data is flushed only while [`Cork::drive`] runs the future that writes.
 #[derive(Debug)]
 pub struct Cork<S>(Arc<Mutex<State<S>>>);
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
-    /// One for a connection, and one to drive it by.
+    /// Returns two handles to `io`: one for the connection, and one to call [`Cork::drive`] on.
     pub fn pair(io: S) -> (Self, Self) {
         let state = State {
             io,
-            out: Vec::new(),
-            done: 0,
-            turn: 0,
-            patience: Patience::default(),
+            buffer: Vec::new(),
+            flushed: 0,
+            written_since_yield: 0,
+            policy: FlushPolicy::default(),
         };
         let state = Arc::new(Mutex::new(state));
         (Self(Arc::clone(&state)), Self(state))
     }
 
-    /// Runs the connection to its end; whenever it pauses, what it wrote goes out. May be dropped and begun anew.
+    /// Runs the connection to completion, and flushes its writes whenever it is pending. The future can be dropped and
+    /// recreated.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error message of the connection or of the underlying stream.
     pub async fn drive<C, E>(&self, mut connection: Pin<&mut C>) -> Result<(), String>
     where
         C: Future<Output = Result<(), E>>,
         E: std::fmt::Display,
     {
         poll_fn(|context| {
-            self.0.lock().turn = 0;
-            if let Poll::Ready(done) = connection.as_mut().poll(context) {
-                return Poll::Ready(done.map_err(|error| error.to_string()));
+            self.0.lock().written_since_yield = 0;
+            if let Poll::Ready(result) = connection.as_mut().poll(context) {
+                return Poll::Ready(result.map_err(|error| error.to_string()));
             }
             let mut state = self.0.lock();
-            let waiting = state.out.len() - state.done;
-            if waiting == 0 {
+            let buffered = state.buffer.len() - state.flushed;
+            if buffered == 0 {
                 return Poll::Pending;
             }
-            if state.patience.waits(waiting) {
+            if state.policy.should_delay(buffered) {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            match state.poll_out(context) {
+            match state.poll_drain(context) {
                 Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
                 Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
             }
@@ -135,11 +145,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Cork<S> {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
-        let before = into.filled().len();
-        let read = Pin::new(&mut state.io).poll_read(context, into);
-        state.patience.asked |= into.filled().len() > before;
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut state.io).poll_read(context, buffer);
+        state.policy.peer_waiting |= buffer.filled().len() > before;
         read
     }
 }
@@ -155,33 +165,33 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cork<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.lock();
-        if state.out.len() >= MOST {
-            if state.turn >= TURN {
+        if state.buffer.len() >= MAX_BUFFER_BYTES {
+            if state.written_since_yield >= YIELD_AFTER_BYTES {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            ready!(state.poll_out(context))?;
+            ready!(state.poll_drain(context))?;
         }
-        let before = state.out.len();
+        let before = state.buffer.len();
         for slice in slices {
-            let room = MOST - state.out.len();
-            state.out.extend_from_slice(&slice[..slice.len().min(room)]);
+            let capacity = MAX_BUFFER_BYTES - state.buffer.len();
+            state.buffer.extend_from_slice(&slice[..slice.len().min(capacity)]);
         }
-        Poll::Ready(Ok(state.out.len() - before))
+        Poll::Ready(Ok(state.buffer.len() - before))
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    /// Says that it is done: it will be when the connection pauses.
+    /// Succeeds without flushing. [`Cork::drive`] flushes when the connection is pending.
     fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
-        ready!(state.poll_out(context))?;
+        ready!(state.poll_drain(context))?;
         Pin::new(&mut state.io).poll_shutdown(context)
     }
 }
@@ -192,46 +202,49 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
-    fn waiting_stops_where_it_is_for_nothing_and_is_tried_again() {
-        let mut patience = Patience::default();
-        let mut answers = |bytes| {
-            patience.asked = true;
-            patience.waits(bytes)
+    fn useless_delays_stop_and_are_retried_later() {
+        let mut policy = FlushPolicy::default();
+        let mut respond = |bytes| {
+            policy.peer_waiting = true;
+            policy.should_delay(bytes)
         };
-        // Nothing came while it waited.
-        let alone = (0..TRY_AGAIN * 4).filter(|_| answers(100)).count();
-        assert!((2..=4).contains(&alone));
-        while !answers(100) {}
-        // More came, so the next write waits at once, but never twice.
-        assert!(!answers(900));
-        assert!(answers(100) && !answers(900));
-        assert!(!answers(ENOUGH), "there is enough");
-        assert!(answers(100) && !answers(100));
-        assert!(!answers(100), "it was for nothing");
+        // No more data arrived during the delay.
+        let delays = (0..RETRY_DELAY_AFTER_WRITES * 4).filter(|_| respond(100)).count();
+        assert!((2..=4).contains(&delays));
+        while !respond(100) {}
+        // More data arrived, so the next write is also delayed, but only once.
+        assert!(!respond(900));
+        assert!(respond(100) && !respond(900));
+        assert!(!respond(FLUSH_THRESHOLD_BYTES), "the flush threshold is reached");
+        assert!(respond(100) && !respond(100));
+        assert!(!respond(100), "the delay gathered no data");
     }
 
     #[test]
-    fn what_nobody_asked_for_waits_while_more_comes() {
-        let mut patience = Patience::default();
-        let waits = [100, 200, 900, 900, 100, 100].map(|bytes| patience.waits(bytes));
-        assert_eq!(waits, [true, true, true, false, true, false]);
-        assert!(patience.waits(100) && !patience.waits(ENOUGH), "there is enough");
+    fn unsolicited_writes_are_delayed_while_data_arrives() {
+        let mut policy = FlushPolicy::default();
+        let delay = [100, 200, 900, 900, 100, 100].map(|bytes| policy.should_delay(bytes));
+        assert_eq!(delay, [true, true, true, false, true, false]);
+        assert!(
+            policy.should_delay(100) && !policy.should_delay(FLUSH_THRESHOLD_BYTES),
+            "the flush threshold is reached"
+        );
     }
 
-    /// What went out, by writes.
+    /// Mock stream that records each write.
     #[derive(Debug, Default)]
-    struct Seen {
+    struct RecordingStream {
         writes: Vec<Vec<u8>>,
         blocked: bool,
     }
 
-    impl AsyncRead for Seen {
+    impl AsyncRead for RecordingStream {
         fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
             Poll::Pending
         }
     }
 
-    impl AsyncWrite for Seen {
+    impl AsyncWrite for RecordingStream {
         fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
             if self.blocked {
                 return Poll::Pending;
@@ -250,10 +263,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_go_out_together_when_the_connection_pauses() {
-        let (mut stream, cork) = Cork::pair(Seen::default());
-        // Somebody waits for the answer.
-        cork.0.lock().patience.asked = true;
+    async fn frames_are_flushed_together_when_the_connection_is_pending() {
+        let (mut stream, cork) = Cork::pair(RecordingStream::default());
+        // The peer is waiting for a response.
+        cork.0.lock().policy.peer_waiting = true;
         let connection = async {
             for part in ["a", "b", "c"] {
                 stream.write_all(part.as_bytes()).await?;
@@ -268,15 +281,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_reads_nothing_stops_the_connection_at_a_bound() {
-        let (mut stream, cork) = Cork::pair(Seen {
+    async fn buffer_is_bounded_when_the_peer_does_not_read() {
+        let (mut stream, cork) = Cork::pair(RecordingStream {
             blocked: true,
-            ..Seen::default()
+            ..RecordingStream::default()
         });
         let mut sent = 0;
         {
             let connection = async {
-                while sent <= MOST {
+                while sent <= MAX_BUFFER_BYTES {
                     sent += stream.write(&[0; 1000]).await?;
                 }
                 Ok::<(), io::Error>(())
@@ -285,7 +298,7 @@ mod tests {
             let drive = cork.drive(connection.as_mut());
             assert!(futures::FutureExt::now_or_never(drive).is_none());
         }
-        assert_eq!(sent, MOST);
+        assert_eq!(sent, MAX_BUFFER_BYTES);
     }
 
     #[tokio::test]
@@ -302,11 +315,11 @@ mod tests {
             }
             stream.shutdown().await
         };
-        let mut got = Vec::new();
+        let mut received = Vec::new();
         let mut connection = std::pin::pin!(connection);
-        let (driven, read) = tokio::join!(cork.drive(connection.as_mut()), far.read_to_end(&mut got));
+        let (driven, read) = tokio::join!(cork.drive(connection.as_mut()), far.read_to_end(&mut received));
         driven.unwrap();
         read.unwrap();
-        assert!(got == sent, "{} bytes of {}", got.len(), sent.len());
+        assert!(received == sent, "{} bytes of {}", received.len(), sent.len());
     }
 }

@@ -1,13 +1,13 @@
-//! Whoever keeps the processors busy gives way to everybody else.
+//! CPU isolation: moves the connections of CPU-heavy callers to lower-priority threads.
 //!
-//! Tasks are served in the order in which they became ready, so whoever always has many of them ready is in front of all others most of the
-//! time, and no queue in front of the work changes that. The kernel can: it takes the processor from a thread as soon as one of a higher
-//! priority has something to do. So connections of a caller who takes a large part of all processor time are worked for by threads of their own,
-//! of a lower priority, until he takes less. These threads leave one processor alone: whoever wakes up there need not wait for the kernel to take one
-//! back, which it does within milliseconds only.
+//! Tokio runs tasks in the order in which they become ready. A caller with many ready tasks is therefore ahead of
+//! everyone else most of the time, and request queueing cannot change that. The kernel can, because it preempts a
+//! thread as soon as one with a higher priority is runnable. So while a caller uses a large share of the CPU, its
+//! connections run on a separate runtime with a lower priority. That runtime also leaves one CPU free, because
+//! preemption can take milliseconds.
 //!
-//! Who asks for one thing after the other cannot keep all processors busy, and does not count as loud, however fast he is answered. Neither does
-//! who is alone: he may have the whole machine.
+//! Two kinds of caller are never deprioritized: one that sends requests sequentially (it cannot saturate the CPUs), and
+//! the only active caller.
 
 use crate::clock::SharedClock;
 use parking_lot::Mutex;
@@ -28,69 +28,79 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
-/// In which processor time is added up.
+/// Window over which CPU time is summed.
 const WINDOW: Duration = Duration::from_millis(100);
-/// Whoever takes one in so many parts of what all processors have in that time is loud.
-const PART: u32 = 4;
-/// Whoever was, and still takes a tenth of that, stays so: those who give way may get no more.
-const STILL: u32 = 10;
-/// How long he stays so after that. Where others leave nothing to him, he is back among them that soon.
-const CALM: Duration = Duration::from_millis(500);
-/// How long others are thought of after they had something to do.
-const COMPANY: Duration = Duration::from_secs(10);
-/// Connections and requests of a caller that are no sign of that, for each processor.
-const FEW: usize = 2;
-/// Of the threads for them (`nice`). No lower, and not `SCHED_IDLE`: on a busy machine such a thread may not run for a second, and what it has locked
-/// just then is locked for everybody. This one has a tenth of a processor at least.
+/// A caller is heavy if it uses one in this many parts of the total CPU time in a window.
+const HEAVY_SHARE_DIVISOR: u32 = 4;
+/// A heavy caller stays heavy while it uses the threshold divided by this. Deprioritized callers may not get more CPU
+/// time than that.
+const HYSTERESIS_DIVISOR: u32 = 10;
+/// Time for which a caller stays heavy after it last exceeded the threshold. A starved caller returns to normal
+/// priority after this long.
+const COOLDOWN: Duration = Duration::from_millis(500);
+/// Time for which another caller counts as active after its last work.
+const ACTIVE_CALLER_TTL: Duration = Duration::from_secs(10);
+/// Number of connections and requests per CPU up to which a caller is never deprioritized.
+const MAX_EXEMPT_PER_CPU: usize = 2;
+/// `nice` value of the low-priority threads, which guarantees about a tenth of a CPU.
+///
+/// A lower priority or `SCHED_IDLE` could stall a thread for a second on a busy machine, while it holds locks that
+/// other threads need.
 const NICE: i32 = 10;
-/// Tasks between two looks at what came over the network, for all threads of a server: `docs/design/0020-fair-turns.md` says why.
+/// Tokio's `event_interval` for all runtimes of a server: the number of tasks between two polls for I/O. See
+/// `docs/design/0020-flow-control.md`.
 pub const EVENT_INTERVAL: u32 = 8;
-/// Name of their threads.
-const THREADS: &str = "loud-callers";
+/// Name of the low-priority threads.
+const THREAD_NAME: &str = "low-priority";
 
-/// The processor time that one caller takes.
+/// CPU usage of one caller.
 #[derive(Debug, Default)]
-struct Load {
-    /// When the window began.
-    since: Duration,
-    /// Processor time in it.
-    work: Duration,
-    /// Until when he is loud.
-    until: Duration,
+struct CpuUsage {
+    /// Start of the current window.
+    window_start: Duration,
+    /// CPU time used in the current window.
+    cpu_time: Duration,
+    /// Time until which the caller counts as heavy.
+    heavy_until: Duration,
 }
 
-impl Load {
-    /// Adds `work`, of which `enough` in a window is much, and says whether he is loud.
-    fn took(&mut self, now: Duration, work: Duration, enough: Duration) -> bool {
-        if now.saturating_sub(self.since) >= WINDOW {
-            self.since = now;
-            self.work = Duration::ZERO;
+impl CpuUsage {
+    /// Adds `cpu_time` and returns true if the caller is heavy. `threshold` is the CPU time per window that makes it
+    /// so.
+    fn record(&mut self, now: Duration, cpu_time: Duration, threshold: Duration) -> bool {
+        if now.saturating_sub(self.window_start) >= WINDOW {
+            self.window_start = now;
+            self.cpu_time = Duration::ZERO;
         }
-        self.work += work;
-        let enough = if now < self.until { enough / STILL } else { enough };
-        if self.work >= enough {
-            self.until = now + CALM;
+        self.cpu_time += cpu_time;
+        let threshold = if now < self.heavy_until {
+            threshold / HYSTERESIS_DIVISOR
+        } else {
+            threshold
+        };
+        if self.cpu_time >= threshold {
+            self.heavy_until = now + COOLDOWN;
         }
-        now < self.until
+        now < self.heavy_until
     }
 }
 
-/// Somebody with connections here.
+/// A caller with at least one open connection.
 #[derive(Debug)]
 struct Caller {
     name: String,
-    /// From the name, so that whoever comes back is the same.
+    /// Hash of the name, so that a caller who reconnects keeps the same ID.
     id: u64,
-    load: Mutex<Load>,
-    is_loud: AtomicBool,
-    all: Weak<Inner>,
+    usage: Mutex<CpuUsage>,
+    is_deprioritized: AtomicBool,
+    isolation: Weak<Inner>,
 }
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        if let Some(inner) = self.all.upgrade() {
+        if let Some(inner) = self.isolation.upgrade() {
             let mut callers = inner.callers.lock();
-            // Another connection of his may have come since.
+            // The same caller may have opened another connection in the meantime.
             if callers.get(&self.name).is_some_and(|caller| caller.strong_count() == 0) {
                 callers.remove(&self.name);
             }
@@ -98,114 +108,120 @@ impl Drop for Caller {
     }
 }
 
-/// Whether more than one caller has something to do.
+/// Tracks whether more than one caller is active.
 #[derive(Debug, Default)]
-struct Company {
-    /// Who had last, by his [`Caller::id`].
-    last: AtomicU64,
-    /// Milliseconds of the clock until which nobody counts as alone.
-    until: AtomicU64,
+struct Contention {
+    /// [`Caller::id`] of the last active caller.
+    last_caller: AtomicU64,
+    /// Monotonic time in milliseconds until which several callers count as active.
+    contended_until: AtomicU64,
 }
 
-impl Company {
-    /// `caller` has something to do. Says whether others had lately.
-    fn with(&self, caller: u64, now: Duration) -> bool {
+impl Contention {
+    /// Records activity of `caller`. Returns true if several callers were active recently.
+    fn record_activity(&self, caller: u64, now: Duration) -> bool {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let before = self.last.load(Ordering::Relaxed);
+        let before = self.last_caller.load(Ordering::Relaxed);
         if before != caller {
-            self.last.store(caller, Ordering::Relaxed);
+            self.last_caller.store(caller, Ordering::Relaxed);
             if before != 0 {
-                self.until.store(millis(now + COMPANY), Ordering::Relaxed);
+                self.contended_until
+                    .store(millis(now + ACTIVE_CALLER_TTL), Ordering::Relaxed);
             }
         }
-        millis(now) < self.until.load(Ordering::Relaxed)
+        millis(now) < self.contended_until.load(Ordering::Relaxed)
     }
 }
 
 struct Inner {
     clock: SharedClock,
-    company: Company,
+    contention: Contention,
     callers: Mutex<HashMap<String, Weak<Caller>>>,
-    /// Processor time in a window that is much.
-    enough: Duration,
-    /// Connections and requests of one caller that are few.
-    few: usize,
-    threads: Handle,
-    /// Dropped, it ends the threads.
-    _end: oneshot::Sender<()>,
+    /// CPU time per window that makes a caller heavy.
+    threshold: Duration,
+    /// Number of connections and requests up to which a caller is never deprioritized.
+    max_exempt: usize,
+    runtime_handle: Handle,
+    /// Dropping this sender shuts down the low-priority runtime.
+    _shutdown: oneshot::Sender<()>,
 }
 
-/// What stands for a name; never 0, which is nobody.
-fn id_of(name: &str) -> u64 {
+/// Returns a hash of a caller's name. It is never 0, which means no caller.
+fn caller_id(name: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     name.hash(&mut hasher);
     hasher.finish() | 1
 }
 
-/// The threads for loud callers, and who is one. Cheap to clone.
+/// The low-priority runtime and the CPU accounting of all callers. Cheap to clone.
 #[derive(Clone)]
-pub struct Lanes(Arc<Inner>);
+pub struct CpuIsolation(Arc<Inner>);
 
-impl fmt::Debug for Lanes {
+impl fmt::Debug for CpuIsolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lanes").finish_non_exhaustive()
+        f.debug_struct("CpuIsolation").finish_non_exhaustive()
     }
 }
 
-impl Lanes {
-    /// Starts the threads.
+impl CpuIsolation {
+    /// Starts the low-priority runtime.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the runtime or its threads cannot be created.
     pub fn start(clock: SharedClock) -> std::io::Result<Self> {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let all = WINDOW * u32::try_from(processors).unwrap_or(u32::MAX);
-        Self::with(clock, processors, all / PART)
+        let total = WINDOW * u32::try_from(processors).unwrap_or(u32::MAX);
+        Self::with_limits(clock, processors, total / HEAVY_SHARE_DIVISOR)
     }
 
-    fn with(clock: SharedClock, processors: usize, enough: Duration) -> std::io::Result<Self> {
+    fn with_limits(clock: SharedClock, processors: usize, threshold: Duration) -> std::io::Result<Self> {
         let runtime = Builder::new_multi_thread()
             .worker_threads((processors - 1).max(1))
-            .thread_name(THREADS)
-            .on_thread_start(give_way)
+            .thread_name(THREAD_NAME)
+            .on_thread_start(lower_thread_priority)
             .event_interval(EVENT_INTERVAL)
             .enable_all()
             .build()?;
-        let threads = runtime.handle().clone();
+        let runtime_handle = runtime.handle().clone();
         let (end, ended) = oneshot::channel();
-        // A runtime cannot be dropped by one of its own tasks, nor by another's.
-        let keep = std::thread::Builder::new().name(THREADS.to_owned());
-        keep.spawn(move || {
+        // A runtime cannot be dropped from an async context, so a dedicated thread owns it.
+        let owner = std::thread::Builder::new().name(THREAD_NAME.to_owned());
+        owner.spawn(move || {
             runtime.block_on(ended).ok();
             runtime.shutdown_background();
         })?;
         let inner = Inner {
             clock,
-            company: Company::default(),
+            contention: Contention::default(),
             callers: Mutex::default(),
-            few: FEW * processors,
-            enough,
-            threads,
-            _end: end,
+            max_exempt: MAX_EXEMPT_PER_CPU * processors,
+            threshold,
+            runtime_handle,
+            _shutdown: end,
         };
         Ok(Self(Arc::new(inner)))
     }
 
-    /// A new connection, of nobody yet.
-    pub fn connection(&self) -> Connection {
-        Connection {
-            lanes: self.clone(),
+    /// Registers a new connection, which has no caller yet.
+    pub fn connection(&self) -> ConnectionAccount {
+        ConnectionAccount {
+            isolation: self.clone(),
             caller: Arc::default(),
         }
     }
 }
 
-/// Lowers the priority of the thread that asks, and takes a processor from it: for Linux, no process is the calling thread.
-fn give_way() {
+/// Lowers the priority of the calling thread and removes one CPU from its affinity. On Linux, a PID of `None` means the
+/// calling thread.
+fn lower_thread_priority() {
     let nice = setpriority_process(None, NICE);
     if let Err(error) = nice.and_then(|()| sched_setaffinity(None, &all_but_one(&sched_getaffinity(None)?))) {
-        tracing::warn!(%error, "loud callers do not give way");
+        tracing::warn!(%error, "failed to lower the priority of the threads for heavy callers");
     }
 }
 
-/// These processors without one, if there are more.
+/// Returns the set without its last CPU, unless that is the only one.
 fn all_but_one(processors: &CpuSet) -> CpuSet {
     let mut fewer = *processors;
     let last = (0..CpuSet::MAX_CPU).rev().find(|at| processors.is_set(*at));
@@ -215,122 +231,123 @@ fn all_but_one(processors: &CpuSet) -> CpuSet {
     fewer
 }
 
-/// Processor time of the calling thread so far.
-fn thread_time() -> Duration {
+/// Returns the CPU time that the calling thread has used.
+fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// One connection, and whose it is by the last request on it. Cheap to clone.
+/// CPU accounting for one connection, which is attributed to the caller of its latest request. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Connection {
-    lanes: Lanes,
+pub struct ConnectionAccount {
+    isolation: CpuIsolation,
     caller: Arc<Mutex<Option<Arc<Caller>>>>,
 }
 
-impl Connection {
-    /// A request of `name` came on it.
-    pub fn is(&self, name: &str) {
-        let mut own = self.caller.lock();
-        if own.as_ref().is_some_and(|caller| caller.name == name) {
+impl ConnectionAccount {
+    /// Attributes the connection to the caller `name`.
+    pub fn set_caller(&self, name: &str) {
+        let mut current = self.caller.lock();
+        if current.as_ref().is_some_and(|caller| caller.name == name) {
             return;
         }
-        let mut callers = self.lanes.0.callers.lock();
+        let mut callers = self.isolation.0.callers.lock();
         let caller = callers.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let caller = Arc::new(Caller {
                 name: name.to_owned(),
-                id: id_of(name),
-                load: Mutex::default(),
-                is_loud: AtomicBool::new(false),
-                all: Arc::downgrade(&self.lanes.0),
+                id: caller_id(name),
+                usage: Mutex::default(),
+                is_deprioritized: AtomicBool::new(false),
+                isolation: Arc::downgrade(&self.isolation.0),
             });
             callers.insert(name.to_owned(), Arc::downgrade(&caller));
             caller
         });
         drop(callers);
-        let before = own.replace(caller);
-        drop(own);
-        // With its last connection a caller is forgotten, for which it needs the list.
+        let before = current.replace(caller);
+        drop(current);
+        // Dropping a caller's last reference locks the caller map, so it must happen after the locks are released.
         drop(before);
     }
 
-    fn is_loud(&self) -> bool {
+    fn is_deprioritized(&self) -> bool {
         let caller = self.caller.lock();
         caller
             .as_ref()
-            .is_some_and(|caller| caller.is_loud.load(Ordering::Relaxed))
+            .is_some_and(|caller| caller.is_deprioritized.load(Ordering::Relaxed))
     }
 
-    fn took(&self, work: Duration) {
+    fn charge(&self, cpu_time: Duration) {
         let caller = self.caller.lock();
         let Some(caller) = caller.as_ref() else { return };
         let Inner {
             clock,
-            company,
-            enough,
-            few,
+            contention,
+            threshold,
+            max_exempt,
             ..
-        } = self.lanes.0.as_ref();
+        } = self.isolation.0.as_ref();
         let now = clock.mono();
-        let takes_much = caller.load.lock().took(now, work, *enough);
-        let has_company = company.with(caller.id, now);
-        // Each of his connections has him, and so has each request that is a task of its own.
-        let is_loud = takes_much && has_company && Arc::strong_count(caller) > *few;
-        caller.is_loud.store(is_loud, Ordering::Relaxed);
+        let is_heavy = caller.usage.lock().record(now, cpu_time, *threshold);
+        let is_contended = contention.record_activity(caller.id, now);
+        // Each of the caller's connections and spawned requests holds one reference.
+        let is_deprioritized = is_heavy && is_contended && Arc::strong_count(caller) > *max_exempt;
+        caller.is_deprioritized.store(is_deprioritized, Ordering::Relaxed);
     }
 
-    /// Does a part of its work that is a task of its own, on the threads of whoever asks.
+    /// Spawns part of the connection's work on the current runtime, and charges its CPU time to the caller.
     pub fn spawn<F>(&self, work: F)
     where
         F: Future + Send + 'static,
         F::Output: Send,
     {
-        let (caller, work) = (self.caller.lock().clone(), self.counted(work));
+        let (caller, work) = (self.caller.lock().clone(), self.metered(work));
         tokio::spawn(async move {
             work.await;
             drop(caller);
         });
     }
 
-    /// Does its work, on the threads where its caller belongs.
-    pub async fn keep<F>(self, work: F) -> F::Output
+    /// Runs the connection's future, and moves it between the normal and the low-priority runtime as its caller's usage
+    /// changes.
+    pub async fn run<F>(self, work: F) -> F::Output
     where
         F: Future + Send + 'static,
         F::Output: Send,
     {
-        let mut work = self.counted(work);
+        let mut work = self.metered(work);
         loop {
-            if let Some(done) = unless(&mut work, || self.is_loud()).await {
+            if let Some(done) = poll_until(&mut work, || self.is_deprioritized()).await {
                 return done;
             }
             let connection = self.clone();
-            let there = self.lanes.0.threads.spawn(async move {
-                let done = unless(&mut work, || !connection.is_loud()).await;
+            let task = self.isolation.0.runtime_handle.spawn(async move {
+                let done = poll_until(&mut work, || !connection.is_deprioritized()).await;
                 (work, done)
             });
-            match AbortOnDropHandle::new(there).await {
+            match AbortOnDropHandle::new(task).await {
                 Ok((_, Some(done))) => return done,
-                Ok((back, None)) => work = back,
+                Ok((returned, None)) => work = returned,
                 Err(error) => match error.try_into_panic() {
                     Ok(panic) => resume_unwind(panic),
-                    // The process ends.
+                    // The runtime is shutting down.
                     Err(_) => return std::future::pending().await,
                 },
             }
         }
     }
 
-    fn counted<F: Future>(&self, work: F) -> Counted<F> {
-        Counted {
+    fn metered<F: Future>(&self, work: F) -> Metered<F> {
+        Metered {
             connection: self.clone(),
             work: Box::pin(work),
         }
     }
 }
 
-/// Works until it is done, or until `is_over`.
-async fn unless<F: Future + Unpin>(work: &mut F, is_over: impl Fn() -> bool) -> Option<F::Output> {
+/// Polls `work` until it completes, or returns `None` as soon as `should_stop` is true.
+async fn poll_until<F: Future + Unpin>(work: &mut F, should_stop: impl Fn() -> bool) -> Option<F::Output> {
     poll_fn(|context| {
-        if is_over() {
+        if should_stop() {
             return Poll::Ready(None);
         }
         Pin::new(&mut *work).poll(context).map(Some)
@@ -338,19 +355,19 @@ async fn unless<F: Future + Unpin>(work: &mut F, is_over: impl Fn() -> bool) -> 
     .await
 }
 
-/// Work whose processor time counts for a caller.
-struct Counted<F> {
-    connection: Connection,
+/// A future whose CPU time is charged to a connection's caller.
+struct Metered<F> {
+    connection: ConnectionAccount,
     work: Pin<Box<F>>,
 }
 
-impl<F: Future> Future for Counted<F> {
+impl<F: Future> Future for Metered<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let before = thread_time();
+        let before = thread_cpu_time();
         let done = self.work.as_mut().poll(context);
-        self.connection.took(thread_time().saturating_sub(before));
+        self.connection.charge(thread_cpu_time().saturating_sub(before));
         done
     }
 }
@@ -361,113 +378,117 @@ mod tests {
     use crate::clock::SystemClock;
 
     #[test]
-    fn loud_is_who_takes_much_until_he_takes_little() {
-        let (mut load, enough) = (Load::default(), Duration::from_millis(50));
+    fn caller_is_heavy_above_threshold_until_usage_drops() {
+        let (mut usage, threshold) = (CpuUsage::default(), Duration::from_millis(50));
         let mut took = |now, work| {
-            load.took(
+            usage.record(
                 Duration::from_secs(9) + Duration::from_millis(now),
                 Duration::from_millis(work),
-                enough,
+                threshold,
             )
         };
-        for (now, work, loud, why) in [
-            (0, 49, false, "less than much"),
+        for (now, work, heavy, reason) in [
+            (0, 49, false, "below the threshold"),
             (100, 49, false, "a new window"),
-            (150, 1, true, "much in one window"),
-            (600, 5, true, "a tenth of it is enough to stay so"),
-            (1050, 4, true, "for a while after that"),
-            (1150, 4, false, "and no longer"),
-            (1160, 45, false, "from then on it takes as much as before"),
+            (150, 1, true, "the threshold is reached in one window"),
+            (600, 5, true, "a tenth of the threshold keeps it heavy"),
+            (1050, 4, true, "it stays heavy during the cooldown"),
+            (1150, 4, false, "the cooldown has ended"),
+            (1160, 45, false, "the full threshold applies again"),
             (1170, 1, true, "again"),
         ] {
-            assert_eq!(took(now, work), loud, "{why}");
+            assert_eq!(took(now, work), heavy, "{reason}");
         }
     }
 
-    /// For which a tenth of a processor is much: tests may get no more of a busy machine.
-    fn lanes() -> Lanes {
-        Lanes::with(SystemClock::shared(), 2, WINDOW / 10).unwrap()
+    /// Uses a threshold of a tenth of one CPU, because tests may get no more on a busy machine.
+    fn test_isolation() -> CpuIsolation {
+        CpuIsolation::with_limits(SystemClock::shared(), 2, WINDOW / 10).unwrap()
     }
 
-    fn is_apart() -> bool {
-        std::thread::current().name() == Some(THREADS)
+    fn on_low_priority_thread() -> bool {
+        std::thread::current().name() == Some(THREAD_NAME)
     }
 
-    /// Somebody else, who has had something to do.
-    async fn she(lanes: &Lanes) -> Connection {
-        let connection = lanes.connection();
-        connection.is("she");
-        connection.clone().keep(async {}).await;
+    /// Returns the connection of a second, recently active caller.
+    async fn other_caller(isolation: &CpuIsolation) -> ConnectionAccount {
+        let connection = isolation.connection();
+        connection.set_caller("other");
+        connection.clone().run(async {}).await;
         connection
     }
 
-    /// Has nothing to do until then.
-    async fn calm(until: impl Fn() -> bool) {
+    /// Sleeps until the condition is true.
+    async fn idle_until(until: impl Fn() -> bool) {
         while !until() {
             tokio::time::sleep(WINDOW).await;
         }
     }
 
-    /// Connections of his beside the busy one.
-    fn more(lanes: &Lanes) -> Vec<Connection> {
-        let more = std::iter::repeat_with(|| lanes.connection()).take(lanes.0.few);
-        more.inspect(|connection| connection.is("he")).collect()
+    /// Opens enough additional connections for the heavy caller to be eligible for deprioritization.
+    fn extra_connections(isolation: &CpuIsolation) -> Vec<ConnectionAccount> {
+        let extra = std::iter::repeat_with(|| isolation.connection()).take(isolation.0.max_exempt);
+        extra.inspect(|connection| connection.set_caller("heavy")).collect()
     }
 
-    /// Keeps a processor busy.
-    async fn busy(until: impl Fn() -> bool) {
+    /// Keeps a CPU busy until the condition is true.
+    async fn spin_until(until: impl Fn() -> bool) {
         while !until() {
-            let begun = thread_time();
-            while thread_time().saturating_sub(begun) < Duration::from_millis(1) {}
+            let started = thread_cpu_time();
+            while thread_cpu_time().saturating_sub(started) < Duration::from_millis(1) {}
             tokio::task::yield_now().await;
         }
     }
 
     #[tokio::test]
-    async fn a_busy_connection_changes_threads_and_comes_back() {
-        let lanes = lanes();
-        let (own, other) = (lanes.connection(), she(&lanes).await);
-        own.is("he");
-        let more = more(&lanes);
-        let done = own.clone().keep(async {
-            assert!(!is_apart());
-            busy(is_apart).await;
+    async fn busy_connection_moves_to_low_priority_threads_and_back() {
+        let isolation = test_isolation();
+        let (current, other) = (isolation.connection(), other_caller(&isolation).await);
+        current.set_caller("heavy");
+        let extra = extra_connections(&isolation);
+        let done = current.clone().run(async {
+            assert!(!on_low_priority_thread());
+            spin_until(on_low_priority_thread).await;
             let nice = rustix::process::getpriority_process(None).unwrap();
-            calm(|| !is_apart()).await;
+            idle_until(|| !on_low_priority_thread()).await;
             nice
         });
         assert_eq!(done.await, NICE);
-        assert!(!other.is_loud());
-        other.is("he");
-        drop((own, more));
-        assert_eq!(lanes.0.callers.lock().len(), 1, "who has no connection is forgotten");
+        assert!(!other.is_deprioritized());
+        other.set_caller("heavy");
+        drop((current, extra));
+        assert_eq!(
+            isolation.0.callers.lock().len(),
+            1,
+            "a caller without connections is removed"
+        );
         drop(other);
-        assert!(lanes.0.callers.lock().is_empty());
+        assert!(isolation.0.callers.lock().is_empty());
     }
 
     #[tokio::test]
-    async fn whoever_asks_for_one_thing_after_the_other_stays_and_so_does_who_is_alone() {
+    async fn sequential_and_sole_callers_are_not_deprioritized() {
         for is_alone in [false, true] {
-            let lanes = lanes();
-            let (connection, _more) = if is_alone {
-                (lanes.connection(), more(&lanes))
+            let isolation = test_isolation();
+            let (connection, _extra) = if is_alone {
+                (isolation.connection(), extra_connections(&isolation))
             } else {
-                (lanes.connection(), vec![she(&lanes).await])
+                (isolation.connection(), vec![other_caller(&isolation).await])
             };
-            connection.is("he");
-            let work = connection.keep(async {
-                let begun = thread_time();
-                busy(|| is_apart() || thread_time().saturating_sub(begun) > WINDOW * 4).await;
-                is_apart()
+            connection.set_caller("heavy");
+            let work = connection.run(async {
+                let started = thread_cpu_time();
+                spin_until(|| on_low_priority_thread() || thread_cpu_time().saturating_sub(started) > WINDOW * 4).await;
+                on_low_priority_thread()
             });
             assert!(!work.await, "alone: {is_alone}");
         }
     }
 
     #[test]
-    fn others_are_thought_of_for_a_while() {
-        let (company, second) = (Company::default(), Duration::from_secs(1));
-        for (at, caller, is_there) in [
+    fn contention_lasts_for_the_active_caller_ttl() {
+        let (contention, second) = (Contention::default(), Duration::from_secs(1));
+        for (at, caller, contended) in [
             (100, 7, false),
             (101, 7, false),
             (102, 8, true),
@@ -475,27 +496,31 @@ mod tests {
             (112, 8, false),
             (113, 7, true),
         ] {
-            assert_eq!(company.with(caller, second * at), is_there, "{caller} after {at} s");
+            assert_eq!(
+                contention.record_activity(caller, second * at),
+                contended,
+                "{caller} after {at} s"
+            );
         }
     }
 
     #[tokio::test]
-    async fn whoever_comes_back_is_no_company_for_himself() {
-        let lanes = lanes();
+    async fn reconnecting_caller_does_not_count_as_contention() {
+        let isolation = test_isolation();
         for _ in 0..3 {
-            let connection = lanes.connection();
-            connection.is("he");
-            connection.clone().keep(async {}).await;
+            let connection = isolation.connection();
+            connection.set_caller("heavy");
+            connection.clone().run(async {}).await;
             drop(connection);
-            assert!(lanes.0.callers.lock().is_empty());
+            assert!(isolation.0.callers.lock().is_empty());
         }
-        assert_eq!(lanes.0.company.until.load(Ordering::Relaxed), 0);
-        she(&lanes).await;
-        assert_ne!(lanes.0.company.until.load(Ordering::Relaxed), 0);
+        assert_eq!(isolation.0.contention.contended_until.load(Ordering::Relaxed), 0);
+        other_caller(&isolation).await;
+        assert_ne!(isolation.0.contention.contended_until.load(Ordering::Relaxed), 0);
     }
 
     #[test]
-    fn one_processor_is_left_alone_where_there_are_more() {
+    fn one_cpu_is_left_free_if_there_are_several() {
         let set = |which: &[usize]| {
             let mut set = CpuSet::new();
             which.iter().for_each(|at| set.set(*at));
@@ -506,15 +531,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_there_is_one_here() {
-        let lanes = lanes();
-        let (connection, _more, _other) = (lanes.connection(), more(&lanes), she(&lanes).await);
-        connection.is("he");
-        let work = connection.keep(async {
-            busy(is_apart).await;
+    async fn panic_on_low_priority_thread_is_propagated() {
+        let isolation = test_isolation();
+        let (connection, _extra, _other) = (
+            isolation.connection(),
+            extra_connections(&isolation),
+            other_caller(&isolation).await,
+        );
+        connection.set_caller("heavy");
+        let work = connection.run(async {
+            spin_until(on_low_priority_thread).await;
             panic!("over there");
         });
-        let fault = tokio::spawn(work).await.unwrap_err().into_panic();
-        assert_eq!(fault.downcast_ref::<&str>(), Some(&"over there"));
+        let error = tokio::spawn(work).await.unwrap_err().into_panic();
+        assert_eq!(error.downcast_ref::<&str>(), Some(&"over there"));
     }
 }

@@ -1,7 +1,8 @@
-//! What every process of Hanse needs: clock, tasks, work queues, shutdown, configuration, telemetry, certificates, sealing.
+//! Infrastructure shared by all Hanse processes: clock, tasks, work queues, shutdown, configuration, telemetry,
+//! certificates and sealing.
 //!
-//! This crate knows no noun of the product. It is the only one that reads a clock, draws random numbers or spawns
-//! a task; everything above takes those as arguments, so that it can be tested with a made-up clock.
+//! This crate has no product logic. It is the only one that reads the clock, generates random numbers or spawns tasks.
+//! Other crates take those as arguments, so they can be tested deterministically.
 
 pub mod backoff;
 pub mod clock;
@@ -19,5 +20,5 @@ pub mod shutdown;
 pub mod supervisor;
 pub mod telemetry;
 
-/// An error of any kind, at the border of a task.
+/// A type-erased error, as returned by tasks.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;

@@ -63,8 +63,8 @@ impl Histogram {
     }
 }
 
-/// Measures how long things take. What it measures is shown to people and decides nothing, so that it is the machine's own
-/// clock in tests as well.
+/// Measures how long things take. What it measures is shown to people and decides nothing, so that it is the machine's
+/// own clock in tests as well.
 pub struct Stopwatch {
     clock: SharedClock,
 }

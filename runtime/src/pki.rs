@@ -1,4 +1,5 @@
-//! X.509 (RFC 5280): authorities, leaf certificates and certificate requests. ECDSA P-256, but for derived authorities.
+//! X.509 (RFC 5280) certificate authorities, leaf certificates and signing requests. Keys are ECDSA P-256, except for
+//! derived CAs, which use Ed25519.
 
 use aws_lc_rs::digest;
 use aws_lc_rs::signature::Ed25519KeyPair;
@@ -18,21 +19,21 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
 
-/// Why a certificate could not be made or read.
+/// Error from creating or parsing a certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    /// The library refused it.
-    #[error("{what}: {fault}")]
+    /// The underlying library returned an error.
+    #[error("{operation}: {message}")]
     Certificate {
-        /// What was being done.
-        what: &'static str,
-        /// The library's words.
-        fault: String,
+        /// The operation that failed.
+        operation: &'static str,
+        /// The library's error message.
+        message: String,
     },
 }
 
 impl PkiError {
-    /// Whether a later try may succeed.
+    /// Returns true if a retry may succeed.
     pub const fn retryable(&self) -> bool {
         match self {
             Self::Certificate { .. } => false,
@@ -40,23 +41,23 @@ impl PkiError {
     }
 }
 
-fn fault<E: fmt::Display>(what: &'static str) -> impl Fn(E) -> PkiError {
+fn pki_error<E: fmt::Display>(operation: &'static str) -> impl Fn(E) -> PkiError {
     move |error| PkiError::Certificate {
-        what,
-        fault: error.to_string(),
+        operation,
+        message: error.to_string(),
     }
 }
 
-/// What a leaf certificate says.
+/// Subject, names and usage of a leaf certificate.
 #[derive(Clone, Debug, Default)]
 pub struct LeafSpec {
-    /// CN: the user in Kubernetes.
+    /// Common name (CN), which Kubernetes uses as the user name.
     pub common_name: String,
-    /// O, repeated: the groups in Kubernetes.
+    /// Organizations (O), which Kubernetes uses as the groups.
     pub organizations: Vec<String>,
     /// DNS names.
     pub dns: Vec<String>,
-    /// Addresses.
+    /// IP addresses.
     pub ips: Vec<IpAddr>,
     /// URI names, such as `hanse://server/eu-1`.
     pub uris: Vec<String>,
@@ -68,7 +69,7 @@ pub struct LeafSpec {
     pub days: u32,
 }
 
-/// Clock differences that a new certificate tolerates.
+/// Time by which new certificates are backdated, to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(300);
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -86,25 +87,33 @@ impl fmt::Debug for Ca {
 }
 
 impl Ca {
-    /// A new self-signed authority that lives `days` from `now`.
+    /// Generates a self-signed CA that is valid for `days` from `now`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if key generation or signing fails.
     pub fn generate(common_name: &str, days: u32, now: Timestamp) -> Result<Self, PkiError> {
-        let key = RcgenKey::generate().map_err(fault("making an authority"))?;
+        let key = RcgenKey::generate().map_err(pki_error("generating a CA"))?;
         Self::self_signed(&key, common_name, days, now)
     }
 
-    /// The authority that everybody who knows `secret` makes: same name, same key (Ed25519). It is as strong as the secret is
-    /// hard to guess.
-    pub fn derived(common_name: &str, secret: &[u8], days: u32, now: Timestamp) -> Result<Self, PkiError> {
-        let what = "deriving an authority";
+    /// Derives a CA from a shared secret. The same secret always yields the same Ed25519 key, so the CA is only as
+    /// strong as the secret.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if key derivation or signing fails.
+    pub fn derive(common_name: &str, secret: &[u8], days: u32, now: Timestamp) -> Result<Self, PkiError> {
+        let operation = "deriving a CA";
         let seed = digest::digest(&digest::SHA256, secret);
-        let pair = Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).map_err(fault(what))?;
-        let encoded = pair.to_pkcs8().map_err(fault(what))?;
-        let key = RcgenKey::try_from(encoded.as_ref()).map_err(fault(what))?;
+        let pair = Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).map_err(pki_error(operation))?;
+        let encoded = pair.to_pkcs8().map_err(pki_error(operation))?;
+        let key = RcgenKey::try_from(encoded.as_ref()).map_err(pki_error(operation))?;
         Self::self_signed(&key, common_name, days, now)
     }
 
     fn self_signed(key: &RcgenKey, common_name: &str, days: u32, now: Timestamp) -> Result<Self, PkiError> {
-        let what = "making an authority";
+        let operation = "generating a CA";
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![
@@ -113,16 +122,20 @@ impl Ca {
             KeyUsagePurpose::DigitalSignature,
         ];
         params.distinguished_name.push(DnType::CommonName, common_name);
-        validity(&mut params, days, now)?;
-        let cert = params.self_signed(key).map_err(fault(what))?;
+        set_validity(&mut params, days, now)?;
+        let cert = params.self_signed(key).map_err(pki_error(operation))?;
         Self::load(&cert.pem(), &key.serialize_pem())
     }
 
-    /// An authority from its certificate and key, PEM.
+    /// Loads a CA from its PEM certificate and key.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the certificate or key cannot be parsed.
     pub fn load(cert_pem: &str, key_pem: &str) -> Result<Self, PkiError> {
-        let what = "reading an authority";
-        let key = RcgenKey::from_pem(key_pem).map_err(fault(what))?;
-        let issuer = Issuer::from_ca_cert_pem(cert_pem, key).map_err(fault(what))?;
+        let operation = "loading a CA";
+        let key = RcgenKey::from_pem(key_pem).map_err(pki_error(operation))?;
+        let issuer = Issuer::from_ca_cert_pem(cert_pem, key).map_err(pki_error(operation))?;
         Ok(Self {
             issuer,
             cert_pem: cert_pem.to_owned(),
@@ -130,12 +143,12 @@ impl Ca {
         })
     }
 
-    /// Its certificate, PEM.
+    /// Returns the CA certificate in PEM.
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem
     }
 
-    /// Certificate and key.
+    /// Returns the CA certificate and key.
     pub fn key_pair(&self) -> KeyPair {
         KeyPair {
             cert: self.cert_pem.clone(),
@@ -143,93 +156,127 @@ impl Ca {
         }
     }
 
-    /// A new key with a certificate of this authority.
+    /// Generates a key and issues a certificate for it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `spec` contains an invalid name, or if signing fails.
     pub fn issue(&self, spec: &LeafSpec, now: Timestamp) -> Result<KeyPair, PkiError> {
-        let what = "issuing a certificate";
-        let key = RcgenKey::generate().map_err(fault(what))?;
+        let operation = "issuing a certificate";
+        let key = RcgenKey::generate().map_err(pki_error(operation))?;
         let cert = leaf_params(spec, now)?
             .signed_by(&key, &self.issuer)
-            .map_err(fault(what))?;
+            .map_err(pki_error(operation))?;
         Ok(KeyPair {
             cert: cert.pem(),
             key: key.serialize_pem(),
         })
     }
 
-    /// A list of revoked certificates of this authority (CRL, PEM), good for a day and to be replaced at any time.
+    /// Issues a certificate revocation list (CRL) in PEM. It is valid for one day and can be replaced at any time.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a certificate cannot be parsed, or if signing fails.
     pub fn revoke(&self, certificates: &[CertificateDer<'_>], now: Timestamp) -> Result<String, PkiError> {
-        let what = "making a list of revoked certificates";
+        let operation = "creating a certificate revocation list";
         let revoked = |certificate: &CertificateDer<'_>| {
-            let (_, certificate) = X509Certificate::from_der(certificate).map_err(fault(what))?;
+            let (_, certificate) = X509Certificate::from_der(certificate).map_err(pki_error(operation))?;
             Ok(RevokedCertParams {
                 serial_number: SerialNumber::from_slice(certificate.raw_serial()),
-                revocation_time: date(now)?,
+                revocation_time: to_datetime(now)?,
                 reason_code: None,
                 invalidity_date: None,
             })
         };
         let list = CertificateRevocationListParams {
-            this_update: date(now)?,
-            next_update: date(now.plus(DAY))?,
+            this_update: to_datetime(now)?,
+            next_update: to_datetime(now.plus(DAY))?,
             crl_number: SerialNumber::from(now.as_millis().unsigned_abs()),
             issuing_distribution_point: None,
             revoked_certs: certificates.iter().map(revoked).collect::<Result<_, PkiError>>()?,
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let signed = list.signed_by(&self.issuer).map_err(fault(what))?;
-        signed.pem().map_err(fault(what))
+        let signed = list.signed_by(&self.issuer).map_err(pki_error(operation))?;
+        signed.pem().map_err(pki_error(operation))
     }
 
-    /// A certificate for the key of `csr_pem`. Everything else in the request is ignored: names come from `spec`, so that
-    /// nobody can ask for another's name.
+    /// Issues a certificate for the key in `csr_pem`. The rest of the request is ignored: the names come from `spec`,
+    /// so a requester cannot choose its identity.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request or `spec` is invalid, or if signing fails.
     pub fn sign_csr(&self, csr_pem: &str, spec: &LeafSpec, now: Timestamp) -> Result<String, PkiError> {
-        let what = "signing a certificate request";
-        let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(fault(what))?;
+        let operation = "signing a certificate request";
+        let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(pki_error(operation))?;
         let cert = leaf_params(spec, now)?
             .signed_by(&csr.public_key, &self.issuer)
-            .map_err(fault(what))?;
+            .map_err(pki_error(operation))?;
         Ok(cert.pem())
     }
 }
 
-/// A new key (PKCS#8 PEM) and a certificate request for it.
+/// Generates a key (PKCS#8 PEM) and a certificate signing request for it.
+///
+/// # Errors
+///
+/// Returns an error if key generation or signing fails.
 pub fn generate_csr(common_name: &str) -> Result<(String, String), PkiError> {
-    let what = "making a certificate request";
-    let key = RcgenKey::generate().map_err(fault(what))?;
+    let operation = "creating a certificate request";
+    let key = RcgenKey::generate().map_err(pki_error(operation))?;
     let csr = csr_for_key(common_name, &key.serialize_pem())?;
     Ok((key.serialize_pem(), csr))
 }
 
-/// A certificate request for an existing key (PKCS#8 PEM): a lost answer is asked for again with the same key.
+/// Creates a certificate signing request for an existing key (PKCS#8 PEM), so that a request can be retried with the
+/// same key after a lost response.
+///
+/// # Errors
+///
+/// Returns an error if the key cannot be parsed, or if signing fails.
 pub fn csr_for_key(common_name: &str, key_pem: &str) -> Result<String, PkiError> {
-    let what = "making a certificate request";
-    let key = RcgenKey::from_pem(key_pem).map_err(fault(what))?;
+    let operation = "creating a certificate request";
+    let key = RcgenKey::from_pem(key_pem).map_err(pki_error(operation))?;
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params
         .serialize_request(&key)
-        .map_err(fault(what))?
+        .map_err(pki_error(operation))?
         .pem()
-        .map_err(fault(what))
+        .map_err(pki_error(operation))
 }
 
-/// SHA-256 (lower-case hex) of the public key in a certificate request, to recognise the same key again.
+/// Returns the SHA-256 (lower-case hex) of the public key in a certificate signing request.
+///
+/// # Errors
+///
+/// Returns an error if the request is invalid.
 pub fn csr_key_sha256(csr_pem: &str) -> Result<String, PkiError> {
-    let what = "reading a certificate request";
-    let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(fault(what))?;
+    let operation = "reading a certificate request";
+    let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(pki_error(operation))?;
     use rcgen::PublicKeyData as _;
     Ok(sha256_hex(csr.public_key.der_bytes()))
 }
 
-/// SHA-256 of the public key in a certificate, as [`csr_key_sha256`] has it of the request for one.
+/// Returns the SHA-256 of the public key in a certificate. It equals [`csr_key_sha256`] of the matching request.
+///
+/// # Errors
+///
+/// Returns an error if the certificate cannot be parsed.
 pub fn cert_key_sha256(cert: &CertificateDer<'_>) -> Result<String, PkiError> {
-    let (_, cert) = X509Certificate::from_der(cert).map_err(fault("reading a certificate"))?;
+    let (_, cert) = X509Certificate::from_der(cert).map_err(pki_error("reading a certificate"))?;
     Ok(sha256_hex(&cert.public_key().subject_public_key.data))
 }
 
-/// A bare key pair: private key as PKCS#8 PEM in `key`, public key as SPKI PEM in `cert`.
+/// Generates a key pair without a certificate: the private key as PKCS#8 PEM in `key`, and the public key as SPKI PEM
+/// in `cert`.
+///
+/// # Errors
+///
+/// Returns an error if key generation fails.
 pub fn generate_key_pair() -> Result<KeyPair, PkiError> {
-    let key = RcgenKey::generate().map_err(fault("making a key"))?;
+    let key = RcgenKey::generate().map_err(pki_error("generating a key"))?;
     Ok(KeyPair {
         cert: key.public_key_pem(),
         key: key.serialize_pem(),
@@ -237,7 +284,7 @@ pub fn generate_key_pair() -> Result<KeyPair, PkiError> {
 }
 
 fn leaf_params(spec: &LeafSpec, now: Timestamp) -> Result<CertificateParams, PkiError> {
-    let what = "naming a certificate";
+    let operation = "setting the names of a certificate";
     let mut params = CertificateParams::default();
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, spec.common_name.as_str());
@@ -248,7 +295,7 @@ fn leaf_params(spec: &LeafSpec, now: Timestamp) -> Result<CertificateParams, Pki
     for dns in &spec.dns {
         params
             .subject_alt_names
-            .push(SanType::DnsName(dns.as_str().try_into().map_err(fault(what))?));
+            .push(SanType::DnsName(dns.as_str().try_into().map_err(pki_error(operation))?));
     }
     params
         .subject_alt_names
@@ -256,7 +303,7 @@ fn leaf_params(spec: &LeafSpec, now: Timestamp) -> Result<CertificateParams, Pki
     for uri in &spec.uris {
         params
             .subject_alt_names
-            .push(SanType::URI(uri.as_str().try_into().map_err(fault(what))?));
+            .push(SanType::URI(uri.as_str().try_into().map_err(pki_error(operation))?));
     }
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     if spec.client {
@@ -266,42 +313,51 @@ fn leaf_params(spec: &LeafSpec, now: Timestamp) -> Result<CertificateParams, Pki
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     params.use_authority_key_identifier_extension = true;
-    validity(&mut params, spec.days, now)?;
+    set_validity(&mut params, spec.days, now)?;
     Ok(params)
 }
 
-fn validity(params: &mut CertificateParams, days: u32, now: Timestamp) -> Result<(), PkiError> {
+fn set_validity(params: &mut CertificateParams, days: u32, now: Timestamp) -> Result<(), PkiError> {
     let backdate = i64::try_from(BACKDATE.as_millis()).unwrap_or(0);
-    params.not_before = date(Timestamp::from_millis(now.as_millis().saturating_sub(backdate)))?;
-    params.not_after = date(now.plus(DAY.saturating_mul(days)))?;
+    params.not_before = to_datetime(Timestamp::from_millis(now.as_millis().saturating_sub(backdate)))?;
+    params.not_after = to_datetime(now.plus(DAY.saturating_mul(days)))?;
     Ok(())
 }
 
-fn date(at: Timestamp) -> Result<time::OffsetDateTime, PkiError> {
-    time::OffsetDateTime::from_unix_timestamp(at.as_millis().div_euclid(1000)).map_err(fault("dating a certificate"))
+fn to_datetime(at: Timestamp) -> Result<time::OffsetDateTime, PkiError> {
+    time::OffsetDateTime::from_unix_timestamp(at.as_millis().div_euclid(1000))
+        .map_err(pki_error("setting the validity of a certificate"))
 }
 
-/// The certificates in a PEM text, in order.
+/// Parses the certificates in a PEM text, in order.
+///
+/// # Errors
+///
+/// Returns an error if the text is malformed or contains no certificate.
 pub fn load_certs(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
-    let what = "reading certificates";
+    let operation = "reading certificates";
     let certs: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(fault(what))?;
+        .map_err(pki_error(operation))?;
     if certs.is_empty() {
         return Err(PkiError::Certificate {
-            what,
-            fault: "no certificate in it".to_owned(),
+            operation,
+            message: "no certificate found".to_owned(),
         });
     }
     Ok(certs)
 }
 
-/// The first private key in a PEM text.
+/// Parses the first private key in a PEM text.
+///
+/// # Errors
+///
+/// Returns an error if the text is malformed or contains no private key.
 pub fn load_key(pem: &str) -> Result<PrivateKeyDer<'static>, PkiError> {
-    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(fault("reading a private key"))
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(pki_error("reading a private key"))
 }
 
-/// SHA-256 (FIPS 180-4) of `bytes`, in lower-case hex.
+/// Returns the SHA-256 (FIPS 180-4) of `bytes` in lower-case hex.
 pub fn sha256_hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }
@@ -313,7 +369,7 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
     #[test]
-    fn a_request_cannot_choose_its_own_name() {
+    fn csr_cannot_choose_its_own_name() {
         let ca = Ca::generate("test", 10, NOW).unwrap();
         let (key, csr) = generate_csr("system:masters").unwrap();
         let spec = LeafSpec {
@@ -339,11 +395,11 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_the_secret_makes_the_same_authority() {
+    fn same_secret_derives_the_same_ca() {
         let later = Timestamp::from_millis(NOW.as_millis() + 86_400_000);
-        let ca = Ca::derived("peers", b"secret", 10, NOW).unwrap();
-        let again = Ca::derived("peers", b"secret", 10, later).unwrap();
-        let other = Ca::derived("peers", b"another", 10, NOW).unwrap();
+        let ca = Ca::derive("peers", b"secret", 10, NOW).unwrap();
+        let again = Ca::derive("peers", b"secret", 10, later).unwrap();
+        let other = Ca::derive("peers", b"another", 10, NOW).unwrap();
         let spec = LeafSpec {
             common_name: "a".into(),
             dns: vec!["localhost".into()],

@@ -1,8 +1,10 @@
-//! The work queue of a controller, as a value: which key is due when, which runs, which failed how often.
+//! Work queue of a controller, as a pure data structure. It tracks when each key is due, which keys are running, and
+//! how often each has failed.
 //!
-//! Rules: a key is queued once, and the earliest time wins; a key never runs twice at the same time, a wake while it
-//! runs makes it run once more; at most `limit` keys run at once; among due keys the one that is due longest goes
-//! first.
+//! - A key is queued at most once, at the earliest requested time.
+//! - A key never runs concurrently with itself. A wake during a run schedules one more run.
+//! - At most `limit` keys run at once.
+//! - The key that has been due longest runs first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,26 +13,26 @@ use std::time::Duration;
 struct Entry {
     due: Option<Duration>,
     running: bool,
-    again: bool,
+    rerun: bool,
     failures: u32,
-    unsettled: u32,
+    consecutive_changes: u32,
 }
 
-/// A key that needed steps this often in a row writes without end (two writers disagree, say): it is slowed down, and
-/// the changes that it makes itself no longer wake it early.
-pub const STORM: u32 = 6;
+/// Number of consecutive runs with changes after which a key counts as a hot loop (for example, two writers disagree).
+/// Wakes then no longer move it forward, so its own writes cannot bypass its backoff.
+pub const HOT_LOOP_THRESHOLD: u32 = 6;
 
-/// The queue. Times are monotonic.
+/// Work queue with per-key scheduling. All times are monotonic.
 #[derive(Debug)]
-pub struct Queue<K> {
+pub struct WorkQueue<K> {
     entries: BTreeMap<K, Entry>,
     order: BTreeSet<(Duration, K)>,
     running: usize,
     limit: usize,
 }
 
-impl<K: Ord + Clone> Queue<K> {
-    /// A queue that lets `limit` keys run at once.
+impl<K: Ord + Clone> WorkQueue<K> {
+    /// Creates a queue that lets `limit` keys run at once.
     pub fn new(limit: usize) -> Self {
         Self {
             entries: BTreeMap::new(),
@@ -40,15 +42,15 @@ impl<K: Ord + Clone> Queue<K> {
         }
     }
 
-    /// `key` shall run at `at` or earlier.
+    /// Schedules `key` to run at `at` or earlier.
     pub fn wake(&mut self, key: K, at: Duration) {
         let entry = self.entries.entry(key.clone()).or_default();
         if entry.running {
-            entry.again = true;
+            entry.rerun = true;
             return;
         }
         if let Some(due) = entry.due {
-            if due <= at || entry.unsettled >= STORM {
+            if due <= at || entry.consecutive_changes >= HOT_LOOP_THRESHOLD {
                 return;
             }
             self.order.remove(&(due, key.clone()));
@@ -57,7 +59,7 @@ impl<K: Ord + Clone> Queue<K> {
         self.order.insert((at, key));
     }
 
-    /// The next key that may run now.
+    /// Returns the next key that may run now, and marks it as running.
     pub fn take(&mut self, now: Duration) -> Option<K> {
         if self.running >= self.limit {
             return None;
@@ -75,7 +77,7 @@ impl<K: Ord + Clone> Queue<K> {
         Some(key)
     }
 
-    /// When the next key is due, if one could run then.
+    /// Returns when the next key is due, or `None` if the queue is empty or at its concurrency limit.
     pub fn next_due(&self) -> Option<Duration> {
         if self.running >= self.limit {
             return None;
@@ -83,46 +85,47 @@ impl<K: Ord + Clone> Queue<K> {
         self.order.first().map(|(due, _)| *due)
     }
 
-    /// `key` needed nothing; look again at `next`, if given.
-    pub fn settled(&mut self, key: &K, next: Option<Duration>, now: Duration) {
-        self.end(key, next, now, |entry| {
+    /// Finishes a run of `key` that changed nothing. It runs again at `next`, if given.
+    pub fn finish_unchanged(&mut self, key: &K, next: Option<Duration>, now: Duration) {
+        self.finish(key, next, now, |entry| {
             entry.failures = 0;
-            entry.unsettled = 0;
+            entry.consecutive_changes = 0;
         });
     }
 
-    /// Steps of `key` were done; it runs again at `next`. Returns how often in a row it needed steps.
-    pub fn stepped(&mut self, key: &K, next: Duration, now: Duration) {
-        self.end(key, Some(next), now, |entry| {
+    /// Finishes a run of `key` that made changes. It runs again at `next`.
+    pub fn finish_changed(&mut self, key: &K, next: Duration, now: Duration) {
+        self.finish(key, Some(next), now, |entry| {
             entry.failures = 0;
-            entry.unsettled = entry.unsettled.saturating_add(1);
+            entry.consecutive_changes = entry.consecutive_changes.saturating_add(1);
         });
     }
 
-    /// `key` failed; it runs again at `next`.
-    pub fn failed(&mut self, key: &K, next: Duration, now: Duration) {
-        self.end(key, Some(next), now, |entry| {
+    /// Finishes a run of `key` that failed. It runs again at `next`.
+    pub fn finish_failed(&mut self, key: &K, next: Duration, now: Duration) {
+        self.finish(key, Some(next), now, |entry| {
             entry.failures = entry.failures.saturating_add(1)
         });
     }
 
-    fn end(&mut self, key: &K, next: Option<Duration>, now: Duration, note: impl FnOnce(&mut Entry)) {
+    fn finish(&mut self, key: &K, next: Option<Duration>, now: Duration, update: impl FnOnce(&mut Entry)) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         if !entry.running {
             return;
         }
         entry.running = false;
         self.running -= 1;
-        note(entry);
-        // A wake while a key that keeps failing or stepping ran must not cut its backoff short, else it would spin.
-        let again = std::mem::take(&mut entry.again);
-        let hurried = again && entry.failures == 0 && entry.unsettled == 0;
-        let next = if hurried || (again && next.is_none()) {
+        update(entry);
+        // A wake during the run must not shorten the backoff of a key that keeps failing or making changes, or the key
+        // would spin.
+        let rerun = std::mem::take(&mut entry.rerun);
+        let run_now = rerun && entry.failures == 0 && entry.consecutive_changes == 0;
+        let next = if run_now || (rerun && next.is_none()) {
             Some(now)
         } else {
             next
         };
-        let idle = entry.failures == 0 && entry.unsettled == 0;
+        let idle = entry.failures == 0 && entry.consecutive_changes == 0;
         match next {
             Some(at) => self.wake(key.clone(), at),
             None if idle => {
@@ -132,32 +135,32 @@ impl<K: Ord + Clone> Queue<K> {
         }
     }
 
-    /// Failures of `key` in a row.
+    /// Returns the number of consecutive failures of `key`.
     pub fn failures(&self, key: &K) -> u32 {
         self.entries.get(key).map_or(0, |e| e.failures)
     }
 
-    /// How often in a row `key` needed steps.
-    pub fn unsettled(&self, key: &K) -> u32 {
-        self.entries.get(key).map_or(0, |e| e.unsettled)
+    /// Returns the number of consecutive runs of `key` that made changes.
+    pub fn consecutive_changes(&self, key: &K) -> u32 {
+        self.entries.get(key).map_or(0, |e| e.consecutive_changes)
     }
 
-    /// Keys that wait.
+    /// Returns the number of queued keys.
     pub fn waiting(&self) -> usize {
         self.order.len()
     }
 
-    /// Keys that wait and are due at `now`.
+    /// Returns the number of queued keys that are due at `now`.
     pub fn due(&self, now: Duration) -> usize {
         self.order.iter().take_while(|(due, _)| *due <= now).count()
     }
 
-    /// Keys that run.
+    /// Returns the number of running keys.
     pub fn running(&self) -> usize {
         self.running
     }
 
-    /// Keys whose last run failed.
+    /// Returns the number of keys whose last run failed.
     pub fn failing(&self) -> usize {
         self.entries.values().filter(|e| e.failures > 0).count()
     }
@@ -173,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_key_is_queued_once_and_the_earliest_time_wins() {
-        let mut queue = Queue::new(8);
+        let mut queue = WorkQueue::new(8);
         queue.wake("a", s(9));
         queue.wake("a", s(3));
         queue.wake("a", s(5));
@@ -184,21 +187,21 @@ mod tests {
     }
 
     #[test]
-    fn a_key_never_runs_twice_at_once_and_a_wake_meanwhile_makes_it_run_again() {
-        let mut queue = Queue::new(8);
+    fn wake_during_a_run_schedules_one_more_run() {
+        let mut queue = WorkQueue::new(8);
         queue.wake("a", s(0));
         assert_eq!(queue.take(s(0)), Some("a"));
         queue.wake("a", s(0));
         assert_eq!(queue.take(s(0)), None);
-        queue.settled(&"a", None, s(1));
+        queue.finish_unchanged(&"a", None, s(1));
         assert_eq!(queue.take(s(1)), Some("a"));
-        queue.settled(&"a", None, s(2));
+        queue.finish_unchanged(&"a", None, s(2));
         assert_eq!((queue.take(s(99)), queue.waiting()), (None, 0));
     }
 
     #[test]
     fn concurrency_is_bounded_and_the_longest_due_goes_first() {
-        let mut queue = Queue::new(2);
+        let mut queue = WorkQueue::new(2);
         for (key, due) in [("c", 1), ("a", 2), ("b", 3)] {
             queue.wake(key, s(due));
         }
@@ -206,35 +209,39 @@ mod tests {
             (queue.take(s(5)), queue.take(s(5)), queue.take(s(5))),
             (Some("c"), Some("a"), None)
         );
-        assert_eq!(queue.next_due(), None, "no use waking up while all places are taken");
-        queue.settled(&"c", None, s(5));
+        assert_eq!(
+            queue.next_due(),
+            None,
+            "no key can run while the concurrency limit is reached"
+        );
+        queue.finish_unchanged(&"c", None, s(5));
         assert_eq!(queue.take(s(5)), Some("b"));
     }
 
     #[test]
-    fn a_key_that_writes_without_end_is_slowed_down() {
-        let mut queue = Queue::new(1);
+    fn hot_loop_is_slowed_down() {
+        let mut queue = WorkQueue::new(1);
         queue.wake("a", s(0));
-        for _ in 0..STORM {
+        for _ in 0..HOT_LOOP_THRESHOLD {
             assert_eq!(queue.take(s(0)), Some("a"));
-            queue.stepped(&"a", s(0), s(0));
+            queue.finish_changed(&"a", s(0), s(0));
         }
         assert_eq!(queue.take(s(0)), Some("a"));
-        queue.stepped(&"a", s(30), s(0));
+        queue.finish_changed(&"a", s(30), s(0));
         queue.wake("a", s(0));
         assert_eq!((queue.take(s(29)), queue.take(s(30))), (None, Some("a")));
     }
 
     #[test]
-    fn backoff_is_not_cut_short_by_wakes_of_the_failing_run_itself() {
-        let mut queue = Queue::new(1);
+    fn wake_during_a_failing_run_does_not_shorten_backoff() {
+        let mut queue = WorkQueue::new(1);
         queue.wake("a", s(0));
         assert_eq!(queue.take(s(0)), Some("a"));
         queue.wake("a", s(0));
-        queue.failed(&"a", s(10), s(0));
+        queue.finish_failed(&"a", s(10), s(0));
         assert_eq!((queue.take(s(9)), queue.failures(&"a")), (None, 1));
         assert_eq!(queue.take(s(10)), Some("a"));
-        queue.settled(&"a", None, s(10));
+        queue.finish_unchanged(&"a", None, s(10));
         assert_eq!((queue.failures(&"a"), queue.failing()), (0, 0));
     }
 }

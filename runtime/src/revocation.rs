@@ -1,7 +1,7 @@
-//! Revoked certificates: a list (CRL, RFC 5280) in a file, which is read anew when it changes.
+//! Certificate revocation list (CRL, RFC 5280) in a file that is reloaded when it changes.
 //!
-//! A new connection is judged by the file as it is then, as with etcd; one that is open learns of a change within [`LOOK`]. A file that
-//! cannot be used any more changes nothing: what it said before goes on counting, and the log says so.
+//! As in etcd, a new connection is checked against the current file. An open connection sees a change within
+//! [`RELOAD_INTERVAL`]. If the file becomes unusable, the previous list stays in effect and an error is logged.
 
 use crate::clock::SharedClock;
 use crate::pki::{PkiError, load_certs};
@@ -18,40 +18,41 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
-/// How often the file is looked at for the sake of connections that are open.
-const LOOK: Duration = Duration::from_secs(5);
-/// Largest file: a million entries and more.
-const FILE_MAX: u64 = 64 << 20;
-/// Says which certificates a list is about (RFC 5280, 5.2.5). Those that it names are revoked all the same.
-const DISTRIBUTION_POINT: &str = "2.5.29.28";
+/// Interval at which the file is checked for changes on behalf of open connections.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum file size, enough for more than a million entries.
+const MAX_FILE_BYTES: u64 = 64 << 20;
+/// OID of the Issuing Distribution Point extension (RFC 5280, section 5.2.5). It is safe to ignore, because the listed
+/// certificates are revoked regardless of the list's scope.
+const DISTRIBUTION_POINT_OID: &str = "2.5.29.28";
 
-/// Why a list cannot be used.
+/// Error from loading a revocation list.
 #[derive(Debug, thiserror::Error)]
 pub enum RevocationError {
-    /// The file.
-    #[error("the list of revoked certificates {} cannot be read", path.display())]
+    /// The file cannot be read.
+    #[error("the certificate revocation list {} cannot be read", path.display())]
     File {
-        /// Where it is.
+        /// Path of the file.
         path: PathBuf,
-        /// The system's words.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// What is in it.
-    #[error("{} is no list of revoked certificates that can be used: {fault}", path.display())]
+    /// The file does not contain a usable list.
+    #[error("{} is not a usable certificate revocation list: {reason}", path.display())]
     List {
-        /// Where it is.
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong.
-        fault: String,
+        /// Description of the problem.
+        reason: String,
     },
-    /// The authorities that may sign it.
-    #[error("the authorities of revoked certificates cannot be read")]
+    /// The CA certificates that may sign the list cannot be parsed.
+    #[error("the CA certificates for the revocation list cannot be read")]
     Authorities(#[from] PkiError),
 }
 
 impl RevocationError {
-    /// Whether a later try may succeed without anybody mending the file.
+    /// Returns true if a retry may succeed without a change to the file.
     pub const fn retryable(&self) -> bool {
         match self {
             Self::File { .. } | Self::List { .. } | Self::Authorities(_) => false,
@@ -59,10 +60,10 @@ impl RevocationError {
     }
 }
 
-/// Issuer and serial number, as they are encoded in a certificate.
-type Id = (Vec<u8>, Vec<u8>);
+/// Issuer and serial number of a certificate, in their DER encoding.
+type CertificateId = (Vec<u8>, Vec<u8>);
 
-/// A list in a file. Cheap to clone: all clones are one.
+/// A revocation list that is loaded from a file. Clones share the same state.
 #[derive(Clone)]
 pub struct RevocationList(Arc<Inner>);
 
@@ -71,29 +72,29 @@ struct Inner {
     authorities: Vec<CertificateDer<'static>>,
     clock: SharedClock,
     state: Mutex<State>,
-    /// Grows when another list counts.
+    /// Incremented whenever a new list is loaded.
     generation: AtomicU64,
-    /// When the file is looked at next for open connections: milliseconds of the clock's `mono`.
-    next_look: AtomicU64,
+    /// Monotonic time in milliseconds of the next check on behalf of open connections.
+    next_check: AtomicU64,
 }
 
 struct State {
-    /// The file that was looked at last; none: there was none.
-    stamp: Option<Stamp>,
-    revoked: HashSet<Id>,
+    /// Metadata of the file at the last check, or `None` if it was missing.
+    stamp: Option<FileStamp>,
+    revoked: HashSet<CertificateId>,
 }
 
-/// Tells files, and states of one, apart.
+/// File metadata that changes whenever the file is modified or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stamp {
+struct FileStamp {
     inode: u64,
     length: u64,
     modified: (i64, i64),
     changed: (i64, i64),
 }
 
-impl Stamp {
-    fn of(path: &Path) -> Option<Self> {
+impl FileStamp {
+    fn read(path: &Path) -> Option<Self> {
         let meta = fs::metadata(path).ok()?;
         Some(Self {
             inode: meta.ino(),
@@ -110,7 +111,7 @@ impl fmt::Debug for RevocationList {
     }
 }
 
-/// Two are equal when they are one.
+/// Two lists are equal if they are clones of each other.
 impl PartialEq for RevocationList {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -124,30 +125,35 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl RevocationList {
-    /// Reads the list at `path`, DER or PEM, which one of the authorities in `ca_pem` must have signed.
+    /// Loads the list at `path`, in DER or PEM. It must be signed by one of the CAs in `ca_pem`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the CAs cannot be parsed, or if the file is unreadable, invalid or not signed by one of
+    /// them.
     pub fn open(path: &Path, ca_pem: &str, clock: SharedClock) -> Result<Self, RevocationError> {
         let authorities = load_certs(ca_pem)?;
-        let stamp = Stamp::of(path);
-        let revoked = read(path, &authorities)?;
-        let next_look = millis(clock.mono() + LOOK);
+        let stamp = FileStamp::read(path);
+        let revoked = load(path, &authorities)?;
+        let next_check = millis(clock.mono() + RELOAD_INTERVAL);
         Ok(Self(Arc::new(Inner {
             path: path.to_owned(),
             authorities,
             clock,
             state: Mutex::new(State { stamp, revoked }),
             generation: AtomicU64::new(1),
-            next_look: AtomicU64::new(next_look),
+            next_check: AtomicU64::new(next_check),
         })))
     }
 
-    /// Who shows these certificates on a new connection.
-    pub fn holder(&self, certificates: &[CertificateDer<'_>]) -> Holder {
-        self.look();
-        let ids: Option<Vec<Id>> = certificates.iter().map(id_of).collect();
-        Holder {
+    /// Reloads the list if needed, and returns a revocation check for the certificates of a new connection.
+    pub fn check_for(&self, certificates: &[CertificateDer<'_>]) -> RevocationCheck {
+        self.reload_if_changed();
+        let ids: Option<Vec<CertificateId>> = certificates.iter().map(certificate_id).collect();
+        RevocationCheck {
             list: self.clone(),
             ids: ids.map(Into::into),
-            judged: Arc::default(),
+            cached: Arc::default(),
         }
     }
 
@@ -155,67 +161,67 @@ impl RevocationList {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the file if it is not the one that was looked at last.
-    fn look(&self) {
+    /// Reloads the file if it has changed since the last check.
+    fn reload_if_changed(&self) {
         let Inner { path, authorities, .. } = self.0.as_ref();
         let mut state = self.state();
-        let stamp = Stamp::of(path);
+        let stamp = FileStamp::read(path);
         if state.stamp == stamp {
             return;
         }
         state.stamp = stamp;
-        let shown = path.display();
-        match read(path, authorities) {
+        let display_path = path.display();
+        match load(path, authorities) {
             Ok(revoked) => {
-                tracing::info!(path = %shown, revoked = revoked.len(), "the list of revoked certificates has changed");
+                tracing::info!(path = %display_path, revoked = revoked.len(), "reloaded the certificate revocation list");
                 state.revoked = revoked;
                 self.0.generation.fetch_add(1, Ordering::Release);
             }
             Err(error) => tracing::error!(
-                path = %shown,
-                error = crate::supervisor::chain(&error),
-                "the new list of revoked certificates cannot be used: the one before goes on counting; mend the file"
+                path = %display_path,
+                error = crate::supervisor::error_chain(&error),
+                "the new certificate revocation list is unusable, so the previous one stays in effect; fix the file"
             ),
         }
     }
 
-    /// The same for open connections, now and then. Gives the number of the list that counts.
+    /// Returns the generation of the current list. Checks the file for changes at most once per [`RELOAD_INTERVAL`].
     fn generation(&self) -> u64 {
         let now = self.0.clock.mono();
-        let due = self.0.next_look.load(Ordering::Relaxed);
-        let next = millis(now + LOOK);
-        let mine = || {
+        let due = self.0.next_check.load(Ordering::Relaxed);
+        let next = millis(now + RELOAD_INTERVAL);
+        let claim_check = || {
             let swapped = self
                 .0
-                .next_look
+                .next_check
                 .compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed);
             swapped.is_ok()
         };
-        if millis(now) >= due && mine() {
-            self.look();
+        if millis(now) >= due && claim_check() {
+            self.reload_if_changed();
         }
         self.0.generation.load(Ordering::Acquire)
     }
 }
 
-/// Who holds certificates that may be revoked at any time.
+/// Revocation check for the certificates of one connection.
 #[derive(Clone)]
-pub struct Holder {
+pub struct RevocationCheck {
     list: RevocationList,
-    /// None: one of the certificates cannot be read.
-    ids: Option<Arc<[Id]>>,
-    /// The number of the list by which it was judged last, times two, and one more if it was revoked.
-    judged: Arc<AtomicU64>,
+    /// `None` if one of the certificates cannot be parsed, which counts as revoked.
+    ids: Option<Arc<[CertificateId]>>,
+    /// Cached result: the list generation shifted left by one, with the low bit set if revoked.
+    cached: Arc<AtomicU64>,
 }
 
-impl fmt::Debug for Holder {
+impl fmt::Debug for RevocationCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Holder({self})")
+        write!(f, "RevocationCheck({self})")
     }
 }
 
-/// The serial numbers, in hex.
-impl fmt::Display for Holder {
+/// Shows the serial numbers in hex.
+impl fmt::Display for RevocationCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(ids) = &self.ids else {
             return f.write_str("a certificate that cannot be read");
@@ -229,13 +235,13 @@ impl fmt::Display for Holder {
     }
 }
 
-impl Holder {
-    /// Whether one of the certificates is revoked by now. Cheap: looks anything up only when the list has changed.
+impl RevocationCheck {
+    /// Returns true if any of the certificates is revoked. The result is cached until the list changes.
     pub fn is_revoked(&self) -> bool {
         let generation = self.list.generation();
-        let judged = self.judged.load(Ordering::Relaxed);
-        if judged >> 1 == generation {
-            return judged & 1 == 1;
+        let cached = self.cached.load(Ordering::Relaxed);
+        if cached >> 1 == generation {
+            return cached & 1 == 1;
         }
         let revoked = match &self.ids {
             None => true,
@@ -244,13 +250,13 @@ impl Holder {
                 ids.iter().any(|id| state.revoked.contains(id))
             }
         };
-        self.judged
+        self.cached
             .store((generation << 1) | u64::from(revoked), Ordering::Relaxed);
         revoked
     }
 }
 
-fn id_of(certificate: &CertificateDer<'_>) -> Option<Id> {
+fn certificate_id(certificate: &CertificateDer<'_>) -> Option<CertificateId> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     Some((
         certificate.issuer().as_raw().to_vec(),
@@ -258,45 +264,45 @@ fn id_of(certificate: &CertificateDer<'_>) -> Option<Id> {
     ))
 }
 
-fn read(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<HashSet<Id>, RevocationError> {
+fn load(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<HashSet<CertificateId>, RevocationError> {
     let file = |source| RevocationError::File {
         path: path.to_owned(),
         source,
     };
     let mut bytes = Vec::new();
     let opened = File::open(path).map_err(file)?;
-    opened.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(file)?;
-    parse(&bytes, authorities).map_err(|fault| RevocationError::List {
+    opened.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(file)?;
+    parse(&bytes, authorities).map_err(|reason| RevocationError::List {
         path: path.to_owned(),
-        fault,
+        reason,
     })
 }
 
-/// What the lists in `bytes` revoke, or what is wrong with them. Pure.
-fn parse(bytes: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<Id>, String> {
-    if bytes.len() as u64 > FILE_MAX {
-        return Err(format!("it is larger than {} MiB", FILE_MAX >> 20));
+/// Parses the DER or PEM lists in `bytes` and returns the revoked certificates.
+fn parse(bytes: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<CertificateId>, String> {
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(format!("it is larger than {} MiB", MAX_FILE_BYTES >> 20));
     }
     if !bytes.trim_ascii_start().starts_with(b"-----BEGIN") {
-        return revoked_by(bytes, authorities);
+        return parse_der(bytes, authorities);
     }
     let mut revoked = HashSet::new();
     let mut lists = 0;
     for list in CertificateRevocationListDer::pem_slice_iter(bytes) {
         let list = list.map_err(|error| error.to_string())?;
-        revoked.extend(revoked_by(&list, authorities)?);
+        revoked.extend(parse_der(&list, authorities)?);
         lists += 1;
     }
     if lists == 0 {
-        return Err("no list in it (X509 CRL)".to_owned());
+        return Err("it contains no X509 CRL block".to_owned());
     }
     Ok(revoked)
 }
 
-fn revoked_by(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<Id>, String> {
+fn parse_der(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<CertificateId>, String> {
     let (rest, list) = CertificateRevocationList::from_der(der).map_err(|error| error.to_string())?;
     if !rest.is_empty() {
-        return Err("something follows the list".to_owned());
+        return Err("it has trailing data".to_owned());
     }
     let issuer = list.issuer().as_raw();
     let signed = authorities.iter().any(|authority| {
@@ -305,28 +311,25 @@ fn revoked_by(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<
         })
     });
     if !signed {
-        return Err(format!(
-            "it is signed by {}, which is none of the authorities that are trusted here",
-            list.issuer()
-        ));
+        return Err(format!("it is signed by {}, which is not a trusted CA", list.issuer()));
     }
-    // A list of changes alone, or of other issuers' certificates, would be taken for a whole one.
-    let strange = list.extensions().iter().find(|one| one.critical);
-    let strange = strange.filter(|one| one.oid.to_id_string() != DISTRIBUTION_POINT);
-    let foreign = || {
+    // Reject other critical extensions. A delta CRL or an indirect CRL would be mistaken for a complete list.
+    let unsupported = list.extensions().iter().find(|item| item.critical);
+    let unsupported = unsupported.filter(|item| item.oid.to_id_string() != DISTRIBUTION_POINT_OID);
+    let unsupported_in_entry = || {
         list.iter_revoked_certificates()
-            .flat_map(|one| one.extensions())
-            .find(|one| one.critical)
+            .flat_map(|item| item.extensions())
+            .find(|item| item.critical)
     };
-    if let Some(extension) = strange.or_else(foreign) {
+    if let Some(extension) = unsupported.or_else(unsupported_in_entry) {
         return Err(format!(
-            "it has an extension that is not known here ({}): use a whole list",
+            "it has an unsupported critical extension ({}): use a complete list",
             extension.oid
         ));
     }
     let ids = list
         .iter_revoked_certificates()
-        .map(|one| (issuer.to_vec(), one.raw_serial().to_vec()));
+        .map(|item| (issuer.to_vec(), item.raw_serial().to_vec()));
     Ok(ids.collect())
 }
 
@@ -349,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_file_counts_at_once_for_new_connections_and_soon_for_open_ones() {
+    fn change_applies_immediately_to_new_connections_and_soon_to_open_ones() {
         let ca = Ca::generate("ca", 10, NOW).unwrap();
         let [good, bad] = [leaf(&ca), leaf(&ca)];
         let dir = tempfile::tempdir().unwrap();
@@ -357,31 +360,31 @@ mod tests {
         fs::write(&path, ca.revoke(&[], NOW).unwrap()).unwrap();
         let clock = Arc::new(ManualClock::default());
         let list = RevocationList::open(&path, ca.cert_pem(), Arc::clone(&clock) as _).unwrap();
-        let open = [&good, &bad].map(|cert| list.holder(std::slice::from_ref(cert)));
-        assert!(open.iter().all(|holder| !holder.is_revoked()));
+        let open = [&good, &bad].map(|cert| list.check_for(std::slice::from_ref(cert)));
+        assert!(open.iter().all(|check| !check.is_revoked()));
         fs::write(&path, ca.revoke(std::slice::from_ref(&bad), NOW).unwrap()).unwrap();
-        assert!(!open[1].is_revoked(), "nobody has looked since");
-        clock.advance(LOOK);
+        assert!(!open[1].is_revoked(), "the file has not been checked yet");
+        clock.advance(RELOAD_INTERVAL);
         assert_eq!([open[0].is_revoked(), open[1].is_revoked()], [false, true]);
         fs::write(&path, ca.revoke(&[good.clone(), bad.clone()], NOW).unwrap()).unwrap();
         assert!(
-            list.holder(std::slice::from_ref(&good)).is_revoked(),
-            "a new connection looks itself"
+            list.check_for(std::slice::from_ref(&good)).is_revoked(),
+            "a new connection checks the file"
         );
-        assert!(open[0].is_revoked(), "and others hear of it");
-        // What cannot be used changes nothing.
+        assert!(open[0].is_revoked(), "open connections see the reloaded list");
+        // An unusable file leaves the previous list in effect.
         for text in ["", "-----BEGIN NONSENSE-----\n"] {
             fs::write(&path, text).unwrap();
-            assert!(list.holder(std::slice::from_ref(&bad)).is_revoked(), "{text:?}");
+            assert!(list.check_for(std::slice::from_ref(&bad)).is_revoked(), "{text:?}");
         }
         fs::remove_file(&path).unwrap();
-        assert!(list.holder(std::slice::from_ref(&bad)).is_revoked());
+        assert!(list.check_for(std::slice::from_ref(&bad)).is_revoked());
         fs::write(&path, ca.revoke(&[], NOW).unwrap()).unwrap();
-        assert!(!list.holder(&[bad]).is_revoked(), "and back");
+        assert!(!list.check_for(&[bad]).is_revoked(), "and back");
     }
 
     #[test]
-    fn a_list_that_does_not_hold_is_told_at_the_start() {
+    fn invalid_list_is_rejected_at_startup() {
         let (ca, other) = (
             Ca::generate("ca", 10, NOW).unwrap(),
             Ca::generate("ca", 10, NOW).unwrap(),
@@ -398,17 +401,17 @@ mod tests {
         let der = CertificateRevocationListDer::from_pem_slice(good.as_bytes()).unwrap();
         open(&der).unwrap();
         let foreign = other.revoke(&[], NOW).unwrap();
-        let refused = |bytes: &[u8], words: &str| {
+        let assert_rejected = |bytes: &[u8], expected: &str| {
             let error = open(bytes).unwrap_err();
-            assert!(error.contains(words), "{error}");
+            assert!(error.contains(expected), "{error}");
         };
-        refused(foreign.as_bytes(), "none of the authorities");
-        refused(ca.cert_pem().as_bytes(), "no list in it");
-        refused(&der[..der.len() - 1], "no list of revoked certificates");
-        refused(&[&der[..], b"x"].concat(), "something follows");
-        let mut bent = der.to_vec();
-        *bent.last_mut().unwrap() ^= 1;
-        refused(&bent, "none of the authorities");
+        assert_rejected(foreign.as_bytes(), "not a trusted CA");
+        assert_rejected(ca.cert_pem().as_bytes(), "no X509 CRL block");
+        assert_rejected(&der[..der.len() - 1], "not a usable certificate revocation list");
+        assert_rejected(&[&der[..], b"x"].concat(), "trailing data");
+        let mut corrupt = der.to_vec();
+        *corrupt.last_mut().unwrap() ^= 1;
+        assert_rejected(&corrupt, "not a trusted CA");
         fs::remove_file(&path).unwrap();
         let missing = RevocationList::open(&path, ca.cert_pem(), Arc::new(ManualClock::default())).unwrap_err();
         assert!(missing.to_string().contains("cannot be read"), "{missing}");

@@ -1,4 +1,4 @@
-//! Randomness as an argument.
+//! Injectable source of randomness.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,22 +7,22 @@ use rand::rngs::{OsRng, StdRng};
 use rand::{RngCore, SeedableRng, TryRngCore};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A source of random bytes. All code outside this crate takes one.
+/// A source of random bytes. All code outside this crate takes one as an argument.
 pub trait Rng: Send + Sync + 'static {
-    /// Fills `buffer`.
+    /// Fills `buffer` with random bytes.
     fn fill(&self, buffer: &mut [u8]);
 
-    /// A number in `[0, 1)`.
+    /// Returns a number in `[0, 1)`.
     fn unit(&self) -> f64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
-        // 53 bits, as many as an f64 holds exactly.
+        // Use 53 bits, which an f64 represents exactly.
         #[expect(clippy::cast_precision_loss, reason = "53 bits fit an f64")]
         let number = (u64::from_le_bytes(bytes) >> 11) as f64;
         number / 9_007_199_254_740_992.0
     }
 
-    /// A version 4 UUID (RFC 9562).
+    /// Returns a version 4 UUID (RFC 9562).
     fn uuid(&self) -> String {
         let mut b = [0; 16];
         self.fill(&mut b);
@@ -39,7 +39,7 @@ pub trait Rng: Send + Sync + 'static {
         )
     }
 
-    /// A secret of 256 bits as 43 characters that are safe in URLs and headers.
+    /// Returns a 256-bit secret as 43 characters that are safe in URLs and headers.
     fn token(&self) -> String {
         let mut bytes = [0; 32];
         self.fill(&mut bytes);
@@ -47,15 +47,15 @@ pub trait Rng: Send + Sync + 'static {
     }
 }
 
-/// A source that is handed around.
+/// A shared [`Rng`].
 pub type SharedRng = Arc<dyn Rng>;
 
-/// The operating system's source, fit for secrets.
+/// The operating system's random source, suitable for secrets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemRng;
 
 impl SystemRng {
-    /// Ready to be handed around.
+    /// Creates a [`SharedRng`] backed by the operating system.
     pub fn shared() -> SharedRng {
         Arc::new(Self)
     }
@@ -63,7 +63,7 @@ impl SystemRng {
 
 impl Rng for SystemRng {
     fn fill(&self, buffer: &mut [u8]) {
-        // The kernel's source does not fail once the system has booted; going on with weak bytes would be worse.
+        // The kernel's source does not fail after boot. Continuing with weak bytes would be worse than a panic.
         #[expect(clippy::expect_used, reason = "without random bytes no secret may be made")]
         OsRng
             .try_fill_bytes(buffer)
@@ -71,12 +71,12 @@ impl Rng for SystemRng {
     }
 }
 
-/// A repeatable source for tests and simulation.
+/// A deterministic source for tests and simulation.
 #[derive(Debug)]
 pub struct SeededRng(Mutex<StdRng>);
 
 impl SeededRng {
-    /// The same seed gives the same bytes.
+    /// Creates a source that yields the same bytes for the same seed.
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(StdRng::seed_from_u64(seed)))
     }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
+    fn outputs_have_the_expected_formats() {
         let rng = SeededRng::new(7);
         let uuid = rng.uuid();
         assert_eq!(uuid.len(), 36);

@@ -1,7 +1,8 @@
-//! Sealing of secrets before they enter the log: AES-256-GCM (NIST SP 800-38D) with a random 96-bit nonce.
+//! Seals secrets before they enter the Raft log, using AES-256-GCM (NIST SP 800-38D) with a random 96-bit nonce.
 //!
-//! Form: one byte version (1), 12 bytes nonce, ciphertext with its 16-byte tag. The additional data binds a sealed value
-//! to what it belongs to, so that it cannot be moved to another object. A random nonce is safe for 2^32 values per key.
+//! The format is one version byte (1), a 12-byte nonce, and the ciphertext with its 16-byte tag. The associated data
+//! binds a sealed value to its owner, so that it cannot be moved to another object. Random nonces are safe for 2^32
+//! values per key.
 
 use crate::rng::Rng;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -17,27 +18,27 @@ pub const KEY_LEN: usize = 32;
 /// Length of [`Sealer::id`].
 pub const ID_LEN: usize = 16;
 
-/// Why something could not be sealed or opened. Says nothing about the content.
+/// Error from sealing or opening a value. It never reveals the content.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
     /// The key file is missing, unreadable or not 32 bytes long.
-    #[error("seal key {path}: {fault}")]
+    #[error("seal key {path}: {reason}")]
     Key {
         /// Path of the file.
         path: String,
-        /// What is wrong.
-        fault: String,
+        /// Description of the problem.
+        reason: String,
     },
-    /// The value was sealed by another key, for another purpose, or is damaged.
-    #[error("a sealed value cannot be opened: other key, other purpose, or damaged")]
+    /// The value was sealed with another key or for another purpose, or is corrupt.
+    #[error("a sealed value cannot be opened: wrong key, wrong purpose, or corrupt data")]
     Open,
-    /// The cipher refused the input (longer than 64 GiB).
+    /// The cipher rejected the input (longer than 64 GiB).
     #[error("a value cannot be sealed")]
     Seal,
 }
 
 impl SealError {
-    /// Whether a later try may succeed.
+    /// Returns true if a retry may succeed.
     pub const fn retryable(&self) -> bool {
         match self {
             Self::Key { .. } | Self::Open | Self::Seal => false,
@@ -45,7 +46,7 @@ impl SealError {
     }
 }
 
-/// Seals and opens with one key. Cheap to clone.
+/// Seals and opens values with one key. Cheap to clone.
 #[derive(Clone)]
 pub struct Sealer {
     key: Arc<LessSafeKey>,
@@ -59,7 +60,11 @@ impl fmt::Debug for Sealer {
 }
 
 impl Sealer {
-    /// With the key in `bytes`.
+    /// Creates a sealer from a raw key.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cipher rejects the key.
     pub fn from_key(bytes: &[u8; KEY_LEN]) -> Result<Self, SealError> {
         let key = UnboundKey::new(&AES_256_GCM, bytes).map_err(|_| SealError::Seal)?;
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, bytes), b"hanse seal key id");
@@ -71,33 +76,41 @@ impl Sealer {
         })
     }
 
-    /// Tells this key from others without saying anything about it: a truncated HMAC of a fixed text.
+    /// Returns an ID that distinguishes this key from others without revealing it: a truncated HMAC of a fixed text.
     pub const fn id(&self) -> [u8; ID_LEN] {
         self.id
     }
 
-    /// With the 32 raw bytes in the file at `path`.
+    /// Creates a sealer from a file that contains the 32 raw key bytes.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file cannot be read or has the wrong length.
     pub fn from_key_file(path: &Path) -> Result<Self, SealError> {
-        let fault = |fault: String| SealError::Key {
+        let error = |error: String| SealError::Key {
             path: path.display().to_string(),
-            fault,
+            reason: error,
         };
-        let bytes = Zeroizing::new(std::fs::read(path).map_err(|e| fault(e.to_string()))?);
+        let bytes = Zeroizing::new(std::fs::read(path).map_err(|e| error(e.to_string()))?);
         let key: &[u8; KEY_LEN] = bytes
             .as_slice()
             .try_into()
-            .map_err(|_| fault(format!("must hold {KEY_LEN} bytes, holds {}", bytes.len())))?;
+            .map_err(|_| error(format!("must be {KEY_LEN} bytes long, but has {}", bytes.len())))?;
         Self::from_key(key)
     }
 
-    /// A new random key, to be kept in a file of mode 0600.
+    /// Generates a random key. Store it in a file with mode 0600.
     pub fn generate(rng: &dyn Rng) -> Zeroizing<[u8; KEY_LEN]> {
         let mut key = Zeroizing::new([0; KEY_LEN]);
         rng.fill(key.as_mut());
         key
     }
 
-    /// Seals `plain` for the purpose `aad`.
+    /// Seals `plain` with the associated data `aad`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the input is too long for the cipher.
     pub fn seal(&self, rng: &dyn Rng, plain: &[u8], aad: &[u8]) -> Result<Vec<u8>, SealError> {
         let mut nonce = [0; NONCE_LEN];
         rng.fill(&mut nonce);
@@ -112,7 +125,11 @@ impl Sealer {
         Ok(sealed)
     }
 
-    /// Opens what [`Sealer::seal`] made with the same key and purpose.
+    /// Opens a value that [`Sealer::seal`] produced with the same key and associated data.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key or associated data differ, or if the value is corrupt.
     pub fn open(&self, sealed: &[u8], aad: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealError> {
         let (&version, rest) = sealed.split_first().ok_or(SealError::Open)?;
         if version != VERSION {
@@ -158,8 +175,8 @@ mod tests {
     fn key_files_must_have_the_right_length() {
         let path = std::env::temp_dir().join(format!("hanse-seal-{}", std::process::id()));
         std::fs::write(&path, [0; 31]).unwrap();
-        let fault = Sealer::from_key_file(&path).unwrap_err().to_string();
+        let error = Sealer::from_key_file(&path).unwrap_err().to_string();
         std::fs::remove_file(&path).unwrap();
-        assert!(fault.contains("must hold 32 bytes, holds 31"), "{fault}");
+        assert!(error.contains("must be 32 bytes long, but has 31"), "{error}");
     }
 }

@@ -1,28 +1,28 @@
-//! Ordered end of a process: phases, each cancelled in turn and given a deadline.
+//! Graceful shutdown in ordered phases, each with its own cancellation token.
 
 use std::fmt;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// What stops when. Earlier phases end before later ones begin.
+/// A phase of the shutdown. Each phase ends before the next one begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Phase {
-    /// Listeners close, readiness goes off.
+    /// Listeners close and the readiness check fails.
     Refuse,
     /// Requests in flight and watches end.
     Drain,
     /// Controllers stop after the current step.
     Controllers,
-    /// Agents are told to go elsewhere.
+    /// Agents are told to use other servers.
     Agents,
-    /// Leadership is handed over, consensus stops.
+    /// Leadership is transferred and consensus stops.
     Consensus,
     /// Engines are flushed and closed.
     Flush,
 }
 
 impl Phase {
-    /// All, in order.
+    /// All phases, in order.
     pub const ALL: [Self; 6] = [
         Self::Refuse,
         Self::Drain,
@@ -57,19 +57,19 @@ impl fmt::Display for Phase {
     }
 }
 
-/// Tells tasks that their phase has come. Cheap to clone.
+/// Signals the start of each shutdown phase to tasks. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
     tokens: Arc<[CancellationToken; 6]>,
 }
 
 impl Shutdown {
-    /// A process that runs.
+    /// Creates a shutdown signal that has not been triggered.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The token that is cancelled when `phase` begins.
+    /// Returns the token that is cancelled when `phase` begins.
     pub fn phase(&self, phase: Phase) -> CancellationToken {
         self.tokens[phase.index()].clone()
     }
@@ -86,7 +86,7 @@ impl Shutdown {
         self.tokens[0].cancelled().await;
     }
 
-    /// Whether the shutdown has begun.
+    /// Returns true if the shutdown has begun.
     pub fn is_cancelled(&self) -> bool {
         self.tokens[0].is_cancelled()
     }

@@ -1,4 +1,4 @@
-//! The only place that spawns tasks. Each has a kind, and the kind fixes what its failure means.
+//! Spawns and supervises tasks. A task's kind determines how its failure is handled.
 
 use crate::BoxError;
 use crate::shutdown::{Phase, Shutdown};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What a task is for; decides what happens when it fails or panics, and in which phase it must end.
+/// Role of a task. It determines what happens if the task fails or panics, and in which shutdown phase it must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskKind {
     /// Accepts connections.
@@ -26,21 +26,21 @@ pub enum TaskKind {
     Session,
     /// Serves one request.
     Request,
-    /// Nice to have.
+    /// Does optional background work.
     BestEffort,
 }
 
-/// What a failure of a task means for the process.
+/// Reaction to the failure of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnError {
-    /// The process stops: without this task it would lie about itself.
+    /// Stop the process, which would appear healthy but not work without the task.
     StopProcess,
-    /// It is logged.
+    /// Log the error and continue.
     Log,
 }
 
 impl TaskKind {
-    /// What a failure means.
+    /// Returns the reaction to a failure of this kind of task.
     pub const fn on_error(self) -> OnError {
         match self {
             Self::Listener | Self::Consensus | Self::Apply | Self::Controller => OnError::StopProcess,
@@ -48,7 +48,7 @@ impl TaskKind {
         }
     }
 
-    /// The phase at whose end it must be gone.
+    /// Returns the shutdown phase in which the task must end.
     pub const fn phase(self) -> Phase {
         match self {
             Self::Listener => Phase::Refuse,
@@ -62,20 +62,20 @@ impl TaskKind {
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningTask {
     name: String,
     kind: TaskKind,
 }
 
 struct Inner {
     shutdown: Shutdown,
-    tasks: Mutex<BTreeMap<u64, Running>>,
+    tasks: Mutex<BTreeMap<u64, RunningTask>>,
     changed: watch::Sender<u64>,
     next: AtomicU64,
     failure: watch::Sender<Option<String>>,
 }
 
-/// Spawns and watches tasks. Cheap to clone.
+/// Spawns and supervises tasks. Cheap to clone.
 #[derive(Clone)]
 pub struct Supervisor {
     inner: Arc<Inner>,
@@ -96,7 +96,7 @@ impl Default for Supervisor {
 }
 
 impl Supervisor {
-    /// A supervisor whose tasks end by `shutdown`.
+    /// Creates a supervisor whose tasks are stopped through `shutdown`.
     pub fn new(shutdown: Shutdown) -> Self {
         Self {
             inner: Arc::new(Inner {
@@ -109,7 +109,7 @@ impl Supervisor {
         }
     }
 
-    /// Runs `task` until it ends. A task of a vital kind that fails or panics stops the process.
+    /// Spawns `task`. If a task of a critical kind fails or panics, the process shuts down.
     pub fn spawn<F>(&self, kind: TaskKind, name: impl Into<String>, task: F)
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
@@ -118,7 +118,7 @@ impl Supervisor {
         let id = self.inner.next.fetch_add(1, Ordering::Relaxed);
         self.tasks().insert(
             id,
-            Running {
+            RunningTask {
                 name: name.clone(),
                 kind,
             },
@@ -126,65 +126,65 @@ impl Supervisor {
         let supervisor = self.clone();
         tokio::spawn(async move {
             let outcome = AssertUnwindSafe(task).catch_unwind().await;
-            let fault = match outcome {
+            let error = match outcome {
                 Ok(Ok(())) => None,
-                Ok(Err(error)) => Some(chain(error.as_ref())),
+                Ok(Err(error)) => Some(error_chain(error.as_ref())),
                 Err(panic) => Some(format!("panicked: {}", panic_text(panic.as_ref()))),
             };
-            if let Some(fault) = fault {
-                supervisor.failed(kind, &name, &fault);
+            if let Some(error) = error {
+                supervisor.handle_failure(kind, &name, &error);
             }
             supervisor.tasks().remove(&id);
             supervisor.inner.changed.send_modify(|n| *n += 1);
         });
     }
 
-    fn failed(&self, kind: TaskKind, name: &str, fault: &str) {
+    fn handle_failure(&self, kind: TaskKind, name: &str, error: &str) {
         match kind.on_error() {
             OnError::StopProcess => {
-                tracing::error!(task = name, error = fault, "a vital task failed; the process stops");
+                tracing::error!(task = name, error = error, "a critical task failed; shutting down");
                 self.inner.failure.send_if_modified(|failure| {
                     let first = failure.is_none();
-                    failure.get_or_insert_with(|| format!("{name}: {fault}"));
+                    failure.get_or_insert_with(|| format!("{name}: {error}"));
                     first
                 });
                 self.inner.shutdown.begin(Phase::Refuse);
             }
-            OnError::Log => tracing::warn!(task = name, error = fault, "a task failed"),
+            OnError::Log => tracing::warn!(task = name, error = error, "a task failed"),
         }
     }
 
-    fn tasks(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Running>> {
+    fn tasks(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, RunningTask>> {
         self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Handle on the end of the process.
+    /// Returns the shutdown signal of the process.
     pub fn shutdown_token(&self) -> Shutdown {
         self.inner.shutdown.clone()
     }
 
-    /// The first failure of a vital task, if there was one.
+    /// Returns the first failure of a critical task, if any.
     pub fn failure(&self) -> Option<String> {
         self.inner.failure.borrow().clone()
     }
 
-    /// Names of the tasks that run.
+    /// Returns the names of the running tasks.
     pub fn running(&self) -> Vec<String> {
         self.tasks().values().map(|t| t.name.clone()).collect()
     }
 
-    /// Goes through all phases. Each gets `limit`; what overruns it is named in the log and left behind.
+    /// Runs all shutdown phases, each for at most `limit`. Tasks that exceed it are logged and abandoned.
     pub async fn shut_down(&self, limit: Duration) {
         for phase in Phase::ALL {
             self.inner.shutdown.begin(phase);
             let ended = tokio::time::timeout(limit, self.phase_ended(phase)).await;
             if ended.is_err() {
-                tracing::warn!(%phase, held_by = ?self.held(phase), "a shutdown phase overran its deadline");
+                tracing::warn!(%phase, held_by = ?self.blocking_tasks(phase), "a shutdown phase exceeded its deadline");
             }
         }
     }
 
-    fn held(&self, phase: Phase) -> Vec<String> {
+    fn blocking_tasks(&self, phase: Phase) -> Vec<String> {
         self.tasks()
             .values()
             .filter(|t| t.kind.phase() <= phase)
@@ -194,7 +194,7 @@ impl Supervisor {
 
     async fn phase_ended(&self, phase: Phase) {
         let mut changed = self.inner.changed.subscribe();
-        while !self.held(phase).is_empty() {
+        while !self.blocking_tasks(phase).is_empty() {
             if changed.changed().await.is_err() {
                 return;
             }
@@ -202,8 +202,8 @@ impl Supervisor {
     }
 }
 
-/// The messages of `error` and of its sources, outermost first.
-pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+/// Formats `error` and its sources, outermost first.
+pub fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(inner) = source {
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_vital_task_that_panics_stops_the_process() {
+    async fn panic_in_a_critical_task_stops_the_process() {
         let supervisor = Supervisor::default();
         supervisor.spawn(TaskKind::Request, "one request", async { Err("bad".into()) });
         supervisor.spawn(TaskKind::Apply, "apply", async { panic!("gone") });

@@ -1,4 +1,4 @@
-//! Logs and metrics, set up in one place.
+//! Setup of logging and metrics.
 
 use crate::meter::{Family, Gathered};
 use prometheus_client::registry::Registry;
@@ -7,40 +7,42 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use tracing_subscriber::EnvFilter;
 
-/// Form of log lines.
+/// Format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// What is logged unless `HANSE_LOG` says otherwise. The Raft library warns of each try to reach a server that is down; the
-/// status of servers says that once. The Kubernetes client calls each look at an API server that is still starting an error;
-/// who asked reports what matters.
+/// Log filter that applies unless `HANSE_LOG` is set.
+///
+/// It silences two noisy libraries. openraft warns on every attempt to reach a server that is down, which the server
+/// status already shows. The Kubernetes client logs an error for each probe of an API server that is still starting,
+/// and its callers report the errors that matter.
 pub const DEFAULT_FILTER: &str = "info,openraft=error,kube_client::client::builder=off";
 
-/// Sends logs to standard error. The filter comes from `HANSE_LOG` (such as `debug` or `info,hanse_tunnel=trace`),
-/// otherwise [`DEFAULT_FILTER`]. A second call changes nothing.
+/// Sends logs to standard error. The filter comes from `HANSE_LOG` (such as `debug` or `info,hanse_tunnel=trace`), or
+/// else from [`DEFAULT_FILTER`]. Later calls have no effect.
 pub fn init(format: Format) {
     let filter = EnvFilter::try_from_env("HANSE_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(false);
-    let done = match format {
+    let result = match format {
         Format::Text => builder.try_init(),
         Format::Json => builder.json().flatten_event(true).try_init(),
     };
-    if done.is_err() {
-        tracing::debug!("logging was set up before");
+    if result.is_err() {
+        tracing::debug!("logging is already initialized");
     }
 }
 
-/// The process' metrics. Cheap to clone.
+/// The metrics registry of a process. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Metrics {
     registry: Arc<Mutex<Registry>>,
@@ -53,7 +55,7 @@ impl fmt::Debug for Metrics {
 }
 
 impl Metrics {
-    /// Lets `add` register metrics below `prefix` (`hanse_<prefix>_...`).
+    /// Calls `add` to register metrics named `hanse_<prefix>_...`.
     pub fn register(&self, prefix: &str, add: impl FnOnce(&mut Registry)) {
         let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
         add(registry
@@ -61,13 +63,17 @@ impl Metrics {
             .sub_registry_with_prefix(prefix));
     }
 
-    /// Shows what `families` answers whenever the metrics are read, under the names that it says.
+    /// Registers a callback that supplies metric families on each scrape. Their names get no prefix.
     pub fn gather(&self, families: impl Fn() -> Vec<Family> + Send + Sync + 'static) {
         let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
         registry.register_collector(Box::new(Gathered(Box::new(families))));
     }
 
-    /// All metrics in the OpenMetrics text format.
+    /// Encodes all metrics in the OpenMetrics text format.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a metric fails to encode.
     pub fn encode(&self) -> Result<String, fmt::Error> {
         let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
         let mut text = String::new();

@@ -1,34 +1,34 @@
-//! What agents are told about the servers, and which agents and servers are let in: all of it follows the registry, by what is
-//! applied here, whether or not there is a quorum.
+//! Watches the registry to publish the server list to agents, and to update the accepted agent keys and revoked server
+//! keys. It reads local state, so it works without a quorum.
 
 use hanse_api::kinds::{AGENT_KEYS, KindName, REVOKED_KEYS, SERVERS};
-use hanse_api::members::{Members, Place, REFUSED_MAX, authority};
+use hanse_api::members::{MAX_REVOKED_KEYS, Members, ServerEndpoint, authority};
 use hanse_api::resources::{AgentKey, Server};
 use hanse_consensus::Node;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
-use hanse_state::objects::{List, ObjectError, ObjectEvent, ObjectWatch, Objects, Page, Stored};
+use hanse_state::objects::{List, ObjectError, ObjectEvent, ObjectWatch, Objects, Page, StoredObject};
 use hanse_tunnel::Hub;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks, so that changes that come together are told once.
-const SETTLE: Duration = Duration::from_millis(20);
-/// Before changes are watched anew.
-const AGAIN: Duration = Duration::from_millis(500);
+/// Delay after a change, so that a burst of changes is handled once.
+const DEBOUNCE: Duration = Duration::from_millis(20);
+/// Delay before the watches are restarted.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What is followed.
-pub(crate) enum Follow {
-    /// Who the servers are and were: agents are told, and holders of removed servers' keys are refused.
+/// A task that keeps one kind of in-memory state in sync with the registry.
+pub(crate) enum RegistrySync {
+    /// Publishes the server list to agents, and revokes the keys of removed servers.
     Servers(Node, Arc<Hub>),
-    /// By which key the agent of each cluster is let in.
+    /// Updates the key that each cluster's agent must present.
     Agents(Arc<Hub>),
 }
 
-impl Follow {
-    /// Until `stop`.
+impl RegistrySync {
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(
         self,
         objects: Objects,
@@ -38,9 +38,9 @@ impl Follow {
         let work = async {
             loop {
                 if let Err(error) = self.watch(&objects, &clock).await {
-                    tracing::debug!(%error, "who is let in cannot be followed for a moment");
+                    tracing::debug!(%error, "cannot sync keys and servers from the registry; will retry");
                 }
-                clock.sleep(AGAIN).await;
+                clock.sleep(RETRY_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -56,47 +56,50 @@ impl Follow {
         }
     }
 
-    /// Acts now and after each change, until a watch ends.
+    /// Syncs now and after each change, until a watch ends.
     async fn watch(&self, objects: &Objects, clock: &SharedClock) -> Result<(), ObjectError> {
-        // Before the watches, too: what is known is not to wait for them.
-        self.act(objects).await?;
+        // Sync once before starting the watches, so that the current state does not wait for them.
+        self.sync(objects).await?;
         let mut watches = Vec::new();
         for kind in self.kinds() {
             watches.push(objects.watch(kind, None, 0).await?);
         }
         loop {
-            self.act(objects).await?;
-            if !changed(&mut watches).await {
+            self.sync(objects).await?;
+            if !wait_for_any_change(&mut watches).await {
                 return Ok(());
             }
-            clock.sleep(SETTLE).await;
+            clock.sleep(DEBOUNCE).await;
         }
     }
 
-    async fn act(&self, objects: &Objects) -> Result<(), ObjectError> {
+    async fn sync(&self, objects: &Objects) -> Result<(), ObjectError> {
         match self {
             Self::Servers(node, hub) => {
-                let (servers, revoked) = (all(objects, &SERVERS).await?, all(objects, &REVOKED_KEYS).await?);
+                let (servers, revoked) = (
+                    list_local(objects, &SERVERS).await?,
+                    list_local(objects, &REVOKED_KEYS).await?,
+                );
                 node.revoke(revoked.items.iter().map(|stored| stored.name.clone()).collect());
-                match serde_json::to_vec(&members(&servers, &revoked)) {
-                    Ok(members) => hub.tell_members(members.into()),
-                    Err(error) => tracing::error!(%error, "the list of servers cannot be written"),
+                match serde_json::to_vec(&server_list(&servers, &revoked)) {
+                    Ok(members) => hub.set_members(members.into()),
+                    Err(error) => tracing::error!(%error, "cannot serialize the server list"),
                 }
             }
             Self::Agents(hub) => {
-                let keys = all(objects, &AGENT_KEYS).await?;
-                let key = |stored: &Stored| {
-                    let key: AgentKey = read(stored)?;
+                let keys = list_local(objects, &AGENT_KEYS).await?;
+                let key = |stored: &StoredObject| {
+                    let key: AgentKey = decode(stored)?;
                     Some((stored.name.clone(), key.spec.key_sha256))
                 };
-                hub.admit_only(keys.items.iter().filter_map(key).collect());
+                hub.set_agent_keys(keys.items.iter().filter_map(key).collect());
             }
         }
         Ok(())
     }
 }
 
-async fn all(objects: &Objects, kind: &KindName) -> Result<List, ObjectError> {
+async fn list_local(objects: &Objects, kind: &KindName) -> Result<List, ObjectError> {
     let page = Page {
         local: true,
         ..Page::default()
@@ -104,13 +107,13 @@ async fn all(objects: &Objects, kind: &KindName) -> Result<List, ObjectError> {
     objects.list(kind, None, page).await
 }
 
-/// Completes after the next change; false when one of the watches is over.
-async fn changed(watches: &mut [ObjectWatch]) -> bool {
-    let all = watches.iter_mut().map(|watch| Box::pin(changes(watch)));
+/// Waits for the next change. Returns false if one of the watches has ended.
+async fn wait_for_any_change(watches: &mut [ObjectWatch]) -> bool {
+    let all = watches.iter_mut().map(|watch| Box::pin(wait_for_change(watch)));
     futures::future::select_all(all).await.0
 }
 
-async fn changes(watch: &mut ObjectWatch) -> bool {
+async fn wait_for_change(watch: &mut ObjectWatch) -> bool {
     loop {
         match watch.next().await {
             Some(Ok(ObjectEvent::Progress { .. })) => {}
@@ -120,17 +123,17 @@ async fn changes(watch: &mut ObjectWatch) -> bool {
     }
 }
 
-fn read<T: DeserializeOwned>(stored: &Stored) -> Option<T> {
+fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Option<T> {
     serde_json::from_slice(&stored.value)
-        .inspect_err(|error| tracing::error!(name = stored.name, %error, "a stored object cannot be read"))
+        .inspect_err(|error| tracing::error!(name = stored.name, %error, "cannot decode a stored object"))
         .ok()
 }
 
-/// What agents are told. Pure.
-fn members(servers: &List, revoked: &List) -> Members {
-    let place = |stored: &Stored| {
-        let Server { spec, .. } = read(stored)?;
-        Some(Place {
+/// Builds the server list for agents.
+fn server_list(servers: &List, revoked: &List) -> Members {
+    let endpoint = |stored: &StoredObject| {
+        let Server { spec, .. } = decode(stored)?;
+        Some(ServerEndpoint {
             name: stored.name.clone(),
             region: spec.region,
             gateway: authority(&spec.gateway).unwrap_or_default(),
@@ -138,13 +141,13 @@ fn members(servers: &List, revoked: &List) -> Members {
         })
     };
     Members {
-        // The older of the two: what came in between is told by the next list.
+        // Use the older revision. Changes between the two are covered by the next update.
         revision: servers.revision.min(revoked.revision),
-        servers: servers.items.iter().filter_map(place).collect(),
+        servers: servers.items.iter().filter_map(endpoint).collect(),
         refused_keys: revoked
             .items
             .iter()
-            .take(REFUSED_MAX)
+            .take(MAX_REVOKED_KEYS)
             .map(|stored| stored.name.clone())
             .collect(),
     }
@@ -155,8 +158,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_are_told_where_each_server_is_and_whom_not_to_believe() {
-        let stored = |name: &str, value: &str| Stored {
+    fn server_list_has_endpoints_and_revoked_keys() {
+        let stored = |name: &str, value: &str| StoredObject {
             namespace: String::new(),
             name: name.to_owned(),
             value: value.to_owned().into(),
@@ -171,14 +174,17 @@ mod tests {
         };
         let spec = r#"{"spec": {"id": 1, "region": "eu", "gateway": "https://eu.example.com", "tunnel": "eu.example.com:8445"}}"#;
         let servers = list(9, vec![stored("eu-1", spec), stored("broken", "{")]);
-        let told = members(&servers, &list(8, vec![stored("abc", "{}")]));
-        assert_eq!((told.revision, told.refused_keys), (8, vec!["abc".to_owned()]));
-        let eu = Place {
+        let published = server_list(&servers, &list(8, vec![stored("abc", "{}")]));
+        assert_eq!(
+            (published.revision, published.refused_keys),
+            (8, vec!["abc".to_owned()])
+        );
+        let eu = ServerEndpoint {
             name: "eu-1".into(),
             region: "eu".into(),
             gateway: "eu.example.com:443".into(),
             tunnel: "eu.example.com:8445".into(),
         };
-        assert_eq!(told.servers, [eu]);
+        assert_eq!(published.servers, [eu]);
     }
 }

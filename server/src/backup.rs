@@ -1,13 +1,13 @@
-//! Backups of a running server: from a view of its engine, in a thread of its own, as fast as the caller takes them; and what
-//! is to be put back into it, one tenant's key space at a time.
+//! Online backup and restore. A backup streams a view of the engine from a dedicated thread, as fast as the client
+//! reads it. A restore replaces one tenant's key space at a time.
 
-use crate::inbox::Inbox;
+use crate::inbox::RestoreStaging;
 use crate::node::VERSION;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_consensus::{ConsensusError, GROUPS, Node};
-use hanse_gateway::{BackupOf, BackupStream, Backups, PutBack};
+use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::seal::Sealer;
@@ -19,51 +19,57 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// Backups at once: each keeps a view of the engine, and so the space of what is deleted meanwhile.
-const AT_ONCE: usize = 2;
-/// Pieces read ahead of the caller.
-const AHEAD: usize = 4;
-/// How long a caller may take nothing before his backup is given up.
-const STALL: Duration = Duration::from_secs(60);
+/// Maximum number of concurrent backups. Each one pins a view of the engine, and with it the space of deleted data.
+const MAX_CONCURRENT_BACKUPS: usize = 2;
+/// Number of chunks to read ahead of the client.
+const READ_AHEAD_CHUNKS: usize = 4;
+/// Time after which a backup is aborted if the client reads nothing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes backups of this server's store.
+/// Backup and restore service for this server's store.
 pub struct LiveBackups {
     node: Node,
     engine: SharedEngine,
     clock: SharedClock,
     seal_key_id: Bytes,
-    places: Arc<Semaphore>,
-    inbox: Inbox,
+    permits: Arc<Semaphore>,
+    staging: RestoreStaging,
 }
 
 impl LiveBackups {
-    /// Of the store on `engine`, which `node` replicates. Files that are to be restored are received in `inbox`.
-    pub fn new(node: &Node, engine: SharedEngine, clock: &SharedClock, sealer: &Sealer, inbox: Inbox) -> Self {
+    /// Creates the service for the store on `engine`, which `node` replicates. Uploads are stored in `staging`.
+    pub fn new(
+        node: &Node,
+        engine: SharedEngine,
+        clock: &SharedClock,
+        sealer: &Sealer,
+        staging: RestoreStaging,
+    ) -> Self {
         Self {
-            inbox,
+            staging,
             node: node.clone(),
             engine,
             clock: Arc::clone(clock),
             seal_key_id: Bytes::copy_from_slice(&sealer.id()),
-            places: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
         }
     }
 }
 
 #[async_trait]
 impl Backups for LiveBackups {
-    async fn take(&self, of: BackupOf) -> Result<BackupStream, StoreError> {
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_| StoreError::Overloaded)?;
-        let scope = match &of {
-            BackupOf::Everything => Scope::Groups(GROUPS.to_vec()),
-            BackupOf::Tenant(id) => Scope::Space(KeySpace::from_tenant(id)?),
+    async fn take(&self, requested_scope: BackupScope) -> Result<BackupStream, StoreError> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit = permit.map_err(|_| StoreError::Overloaded)?;
+        let scope = match &requested_scope {
+            BackupScope::Everything => Scope::Groups(GROUPS.to_vec()),
+            BackupScope::Tenant(id) => Scope::Space(KeySpace::from_tenant(id)?),
         };
         self.node.catch_up_all().await.map_err(|error| match error {
             ConsensusError::Store(error) => error,
             other => StoreError::Corrupt(other.to_string()),
         })?;
-        if let BackupOf::Tenant(id) = of {
+        if let BackupScope::Tenant(id) = requested_scope {
             self.node.tenants().machine().check_open(&Access::tenant(id))?;
         }
         let head = Head {
@@ -72,18 +78,18 @@ impl Backups for LiveBackups {
             seal_key_id: self.seal_key_id.clone(),
             ..Head::default()
         };
-        let (sender, receiver) = mpsc::channel(AHEAD);
-        let work = Work {
+        let (sender, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
+        let job = BackupJob {
             engine: Arc::clone(&self.engine),
             clock: Arc::clone(&self.clock),
             runtime: Handle::current(),
             sender,
-            _place: place,
+            _permit: permit,
         };
-        // A thread of its own: a view borrows the engine, and who waits for a slow caller must not hold up the runtime.
+        // Use a dedicated thread, because a view borrows the engine and a slow client must not block the runtime.
         let thread = std::thread::Builder::new().name("backup".to_owned());
-        thread.spawn(move || work.run(head, &scope)).map_err(|error| {
-            tracing::error!(%error, "the thread of a backup cannot be started");
+        thread.spawn(move || job.run(head, &scope)).map_err(|error| {
+            tracing::error!(%error, "cannot start the backup thread");
             StoreError::Overloaded
         })?;
         let stream = futures::stream::unfold(receiver, |mut receiver| async move {
@@ -93,50 +99,50 @@ impl Backups for LiveBackups {
         Ok(stream.boxed())
     }
 
-    async fn receive(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PutBack>, BackupError> {
-        let received = self.inbox.receive(tenant, file, &self.clock).await?;
+    async fn receive(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
+        let received = self.staging.receive(tenant, file, &self.clock).await?;
         Ok(Box::new(
             received.into_store(self.node.tenants(), Arc::clone(&self.clock)),
         ))
     }
 }
 
-struct Work {
+struct BackupJob {
     engine: SharedEngine,
     clock: SharedClock,
     runtime: Handle,
     sender: mpsc::Sender<Result<Bytes, BoxError>>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Work {
+impl BackupJob {
     fn run(self, head: Head, scope: &Scope) {
         let view = self.engine.snapshot();
         let mut bytes = 0;
-        let taken = backup::take(view.as_ref(), head, scope, &mut |piece| {
-            bytes += piece.len();
-            self.send(Ok(piece))
+        let result = backup::take(view.as_ref(), head, scope, &mut |chunk| {
+            bytes += chunk.len();
+            self.send(Ok(chunk))
         });
-        match taken {
-            Ok(()) => tracing::info!(bytes, "a backup was sent"),
+        match result {
+            Ok(()) => tracing::info!(bytes, "backup sent"),
             Err(error) => {
-                tracing::warn!(bytes, %error, "a backup was given up");
-                // Whoever is gone wants no error either.
+                tracing::warn!(bytes, %error, "backup aborted");
+                // The client may have disconnected.
                 self.send(Err(error.into())).ok();
             }
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this thread is none of the runtime's")]
-    fn send(&self, piece: Result<Bytes, BoxError>) -> Result<(), BackupError> {
+    #[expect(clippy::disallowed_methods, reason = "this thread is outside the runtime")]
+    fn send(&self, chunk: Result<Bytes, BoxError>) -> Result<(), BackupError> {
         let sent = self
             .runtime
-            .block_on(timeout(self.clock.as_ref(), STALL, self.sender.send(piece)));
-        let fault = match sent {
+            .block_on(timeout(self.clock.as_ref(), IDLE_TIMEOUT, self.sender.send(chunk)));
+        let reason = match sent {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(_)) => "the caller is gone".to_owned(),
-            Err(_) => format!("the caller took nothing for {} s", STALL.as_secs()),
+            Ok(Err(_)) => "the client disconnected".to_owned(),
+            Err(_) => format!("the client read nothing for {} s", IDLE_TIMEOUT.as_secs()),
         };
-        Err(BackupError::Io(std::io::Error::other(fault)))
+        Err(BackupError::Io(std::io::Error::other(reason)))
     }
 }

@@ -1,4 +1,5 @@
-//! `server.toml`: everything one server needs to know. Unknown keys are faults; every fault is told at once.
+//! The server configuration file, `server.toml`. Unknown keys are errors, and all validation errors are reported
+//! together.
 
 use hanse_gateway::{AuditSettings, OidcIssuer};
 use hanse_runtime::config::{ConfigErrors, Validate};
@@ -8,81 +9,82 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The whole file.
+/// Contents of `server.toml`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServerConfig {
-    /// Name, a DNS label, unique among all servers.
+    /// Server name. It must be a DNS label and unique among all servers.
     pub name: String,
-    /// Raft node id, from 1, unique among all servers there ever were.
+    /// Raft member ID, at least 1. It must never have been used by another server.
     pub id: u64,
-    /// Region, a DNS label.
+    /// Region of this server. It must be a DNS label.
     pub region: String,
-    /// Holds everything that the server keeps.
+    /// Directory for all of the server's data.
     pub data_dir: PathBuf,
-    /// Form of log lines.
+    /// Log output format.
     #[serde(default)]
     pub log_format: Format,
     /// Keys and certificates.
     pub tls: TlsConfig,
-    /// HTTPS front door.
+    /// HTTPS gateway.
     pub gateway: GatewaySection,
-    /// Raft between servers.
+    /// Raft replication between servers.
     pub raft: RaftSection,
     /// QUIC endpoint for agents.
     pub tunnel: TunnelSection,
-    /// Port for operators, with etcd's API of the tenants' stores; without this section there is none.
+    /// etcd endpoint through which administrators access tenant stores. Disabled if the section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreSection>,
-    /// Servers that the system starts with: the same list on each of them. Who joins or leaves later stands in the log.
+    /// Initial members. The list must be the same on each of them. Later changes are recorded in the Raft log.
     #[serde(rename = "member", default)]
     pub members: Vec<MemberConfig>,
-    /// First administrator.
+    /// The initial administrator.
     #[serde(default)]
     pub bootstrap: BootstrapSection,
-    /// Identity providers by which people log in: the same list on each server.
+    /// Identity providers for user login. The list must be the same on every server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub oidc: Vec<OidcIssuer>,
-    /// What is kept of the audit trail, and who else is given it.
+    /// Retention and sinks of the audit log.
     #[serde(default)]
     pub audit: AuditSettings,
 }
 
-/// Files with keys and certificates. Keys must be readable by the owner only.
+/// Paths of keys and certificates. Key files must be readable only by their owner.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// Certificate of the system's authority, PEM.
+    /// The installation's CA certificate, in PEM format.
     pub ca: PathBuf,
-    /// Key of the system's authority, PEM: servers sign the certificates of agents.
+    /// The CA's private key, in PEM format. Servers use it to sign agent certificates.
     pub ca_key: PathBuf,
-    /// This server's certificate, PEM; names `hanse://server/<name>` as URI.
+    /// This server's certificate, in PEM format. It must have the URI SAN `hanse://server/<name>`.
     pub cert: PathBuf,
-    /// This server's key, PEM.
+    /// This server's private key, in PEM format.
     pub key: PathBuf,
-    /// 32 random bytes with which secrets are sealed; the same on every server.
+    /// Key for sealing secrets: 32 random bytes, the same on every server.
     pub seal_key: PathBuf,
 }
 
-/// HTTPS front door.
+/// Settings of the HTTPS gateway.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GatewaySection {
     /// Address to listen on.
     pub listen: SocketAddr,
-    /// HTTPS base that clients use, such as that of the load balancer.
+    /// HTTPS base URL that clients use, for example that of the load balancer.
     pub external_url: String,
-    /// How long the access key of a login by an identity provider holds, in seconds; groups are asked for again then.
+    /// Lifetime in seconds of the access key from an identity provider login. The user's groups are refreshed when it
+    /// expires.
     #[serde(default = "default_login_seconds")]
     pub login_seconds: u64,
-    /// Whether people may log in by password, who have one: nobody has before it is set for him.
+    /// Allows login by password. No user has a password until one is set explicitly.
     #[serde(default = "default_password_logins")]
     pub password_logins: bool,
-    /// Credentials that do not hold, and refused logins, from one address in a minute; further ones are answered 429. Where a load
-    /// balancer hides addresses, all behind it are one.
+    /// Maximum invalid credentials and failed logins per minute from one address. Further attempts get status 429.
+    /// Clients behind a load balancer that hides their addresses share one limit.
     #[serde(default = "default_failed_logins")]
     pub failed_logins_per_minute: u32,
-    /// Steps of logins by identity providers from one address in a minute; further ones are answered 429.
+    /// Maximum identity provider login requests per minute from one address. Further requests get status 429.
     #[serde(default = "default_login_steps")]
     pub login_steps_per_minute: u32,
 }
@@ -103,33 +105,35 @@ pub(crate) const fn default_login_seconds() -> u64 {
     86_400
 }
 
-/// Raft between servers.
+/// Settings of Raft replication.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RaftSection {
     /// Address to listen on.
     pub listen: SocketAddr,
-    /// Time between heartbeats of a leader, in milliseconds: a third of the election timeout or less.
+    /// Heartbeat interval in milliseconds. It must be at most a third of the election timeout.
     #[serde(default = "default_heartbeat_ms")]
     pub heartbeat_ms: u64,
-    /// Shortest time without a heartbeat after which a follower stands for election, in milliseconds: ten times the
-    /// longest round trip between servers or more. The longest is twice this, and after a leader's death the others wait the longest
-    /// and a random time on top: 1.2 to 1.6 s by default.
+    /// Minimum election timeout in milliseconds. It should be at least ten times the longest round trip between
+    /// servers.
+    ///
+    /// The maximum is twice this value. After a leader stops responding, followers wait for the maximum plus a random
+    /// timeout, which is 1.2 to 1.6 s by default.
     #[serde(default = "default_election_ms")]
     pub election_ms: u64,
-    /// MiB of a snapshot that are sent to one server in a second, so that other traffic between regions keeps its share; 0: as many
-    /// as go through.
+    /// Maximum snapshot bandwidth to one server in MiB per second, to protect other traffic between regions. 0 means no
+    /// limit.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub snapshot_mib_per_second: u32,
-    /// KiB per second that loud tenants may write together while others write, however the disks stall; they get more while these do
-    /// not. 0: the default of 512. More costs the others: docs/bench/noisy-neighbour.md.
+    /// Minimum combined write bandwidth of throttled tenants, in KiB per second. They get more while the disks do not
+    /// stall. 0 selects the default of 512. Higher values slow other tenants down; see `docs/bench/noisy-neighbour.md`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub loud_kib_per_second: u32,
-    /// Whether this server came to a system that was there (`hanse server join`): it then never forms one.
+    /// Set if this server joined an existing installation (`hanse server join`). It then never bootstraps a cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joins: bool,
-    /// Whether this server comes back under a new id by itself when it finds that it lost log entries; otherwise it stops, and its
-    /// operator does that.
+    /// Lets this server rejoin automatically under a new ID if it has lost log entries. Otherwise it stops, and an
+    /// administrator must add it again.
     #[serde(default = "default_rejoin", skip_serializing_if = "Clone::clone")]
     pub rejoin: bool,
 }
@@ -151,7 +155,7 @@ const fn default_election_ms() -> u64 {
     400
 }
 
-/// QUIC endpoint for agents.
+/// Settings of the QUIC endpoint for agents.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TunnelSection {
@@ -159,7 +163,7 @@ pub struct TunnelSection {
     pub listen: SocketAddr,
 }
 
-/// Port for operators: `hanse server store-pass` lets them in.
+/// Settings of the administrators' etcd endpoint. `hanse server etcd-cert` issues client certificates for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoreSection {
@@ -167,17 +171,17 @@ pub struct StoreSection {
     pub listen: SocketAddr,
 }
 
-/// One server of the system.
+/// One server of the installation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberConfig {
-    /// Raft node id.
+    /// Raft member ID.
     pub id: u64,
-    /// Name.
+    /// Server name.
     pub name: String,
-    /// Region.
+    /// Region of the server.
     pub region: String,
-    /// HTTPS base of its gateway.
+    /// HTTPS base URL of its gateway.
     pub gateway: String,
     /// `host:port` of its Raft service.
     pub raft: String,
@@ -185,11 +189,11 @@ pub struct MemberConfig {
     pub tunnel: String,
 }
 
-/// First administrator: an access key whose secret only its owner has.
+/// Access key of the initial administrator. Only the hash of its secret is stored here.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BootstrapSection {
-    /// Public id of the key.
+    /// Public ID of the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_key_id: Option<String>,
     /// SHA-256 of the key's secret, in lower-case hex.
@@ -198,7 +202,7 @@ pub struct BootstrapSection {
 }
 
 impl ServerConfig {
-    /// This server's own entry in the list of members.
+    /// Returns this server's entry in the member list.
     pub fn own_member(&self) -> Option<&MemberConfig> {
         self.members.iter().find(|m| m.id == self.id)
     }
@@ -207,8 +211,8 @@ impl ServerConfig {
 impl Validate for ServerConfig {
     fn validate(&self, errors: &mut ConfigErrors) {
         for (key, name) in [("name", &self.name), ("region", &self.region)] {
-            if let Err(why) = hanse_api::name::check_label(name) {
-                errors.add(key, format!("{name:?}: {why}"));
+            if let Err(reason) = hanse_api::name::check_label(name) {
+                errors.add(key, format!("{name:?}: {reason}"));
             }
         }
         errors.require(self.id > 0, "id", "must be 1 or more");
@@ -221,29 +225,33 @@ impl Validate for ServerConfig {
         );
         let https = self.gateway.external_url.starts_with("https://");
         errors.require(https, "gateway.external_url", "must begin with https://");
-        let life = (60..=LOGIN_SECONDS_MAX).contains(&self.gateway.login_seconds);
-        errors.require(life, "gateway.login_seconds", "must be from 60 to 31536000 (a year)");
+        let valid_ttl = (60..=MAX_SESSION_TTL_SECONDS).contains(&self.gateway.login_seconds);
+        errors.require(
+            valid_ttl,
+            "gateway.login_seconds",
+            "must be from 60 to 31536000 (a year)",
+        );
         let (failed, steps) = (
             self.gateway.failed_logins_per_minute,
             self.gateway.login_steps_per_minute,
         );
         for (key, rate) in [("failed_logins_per_minute", failed), ("login_steps_per_minute", steps)] {
-            let good = (1..=60_000).contains(&rate);
-            errors.require(good, &format!("gateway.{key}"), "must be from 1 to 60000");
+            let in_range = (1..=60_000).contains(&rate);
+            errors.require(in_range, &format!("gateway.{key}"), "must be from 1 to 60000");
         }
         self.validate_members(errors);
         self.validate_bootstrap(errors);
         self.validate_oidc(errors);
-        for (key, fault) in self.audit.faults() {
-            errors.add(format!("audit.{key}"), fault);
+        for (key, message) in self.audit.validate() {
+            errors.add(format!("audit.{key}"), message);
         }
     }
 }
 
-/// Longest time that the key of a login may hold.
-const LOGIN_SECONDS_MAX: u64 = 365 * 86_400;
-/// Most identity providers of an installation.
-const OIDC_MAX: usize = 32;
+/// Maximum lifetime of a login's access key, in seconds.
+const MAX_SESSION_TTL_SECONDS: u64 = 365 * 86_400;
+/// Maximum number of identity providers.
+const MAX_OIDC_ISSUERS: usize = 32;
 
 impl ServerConfig {
     fn validate_members(&self, errors: &mut ConfigErrors) {
@@ -273,15 +281,19 @@ impl ServerConfig {
     }
 
     fn validate_oidc(&self, errors: &mut ConfigErrors) {
-        errors.require(self.oidc.len() <= OIDC_MAX, "oidc", "there may be at most 32 of them");
+        errors.require(
+            self.oidc.len() <= MAX_OIDC_ISSUERS,
+            "oidc",
+            "at most 32 entries are allowed",
+        );
         for issuer in &self.oidc {
-            for (key, fault) in issuer.faults() {
-                errors.add(format!("oidc {:?}: {key}", issuer.id), fault);
+            for (key, message) in issuer.validate() {
+                errors.add(format!("oidc {:?}: {key}", issuer.id), message);
             }
         }
         let ids: BTreeSet<_> = self.oidc.iter().map(|o| &o.id).collect();
         errors.require(ids.len() == self.oidc.len(), "oidc", "two entries have the same id");
-        // An ID token names its issuer only: two entries would be two answers to who somebody is.
+        // An ID token identifies only its issuer, so two entries with the same issuer would make the user ambiguous.
         let issuers: BTreeSet<_> = self.oidc.iter().map(|o| &o.issuer).collect();
         errors.require(
             issuers.len() == self.oidc.len(),
@@ -293,7 +305,11 @@ impl ServerConfig {
     fn validate_bootstrap(&self, errors: &mut ConfigErrors) {
         let (id, hash) = (&self.bootstrap.admin_key_id, &self.bootstrap.admin_key_sha256);
         let both = id.is_some() == hash.is_some();
-        errors.require(both, "bootstrap", "admin_key_id and admin_key_sha256 go together");
+        errors.require(
+            both,
+            "bootstrap",
+            "admin_key_id and admin_key_sha256 must be set together",
+        );
         if let Some(hash) = hash {
             let hex = hash.len() == 64 && hash.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
             errors.require(hex, "bootstrap.admin_key_sha256", "must be 64 lower-case hex digits");
@@ -307,7 +323,7 @@ mod tests {
     use hanse_runtime::config::parse_text;
     use std::path::Path;
 
-    const GOOD: &str = r#"
+    const VALID: &str = r#"
         name = "eu-1"
         id = 1
         region = "eu"
@@ -339,36 +355,36 @@ mod tests {
     }
 
     #[test]
-    fn a_good_file_is_taken_and_written_back_the_same() {
-        let config = parse(GOOD).unwrap();
+    fn valid_config_round_trips() {
+        let config = parse(VALID).unwrap();
         assert_eq!(config.raft.election_ms, 400);
-        let again = parse(&toml::to_string(&config).unwrap()).unwrap();
-        assert_eq!(format!("{config:?}"), format!("{again:?}"));
+        let reparsed = parse(&toml::to_string(&config).unwrap()).unwrap();
+        assert_eq!(format!("{config:?}"), format!("{reparsed:?}"));
     }
 
     #[test]
-    fn identity_providers_are_checked_one_by_one_and_together() {
+    fn identity_providers_are_validated_and_must_be_unique() {
         let issuer = |id: &str, url: &str| format!("[[oidc]]\nid = {id:?}\nissuer = {url:?}\nclient_id = \"hanse\"\n");
         let two = issuer("corp", "https://id.example.com") + &issuer("other", "https://other.example.com");
-        let config = parse(&format!("{GOOD}{two}")).unwrap();
+        let config = parse(&format!("{VALID}{two}")).unwrap();
         assert_eq!((config.oidc.len(), config.gateway.login_seconds), (2, 86_400));
-        let again = parse(&toml::to_string(&config).unwrap()).unwrap();
-        assert_eq!(again.oidc, config.oidc);
+        let reparsed = parse(&toml::to_string(&config).unwrap()).unwrap();
+        assert_eq!(reparsed.oidc, config.oidc);
         let same = issuer("corp", "https://id.example.com") + &issuer("corp", "https://id.example.com");
-        let bad = format!("{GOOD}{same}{}", issuer("device", "http://id.example.com"));
-        let faults = parse(&bad).unwrap_err().to_string();
+        let bad = format!("{VALID}{same}{}", issuer("device", "http://id.example.com"));
+        let errors = parse(&bad).unwrap_err().to_string();
         for part in [
             "the same id",
             "the same issuer",
             "oidc \"device\": id",
             "oidc \"device\": issuer",
         ] {
-            assert!(faults.contains(part), "{part}: {faults}");
+            assert!(errors.contains(part), "{part}: {errors}");
         }
     }
 
     #[test]
-    fn the_audit_and_its_sinks_are_checked() {
+    fn audit_settings_are_validated() {
         let sinks = r#"
         [audit]
         keep_days = 7
@@ -379,34 +395,34 @@ mod tests {
         name = "siem"
         webhook = { url = "https://siem.example.com/audit", token_file = "/etc/hanse/siem.token" }
         "#;
-        let config = parse(&format!("{GOOD}{sinks}")).unwrap();
+        let config = parse(&format!("{VALID}{sinks}")).unwrap();
         assert_eq!((config.audit.keep_days, config.audit.sinks.len()), (7, 2));
-        let again = parse(&toml::to_string(&config).unwrap()).unwrap();
-        assert_eq!(again.audit, config.audit);
+        let reparsed = parse(&toml::to_string(&config).unwrap()).unwrap();
+        assert_eq!(reparsed.audit, config.audit);
         let bad = sinks.replace("https://siem", "http://siem").replace("= 7", "= 0");
-        let faults = parse(&format!("{GOOD}{bad}")).unwrap_err().to_string();
+        let errors = parse(&format!("{VALID}{bad}")).unwrap_err().to_string();
         for part in [
             "audit.keep_days: must be",
             "audit.sink \"siem\": webhook.url: must begin",
         ] {
-            assert!(faults.contains(part), "{part}: {faults}");
+            assert!(errors.contains(part), "{part}: {errors}");
         }
     }
 
     #[test]
-    fn every_fault_is_named() {
-        let bad = GOOD
+    fn all_errors_are_reported() {
+        let bad = VALID
             .replace("name = \"eu-1\"\n        id = 1", "name = \"EU\"\n        id = 7")
             .replace("https://127.0.0.1", "127.0.0.1");
-        let faults = parse(&bad).unwrap_err().to_string();
+        let errors = parse(&bad).unwrap_err().to_string();
         for part in [
             "name: \"EU\"",
             "gateway.external_url",
             "no entry has this server's id 7",
         ] {
-            assert!(faults.contains(part), "{faults}");
+            assert!(errors.contains(part), "{errors}");
         }
-        let unknown = parse(&GOOD.replace("[raft]", "[raft]\nelection = 1"))
+        let unknown = parse(&VALID.replace("[raft]", "[raft]\nelection = 1"))
             .unwrap_err()
             .to_string();
         assert!(unknown.contains("election") && unknown.contains("line"), "{unknown}");

@@ -1,19 +1,20 @@
-//! Doors of etcd's API as parts of a server: they refuse newcomers when the server ends, and then give calls in flight a moment.
+//! Runs an etcd listener as a server task. At shutdown it stops accepting connections and gives in-flight calls a grace
+//! period.
 
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::Store;
-use hanse_state::etcd::Door;
+use hanse_state::etcd::EtcdListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What calls in flight get after watches were ended.
-const DRAIN: Duration = Duration::from_millis(500);
+/// Grace period for in-flight calls after watches have been closed.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Serves `store` at `door` for as long as the server runs.
-pub(crate) fn open(
-    (door, store): (Door, Arc<dyn Store>),
+/// Serves `store` on `listener` until the server shuts down.
+pub(crate) fn spawn_listener(
+    (listener, store): (EtcdListener, Arc<dyn Store>),
     name: &'static str,
     (supervisor, clock): (&Supervisor, &SharedClock),
 ) {
@@ -21,13 +22,13 @@ pub(crate) fn open(
     let (refuse, drain) = (shutdown.phase(Phase::Refuse), shutdown.phase(Phase::Drain));
     let clock = Arc::clone(clock);
     supervisor.spawn(TaskKind::Controller, name, async move {
-        let cut = async {
+        let deadline = async {
             drain.cancelled().await;
-            clock.sleep(DRAIN).await;
+            clock.sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
-            served = door.serve(store, async move { refuse.cancelled().await }) => Ok(served?),
-            () = cut => Ok(()),
+            served = listener.serve(store, async move { refuse.cancelled().await }) => Ok(served?),
+            () = deadline => Ok(()),
         }
     });
 }

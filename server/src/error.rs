@@ -1,84 +1,86 @@
-//! Why a server does not start or stopped.
+//! The server's error type.
 
 use std::path::PathBuf;
 
-/// Everything that ends a server. The messages are for its operator.
+/// Error that prevents a server from starting, or stops it. The messages are written for administrators.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The configuration has faults.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] hanse_runtime::config::ConfigErrors),
-    /// A file of keys or certificates, or the data directory, cannot be used.
-    #[error("{what} {}: {fault}", path.display())]
+    /// A key file, a certificate file or the data directory cannot be used.
+    #[error("{description} {}: {reason}", path.display())]
     File {
-        /// What it is.
-        what: &'static str,
-        /// Where.
+        /// Description of the file.
+        description: &'static str,
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong and what to do.
-        fault: String,
+        /// The problem and its remedy.
+        reason: String,
     },
-    /// An address cannot be listened on.
-    #[error("cannot listen on {address} ({what}): is another program using it? Change {key} or stop the other program")]
+    /// A listen address cannot be bound.
+    #[error(
+        "cannot listen on {address} ({description}): is another program using it? Change {key} or stop the other program"
+    )]
     Listen {
-        /// The address.
+        /// The listen address.
         address: std::net::SocketAddr,
-        /// For what.
-        what: &'static str,
-        /// Key of the configuration.
+        /// Purpose of the listener.
+        description: &'static str,
+        /// Configuration key that sets the address.
         key: &'static str,
-        /// The system's words.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// Another part refused to start, or failed.
-    #[error("{part} failed")]
-    Part {
-        /// Which.
-        part: &'static str,
-        /// Why.
+    /// A component failed to start or failed while running.
+    #[error("{component} failed")]
+    Component {
+        /// Name of the component.
+        component: &'static str,
+        /// The underlying error.
         #[source]
         source: hanse_runtime::BoxError,
     },
-    /// Log entries are missing, or the store is damaged, and the server did not come back as a new one.
-    #[error("this server lost data, and does not come back under a new id: {why}")]
-    Lost {
-        /// Why not, and what to do.
-        why: String,
-        /// What is missing.
+    /// Log entries are missing or the store is damaged, and the server could not rejoin.
+    #[error("this server lost data and cannot rejoin under a new id: {reason}")]
+    DataLost {
+        /// Why it could not rejoin, and the remedy.
+        reason: String,
+        /// The error that revealed the data loss.
         #[source]
         source: Box<ServerError>,
     },
-    /// A backup is unfit.
+    /// A backup file is invalid or unreadable.
     #[error("{}", path.display())]
     Backup {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: hanse_state::backup::BackupError,
     },
-    /// A restore was refused.
+    /// A restore was rejected.
     #[error("{0}")]
     Restore(String),
-    /// A vital task failed while the server ran.
+    /// A critical task failed while the server was running.
     #[error("the server stopped: {0}")]
     Task(String),
 }
 
 impl ServerError {
-    /// Whether starting again without a change may help.
+    /// Returns true if a restart without any change may succeed.
     pub const fn retryable(&self) -> bool {
         match self {
             Self::Config(_) | Self::File { .. } | Self::Backup { .. } | Self::Restore(_) => false,
-            Self::Listen { .. } | Self::Part { .. } | Self::Lost { .. } | Self::Task(_) => true,
+            Self::Listen { .. } | Self::Component { .. } | Self::DataLost { .. } | Self::Task(_) => true,
         }
     }
 
-    /// A failed part.
-    pub fn part(part: &'static str, source: impl Into<hanse_runtime::BoxError>) -> Self {
-        Self::Part {
-            part,
+    /// Creates the error for a failed component.
+    pub fn component(component: &'static str, source: impl Into<hanse_runtime::BoxError>) -> Self {
+        Self::Component {
+            component,
             source: source.into(),
         }
     }

@@ -1,66 +1,69 @@
-//! What the tunnel asks of the rest of the server: take a report, answer a tenant's store call, enrol an agent, take a server in.
+//! Handlers for requests that arrive over the tunnel: observations, tenants' store calls, agent enrolment and server
+//! joins.
 
-use crate::joining::Door;
+use crate::joining::JoinHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use hanse_api::delivery::{Asked, FOLLOW_SECRETS, QUESTION_MAX};
+use hanse_api::delivery::{FOLLOW_SECRETS, MAX_REQUEST_BYTES, SecretSyncRequest};
 use hanse_gateway::Gateway;
-use hanse_regions::{HostRefusal, Regions};
+use hanse_regions::{HostCheckError, Regions};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki::Ca;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_state::etcd::Services;
 use hanse_state::objects::Objects;
 use hanse_state::{Access, Store, StoreError};
 use hanse_tunnel::enrol::EnrolmentToken;
-use hanse_tunnel::{Admitted, Body, Enrolled, ServerEvents, StoreHead, TunnelError};
+use hanse_tunnel::{Body, EnrolledAgent, EnrolledServer, ServerEvents, StoreHead, TunnelError};
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
 use std::sync::{Arc, OnceLock};
 use tower::ServiceExt;
 
-/// The tunnel's way into a server.
-pub struct Events {
-    /// The etcd v3 service on the tenants' group, called in process.
+/// Dispatches tunnel requests to the server's components.
+pub struct TunnelHandlers {
+    /// The etcd v3 service of the tenant group, called in process.
     pub etcd: Services,
-    /// The store behind it.
+    /// The tenant group's store.
     pub tenants: Arc<dyn Store>,
     /// The registry.
     pub objects: Objects,
     /// Signs the certificates of agents.
     pub ca: Ca,
-    /// Time.
+    /// Source of time.
     pub clock: SharedClock,
-    /// Set once the controllers run; they need the tunnel, which needs this.
+    /// Set once the controllers run. They depend on the tunnel, which depends on these handlers.
     pub regions: OnceLock<Regions>,
-    /// Set once there is one; it needs the tunnel too.
+    /// Set once the gateway exists. It also depends on the tunnel.
     pub gateway: OnceLock<Gateway>,
-    /// Takes new servers in.
-    pub(crate) door: Door,
+    /// Handles join requests from new servers.
+    pub(crate) join_handler: JoinHandler,
 }
 
-impl Events {
-    /// Whether this cluster hosts that tenant; otherwise the answer that refuses the call.
-    fn admit(&self, cluster: &str, head: &StoreHead) -> Result<(), Box<http::Response<Body>>> {
-        let elsewhere = |fault: String| {
+impl TunnelHandlers {
+    /// Verifies that `cluster` hosts the tenant. Otherwise returns the response that rejects the call.
+    fn check_host(&self, cluster: &str, head: &StoreHead) -> Result<(), Box<http::Response<Body>>> {
+        let try_another_server = |reason: String| {
             let error = TunnelError::NotDialed {
                 peer: "this server".to_owned(),
-                fault,
+                reason,
             };
             Box::new(hanse_tunnel::refuse(error))
         };
         let Some(regions) = self.regions.get() else {
-            return Err(elsewhere("it is starting".to_owned()));
+            return Err(try_another_server("it is starting".to_owned()));
         };
-        let Err(refusal) = regions.hosts().check(cluster, &head.tenant, head.epoch) else {
+        let Err(rejection) = regions.hosts().check(cluster, &head.tenant, head.epoch) else {
             return Ok(());
         };
-        tracing::warn!(cluster, tenant = head.tenant, %refusal, "a store call was refused");
-        Err(match refusal {
-            // Nothing was done, and this server may only be behind: the call may go to another one.
-            HostRefusal::Unknown { .. } | HostRefusal::Ahead { .. } => elsewhere(refusal.to_string()),
-            HostRefusal::NotTheHost { .. } | HostRefusal::Stale { .. } => {
+        tracing::warn!(cluster, tenant = head.tenant, %rejection, "rejected a store call");
+        Err(match rejection {
+            // Nothing was executed, and this server may just be lagging, so the agent may retry on another one.
+            HostCheckError::UnknownTenant { .. } | HostCheckError::UnknownEpoch { .. } => {
+                try_another_server(rejection.to_string())
+            }
+            HostCheckError::WrongHost { .. } | HostCheckError::StaleEpoch { .. } => {
                 let fence = regions.hosts().host(&head.tenant).map_or(0, |(_, epoch)| epoch);
                 let fenced = StoreError::Fenced {
                     tenant: head.tenant.clone(),
@@ -72,29 +75,29 @@ impl Events {
         })
     }
 
-    /// Tells a tenant cluster's host those secrets of its project that it asks for.
+    /// Streams the requested project secrets to the host of a tenant cluster.
     async fn follow_secrets(&self, cluster: &str, head: StoreHead, body: Body) -> http::Response<Body> {
         let (Some(regions), Some(gateway)) = (self.regions.get(), self.gateway.get()) else {
-            return plain(http::StatusCode::SERVICE_UNAVAILABLE);
+            return empty_response(http::StatusCode::SERVICE_UNAVAILABLE);
         };
         let hosts = regions.hosts().clone();
-        let Ok(question) = Limited::new(body, QUESTION_MAX).collect().await else {
-            return plain(http::StatusCode::PAYLOAD_TOO_LARGE);
+        let Ok(collected) = Limited::new(body, MAX_REQUEST_BYTES).collect().await else {
+            return empty_response(http::StatusCode::PAYLOAD_TOO_LARGE);
         };
-        let Ok(asked) = serde_json::from_slice::<Asked>(&question.to_bytes()) else {
-            return plain(http::StatusCode::BAD_REQUEST);
+        let Ok(request) = serde_json::from_slice::<SecretSyncRequest>(&collected.to_bytes()) else {
+            return empty_response(http::StatusCode::BAD_REQUEST);
         };
-        let Some(place) = hosts.address(&head.tenant) else {
-            return plain(http::StatusCode::NOT_FOUND);
+        let Some(object_ref) = hosts.namespaced_name(&head.tenant) else {
+            return empty_response(http::StatusCode::NOT_FOUND);
         };
         let cluster = cluster.to_owned();
-        let hosted = move || hosts.check(&cluster, &head.tenant, head.epoch).is_ok();
-        match gateway.follow_secrets(place, asked, hosted) {
+        let is_hosted = move || hosts.check(&cluster, &head.tenant, head.epoch).is_ok();
+        match gateway.watch_secrets(object_ref, request, is_hosted) {
             Some(lines) => {
                 let frames = lines.map(|line| Ok(Frame::data(line)));
                 http::Response::new(StreamBody::new(frames).boxed_unsync())
             }
-            None => plain(http::StatusCode::TOO_MANY_REQUESTS),
+            None => empty_response(http::StatusCode::TOO_MANY_REQUESTS),
         }
     }
 
@@ -116,14 +119,14 @@ impl Events {
     }
 }
 
-/// An answer about secrets that nothing follows.
-fn plain(code: http::StatusCode) -> http::Response<Body> {
+/// Returns a response with an empty body.
+fn empty_response(code: http::StatusCode) -> http::Response<Body> {
     let mut response = http::Response::new(hanse_tunnel::empty_body());
     *response.status_mut() = code;
     response
 }
 
-/// A gRPC answer that holds only a status.
+/// Returns a gRPC response that has only a status.
 fn grpc_status(status: tonic::Status) -> http::Response<Body> {
     status
         .into_http::<tonic::body::Body>()
@@ -131,11 +134,11 @@ fn grpc_status(status: tonic::Status) -> http::Response<Body> {
 }
 
 #[async_trait]
-impl ServerEvents for Events {
+impl ServerEvents for TunnelHandlers {
     async fn report(&self, cluster: &str, report: Bytes) {
         let Some(regions) = self.regions.get() else { return };
         if let Err(error) = regions.reports().receive(cluster, &report).await {
-            tracing::warn!(cluster, error = chain(&error), "a report could not be taken in");
+            tracing::warn!(cluster, error = error_chain(&error), "cannot process an agent's report");
         }
     }
 
@@ -144,8 +147,8 @@ impl ServerEvents for Events {
             let peer = "this server".to_owned();
             return hanse_tunnel::refuse(TunnelError::NoLeader { peer });
         }
-        if let Err(refusal) = self.admit(cluster, &head) {
-            return *refusal;
+        if let Err(rejection) = self.check_host(cluster, &head) {
+            return *rejection;
         }
         if head.path == FOLLOW_SECRETS {
             return self.follow_secrets(cluster, head, body).await;
@@ -156,26 +159,26 @@ impl ServerEvents for Events {
         }
     }
 
-    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<Enrolled, String> {
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, String> {
         let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
         let secret = format!("{}.{}", token.id(), token.secret());
         let now = self.clock.wall();
         match hanse_regions::enrol(&self.objects, &self.ca, &secret, csr_pem, now).await {
-            Ok(enrolled) => Ok(Enrolled {
+            Ok(enrolled) => Ok(EnrolledAgent {
                 cert_pem: enrolled.cert_pem,
                 ca_pem: enrolled.ca_pem,
                 cluster: enrolled.cluster,
             }),
             Err(error) => {
-                tracing::warn!(token = token.id(), error = chain(&error), "an enrolment was refused");
+                tracing::warn!(token = token.id(), error = error_chain(&error), "rejected an enrolment");
                 Err(error.to_string())
             }
         }
     }
 
-    async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<Admitted, String> {
+    async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, String> {
         let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
-        let admitted = self.door.admit(&self.ca, &token, csr_pem, &newcomer).await;
-        admitted.inspect_err(|why| tracing::warn!(token = token.id(), why, "a server was not taken in"))
+        let admitted = self.join_handler.admit(&self.ca, &token, csr_pem, &newcomer).await;
+        admitted.inspect_err(|reason| tracing::warn!(token = token.id(), reason, "rejected a server's join request"))
     }
 }

@@ -1,4 +1,4 @@
-//! Files that a server reads at its start, and the lock on its data directory.
+//! Reads key and certificate files at startup, and locks and checks the data directory.
 
 use crate::error::ServerError;
 use hanse_consensus::Disk;
@@ -7,58 +7,76 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Reads a text file that anyone may read.
-pub fn read_public(what: &'static str, path: &Path) -> Result<String, ServerError> {
-    std::fs::read_to_string(path).map_err(|error| fault(what, path, format!("cannot be read: {error}")))
+/// Reads a text file that is not secret. `description` names it in errors.
+///
+/// # Errors
+///
+/// Returns an error if the file cannot be read.
+pub fn read_public(description: &'static str, path: &Path) -> Result<String, ServerError> {
+    std::fs::read_to_string(path).map_err(|error| file_error(description, path, format!("cannot be read: {error}")))
 }
 
-/// Reads a secret file, which nobody but its owner may be able to read.
-pub fn read_secret(what: &'static str, path: &Path) -> Result<String, ServerError> {
-    check_secret(what, path)?;
-    read_public(what, path)
+/// Reads a text file that must be accessible only to its owner.
+///
+/// # Errors
+///
+/// Returns an error if the file cannot be read or its permissions are too open.
+pub fn read_secret(description: &'static str, path: &Path) -> Result<String, ServerError> {
+    check_secret(description, path)?;
+    read_public(description, path)
 }
 
-/// Refuses a secret that others can read.
-pub fn check_secret(what: &'static str, path: &Path) -> Result<(), ServerError> {
-    let meta = std::fs::metadata(path).map_err(|error| fault(what, path, format!("cannot be read: {error}")))?;
+/// Verifies that a file is accessible only to its owner.
+///
+/// # Errors
+///
+/// Returns an error if the file cannot be inspected or its permissions are too open.
+pub fn check_secret(description: &'static str, path: &Path) -> Result<(), ServerError> {
+    let meta =
+        std::fs::metadata(path).map_err(|error| file_error(description, path, format!("cannot be read: {error}")))?;
     let mode = meta.permissions().mode() & 0o777;
     if mode & 0o077 == 0 {
         return Ok(());
     }
-    Err(fault(
-        what,
+    Err(file_error(
+        description,
         path,
         format!("others can read it (mode {mode:o}): chmod 600 it, and replace the secret if it leaked"),
     ))
 }
 
-/// Where the engine lies in a data directory.
+/// Returns the engine's directory within a data directory.
 pub fn store_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("store")
 }
 
-/// Holds the data directory: two servers on one directory would destroy it.
+/// Exclusive lock on a data directory. Two servers on one directory would corrupt it.
 #[derive(Debug)]
 pub struct DataDirLock {
     _file: File,
 }
 
-/// File in the data directory that is locked; no data.
+/// Name of the empty lock file in the data directory.
 pub const LOCK_FILE: &str = "lock";
 
-/// Creates the data directory and takes its lock; the lock ends with the process.
+/// Creates and locks the data directory. The lock is released on drop or when the process exits.
+///
+/// # Errors
+///
+/// Returns an error if the directory cannot be created or written, or is already locked.
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, ServerError> {
-    let what = "the data directory";
-    std::fs::create_dir_all(path).map_err(|error| fault(what, path, format!("cannot be created: {error}")))?;
+    let description = "the data directory";
+    std::fs::create_dir_all(path)
+        .map_err(|error| file_error(description, path, format!("cannot be created: {error}")))?;
     let opened = OpenOptions::new()
         .create(true)
         .truncate(false)
         .write(true)
         .open(path.join(LOCK_FILE));
-    let file = opened.map_err(|error| fault(what, path, format!("cannot be written: {error}")))?;
+    let file = opened.map_err(|error| file_error(description, path, format!("cannot be written: {error}")))?;
     rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|error| {
-        fault(
-            what,
+        file_error(
+            description,
             path,
             format!("is in use by another server ({error}): stop that one first"),
         )
@@ -66,13 +84,13 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, ServerError> {
     Ok(DataDirLock { _file: file })
 }
 
-/// Free space below which a server does not start: it could not even write its first snapshot.
-pub const FREE_SPACE_MIN: u64 = 256 << 20;
+/// Free space below which a server refuses to start, because it could not even write its first snapshot.
+pub const MIN_FREE_SPACE: u64 = 256 << 20;
 
-/// Bytes that must be free so that tenants may write more: what is under way then, and compaction, still have room.
-pub const FREE_SPACE_LOW: u64 = FREE_SPACE_MIN / 2;
+/// Free space below which tenant writes are rejected. It leaves a reserve for in-flight writes and compaction.
+pub const LOW_FREE_SPACE: u64 = MIN_FREE_SPACE / 2;
 
-/// The disk of a data directory.
+/// The disk that stores a data directory.
 #[derive(Clone, Debug)]
 pub struct DataDisk(pub PathBuf);
 
@@ -82,33 +100,41 @@ impl Disk for DataDisk {
     }
 }
 
-/// Bytes that are free on the disk of a directory.
+/// Returns the free bytes on the disk that stores `path`.
+///
+/// # Errors
+///
+/// Returns an error if the file system cannot be queried.
 pub fn free_space(path: &Path) -> Result<u64, ServerError> {
-    let cannot = |error| fault("the data directory", path, format!("cannot be examined: {error}"));
-    let stat = rustix::fs::statvfs(path).map_err(cannot)?;
+    let map_error = |error| file_error("the data directory", path, format!("cannot be examined: {error}"));
+    let stat = rustix::fs::statvfs(path).map_err(map_error)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Refuses to start on a disk that is nearly full.
+/// Verifies that the disk has enough free space to start.
+///
+/// # Errors
+///
+/// Returns an error if less than [`MIN_FREE_SPACE`] is free or the file system cannot be queried.
 pub fn check_free_space(path: &Path) -> Result<(), ServerError> {
-    let what = "the data directory";
+    let description = "the data directory";
     let free = free_space(path)?;
-    if free >= FREE_SPACE_MIN {
+    if free >= MIN_FREE_SPACE {
         return Ok(());
     }
-    let (has, needs) = (free >> 20, FREE_SPACE_MIN >> 20);
-    Err(fault(
-        what,
+    let (has, needs) = (free >> 20, MIN_FREE_SPACE >> 20);
+    Err(file_error(
+        description,
         path,
-        format!("its disk has {has} MiB free and a server needs {needs} MiB: make room"),
+        format!("its disk has {has} MiB free and a server needs {needs} MiB: free some space"),
     ))
 }
 
-fn fault(what: &'static str, path: &Path, fault: String) -> ServerError {
+fn file_error(description: &'static str, path: &Path, reason: String) -> ServerError {
     ServerError::File {
-        what,
+        description,
         path: path.to_owned(),
-        fault,
+        reason,
     }
 }
 
@@ -117,22 +143,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_that_others_can_read_is_refused() {
+    fn secret_with_open_permissions_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         std::fs::write(&path, "secret").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-        let fault = read_secret("a key", &path).unwrap_err().to_string();
+        let message = read_secret("a key", &path).unwrap_err().to_string();
         assert!(
-            fault.contains("644") && fault.contains("chmod 600") && !fault.contains("secret\""),
-            "{fault}"
+            message.contains("644") && message.contains("chmod 600") && !message.contains("secret\""),
+            "{message}"
         );
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
         assert_eq!(read_secret("a key", &path).unwrap(), "secret");
     }
 
     #[test]
-    fn one_server_per_data_directory() {
+    fn data_directory_can_be_locked_only_once() {
         let dir = tempfile::tempdir().unwrap();
         let first = lock_data_dir(dir.path()).unwrap();
         assert!(

@@ -1,14 +1,15 @@
-//! Where the file of a restore waits until it is whole: on disk, never in memory, and gone when it was put back or refused.
+//! Stages the upload for an online restore. The file is written to disk, never held in memory, and deleted once it has
+//! been restored or rejected.
 
 use crate::error::ServerError;
-use crate::files::{self, FREE_SPACE_LOW};
+use crate::files::{self, LOW_FREE_SPACE};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hanse_gateway::{BackupStream, PutBack, Said};
+use hanse_gateway::{BackupStream, PreparedRestore, ProgressFn};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
-use hanse_state::backup::{BackupError, Checked, Replaced};
+use hanse_state::backup::{BackupError, RestoredSpace, ValidatedBackup};
 use hanse_state::{Store, StoreError};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -18,75 +19,79 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// Restores at once: each has a file on the disk and keeps a tenant waiting.
-const AT_ONCE: usize = 1;
-/// Largest file that is received.
-const MAX_FILE: u64 = 64 << 30;
-/// Bytes after which the disk is looked at again.
-const LOOK: u64 = 16 << 20;
-/// Pieces that wait for the disk.
-const AHEAD: usize = 4;
-/// How long a caller may send nothing before his file is given up.
-const STALL: Duration = Duration::from_secs(60);
+/// Maximum number of concurrent restores. Each one takes disk space and blocks a tenant.
+const MAX_CONCURRENT_RESTORES: usize = 1;
+/// Maximum size of an upload.
+const MAX_UPLOAD_BYTES: u64 = 64 << 30;
+/// Number of bytes between free space checks.
+const SPACE_CHECK_BYTES: u64 = 16 << 20;
+/// Number of chunks buffered for the disk writer.
+const BUFFERED_CHUNKS: usize = 4;
+/// Time after which an upload is aborted if the client sends nothing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The folder that files are received in.
+/// The directory in which uploads are staged.
 #[derive(Clone)]
-pub struct Inbox {
+pub struct RestoreStaging {
     dir: PathBuf,
     rng: SharedRng,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-/// A file that goes away with its name.
-struct Received {
+/// An uploaded file that is deleted on drop.
+struct TempUpload {
     path: PathBuf,
 }
 
-impl Drop for Received {
+impl Drop for TempUpload {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.path.display(), %error, "a received file could not be removed");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove an uploaded file");
         }
     }
 }
 
-/// A file that is fit to be put back.
-pub(crate) struct Ready {
-    // Dropped before the place is free for the next file.
-    checked: Checked,
-    _file: Received,
-    _place: OwnedSemaphorePermit,
+/// A verified upload that is ready to be restored.
+pub(crate) struct VerifiedUpload {
+    // Field order matters: the file is deleted before the permit is released.
+    checked: ValidatedBackup,
+    _file: TempUpload,
+    _permit: OwnedSemaphorePermit,
     rng: SharedRng,
 }
 
-impl Inbox {
-    /// In a folder of the data directory. What an earlier process left there goes.
+impl RestoreStaging {
+    /// Creates the staging directory in the data directory, and deletes files left by an earlier process.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the directory cannot be cleared or created.
     pub fn in_data_dir(data_dir: &Path, rng: SharedRng) -> Result<Self, ServerError> {
         let dir = data_dir.join("inbox");
-        let made = match std::fs::remove_dir_all(&dir) {
+        let created = match std::fs::remove_dir_all(&dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => std::fs::create_dir_all(&dir),
         };
-        made.map_err(|error| ServerError::File {
-            what: "the folder of received files",
+        created.map_err(|error| ServerError::File {
+            description: "the upload staging directory",
             path: dir.clone(),
-            fault: format!("cannot be made empty: {error}"),
+            reason: format!("cannot be cleared: {error}"),
         })?;
-        let places = Arc::new(Semaphore::new(AT_ONCE));
-        Ok(Self { dir, rng, places })
+        let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_RESTORES));
+        Ok(Self { dir, rng, permits })
     }
 
-    /// Receives a file with the tenant's key space and reads it to its end.
+    /// Receives a backup that contains the tenant's key space, and verifies it completely.
     pub(crate) async fn receive(
         &self,
         tenant: &str,
-        mut pieces: BackupStream,
+        mut chunks: BackupStream,
         clock: &SharedClock,
-    ) -> Result<Ready, BackupError> {
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_| StoreError::Overloaded)?;
+    ) -> Result<VerifiedUpload, BackupError> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit = permit.map_err(|_| StoreError::Overloaded)?;
         let path = self.dir.join(format!("{}.backup", self.rng.uuid()));
         let file = OpenOptions::new()
             .create_new(true)
@@ -94,73 +99,79 @@ impl Inbox {
             .mode(0o600)
             .open(&path)
             .map_err(BackupError::Io)?;
-        let received = Received { path: path.clone() };
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let received = TempUpload { path: path.clone() };
+        let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let (dir, tenant) = (self.dir.clone(), tenant.to_owned());
         let written = tokio::task::spawn_blocking(move || {
             write(file, &dir, receiver)?;
-            Checked::new(path, &tenant)
+            ValidatedBackup::new(path, &tenant)
         });
-        while let Ok(Some(piece)) = timeout(clock.as_ref(), STALL, pieces.next()).await {
-            // One that broke off ends without the file's last frame, and is refused for that.
-            let Ok(piece) = piece else { break };
-            if sender.send(piece).await.is_err() {
+        while let Ok(Some(chunk)) = timeout(clock.as_ref(), IDLE_TIMEOUT, chunks.next()).await {
+            // An interrupted upload lacks the final frame, so verification rejects it.
+            let Ok(chunk) = chunk else { break };
+            if sender.send(chunk).await.is_err() {
                 break;
             }
         }
         drop(sender);
         let checked = written.await.unwrap_or(Err(StoreError::Stopped.into()))?;
-        Ok(Ready {
+        Ok(VerifiedUpload {
             checked,
             _file: received,
-            _place: place,
+            _permit: permit,
             rng: Arc::clone(&self.rng),
         })
     }
 }
 
-fn write(mut file: File, dir: &Path, mut pieces: mpsc::Receiver<Bytes>) -> Result<(), BackupError> {
-    let (mut bytes, mut looked) = (0u64, None);
-    while let Some(piece) = pieces.blocking_recv() {
-        bytes += piece.len() as u64;
-        if looked.is_none_or(|at| bytes - at >= LOOK) {
-            looked = Some(bytes);
+fn write(mut file: File, dir: &Path, mut chunks: mpsc::Receiver<Bytes>) -> Result<(), BackupError> {
+    let (mut bytes, mut last_check) = (0u64, None);
+    while let Some(chunk) = chunks.blocking_recv() {
+        bytes += chunk.len() as u64;
+        if last_check.is_none_or(|at| bytes - at >= SPACE_CHECK_BYTES) {
+            last_check = Some(bytes);
             let free = files::free_space(dir).map_err(|error| BackupError::Io(io::Error::other(error)))?;
-            // The same again goes through the log.
-            if bytes > MAX_FILE || free < FREE_SPACE_LOW.saturating_mul(2).saturating_add(bytes) {
-                let text = format!("the server's disk has {} MiB free, too few for this file", free >> 20);
+            // Reserve the file's size again, because the restore writes the same data through the log.
+            if bytes > MAX_UPLOAD_BYTES || free < LOW_FREE_SPACE.saturating_mul(2).saturating_add(bytes) {
+                let text = format!(
+                    "the server's disk has {} MiB free, which is not enough for this file",
+                    free >> 20
+                );
                 return Err(BackupError::Io(io::Error::new(io::ErrorKind::StorageFull, text)));
             }
         }
-        file.write_all(&piece).map_err(BackupError::Io)?;
+        file.write_all(&chunk).map_err(BackupError::Io)?;
     }
     Ok(())
 }
 
-impl Ready {
-    /// To be put back into the store.
-    pub(crate) fn into_store(self, store: Arc<dyn Store>, clock: SharedClock) -> impl PutBack {
-        Putting {
-            ready: self,
+impl VerifiedUpload {
+    /// Prepares the restore of this upload into `store`.
+    pub(crate) fn into_store(self, store: Arc<dyn Store>, clock: SharedClock) -> impl PreparedRestore {
+        StagedRestore {
+            upload: self,
             store,
             clock,
         }
     }
 }
 
-struct Putting {
-    ready: Ready,
+struct StagedRestore {
+    upload: VerifiedUpload,
     store: Arc<dyn Store>,
     clock: SharedClock,
 }
 
 #[async_trait]
-impl PutBack for Putting {
-    async fn run(self: Box<Self>, said: Said) -> Result<Replaced, BackupError> {
+impl PreparedRestore for StagedRestore {
+    async fn run(self: Box<Self>, on_progress: ProgressFn) -> Result<RestoredSpace, BackupError> {
         let mut id = [0; 8];
-        self.ready.rng.fill(&mut id);
+        self.upload.rng.fill(&mut id);
         let id = u64::from_le_bytes(id).max(1);
         let (store, clock) = (self.store.as_ref(), self.clock.as_ref());
-        self.ready.checked.replace(store, clock, id, said.as_ref()).await
+        self.upload
+            .checked
+            .restore(store, clock, id, on_progress.as_ref())
+            .await
     }
 }

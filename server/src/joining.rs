@@ -1,8 +1,8 @@
-//! How a new server gets its place: what it says and hears over the tunnel's enrolment (`docs/design/0009-membership.md`).
+//! Adds a new server to an installation, using the tunnel's enrolment (`docs/design/0009-membership.md`).
 //!
-//! [`ask`] is the newcomer's side, [`config`] makes its configuration of the answer. `Door` is the members' side: it binds the
-//! token, puts the newcomer among the members (a learner until it has the data) and signs its certificate. The newcomer's key
-//! never leaves it, and neither does any key of the system leave the members.
+//! [`request_join`] is the new server's side, and [`build_config`] turns the response into its configuration.
+//! `JoinHandler` is the existing members' side: it binds the token to the new server's key, adds the server as a
+//! learner that is promoted once it has caught up, and signs its certificate. Neither side sends a private key.
 
 use crate::config::{
     BootstrapSection, GatewaySection, MemberConfig, RaftSection, ServerConfig, TlsConfig, TunnelSection,
@@ -14,151 +14,173 @@ use bytes::Bytes;
 use hanse_api::kinds::SERVERS;
 use hanse_api::name::check_label;
 use hanse_api::resources::{Server, ServerSpec};
-use hanse_consensus::{Change, ConsensusError, Member, Node, Refusal};
+use hanse_consensus::{ConsensusError, Member, MembershipChange, MembershipRejection, Node};
 use hanse_gateway::AuditSettings;
-use hanse_regions::joining::{Members, Request, certificate, reserve, withdraw};
+use hanse_regions::joining::{JoinReservation, MemberIds, certificate, reserve, withdraw};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::Ca;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{Objects, Page};
-use hanse_tunnel::enrol::{EnrolmentToken, Newcomer};
-use hanse_tunnel::{Admitted, Credentials, Settings};
+use hanse_tunnel::enrol::{EnrolmentToken, JoiningServer};
+use hanse_tunnel::{Credentials, EnrolledServer, Settings};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-/// Longest description of a newcomer.
-const ABOUT_MAX: usize = 16 << 10;
-/// For putting it among the members: two changes may have to be tried.
-const ADMIT_LIMIT: Duration = Duration::from_secs(25);
-/// How long a newcomer waits for the answer.
-const ASK_LIMIT: Duration = Duration::from_secs(30);
-/// Ids that are tried when others join at the same time.
-const TRIES: usize = 4;
-/// What is sealed for newcomers to open, and the context that it is bound to.
+/// Maximum size of an encoded [`ServerDescription`].
+const MAX_DESCRIPTION_BYTES: usize = 16 << 10;
+/// Timeout for adding the member. It allows for two attempts at the membership change.
+const ADD_MEMBER_TIMEOUT: Duration = Duration::from_secs(25);
+/// Time that a new server waits for the response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of IDs to try when other servers join concurrently.
+const MAX_ATTEMPTS: usize = 4;
+/// Plaintext and context of the probe with which a new server verifies its seal key.
 const SEAL_PROBE: (&[u8], &[u8]) = (b"the same seal key", b"hanse join");
 
-/// What a new server says of itself.
+/// Description that a new server sends with its join request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
-    /// Its name.
+pub struct ServerDescription {
+    /// Server name.
     pub name: String,
-    /// HTTPS base of its gateway.
+    /// HTTPS base URL of its gateway.
     pub gateway: String,
     /// `host:port` of its Raft service.
     pub raft: String,
     /// `host:port` (UDP) of its tunnel endpoint.
     pub tunnel: String,
-    /// Version of its program.
+    /// Version of its binary.
     #[serde(default)]
     pub version: String,
 }
 
-/// The place of a new server, and what its configuration must have in common with the others'.
+/// The identity assigned to a new server, and the settings that it must share with the others.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Place {
-    /// Its id.
+pub struct ServerAssignment {
+    /// Its member ID.
     pub id: u64,
-    /// Its region, as its token says.
+    /// Its region, taken from the token.
     pub region: String,
-    /// All members, itself included.
+    /// All members, including the new one.
     pub members: Vec<MemberConfig>,
-    /// HTTPS base that clients use.
+    /// HTTPS base URL that clients use.
     pub external_url: String,
-    /// Of Raft, in milliseconds.
+    /// Raft heartbeat interval in milliseconds.
     pub heartbeat_ms: u64,
-    /// Of Raft, in milliseconds.
+    /// Raft election timeout in milliseconds.
     pub election_ms: u64,
-    /// [`SEAL_PROBE`], sealed: only who has the system's seal key can open it.
+    /// The sealed [`SEAL_PROBE`]. Only the installation's seal key can open it.
     pub sealed: Vec<u8>,
-    /// Identity providers in the configuration of the server that answered: the same belong into every one.
+    /// IDs of the identity providers in the responding server's configuration. Every server should have the same.
     #[serde(default)]
     pub oidc: Vec<String>,
 }
 
-/// What a newcomer got.
+/// Result of a successful join.
 #[derive(Clone, Debug)]
-pub struct Joined {
-    /// Its certificate, PEM.
+pub struct JoinOutcome {
+    /// The new server's certificate, in PEM format.
     pub cert_pem: String,
-    /// The system's authority, PEM.
+    /// The installation's CA certificate, in PEM format.
     pub ca_pem: String,
-    /// Its place.
-    pub place: Place,
+    /// The assigned identity and shared settings.
+    pub assignment: ServerAssignment,
 }
 
-/// Asks the server whose tunnel endpoint is at `address` for a place. The same key and token may ask again.
-pub async fn ask(
+/// Sends a join request to the tunnel endpoint at `address`. It may be retried with the same key and token.
+///
+/// # Errors
+///
+/// Returns an error if the token is invalid, the server is unreachable, or the request is rejected.
+pub async fn request_join(
     address: &str,
     token: &str,
     key_pem: &str,
-    mut about: About,
+    mut description: ServerDescription,
     clock: &SharedClock,
-) -> Result<Joined, ServerError> {
-    let fault = |error| ServerError::part("joining", error);
-    let token = EnrolmentToken::parse(token).map_err(fault)?;
-    VERSION.clone_into(&mut about.version);
-    let bytes = serde_json::to_vec(&about).map_err(|error| ServerError::part("joining", error))?;
-    let newcomer = Newcomer {
-        name: about.name,
-        about: Bytes::from(bytes),
+) -> Result<JoinOutcome, ServerError> {
+    let map_error = |error| ServerError::component("joining", error);
+    let token = EnrolmentToken::parse(token).map_err(map_error)?;
+    VERSION.clone_into(&mut description.version);
+    let bytes = serde_json::to_vec(&description).map_err(|error| ServerError::component("joining", error))?;
+    let newcomer = JoiningServer {
+        name: description.name,
+        description: Bytes::from(bytes),
     };
     let settings = Settings::default();
-    let limit = (ASK_LIMIT, clock);
+    let limit = (REQUEST_TIMEOUT, clock);
     let admitted = hanse_tunnel::join(address, &token, key_pem, &newcomer, &settings, limit).await;
-    let admitted = admitted.map_err(fault)?;
-    let place = serde_json::from_slice(&admitted.place);
-    Ok(Joined {
-        place: place.map_err(|error| ServerError::part("reading the place that was given to this server", error))?,
+    let admitted = admitted.map_err(map_error)?;
+    let assignment = serde_json::from_slice(&admitted.join_info);
+    Ok(JoinOutcome {
+        assignment: assignment.map_err(|error| ServerError::component("decoding the join response", error))?,
         cert_pem: admitted.cert_pem,
         ca_pem: admitted.ca_pem,
     })
 }
 
-/// Whether the system's two keys, which its operator brought here, are those of the system that was joined; or which is not.
-pub fn check_keys(joined: &Joined, ca_key_pem: &str, seal_key: &Path) -> Result<(), ServerError> {
-    let authority = Credentials::from_pem(&joined.ca_pem, ca_key_pem, &joined.ca_pem);
-    let authority = authority.map_err(|error| ServerError::part("reading the authority's key", error))?;
-    if !authority.key_fits() {
-        return Err(ServerError::part(
+/// Verifies that the CA key and the seal key that the administrator supplied belong to the joined installation.
+///
+/// # Errors
+///
+/// Returns an error that names the key that is unreadable or does not match.
+pub fn check_keys(joined: &JoinOutcome, ca_key_pem: &str, seal_key: &Path) -> Result<(), ServerError> {
+    let ca = Credentials::from_pem(&joined.ca_pem, ca_key_pem, &joined.ca_pem);
+    let ca = ca.map_err(|error| ServerError::component("reading the CA key", error))?;
+    if !ca.key_matches() {
+        return Err(ServerError::component(
             "joining",
-            "the authority's key is another system's: bring tls.ca_key of a running server",
+            "the CA key belongs to another installation: copy tls.ca_key from a running server",
         ));
     }
-    let sealer = Sealer::from_key_file(seal_key).map_err(|error| ServerError::part("reading the seal key", error))?;
-    match sealer.open(&joined.place.sealed, SEAL_PROBE.1) {
+    let sealer =
+        Sealer::from_key_file(seal_key).map_err(|error| ServerError::component("reading the seal key", error))?;
+    match sealer.open(&joined.assignment.sealed, SEAL_PROBE.1) {
         Ok(plain) if plain.as_slice() == SEAL_PROBE.0 => Ok(()),
-        Ok(_) | Err(_) => Err(ServerError::part(
+        Ok(_) | Err(_) => Err(ServerError::component(
             "joining",
-            "the seal key is another system's: bring tls.seal_key of a running server",
+            "the seal key belongs to another installation: copy tls.seal_key from a running server",
         )),
     }
 }
 
-/// The configuration of a server that joined. It listens on `listen`, on the ports of its addresses.
-pub fn config(joined: &Joined, tls: TlsConfig, data_dir: &Path, listen: IpAddr) -> Result<ServerConfig, ServerError> {
-    let place = &joined.place;
-    let missing = || ServerError::part("joining", "the answer does not have this server among the members");
-    let own = place.members.iter().find(|m| m.id == place.id).ok_or_else(missing)?;
+/// Builds the configuration of a joined server. It listens on `listen`, with the ports of its advertised addresses.
+///
+/// # Errors
+///
+/// Returns an error if the response does not list this server, or an address is invalid.
+pub fn build_config(
+    joined: &JoinOutcome,
+    tls: TlsConfig,
+    data_dir: &Path,
+    listen: IpAddr,
+) -> Result<ServerConfig, ServerError> {
+    let assignment = &joined.assignment;
+    let missing = || ServerError::component("joining", "the response does not list this server as a member");
+    let own = assignment
+        .members
+        .iter()
+        .find(|m| m.id == assignment.id)
+        .ok_or_else(missing)?;
     let bind = |address: &str| -> Result<SocketAddr, ServerError> {
-        let (_, port) = host_and_port(address).map_err(|why| ServerError::part("joining", why))?;
+        let (_, port) = host_and_port(address).map_err(|reason| ServerError::component("joining", reason))?;
         Ok((listen, port).into())
     };
     let gateway = own.gateway.strip_prefix("https://").unwrap_or_default();
     Ok(ServerConfig {
         name: own.name.clone(),
-        id: place.id,
-        region: place.region.clone(),
+        id: assignment.id,
+        region: assignment.region.clone(),
         data_dir: data_dir.to_owned(),
         log_format: hanse_runtime::telemetry::Format::Json,
         tls,
         gateway: GatewaySection {
             listen: bind(gateway)?,
-            external_url: place.external_url.clone(),
+            external_url: assignment.external_url.clone(),
             login_seconds: crate::config::default_login_seconds(),
             password_logins: crate::config::default_password_logins(),
             failed_logins_per_minute: crate::config::default_failed_logins(),
@@ -166,8 +188,8 @@ pub fn config(joined: &Joined, tls: TlsConfig, data_dir: &Path, listen: IpAddr) 
         },
         raft: RaftSection {
             listen: bind(&own.raft)?,
-            heartbeat_ms: place.heartbeat_ms,
-            election_ms: place.election_ms,
+            heartbeat_ms: assignment.heartbeat_ms,
+            election_ms: assignment.election_ms,
             joins: true,
             rejoin: crate::config::default_rejoin(),
             snapshot_mib_per_second: 0,
@@ -177,14 +199,14 @@ pub fn config(joined: &Joined, tls: TlsConfig, data_dir: &Path, listen: IpAddr) 
             listen: bind(&own.tunnel)?,
         },
         store: None,
-        members: place.members.clone(),
+        members: assignment.members.clone(),
         bootstrap: BootstrapSection::default(),
         oidc: Vec::new(),
         audit: AuditSettings::default(),
     })
 }
 
-/// `host:port`, taken apart; an IPv6 address stands in brackets. Pure.
+/// Splits `host:port`. An IPv6 address is enclosed in brackets.
 fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     let bad = || format!("{address:?} is not of the form host:port");
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
@@ -196,7 +218,7 @@ fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     Ok((host, port))
 }
 
-/// The host in an HTTPS base. Pure.
+/// Returns the host of an HTTPS base URL.
 fn host_of(url: &str) -> Result<&str, String> {
     let bad = || format!("{url:?} is not of the form https://host:port");
     let rest = url.strip_prefix("https://").ok_or_else(bad)?;
@@ -214,32 +236,33 @@ fn host_of(url: &str) -> Result<&str, String> {
     }
 }
 
-impl About {
-    fn read(bytes: &[u8]) -> Result<Self, String> {
-        if bytes.len() > ABOUT_MAX {
-            return Err("what the server says of itself is too long".to_owned());
+impl ServerDescription {
+    fn parse(bytes: &[u8]) -> Result<Self, String> {
+        if bytes.len() > MAX_DESCRIPTION_BYTES {
+            return Err("the server description is too long".to_owned());
         }
-        let about: Self = serde_json::from_slice(bytes)
-            .map_err(|error| format!("what the server says of itself cannot be read: {error}"))?;
-        check_label(&about.name).map_err(|why| format!("the name {:?} cannot be: {why}", about.name))?;
-        host_of(&about.gateway)?;
-        host_and_port(&about.raft)?;
-        host_and_port(&about.tunnel)?;
-        Ok(about)
+        let description: Self =
+            serde_json::from_slice(bytes).map_err(|error| format!("cannot decode the server description: {error}"))?;
+        check_label(&description.name)
+            .map_err(|reason| format!("invalid server name {:?}: {reason}", description.name))?;
+        host_of(&description.gateway)?;
+        host_and_port(&description.raft)?;
+        host_and_port(&description.tunnel)?;
+        Ok(description)
     }
 }
 
-/// What of a server's configuration newcomers are told.
+/// The part of a server's configuration that is sent to new servers.
 #[derive(Clone, Debug)]
-pub(crate) struct Common {
+pub(crate) struct SharedSettings {
     pub(crate) external_url: String,
     pub(crate) heartbeat_ms: u64,
     pub(crate) election_ms: u64,
     pub(crate) oidc: Vec<String>,
 }
 
-impl Common {
-    pub(crate) fn of(config: &ServerConfig) -> Self {
+impl SharedSettings {
+    pub(crate) fn from_config(config: &ServerConfig) -> Self {
         Self {
             external_url: config.gateway.external_url.clone(),
             heartbeat_ms: config.raft.heartbeat_ms,
@@ -249,151 +272,173 @@ impl Common {
     }
 }
 
-/// Takes new servers in.
-pub(crate) struct Door {
+/// Handles join requests from new servers.
+pub(crate) struct JoinHandler {
     pub(crate) node: Node,
     pub(crate) objects: Objects,
     pub(crate) sealer: Sealer,
     pub(crate) clock: SharedClock,
     pub(crate) rng: SharedRng,
-    pub(crate) common: Common,
+    pub(crate) shared: SharedSettings,
 }
 
-impl fmt::Debug for Door {
+impl fmt::Debug for JoinHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Door").field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("JoinHandler")
+            .field("node", &self.node)
+            .finish_non_exhaustive()
     }
 }
 
-impl Door {
-    /// Takes a server in that shows `token`. The error is for its operator.
+impl JoinHandler {
+    /// Adds the server that presents `token`. The error message is shown to its administrator.
     pub(crate) async fn admit(
         &self,
         ca: &Ca,
         token: &EnrolmentToken,
         csr_pem: &str,
-        about: &[u8],
-    ) -> Result<Admitted, String> {
-        let about = About::read(about)?;
-        let work = timeout(self.clock.as_ref(), ADMIT_LIMIT, self.seat(token, csr_pem, &about)).await;
-        let spec = work.map_err(|_| "the members were not changed in time; try the same again".to_owned())??;
-        let hosts = [host_of(&about.gateway)?, host_of(&self.common.external_url)?].map(str::to_owned);
-        let cert_pem = certificate(ca, csr_pem, &about.name, &hosts, self.clock.wall());
-        let cert_pem = cert_pem.map_err(|error| chain(&error))?;
-        let place = self.place(&about, &spec).await?;
-        tracing::info!(name = about.name, id = spec.id, region = spec.region, "a server joins");
-        Ok(Admitted {
+        description: &[u8],
+    ) -> Result<EnrolledServer, String> {
+        let description = ServerDescription::parse(description)?;
+        let work = timeout(
+            self.clock.as_ref(),
+            ADD_MEMBER_TIMEOUT,
+            self.add_member(token, csr_pem, &description),
+        )
+        .await;
+        let spec = work.map_err(|_| "the membership change timed out; retry the same command".to_owned())??;
+        let hosts = [host_of(&description.gateway)?, host_of(&self.shared.external_url)?].map(str::to_owned);
+        let cert_pem = certificate(ca, csr_pem, &description.name, &hosts, self.clock.wall());
+        let cert_pem = cert_pem.map_err(|error| error_chain(&error))?;
+        let assignment = self.build_assignment(&description, &spec).await?;
+        tracing::info!(
+            name = description.name,
+            id = spec.id,
+            region = spec.region,
+            "a server is joining"
+        );
+        Ok(EnrolledServer {
             cert_pem,
             ca_pem: ca.cert_pem().to_owned(),
-            name: about.name,
-            place: Bytes::from(serde_json::to_vec(&place).map_err(|error| error.to_string())?),
+            name: description.name,
+            join_info: Bytes::from(serde_json::to_vec(&assignment).map_err(|error| error.to_string())?),
         })
     }
 
-    /// Enters the newcomer and puts it among the members.
-    async fn seat(&self, token: &EnrolmentToken, csr_pem: &str, about: &About) -> Result<ServerSpec, String> {
-        let words = |error: ConsensusError| chain(&error);
+    /// Registers the new server and adds it to the Raft membership.
+    async fn add_member(
+        &self,
+        token: &EnrolmentToken,
+        csr_pem: &str,
+        description: &ServerDescription,
+    ) -> Result<ServerSpec, String> {
+        let to_message = |error: ConsensusError| error_chain(&error);
         let secret = format!("{}.{}", token.id(), token.secret());
-        let wanted = ServerSpec {
-            gateway: about.gateway.clone(),
-            raft: about.raft.clone(),
-            tunnel: about.tunnel.clone(),
+        let desired = ServerSpec {
+            gateway: description.gateway.clone(),
+            raft: description.raft.clone(),
+            tunnel: description.tunnel.clone(),
             ..ServerSpec::default()
         };
-        let request = Request {
+        let request = JoinReservation {
             token: &secret,
             csr_pem,
-            name: &about.name,
-            wanted: &wanted,
+            name: &description.name,
+            addresses: &desired,
         };
         let member = Member {
-            name: about.name.clone(),
-            address: about.raft.clone(),
+            name: description.name.clone(),
+            address: description.raft.clone(),
         };
-        for _ in 0..TRIES {
-            self.node.catch_up().await.map_err(words)?;
-            let roster = self.node.roster();
-            let members = Members {
-                seats: roster
-                    .seats
+        for _ in 0..MAX_ATTEMPTS {
+            self.node.catch_up().await.map_err(to_message)?;
+            let membership = self.node.membership();
+            let members = MemberIds {
+                current: membership
+                    .members
                     .iter()
                     .map(|(id, s)| (*id, s.member.name.clone()))
                     .collect(),
                 removed: self.node.removed(),
             };
             let spec = reserve(&self.objects, &request, &members, self.rng.as_ref(), self.clock.wall()).await;
-            let spec = spec.map_err(|error| chain(&error))?;
-            let change = match roster.seats.get(&spec.id) {
-                Some(seat) if seat.member.address == member.address => return Ok(spec),
-                Some(_) => Change::Update {
+            let spec = spec.map_err(|error| error_chain(&error))?;
+            let change = match membership.members.get(&spec.id) {
+                Some(info) if info.member.address == member.address => return Ok(spec),
+                Some(_) => MembershipChange::Update {
                     id: spec.id,
                     address: member.address.clone(),
                 },
-                None => Change::Add {
+                None => MembershipChange::Add {
                     id: spec.id,
                     member: member.clone(),
                     learner: false,
                 },
             };
-            let is_new = matches!(change, Change::Add { .. });
-            match self.node.change(change).await {
+            let is_new = matches!(change, MembershipChange::Add { .. });
+            match self.node.change_membership(change).await {
                 Ok(()) => return Ok(spec),
-                // Another one was faster: the next try has another id.
-                Err(ConsensusError::Refused(Refusal::IdUsed { .. })) => {}
-                Err(error @ ConsensusError::Refused(_)) if is_new => {
-                    // Nobody must take it for a server; the token stays good for the same key.
-                    if let Err(error) = withdraw(&self.objects, &about.name, spec.id).await {
+                // Another server took this ID first. The next attempt gets a new one.
+                Err(ConsensusError::ChangeRejected(MembershipRejection::IdUsed { .. })) => {}
+                Err(error @ ConsensusError::ChangeRejected(_)) if is_new => {
+                    // Remove the entry, so that it is not mistaken for a server. The token remains valid for the same
+                    // key.
+                    if let Err(error) = withdraw(&self.objects, &description.name, spec.id).await {
                         tracing::warn!(
-                            name = about.name,
-                            error = chain(&error),
-                            "a refused server's entry stays"
+                            name = description.name,
+                            error = error_chain(&error),
+                            "cannot remove the entry of a rejected server"
                         );
                     }
-                    return Err(words(error));
+                    return Err(to_message(error));
                 }
-                Err(error) => return Err(words(error)),
+                Err(error) => return Err(to_message(error)),
             }
         }
-        Err("others joined at the same time; try the same again".to_owned())
+        Err("other servers joined at the same time; retry the same command".to_owned())
     }
 
-    async fn place(&self, about: &About, spec: &ServerSpec) -> Result<Place, String> {
-        self.node.catch_up().await.map_err(|error| chain(&error))?;
-        let entered = self.objects.list(&SERVERS, None, Page::default()).await;
-        let entered = entered.map_err(|error| chain(&error))?.items;
-        let entered: Vec<Server> = entered
+    async fn build_assignment(
+        &self,
+        description: &ServerDescription,
+        spec: &ServerSpec,
+    ) -> Result<ServerAssignment, String> {
+        self.node.catch_up().await.map_err(|error| error_chain(&error))?;
+        let registered = self.objects.list(&SERVERS, None, Page::default()).await;
+        let registered = registered.map_err(|error| error_chain(&error))?.items;
+        let registered: Vec<Server> = registered
             .iter()
             .filter_map(|s| serde_json::from_slice(&s.value).ok())
             .collect();
         let mut members: Vec<MemberConfig> = Vec::new();
         for (id, member) in self.node.members() {
-            let known = entered.iter().find(|server| server.spec.id == id);
-            let known = known.map(|server| server.spec.clone()).unwrap_or_default();
+            let registered_spec = registered.iter().find(|server| server.spec.id == id);
+            let registered_spec = registered_spec.map(|server| server.spec.clone()).unwrap_or_default();
             members.push(MemberConfig {
                 id,
                 name: member.name,
-                region: known.region,
-                gateway: known.gateway,
+                region: registered_spec.region,
+                gateway: registered_spec.gateway,
                 raft: member.address,
-                tunnel: known.tunnel,
+                tunnel: registered_spec.tunnel,
             });
         }
         if !members
             .iter()
-            .any(|member| member.id == spec.id && member.name == about.name)
+            .any(|member| member.id == spec.id && member.name == description.name)
         {
-            return Err("the server is not among the members any more; was it removed? Make a new token".to_owned());
+            return Err("the server is no longer a member and may have been removed; create a new token".to_owned());
         }
         let sealed = self.sealer.seal(self.rng.as_ref(), SEAL_PROBE.0, SEAL_PROBE.1);
-        Ok(Place {
+        Ok(ServerAssignment {
             id: spec.id,
             region: spec.region.clone(),
             members,
-            external_url: self.common.external_url.clone(),
-            heartbeat_ms: self.common.heartbeat_ms,
-            election_ms: self.common.election_ms,
-            sealed: sealed.map_err(|error| chain(&error))?,
-            oidc: self.common.oidc.clone(),
+            external_url: self.shared.external_url.clone(),
+            heartbeat_ms: self.shared.heartbeat_ms,
+            election_ms: self.shared.election_ms,
+            sealed: sealed.map_err(|error| error_chain(&error))?,
+            oidc: self.shared.oidc.clone(),
         })
     }
 }
@@ -404,8 +449,8 @@ mod tests {
     use hanse_runtime::config::parse_text;
     use std::path::PathBuf;
 
-    fn about() -> About {
-        About {
+    fn description() -> ServerDescription {
+        ServerDescription {
             name: "us-1".into(),
             gateway: "https://127.0.2.1:8443".into(),
             raft: "us.example.com:8444".into(),
@@ -415,12 +460,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newcomer_says_is_checked() {
-        let read = |about: &About| About::read(&serde_json::to_vec(about).unwrap());
-        assert_eq!(read(&about()), Ok(about()));
+    fn server_description_is_validated() {
+        let read = |about: &ServerDescription| ServerDescription::parse(&serde_json::to_vec(about).unwrap());
+        assert_eq!(read(&description()), Ok(description()));
         assert_eq!(host_of("https://hanse.example.com/"), Ok("hanse.example.com"));
         assert_eq!(host_of("https://[::1]:8443"), Ok("::1"));
-        let bad: [fn(&mut About); 6] = [
+        let bad: [fn(&mut ServerDescription); 6] = [
             |a| a.name = "US".into(),
             |a| a.name = "../x".into(),
             |a| a.gateway = "http://a:1".into(),
@@ -429,28 +474,28 @@ mod tests {
             |a| a.tunnel = "h:0".into(),
         ];
         for change in bad {
-            let mut about = about();
-            change(&mut about);
-            assert!(read(&about).is_err(), "{about:?}");
+            let mut description = description();
+            change(&mut description);
+            assert!(read(&description).is_err(), "{description:?}");
         }
-        assert!(About::read(&vec![b' '; ABOUT_MAX + 1]).is_err());
+        assert!(ServerDescription::parse(&vec![b' '; MAX_DESCRIPTION_BYTES + 1]).is_err());
     }
 
     #[test]
-    fn the_configuration_of_a_newcomer_is_a_good_one() {
-        let about = about();
+    fn config_of_a_joined_server_is_valid() {
+        let description = description();
         let member = |id: u64, name: &str| MemberConfig {
             id,
             name: name.into(),
             region: "us".into(),
-            gateway: about.gateway.clone(),
-            raft: about.raft.clone(),
-            tunnel: about.tunnel.clone(),
+            gateway: description.gateway.clone(),
+            raft: description.raft.clone(),
+            tunnel: description.tunnel.clone(),
         };
-        let mut joined = Joined {
+        let mut joined = JoinOutcome {
             cert_pem: String::new(),
             ca_pem: String::new(),
-            place: Place {
+            assignment: ServerAssignment {
                 id: 4,
                 region: "us".into(),
                 members: vec![member(1, "eu-1"), member(4, "us-1")],
@@ -469,12 +514,12 @@ mod tests {
             seal_key: PathBuf::from("seal.key"),
         };
         let listen = "127.0.2.1".parse().unwrap();
-        let made = config(&joined, tls.clone(), Path::new("data"), listen).unwrap();
-        let text = toml::to_string(&made).unwrap();
+        let built = build_config(&joined, tls.clone(), Path::new("data"), listen).unwrap();
+        let text = toml::to_string(&built).unwrap();
         let read: ServerConfig = parse_text(&text, Path::new("server.toml")).unwrap();
         assert_eq!((read.id, read.raft.joins, read.raft.election_ms), (4, true, 200));
         assert_eq!(read.tunnel.listen.to_string(), "127.0.2.1:8445");
-        joined.place.members.pop();
-        assert!(config(&joined, tls, Path::new("data"), listen).is_err());
+        joined.assignment.members.pop();
+        assert!(build_config(&joined, tls, Path::new("data"), listen).is_err());
     }
 }

@@ -1,55 +1,65 @@
-//! Keeps the leaders of the Raft groups in the regions that want them (`spec.leads` of a Region), as long as a server there can lead. A write goes
-//! to the leader, and from there to a majority: so its place decides who waits for it how long.
+//! Leader placement: moves each Raft group's leader to a preferred region (`spec.leaderPreference` of a Region), if a
+//! server there can lead.
+//!
+//! A write travels to the leader and from there to a majority, so the leader's location determines each region's write
+//! latency.
 
 use crate::status::servers;
 use hanse_api::kinds::REGIONS;
-use hanse_api::resources::{LedGroup, Region, Seat, Server};
+use hanse_api::resources::{MemberRole, RaftGroupName, Region, Server};
 use hanse_consensus::{GroupId, Node, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectError, Objects, Page};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks of a leader.
-const TICK: Duration = Duration::from_secs(1);
-/// Looks in a row that must name the same server: one that comes and goes does not take leadership along each time.
-const STEADY: u32 = 3;
-/// Entries that the next leader may lack; the one before sends them before it lets go.
-const LAG_MAX: u64 = 1000;
+/// Interval between placement checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of consecutive checks that must select the same target. This keeps a flapping server from attracting
+/// leadership each time.
+const REQUIRED_CHECKS: u32 = 3;
+/// Maximum lag of the target in entries. The old leader sends the missing ones before it steps down.
+const MAX_LAG: u64 = 1000;
 
-const GROUPS: [(GroupId, LedGroup); 2] = [
-    (GroupId::COUNCIL, LedGroup::Council),
-    (GroupId::TENANTS, LedGroup::Tenants),
+const GROUPS: [(GroupId, RaftGroupName); 2] = [
+    (GroupId::MANAGEMENT, RaftGroupName::Management),
+    (GroupId::TENANTS, RaftGroupName::Tenants),
 ];
 
-/// The server to which the leader `me` of `group` should hand over; none: it stays. Pure.
-fn heir(me: NodeId, (group, led): (GroupId, LedGroup), regions: &[Region], servers: &[Server]) -> Option<NodeId> {
-    let wants = |name: &str| {
+/// Returns the server to which the leader `me` should transfer `group`, or `None` if it should stay leader.
+fn transfer_target(
+    me: NodeId,
+    (group, led): (GroupId, RaftGroupName),
+    regions: &[Region],
+    servers: &[Server],
+) -> Option<NodeId> {
+    let is_preferred = |name: &str| {
         let region = regions.iter().find(|region| region.metadata.name == name);
         region.is_some_and(|region| region.spec.leads.contains(&led))
     };
     if servers
         .iter()
-        .any(|server| server.spec.id == me && wants(&server.spec.region))
+        .any(|server| server.spec.id == me && is_preferred(&server.spec.region))
     {
         return None;
     }
     let lag = |server: &Server| {
-        let part = server.status.groups.iter().find(|part| part.group == group.0);
-        part.and_then(|part| part.lag).filter(|lag| *lag <= LAG_MAX)
+        let progress = server.status.groups.iter().find(|progress| progress.group == group.0);
+        progress.and_then(|progress| progress.lag).filter(|lag| *lag <= MAX_LAG)
     };
-    let able =
-        |server: &&Server| server.status.online && server.status.seat == Seat::Voter && wants(&server.spec.region);
-    let able = servers.iter().filter(able);
-    let nearest = able.filter_map(|server| Some((lag(server)?, server.spec.id))).min();
-    nearest.map(|(_, id)| id)
+    let eligible = |server: &&Server| {
+        server.status.online && server.status.seat == MemberRole::Voter && is_preferred(&server.spec.region)
+    };
+    let eligible = servers.iter().filter(eligible);
+    let least_lag = eligible.filter_map(|server| Some((lag(server)?, server.spec.id))).min();
+    least_lag.map(|(_, id)| id)
 }
 
-/// Regions in which somebody wants a leader.
-async fn wanting(objects: &Objects) -> Result<Vec<Region>, ObjectError> {
+/// Returns the regions that have a leader preference.
+async fn preferred_regions(objects: &Objects) -> Result<Vec<Region>, ObjectError> {
     let page = Page {
         local: true,
         ..Page::default()
@@ -60,56 +70,58 @@ async fn wanting(objects: &Objects) -> Result<Vec<Region>, ObjectError> {
     Ok(regions.filter(|region| !region.spec.leads.is_empty()).collect())
 }
 
-/// Looks after the groups that this server leads, until `stop`.
-pub(crate) async fn keep(
+/// Applies the leader preferences to the groups that this server leads, until `stop` is cancelled.
+pub(crate) async fn run_leader_placement(
     node: Node,
     objects: Objects,
     clock: SharedClock,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
-    let mut named: BTreeMap<GroupId, (NodeId, u32)> = BTreeMap::new();
+    let mut targets: BTreeMap<GroupId, (NodeId, u32)> = BTreeMap::new();
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),
-            () = clock.sleep(TICK) => {}
+            () = clock.sleep(CHECK_INTERVAL) => {}
         }
-        let leads = |(id, _): &(GroupId, LedGroup)| node.leadership(*id).is_some_and(|seen| seen.borrow().here);
-        let led: Vec<_> = GROUPS.into_iter().filter(leads).collect();
-        named.retain(|id, _| led.iter().any(|(led, _)| led == id));
+        let is_leader = |(id, _): &(GroupId, RaftGroupName)| {
+            node.leadership(*id).is_some_and(|observed| observed.borrow().is_local)
+        };
+        let led: Vec<_> = GROUPS.into_iter().filter(is_leader).collect();
+        targets.retain(|id, _| led.iter().any(|(led, _)| led == id));
         if led.is_empty() {
             continue;
         }
-        let regions = match wanting(&objects).await {
+        let regions = match preferred_regions(&objects).await {
             Ok(regions) => regions,
             Err(error) => {
-                tracing::debug!(error = chain(&error), "the regions cannot be read");
+                tracing::debug!(error = error_chain(&error), "cannot list the regions");
                 continue;
             }
         };
-        // Nobody is asked for nothing.
+        // Skip the status requests if no region has a preference.
         let servers = if regions.is_empty() {
             Vec::new()
         } else {
             servers(&node, &objects).await
         };
         for group in led {
-            let Some(to) = heir(node.id(), group, &regions, &servers) else {
-                named.remove(&group.0);
+            let Some(to) = transfer_target(node.id(), group, &regions, &servers) else {
+                targets.remove(&group.0);
                 continue;
             };
-            let looks = named
+            let checks = targets
                 .get(&group.0)
                 .filter(|(before, _)| *before == to)
-                .map_or(1, |(_, looks)| looks + 1);
-            named.insert(group.0, (to, looks));
-            if looks < STEADY {
+                .map_or(1, |(_, checks)| checks + 1);
+            targets.insert(group.0, (to, checks));
+            if checks < REQUIRED_CHECKS {
                 continue;
             }
-            named.remove(&group.0);
-            tracing::info!(group = %group.0, to, "leadership goes to a region that wants it");
+            targets.remove(&group.0);
+            tracing::info!(group = %group.0, to, "transferring leadership to a preferred region");
             if let Err(error) = node.transfer_leadership(group.0, to).await {
-                tracing::warn!(group = %group.0, to, error = chain(&error), "leadership was not handed over");
+                tracing::warn!(group = %group.0, to, error = error_chain(&error), "cannot transfer leadership");
             }
         }
     }
@@ -120,20 +132,20 @@ mod tests {
     use super::*;
     use hanse_api::resources::GroupProgress;
 
-    fn region(name: &str, leads: &[LedGroup]) -> Region {
+    fn region(name: &str, preference: &[RaftGroupName]) -> Region {
         let mut region = Region::default();
         region.metadata.name = name.into();
-        region.spec.leads = leads.to_vec();
+        region.spec.leads = preference.to_vec();
         region
     }
 
-    /// Number, region, whether it answers, seat, entries that it lacks.
-    type Row = (NodeId, &'static str, bool, Seat, Option<u64>);
+    /// ID, region, online, role and lag.
+    type Row = (NodeId, &'static str, bool, MemberRole, Option<u64>);
 
-    fn server((id, region, online, seat, lag): Row) -> Server {
+    fn server((id, region, online, role, lag): Row) -> Server {
         let mut server = Server::default();
         (server.spec.id, server.spec.region) = (id, region.into());
-        (server.status.online, server.status.seat) = (online, seat);
+        (server.status.online, server.status.seat) = (online, role);
         server.status.groups = vec![GroupProgress {
             group: GroupId::TENANTS.0,
             lag,
@@ -143,38 +155,53 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_goes_where_it_is_wanted_if_somebody_there_can_lead() {
-        let tenants = (GroupId::TENANTS, LedGroup::Tenants);
-        let regions = [region("eu", &[LedGroup::Tenants]), region("us", &[LedGroup::Council])];
-        let me: Row = (1, "us", true, Seat::Voter, Some(0));
+    fn leadership_moves_to_an_eligible_server_in_a_preferred_region() {
+        let tenants = (GroupId::TENANTS, RaftGroupName::Tenants);
+        let regions = [
+            region("eu", &[RaftGroupName::Tenants]),
+            region("us", &[RaftGroupName::Management]),
+        ];
+        let me: Row = (1, "us", true, MemberRole::Voter, Some(0));
         let cases: [(&str, &[Row], Option<NodeId>); 6] = [
             (
-                "the one who lacks least",
+                "least lag wins",
                 &[
-                    (2, "eu", true, Seat::Voter, Some(9)),
-                    (3, "eu", true, Seat::Voter, Some(2)),
+                    (2, "eu", true, MemberRole::Voter, Some(9)),
+                    (3, "eu", true, MemberRole::Voter, Some(2)),
                 ],
                 Some(3),
             ),
-            ("who is away", &[(2, "eu", false, Seat::Voter, Some(0))], None),
-            ("who has no vote", &[(2, "eu", true, Seat::AwaitingVote, Some(0))], None),
+            ("offline", &[(2, "eu", false, MemberRole::Voter, Some(0))], None),
             (
-                "who is far behind",
-                &[(2, "eu", true, Seat::Voter, Some(LAG_MAX + 1))],
+                "not a voter",
+                &[(2, "eu", true, MemberRole::AwaitingVote, Some(0))],
                 None,
             ),
-            ("of whom nothing is known", &[(2, "eu", true, Seat::Voter, None)], None),
-            ("who is elsewhere", &[(2, "ap", true, Seat::Voter, Some(0))], None),
+            (
+                "too far behind",
+                &[(2, "eu", true, MemberRole::Voter, Some(MAX_LAG + 1))],
+                None,
+            ),
+            ("unknown lag", &[(2, "eu", true, MemberRole::Voter, None)], None),
+            (
+                "in another region",
+                &[(2, "ap", true, MemberRole::Voter, Some(0))],
+                None,
+            ),
         ];
-        for (name, others, wanted) in cases {
+        for (name, others, expected) in cases {
             let servers: Vec<Server> = others.iter().copied().chain([me]).map(server).collect();
-            assert_eq!(heir(1, tenants, &regions, &servers), wanted, "{name}");
+            assert_eq!(transfer_target(1, tenants, &regions, &servers), expected, "{name}");
         }
         let servers = [
-            (1, "eu", true, Seat::Voter, Some(0)),
-            (2, "eu", true, Seat::Voter, Some(0)),
+            (1, "eu", true, MemberRole::Voter, Some(0)),
+            (2, "eu", true, MemberRole::Voter, Some(0)),
         ]
         .map(server);
-        assert_eq!(heir(1, tenants, &regions, &servers), None, "it is there");
+        assert_eq!(
+            transfer_target(1, tenants, &regions, &servers),
+            None,
+            "the leader is already in a preferred region"
+        );
     }
 }

@@ -1,19 +1,21 @@
-//! Wires one server together: engine, consensus, tunnel, regions, gateway. No logic of its own.
+//! Assembles a server from the engine, consensus, tunnel, regions and gateway. It also implements what spans them:
+//! joining, recovery from data loss, backups and leader placement.
 //!
-//! - [`config`] is `server.toml`.
-//! - [`node`] builds the parts in order, runs them, ends them in order.
-//! - `agents` tells agents who the servers are, and says which of them are let in.
-//! - [`events`] answers what the tunnel asks of the rest (reports, store calls, enrolment).
-//! - [`readiness`] says when a server that was started may take users.
-//! - [`backup`] takes backups while the server runs, [`restore`] makes a data directory of one, [`inbox`] receives what is
-//!   put back into the running store.
-//! - [`joining`] takes new servers in, and is what they ask; `membership` follows who the members are; `lost_data` lets a member
-//!   that lost log entries come back as a new one, `rejoin` a server by its configuration.
-//! - `leadership` keeps the Raft groups' leaders in the regions that want them.
-//! - [`operators`] opens the tenants' stores to those who see to them, `doors` serves etcd's API as a part of a server.
-//! - [`status`] is the live status of all servers for the gateway.
-//! - [`store_role`] is the store alone, in the place of etcd, and [`store_config`] what it runs with; `store_members` sees to its members,
-//!   `socket_file` to the unix sockets of its clients.
+//! - [`config`] defines `server.toml`. [`node`] starts the components in order and shuts them down.
+//! - [`events`] handles requests from the tunnel: observations, store calls and enrolment.
+//! - `agents` sends the server list to agents, and keeps the authorized agent and server keys up to date.
+//! - [`readiness`] decides when a started server may receive traffic. [`status`] reports the live status of all
+//!   servers.
+//! - [`backup`] takes online backups. [`restore`] creates a data directory from one. [`inbox`] stages uploads for an
+//!   online restore.
+//! - [`joining`] implements both sides of adding a server. `membership` keeps the Server objects in line with the Raft
+//!   membership.
+//! - `lost_data` lets a member that lost data rejoin under a new ID. `rejoin` applies that ID to a server's
+//!   configuration.
+//! - `leadership` moves Raft leaders to their preferred regions.
+//! - [`operators`] gives administrators etcd access to tenant stores. `doors` runs etcd listeners as server tasks.
+//! - [`store_role`] runs the store alone as an etcd replacement, configured by [`store_config`]. `store_members`
+//!   implements its member API, and `socket_file` its Unix sockets.
 
 mod agents;
 pub mod backup;

@@ -1,20 +1,20 @@
-//! A member that found log entries missing, or its store damaged, comes back as a new one by itself
-//! (docs/design/0009-membership.md): what `hanse server` and `hanse store` do alike, in the data directory.
+//! Automatic recovery from data loss, shared by `hanse server` and `hanse store` (`docs/design/0009-membership.md`).
 //!
-//! It asks the others first, then notes its new id in the data directory, puts what it has aside, and starts without data. What was done
-//! is read off the directory, so a crash in between costs nothing. The damaged data is kept, once: a server that finds such data there
-//! when it loses entries again stops, because then somebody has to look at its disk.
+//! A member with missing log entries or a damaged store obtains a new ID from its peers, records it in the data
+//! directory, quarantines its old data, and starts empty. Progress is derived from the directory's content, so a crash
+//! at any point is safe. Only one copy of damaged data is kept. If a member loses data again while that copy exists, it
+//! stops, because its disk needs inspection.
 
 use crate::error::ServerError;
 use crate::files;
 use crate::signals;
 use hanse_consensus::high_water::sync_dir;
 use hanse_consensus::identity::stored_id;
-use hanse_consensus::{ConsensusError, Joined, Member, NodeId, Rejoin};
+use hanse_consensus::{ConsensusError, JoinInfo, Member, NodeId, Rejoin};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::meter::Family;
 use hanse_runtime::shutdown::Shutdown;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::EngineError;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -22,32 +22,32 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// How long a member asks the others for a new id.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(600);
-/// What says which id this member has come back under, in the data directory.
-const RECORD: &str = "rejoined.json";
-/// Where data of which entries are missing is put, in the data directory.
-const ASIDE: &str = "lost-data";
-/// Form of the record.
+/// Time for which a member keeps requesting a new ID.
+const REJOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+/// Name of the file in the data directory that records the new ID.
+const RECORD_FILE: &str = "rejoined.json";
+/// Name of the subdirectory to which damaged data is moved.
+const QUARANTINE_DIR: &str = "lost-data";
+/// Format version of the record.
 const FORMAT: u32 = 1;
 
-/// The id that this member has come back under.
+/// Record of this member's latest rejoin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct RejoinRecord {
     format: u32,
-    /// The id that it had before it came back for the first time; a server's configuration goes on saying it.
+    /// The ID before the first rejoin. A server's configuration file still contains it.
     pub(crate) configured: NodeId,
-    /// The id that it had before.
+    /// The ID before the latest rejoin.
     pub(crate) replaced: NodeId,
-    /// The id that it has.
+    /// The current ID.
     pub(crate) id: NodeId,
-    /// How often it came back so far.
+    /// Number of rejoins so far.
     times: u64,
-    /// Whom it may ask until it has data.
+    /// Members to contact until this member has data again.
     pub(crate) members: Vec<Contact>,
 }
 
-/// A member as the others knew it.
+/// A member as the cluster listed it at the time of the rejoin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Contact {
     pub(crate) id: NodeId,
@@ -55,118 +55,123 @@ pub(crate) struct Contact {
     pub(crate) raft: String,
 }
 
-/// How the operators of a role do things, for what they are told.
+/// Role-specific instructions for error messages.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Words {
-    /// What forbids coming back.
-    pub(crate) switch: &'static str,
-    /// How it comes back by hand.
-    pub(crate) anew: &'static str,
-    /// What to do when it knows nobody else.
-    pub(crate) alone: &'static str,
+pub(crate) struct RecoveryHints {
+    /// Name of the setting that disables automatic rejoin.
+    pub(crate) setting: &'static str,
+    /// Instructions for rejoining manually.
+    pub(crate) manual_steps: &'static str,
+    /// Instructions for a member that knows no other member.
+    pub(crate) no_peers: &'static str,
 }
 
-/// A member that may have lost data.
+/// The local member, as far as recovery needs to know it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place<'a> {
-    /// Where its data lies.
+pub(crate) struct LocalMember<'a> {
+    /// Its data directory.
     pub(crate) data_dir: &'a Path,
-    /// The id that it has.
+    /// Its current ID.
     pub(crate) id: NodeId,
-    /// Whether it may come back by itself, as configured.
+    /// True if the configuration allows automatic rejoin.
     pub(crate) allowed: bool,
-    /// Members that it knows beside itself.
+    /// Number of other members that it knows.
     pub(crate) others: usize,
-    /// For its operator.
-    pub(crate) words: &'static Words,
+    /// Instructions for error messages.
+    pub(crate) hints: &'static RecoveryHints,
 }
 
-/// Why a member does not come back by itself. The words are for its operator.
+/// Reason why a member cannot rejoin automatically. The messages are written for administrators.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Hindrance {
-    #[error("{} is false: set it, or {}", .0.switch, .0.anew)]
-    Off(&'static Words),
-    #[error("its data directory does not say which member it was: {}", .0.anew)]
-    Nobody(&'static Words),
+pub(crate) enum RejoinError {
+    #[error("{} is false: set it, or {}", .0.setting, .0.manual_steps)]
+    Disabled(&'static RecoveryHints),
+    #[error("its data directory does not record its member id: {}", .0.manual_steps)]
+    UnknownIdentity(&'static RecoveryHints),
     #[error(
-        "it lost data before, and what it had then is still in {}: have its disk looked at, then move that directory away and start it again",
+        "it lost data before, and the old data is still in {}: check its disk, then move that directory away and \
+         restart it",
         .0.display()
     )]
-    Again(PathBuf),
-    #[error("{}", .0.alone)]
-    Alone(&'static Words),
+    RepeatedLoss(PathBuf),
+    #[error("{}", .0.no_peers)]
+    NoPeers(&'static RecoveryHints),
     #[error(
-        "what it has is kept, and the same comes from the others twice, as a snapshot and as data: {needed} MiB must be free, and {free} are; make room and start it again"
+        "it keeps the old data and needs space for a snapshot and the new data: {needed} MiB must be free, and \
+         {free} are; free up space and restart it"
     )]
-    NoRoom { free: u64, needed: u64 },
+    InsufficientSpace { free: u64, needed: u64 },
     #[error(
-        "{} is on another file system than the data directory, so what it has cannot be put aside: move it away, then {}",
-        .0.display(), .1.anew
+        "{} is on another file system than the data directory, so it cannot be quarantined: move it away, then {}",
+        .0.display(), .1.manual_steps
     )]
-    Apart(PathBuf, &'static Words),
+    SeparateFileSystem(PathBuf, &'static RecoveryHints),
 }
 
-/// What decides whether a member may come back by itself.
+/// Inputs for deciding whether a member may rejoin automatically.
 #[derive(Clone, Debug)]
-struct Facts {
-    /// As configured.
+struct RejoinPreconditions {
+    /// True if the configuration allows it.
     allowed: bool,
-    /// The id that its data belongs to.
+    /// ID stored with the data.
     stored: Option<NodeId>,
-    /// The id that it has.
+    /// The member's current ID.
     id: NodeId,
-    /// Data that was put aside before.
-    aside: Option<PathBuf>,
-    /// Members that it knows beside itself.
+    /// Quarantined data from an earlier loss, if any.
+    quarantine: Option<PathBuf>,
+    /// Number of other members that it knows.
     others: usize,
-    /// Bytes that are free.
+    /// Free disk space in bytes.
     free: u64,
-    /// Bytes of its store.
+    /// Size of the store in bytes.
     store: u64,
-    /// A part of its data that cannot be moved within the data directory.
-    apart: Option<PathBuf>,
-    /// For its operator.
-    words: &'static Words,
+    /// A data subdirectory on another file system, which cannot be moved by renaming.
+    on_other_file_system: Option<PathBuf>,
+    /// Instructions for error messages.
+    hints: &'static RecoveryHints,
 }
 
-/// Whether it may ask the others. Pure.
-fn hindrance(facts: &Facts) -> Option<Hindrance> {
-    if !facts.allowed {
-        return Some(Hindrance::Off(facts.words));
+/// Returns the reason that prevents an automatic rejoin, if any.
+fn check_preconditions(inputs: &RejoinPreconditions) -> Option<RejoinError> {
+    if !inputs.allowed {
+        return Some(RejoinError::Disabled(inputs.hints));
     }
-    if facts.stored != Some(facts.id) {
-        return Some(Hindrance::Nobody(facts.words));
+    if inputs.stored != Some(inputs.id) {
+        return Some(RejoinError::UnknownIdentity(inputs.hints));
     }
-    if let Some(aside) = &facts.aside {
-        return Some(Hindrance::Again(aside.clone()));
+    if let Some(quarantine) = &inputs.quarantine {
+        return Some(RejoinError::RepeatedLoss(quarantine.clone()));
     }
-    if facts.others == 0 {
-        return Some(Hindrance::Alone(facts.words));
+    if inputs.others == 0 {
+        return Some(RejoinError::NoPeers(inputs.hints));
     }
-    if let Some(apart) = &facts.apart {
-        return Some(Hindrance::Apart(apart.clone(), facts.words));
+    if let Some(on_other_file_system) = &inputs.on_other_file_system {
+        return Some(RejoinError::SeparateFileSystem(
+            on_other_file_system.clone(),
+            inputs.hints,
+        ));
     }
-    let needed = facts.store.saturating_mul(2).saturating_add(files::FREE_SPACE_MIN);
-    (facts.free < needed).then_some(Hindrance::NoRoom {
-        free: facts.free >> 20,
+    let needed = inputs.store.saturating_mul(2).saturating_add(files::MIN_FREE_SPACE);
+    (inputs.free < needed).then_some(RejoinError::InsufficientSpace {
+        free: inputs.free >> 20,
         needed: needed >> 20,
     })
 }
 
-/// Bytes of the files in `folder`; the store has no folders in it.
-fn size(folder: &Path) -> io::Result<u64> {
+/// Returns the total size of the files in `dir`. The store has no subdirectories.
+fn dir_size(dir: &Path) -> io::Result<u64> {
     let mut sum = 0;
-    if !folder.exists() {
+    if !dir.exists() {
         return Ok(0);
     }
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         sum += entry?.metadata()?.len();
     }
     Ok(sum)
 }
 
-/// The part of the data that is on a file system of its own.
-fn apart(data_dir: &Path) -> io::Result<Option<PathBuf>> {
+/// Returns a data subdirectory that is on a different file system, if any.
+fn on_other_file_system(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     let own = fs::metadata(data_dir)?.dev();
     for part in [files::store_dir(data_dir), raft_dir(data_dir)] {
         match fs::metadata(&part) {
@@ -179,20 +184,20 @@ fn apart(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Whether data lies there that a crash kept from being put aside: it is that of the id before. Pure.
-fn to_put_aside(record: &Record, stored: Option<NodeId>) -> bool {
+/// Returns true if the data still belongs to the replaced ID, because a crash interrupted the quarantine.
+fn needs_quarantine(record: &RejoinRecord, stored: Option<NodeId>) -> bool {
     stored == Some(record.replaced)
 }
 
-/// What is noted when the others have given an id to the member that had `id`. Pure.
-fn record_of(id: NodeId, before: Option<&Record>, joined: &Joined) -> Record {
+/// Builds the record for the member `id` after it has received a new ID.
+fn next_record(id: NodeId, before: Option<&RejoinRecord>, joined: &JoinInfo) -> RejoinRecord {
     let before = before.filter(|record| record.id == id);
     let contact = |(id, member): (&NodeId, &Member)| Contact {
         id: *id,
         name: member.name.clone(),
         raft: member.address.clone(),
     };
-    Record {
+    RejoinRecord {
         format: FORMAT,
         configured: before.map_or(id, |record| record.configured),
         replaced: id,
@@ -202,13 +207,13 @@ fn record_of(id: NodeId, before: Option<&Record>, joined: &Joined) -> Record {
     }
 }
 
-fn fault(path: &Path, what: &str) -> impl FnOnce(io::Error) -> ServerError {
-    let text = format!("{what}: ");
+fn data_dir_error(path: &Path, problem: &str) -> impl FnOnce(io::Error) -> ServerError {
+    let text = format!("{problem}: ");
     let path = path.to_owned();
     move |error| ServerError::File {
-        what: "the data directory",
+        description: "the data directory",
         path,
-        fault: format!("{text}{error}"),
+        reason: format!("{text}{error}"),
     }
 }
 
@@ -216,49 +221,53 @@ fn raft_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("raft")
 }
 
-/// What was noted when this member came back, if it did.
-pub(crate) fn read(data_dir: &Path) -> Result<Option<Record>, ServerError> {
-    let path = data_dir.join(RECORD);
+/// Reads the rejoin record, if there is one.
+pub(crate) fn read_record(data_dir: &Path) -> Result<Option<RejoinRecord>, ServerError> {
+    let path = data_dir.join(RECORD_FILE);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(fault(&path, "cannot be read")(error)),
+        Err(error) => return Err(data_dir_error(&path, "cannot be read")(error)),
     };
-    let record: Record = serde_json::from_slice(&bytes)
-        .map_err(|error| fault(&path, "does not say which id this member has")(io::Error::other(error)))?;
+    let record: RejoinRecord = serde_json::from_slice(&bytes)
+        .map_err(|error| data_dir_error(&path, "does not contain a valid member id")(io::Error::other(error)))?;
     if record.format != FORMAT {
-        let newer = io::Error::other(format!("it has form {}: run the version that wrote it", record.format));
-        return Err(fault(&path, "cannot be read")(newer));
+        let newer = io::Error::other(format!(
+            "it has format {}: run the version that wrote it",
+            record.format
+        ));
+        return Err(data_dir_error(&path, "cannot be read")(newer));
     }
     Ok(Some(record))
 }
 
-fn write(data_dir: &Path, record: &Record) -> Result<(), ServerError> {
-    let path = data_dir.join(RECORD);
-    let fresh = path.with_extension("new");
+fn write_record(data_dir: &Path, record: &RejoinRecord) -> Result<(), ServerError> {
+    let path = data_dir.join(RECORD_FILE);
+    let temp = path.with_extension("new");
     let written = || -> io::Result<()> {
         let bytes = serde_json::to_vec_pretty(record).map_err(io::Error::other)?;
-        let mut file = File::create(&fresh)?;
+        let mut file = File::create(&temp)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
-        fs::rename(&fresh, &path)?;
+        fs::rename(&temp, &path)?;
         sync_dir(&path)
     };
-    written().map_err(fault(&path, "cannot be written"))
+    written().map_err(data_dir_error(&path, "cannot be written"))
 }
 
-/// Puts all data aside. The part that says whose it is goes last, so that a crash before that is noticed.
-fn put_aside(data_dir: &Path) -> Result<(), ServerError> {
-    let aside = data_dir.join(ASIDE);
+/// Moves all data to the quarantine directory. The directory with the ID file is moved last, so that an interrupted
+/// move can be detected.
+fn quarantine_data(data_dir: &Path) -> Result<(), ServerError> {
+    let quarantine = data_dir.join(QUARANTINE_DIR);
     let moved = || -> io::Result<()> {
-        fs::create_dir_all(&aside)?;
+        fs::create_dir_all(&quarantine)?;
         for from in [files::store_dir(data_dir), raft_dir(data_dir)] {
-            let to = from.file_name().map(|name| aside.join(name)).unwrap_or_default();
+            let to = from.file_name().map(|name| quarantine.join(name)).unwrap_or_default();
             if !from.exists() {
                 continue;
             }
             if to.exists() {
-                let text = format!("{} is there already: move it away", to.display());
+                let text = format!("{} already exists: move it away", to.display());
                 return Err(io::Error::other(text));
             }
             fs::rename(&from, &to)?;
@@ -267,110 +276,111 @@ fn put_aside(data_dir: &Path) -> Result<(), ServerError> {
         }
         Ok(())
     };
-    moved().map_err(fault(&aside, "the data cannot be put aside there"))
+    moved().map_err(data_dir_error(&quarantine, "cannot move the damaged data there"))
 }
 
-fn stored(data_dir: &Path) -> Result<Option<NodeId>, ServerError> {
-    stored_id(&raft_dir(data_dir)).map_err(|error| ServerError::part("consensus", error))
+fn read_stored_id(data_dir: &Path) -> Result<Option<NodeId>, ServerError> {
+    stored_id(&raft_dir(data_dir)).map_err(|error| ServerError::component("consensus", error))
 }
 
-/// Ends what a crash cut short when the member, which now has `id`, came back; says that its old data is still there.
-pub(crate) fn finish(data_dir: &Path, record: &Record, id: NodeId) -> Result<(), ServerError> {
-    let kept = data_dir.join(ASIDE);
-    if id == record.id && !kept.join("raft").exists() && to_put_aside(record, stored(data_dir)?) {
-        put_aside(data_dir)?;
+/// Completes an interrupted quarantine for the member `id`, and logs a warning while quarantined data exists.
+pub(crate) fn finish_quarantine(data_dir: &Path, record: &RejoinRecord, id: NodeId) -> Result<(), ServerError> {
+    let quarantine_dir = data_dir.join(QUARANTINE_DIR);
+    if id == record.id && !quarantine_dir.join("raft").exists() && needs_quarantine(record, read_stored_id(data_dir)?) {
+        quarantine_data(data_dir)?;
     }
-    if kept.exists() {
+    if quarantine_dir.exists() {
         tracing::warn!(
             id,
             replaced = record.replaced,
-            kept = %kept.display(),
-            "this member lost data once and came back under a new id; what it had is kept: look at its disk, then move that away"
+            kept = %quarantine_dir.display(),
+            "this member lost data and rejoined under a new id; the old data is kept: check its disk, then move \
+             the data away"
         );
     }
     Ok(())
 }
 
-/// Whether it is missing entries, or a damaged store, that kept the member from starting.
-pub(crate) fn is_loss(error: &ServerError) -> bool {
-    let ServerError::Part { source, .. } = error else {
+/// Returns true if the member failed to start because of missing entries or a damaged store.
+pub(crate) fn is_data_loss(error: &ServerError) -> bool {
+    let ServerError::Component { source, .. } = error else {
         return false;
     };
-    source.downcast_ref().is_some_and(ConsensusError::is_loss)
+    source.downcast_ref().is_some_and(ConsensusError::is_data_loss)
         || matches!(source.downcast_ref(), Some(EngineError::Damaged { .. }))
 }
 
-/// What keeps the member from asking the others for a new id.
-fn may_ask(place: &Place<'_>) -> Result<Option<Hindrance>, ServerError> {
-    let (dir, store) = (place.data_dir, files::store_dir(place.data_dir));
-    let facts = Facts {
-        allowed: place.allowed,
-        stored: stored(dir)?,
-        id: place.id,
-        aside: Some(dir.join(ASIDE)).filter(|path| path.exists()),
-        others: place.others,
+/// Inspects the data directory and returns the reason that prevents an automatic rejoin, if any.
+fn find_rejoin_blocker(local: &LocalMember<'_>) -> Result<Option<RejoinError>, ServerError> {
+    let (dir, store) = (local.data_dir, files::store_dir(local.data_dir));
+    let inputs = RejoinPreconditions {
+        allowed: local.allowed,
+        stored: read_stored_id(dir)?,
+        id: local.id,
+        quarantine: Some(dir.join(QUARANTINE_DIR)).filter(|path| path.exists()),
+        others: local.others,
         free: files::free_space(dir)?,
-        store: size(&store).map_err(fault(&store, "cannot be examined"))?,
-        apart: apart(dir).map_err(fault(dir, "cannot be examined"))?,
-        words: place.words,
+        store: dir_size(&store).map_err(data_dir_error(&store, "cannot be examined"))?,
+        on_other_file_system: on_other_file_system(dir).map_err(data_dir_error(dir, "cannot be examined"))?,
+        hints: local.hints,
     };
-    Ok(hindrance(&facts))
+    Ok(check_preconditions(&inputs))
 }
 
-/// Takes the place that the others have given: notes it, and puts aside what is left.
-fn take(place: &Place<'_>, joined: &Joined) -> Result<Record, ServerError> {
-    let dir = place.data_dir;
-    let record = record_of(place.id, read(dir)?.as_ref(), joined);
-    write(dir, &record)?;
-    put_aside(dir)?;
+/// Records the new ID and quarantines the old data.
+fn commit_rejoin(local: &LocalMember<'_>, joined: &JoinInfo) -> Result<RejoinRecord, ServerError> {
+    let dir = local.data_dir;
+    let record = next_record(local.id, read_record(dir)?.as_ref(), joined);
+    write_record(dir, &record)?;
+    quarantine_data(dir)?;
     tracing::warn!(
         replaced = record.replaced,
         id = record.id,
-        kept = %dir.join(ASIDE).display(),
-        "this member lost data and comes back as a new one; what it had is kept"
+        kept = %dir.join(QUARANTINE_DIR).display(),
+        "this member lost data and is rejoining under a new id; the old data is kept"
     );
     Ok(record)
 }
 
-/// Asks the others for a new id, as data is missing or damaged here, and puts what is left aside. Gives what to start by; nothing if the
-/// member was told to stop.
-pub(crate) async fn come_back(
-    place: &Place<'_>,
-    asked: &Rejoin,
+/// Recovers from data loss: obtains a new ID and quarantines the old data. Returns the new record, or `None` if the
+/// server is shutting down.
+pub(crate) async fn recover(
+    local: &LocalMember<'_>,
+    rejoin: &Rejoin,
     (clock, stop): (&SharedClock, &Shutdown),
     loss: ServerError,
-) -> Result<Option<Record>, ServerError> {
-    tracing::error!(error = chain(&loss), id = place.id, "data is missing or damaged");
-    let stays = |why: String, loss: ServerError| ServerError::Lost {
-        why,
+) -> Result<Option<RejoinRecord>, ServerError> {
+    tracing::error!(error = error_chain(&loss), id = local.id, "data is missing or damaged");
+    let cannot_rejoin = |reason: String, loss: ServerError| ServerError::DataLost {
+        reason,
         source: Box::new(loss),
     };
-    if let Some(why) = may_ask(place)? {
-        return Err(stays(why.to_string(), loss));
+    if let Some(reason) = find_rejoin_blocker(local)? {
+        return Err(cannot_rejoin(reason.to_string(), loss));
     }
     tokio::select! {
-        ended = signals::wait_for_the_end(stop) => ended.map(|()| None),
-        joined = asked.run(clock, PATIENCE) => match joined {
-            Ok(joined) => take(place, &joined).map(Some),
-            Err(error) => Err(stays(chain(&error), loss)),
+        ended = signals::wait_for_shutdown(stop) => ended.map(|()| None),
+        joined = rejoin.run(clock, REJOIN_TIMEOUT) => match joined {
+            Ok(joined) => commit_rejoin(local, &joined).map(Some),
+            Err(error) => Err(cannot_rejoin(error_chain(&error), loss)),
         },
     }
 }
 
-/// How often this member came back, and whether what it had is still kept.
+/// Returns metrics for the number of rejoins and the presence of quarantined data.
 pub(crate) fn families(data_dir: &Path) -> Vec<Family> {
-    let times = read(data_dir).ok().flatten().map_or(0, |record| record.times);
-    let kept = data_dir.join(ASIDE).exists();
+    let times = read_record(data_dir).ok().flatten().map_or(0, |record| record.times);
+    let quarantine_dir = data_dir.join(QUARANTINE_DIR).exists();
     vec![
         Family::counter(
             "hanse_server_rejoins_total",
-            "Times that this member lost data and came back as a new one.",
+            "Number of times that this member lost data and rejoined under a new ID.",
             times,
         ),
         Family::gauge(
             "hanse_server_lost_data_kept",
-            "1 while data of which something is missing or damaged is kept in the data directory.",
-            u64::from(kept),
+            "1 while damaged data from before a rejoin is kept in the data directory.",
+            u64::from(quarantine_dir),
         ),
     ]
 }
@@ -380,160 +390,164 @@ pub(crate) mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    const WORDS: Words = Words {
-        switch: "the switch",
-        anew: "begin anew",
-        alone: "there is nobody else",
+    const HINTS: RecoveryHints = RecoveryHints {
+        setting: "the switch",
+        manual_steps: "begin anew",
+        no_peers: "there is no other member",
     };
 
-    /// The member 3 by another id, beside 2 and one that its configuration does not know.
-    pub(crate) fn joined(id: NodeId) -> Joined {
+    /// Returns a join result in which member 3 has the new `id`, next to member 2 and an unconfigured member.
+    pub(crate) fn joined(id: NodeId) -> JoinInfo {
         let member = |n: NodeId, name: &str| {
             let address = format!("h{n}:1");
             let name = name.to_owned();
             Member { name, address }
         };
         let members = BTreeMap::from([(2, member(2, "s-2")), (5, member(5, "s-5")), (id, member(3, "s-3"))]);
-        Joined { id, members }
+        JoinInfo { id, members }
     }
 
     pub(crate) fn with_data(dir: &Path, id: NodeId) {
-        for folder in ["store", "raft"] {
-            fs::create_dir_all(dir.join(folder)).unwrap();
+        for dir_name in ["store", "raft"] {
+            fs::create_dir_all(dir.join(dir_name)).unwrap();
         }
         fs::write(dir.join("raft/server-id"), format!("hanse server id 1\n{id:x}\n")).unwrap();
         fs::write(dir.join("store/data"), format!("of {id}")).unwrap();
     }
 
-    fn place(dir: &Path, id: NodeId) -> Place<'_> {
-        Place {
+    fn local_member(dir: &Path, id: NodeId) -> LocalMember<'_> {
+        LocalMember {
             data_dir: dir,
             id,
             allowed: true,
             others: 1,
-            words: &WORDS,
+            hints: &HINTS,
         }
     }
 
-    /// What a member does that may come back, and got this answer.
-    pub(crate) fn taken(dir: &Path, id: NodeId, answer: NodeId) -> Record {
-        assert_eq!(may_ask(&place(dir, id)).unwrap(), None);
-        take(&place(dir, id), &joined(answer)).unwrap()
+    /// Simulates a permitted rejoin that is granted `new_id`.
+    pub(crate) fn simulate_rejoin(dir: &Path, id: NodeId, new_id: NodeId) -> RejoinRecord {
+        assert_eq!(find_rejoin_blocker(&local_member(dir, id)).unwrap(), None);
+        commit_rejoin(&local_member(dir, id), &joined(new_id)).unwrap()
     }
 
     #[test]
-    fn a_member_comes_back_once_and_only_where_it_is_known_and_allowed() {
-        type Change = fn(&mut Facts);
-        let good = Facts {
+    fn rejoin_requires_every_precondition() {
+        type Change = fn(&mut RejoinPreconditions);
+        let good = RejoinPreconditions {
             allowed: true,
             stored: Some(3),
             id: 3,
-            aside: None,
+            quarantine: None,
             others: 1,
             free: 456 << 20,
             store: 100 << 20,
-            apart: None,
-            words: &WORDS,
+            on_other_file_system: None,
+            hints: &HINTS,
         };
         let off = "the switch is false: set it, or begin anew";
-        let no_room = "456 MiB must be free, and 455 are";
-        let cases: [(&str, Change, Option<Hindrance>, &str); 8] = [
+        let no_space = "456 MiB must be free, and 455 are";
+        let cases: [(&str, Change, Option<RejoinError>, &str); 8] = [
             ("as it should be", |_| {}, None, ""),
-            ("off", |f| f.allowed = false, Some(Hindrance::Off(&WORDS)), off),
+            ("off", |f| f.allowed = false, Some(RejoinError::Disabled(&HINTS)), off),
             (
                 "wiped",
                 |f| f.stored = None,
-                Some(Hindrance::Nobody(&WORDS)),
+                Some(RejoinError::UnknownIdentity(&HINTS)),
                 "begin anew",
             ),
             (
                 "another's",
                 |f| f.stored = Some(4),
-                Some(Hindrance::Nobody(&WORDS)),
+                Some(RejoinError::UnknownIdentity(&HINTS)),
                 "begin anew",
             ),
             (
                 "it lost entries before",
-                |f| f.aside = Some("x/lost-data".into()),
-                Some(Hindrance::Again("x/lost-data".into())),
+                |f| f.quarantine = Some("x/lost-data".into()),
+                Some(RejoinError::RepeatedLoss("x/lost-data".into())),
                 "x/lost-data",
             ),
             (
                 "the only one",
                 |f| f.others = 0,
-                Some(Hindrance::Alone(&WORDS)),
-                "nobody else",
+                Some(RejoinError::NoPeers(&HINTS)),
+                "no other member",
             ),
             (
-                "a disk that has no room for two more",
+                "not enough space for two more copies",
                 |f| f.free = 455 << 20,
-                Some(Hindrance::NoRoom { free: 455, needed: 456 }),
-                no_room,
+                Some(RejoinError::InsufficientSpace { free: 455, needed: 456 }),
+                no_space,
             ),
             (
                 "a store on a disk of its own",
-                |f| f.apart = Some("x/store".into()),
-                Some(Hindrance::Apart("x/store".into(), &WORDS)),
+                |f| f.on_other_file_system = Some("x/store".into()),
+                Some(RejoinError::SeparateFileSystem("x/store".into(), &HINTS)),
                 "x/store is on another file system",
             ),
         ];
-        for (case, change, expected, words) in cases {
-            let mut facts = good.clone();
-            change(&mut facts);
-            let found = hindrance(&facts);
+        for (case, change, expected, fragment) in cases {
+            let mut inputs = good.clone();
+            change(&mut inputs);
+            let found = check_preconditions(&inputs);
             assert_eq!(found, expected, "{case}");
-            let text = found.map(|why| why.to_string()).unwrap_or_default();
-            assert!(text.contains(words), "{case}: {text}");
+            let text = found.map(|reason| reason.to_string()).unwrap_or_default();
+            assert!(text.contains(fragment), "{case}: {text}");
         }
     }
 
     #[test]
-    fn the_old_data_is_kept_and_a_second_loss_waits_for_somebody_to_look_at_it() {
+    fn old_data_is_kept_and_blocks_a_second_rejoin_until_removed() {
         let dir = tempfile::tempdir().unwrap();
         with_data(dir.path(), 3);
-        let first = taken(dir.path(), 3, 7);
+        let first = simulate_rejoin(dir.path(), 3, 7);
         assert_eq!((first.configured, first.replaced, first.id, first.times), (3, 3, 7, 1));
         assert!(!dir.path().join("store").exists() && !dir.path().join("raft").exists());
-        let kept = dir.path().join(ASIDE);
-        assert_eq!(fs::read_to_string(kept.join("store/data")).unwrap(), "of 3");
+        let quarantine_dir = dir.path().join(QUARANTINE_DIR);
+        assert_eq!(fs::read_to_string(quarantine_dir.join("store/data")).unwrap(), "of 3");
         with_data(dir.path(), 7);
-        let again = may_ask(&place(dir.path(), 7)).unwrap();
-        assert_eq!(again, Some(Hindrance::Again(kept.clone())));
-        fs::rename(&kept, dir.path().join("elsewhere")).unwrap();
-        let second = taken(dir.path(), 7, 9);
+        let again = find_rejoin_blocker(&local_member(dir.path(), 7)).unwrap();
+        assert_eq!(again, Some(RejoinError::RepeatedLoss(quarantine_dir.clone())));
+        fs::rename(&quarantine_dir, dir.path().join("elsewhere")).unwrap();
+        let second = simulate_rejoin(dir.path(), 7, 9);
         assert_eq!(
             (second.configured, second.replaced, second.id, second.times),
             (3, 7, 9, 2)
         );
-        assert_eq!(read(dir.path()).unwrap(), Some(second));
+        assert_eq!(read_record(dir.path()).unwrap(), Some(second));
     }
 
     #[test]
-    fn what_a_crash_cut_short_is_ended_at_the_next_start() {
+    fn interrupted_quarantine_is_completed_at_startup() {
         let dir = tempfile::tempdir().unwrap();
-        let record = record_of(3, None, &joined(7));
+        let record = next_record(3, None, &joined(7));
         for moved in [&[][..], &["store"], &["store", "raft"]] {
-            for folder in ["store", "raft", ASIDE] {
-                fs::remove_dir_all(dir.path().join(folder)).ok();
+            for dir_name in ["store", "raft", QUARANTINE_DIR] {
+                fs::remove_dir_all(dir.path().join(dir_name)).ok();
             }
             with_data(dir.path(), 3);
-            write(dir.path(), &record).unwrap();
-            fs::create_dir_all(dir.path().join(ASIDE)).unwrap();
-            for folder in moved {
-                fs::rename(dir.path().join(folder), dir.path().join(ASIDE).join(folder)).unwrap();
+            write_record(dir.path(), &record).unwrap();
+            fs::create_dir_all(dir.path().join(QUARANTINE_DIR)).unwrap();
+            for dir_name in moved {
+                fs::rename(
+                    dir.path().join(dir_name),
+                    dir.path().join(QUARANTINE_DIR).join(dir_name),
+                )
+                .unwrap();
             }
-            finish(dir.path(), &record, 7).unwrap();
+            finish_quarantine(dir.path(), &record, 7).unwrap();
             assert!(
                 !dir.path().join("store").exists() && !dir.path().join("raft").exists(),
                 "{moved:?}"
             );
-            assert!(dir.path().join(ASIDE).join("store/data").exists(), "{moved:?}");
+            assert!(dir.path().join(QUARANTINE_DIR).join("store/data").exists(), "{moved:?}");
         }
-        // Its own data stays where it is.
+        // Data under the new ID is not moved.
         with_data(dir.path(), 7);
-        finish(dir.path(), &record, 7).unwrap();
+        finish_quarantine(dir.path(), &record, 7).unwrap();
         assert!(dir.path().join("store/data").exists());
-        fs::write(dir.path().join(RECORD), "{}").unwrap();
-        assert!(read(dir.path()).is_err(), "damage is not taken for another id");
+        fs::write(dir.path().join(RECORD_FILE), "{}").unwrap();
+        assert!(read_record(dir.path()).is_err(), "damage is not taken for another id");
     }
 }

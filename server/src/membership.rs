@@ -1,182 +1,202 @@
-//! What follows the members of the cluster: the entries of servers that were removed go, and a new server tells how far it is.
+//! Keeps the Server objects in line with the Raft membership, and logs the progress of a joining server.
 
 use hanse_api::kinds::SERVERS;
-use hanse_api::resources::{Seat, Server};
+use hanse_api::resources::{MemberRole, Server};
 use hanse_consensus::replace::successor;
-use hanse_consensus::{Change, ConsensusError, GroupId, Node, NodeId, Refusal, Roster};
-use hanse_gateway::ChangeFault;
-use hanse_regions::joining::{retire, succeed};
+use hanse_consensus::{
+    ClusterMembership, ConsensusError, GroupId, MembershipChange, MembershipRejection, Node, NodeId,
+};
+use hanse_gateway::MembershipError;
+use hanse_regions::joining::{retire, update_rejoined_id};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::supervisor::chain;
-use hanse_state::objects::{Objects, Page, Stored};
+use hanse_runtime::supervisor::error_chain;
+use hanse_state::objects::{Objects, Page, StoredObject};
 use hanse_state::{Store as _, StoreError};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How often the council's leader looks for entries of servers that were removed.
-const SWEEP: Duration = Duration::from_secs(2);
-/// How often a new server looks how far it is.
-const LOOK: Duration = Duration::from_millis(500);
+/// Interval at which the management leader checks for Server objects of removed members.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which a joining server checks its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A server's place. Pure.
-pub(crate) fn seat(roster: &Roster, id: NodeId) -> Seat {
-    match roster.seats.get(&id) {
-        _ if roster.voters.contains(&id) => Seat::Voter,
-        Some(seat) if seat.awaits_vote => Seat::AwaitingVote,
-        Some(_) => Seat::Learner,
-        None => Seat::None,
+/// Returns the role of a server in the membership.
+pub(crate) fn member_role(membership: &ClusterMembership, id: NodeId) -> MemberRole {
+    match membership.members.get(&id) {
+        _ if membership.voters.contains(&id) => MemberRole::Voter,
+        Some(info) if info.promoting => MemberRole::AwaitingVote,
+        Some(_) => MemberRole::Learner,
+        None => MemberRole::None,
     }
 }
 
-/// Removes the server called so from all groups, and then its entry. This server, when it is the one, has left by then and can
-/// write nothing any more: the others' [`sweep`] takes its entry out.
-pub(crate) async fn remove(node: &Node, objects: &Objects, name: &str, id: NodeId) -> Result<(), ChangeFault> {
-    // Its entry may still say the id under which it lost log entries.
+/// Removes a server from all groups, and then deletes its Server object.
+///
+/// A server that removes itself can no longer write afterwards. The remaining leader then deletes the object in
+/// [`run_server_cleanup`].
+pub(crate) async fn remove(node: &Node, objects: &Objects, name: &str, id: NodeId) -> Result<(), MembershipError> {
+    // The Server object may still have the ID from before a rejoin.
     if let Err(error) = node.catch_up().await {
-        tracing::debug!(error = chain(&error), "this server does not see the newest members");
+        tracing::debug!(
+            error = error_chain(&error),
+            "cannot catch up with the latest membership"
+        );
     }
-    let id = successor(&node.roster(), id).unwrap_or(id);
-    tracing::info!(name, id, "a server is to be removed");
-    match node.change(Change::Remove(id)).await {
-        // One that never became a member, or is none any more, has an entry only.
-        Ok(()) | Err(ConsensusError::Refused(Refusal::NoSuchMember { .. })) => {}
-        Err(error) => return Err(fault(error)),
+    let id = successor(&node.membership(), id).unwrap_or(id);
+    tracing::info!(name, id, "removing a server");
+    match node.change_membership(MembershipChange::Remove(id)).await {
+        // A server that never became a member, or no longer is one, has only its Server object.
+        Ok(()) | Err(ConsensusError::ChangeRejected(MembershipRejection::NoSuchMember { .. })) => {}
+        Err(error) => return Err(to_change_error(error)),
     }
     if id == node.id() {
         return Ok(());
     }
-    let gone = retire(objects, name, id).await;
-    gone.map_err(|error| {
+    let retired = retire(objects, name, id).await;
+    retired.map_err(|error| {
         tracing::warn!(
             name,
-            error = chain(&error),
-            "the entry of a server that was removed stays for a moment"
+            error = error_chain(&error),
+            "cannot delete the entry of a removed server yet"
         );
-        ChangeFault::Store(StoreError::Timeout)
+        MembershipError::Store(StoreError::Timeout)
     })
 }
 
-/// Lets the members reach the server with this id at another address.
-pub(crate) async fn relocate(node: &Node, id: NodeId, address: &str) -> Result<(), ChangeFault> {
+/// Updates the Raft address of the member `id`.
+pub(crate) async fn update_address(node: &Node, id: NodeId, address: &str) -> Result<(), MembershipError> {
     let address = address.to_owned();
-    node.change(Change::Update { id, address }).await.map_err(fault)?;
-    // Whoever asked looks here next. That this server lags is no fault of the change.
+    node.change_membership(MembershipChange::Update { id, address })
+        .await
+        .map_err(to_change_error)?;
+    // Catch up, because the client is likely to read from this server next. A failure here does not affect the change.
     if let Err(error) = node.catch_up().await {
-        tracing::debug!(error = chain(&error), "this server does not see the change yet");
+        tracing::debug!(
+            error = error_chain(&error),
+            "this server has not applied the change yet"
+        );
     }
     Ok(())
 }
 
-fn fault(error: ConsensusError) -> ChangeFault {
+fn to_change_error(error: ConsensusError) -> MembershipError {
     match error {
-        ConsensusError::Refused(refusal) => ChangeFault::Refused(refusal.to_string()),
-        ConsensusError::Store(error) => ChangeFault::Store(error),
+        ConsensusError::ChangeRejected(rejection) => MembershipError::Rejected(rejection.to_string()),
+        ConsensusError::Store(error) => MembershipError::Store(error),
         error => {
             tracing::warn!(
-                error = chain(&error),
-                "it is not known whether the members were changed"
+                error = error_chain(&error),
+                "the outcome of the membership change is unknown"
             );
-            ChangeFault::Store(StoreError::Timeout)
+            MembershipError::Store(StoreError::Timeout)
         }
     }
 }
 
-/// Servers that are entered and are members no more by the ids in their entries: their names and those ids, and the ids under which
-/// they came back, if they did; more than once, perhaps, since the entry was written. Pure.
-fn left_over(entered: &[Stored], removed: &BTreeSet<NodeId>, now: &Roster) -> Vec<(String, NodeId, Option<NodeId>)> {
-    let gone = |stored: &Stored| {
+/// Finds Server objects whose ID has been removed. Returns the name, that ID, and the current ID if the server has
+/// rejoined, possibly several times.
+fn stale_servers(
+    registered: &[StoredObject],
+    removed: &BTreeSet<NodeId>,
+    membership: &ClusterMembership,
+) -> Vec<(String, NodeId, Option<NodeId>)> {
+    let stale = |stored: &StoredObject| {
         let server: Server = serde_json::from_slice(&stored.value).ok()?;
         let id = server.spec.id;
         let by_name = || {
-            let mut seats = now.seats.iter();
-            seats
-                .find(|(_, seat)| seat.member.name == stored.name)
+            let mut infos = membership.members.iter();
+            infos
+                .find(|(_, info)| info.member.name == stored.name)
                 .map(|(id, _)| *id)
         };
         removed
             .contains(&id)
-            .then(|| (stored.name.clone(), id, successor(now, id).or_else(by_name)))
+            .then(|| (stored.name.clone(), id, successor(membership, id).or_else(by_name)))
     };
-    entered.iter().filter_map(gone).collect()
+    registered.iter().filter_map(stale).collect()
 }
 
-/// Takes the entries of removed servers out, while this server leads the council: so they go also when whoever asked for the
-/// removal did not come to it. Those of servers that came back under another id get that.
-pub(crate) async fn sweep(
+/// Deletes the Server objects of removed members, and updates the IDs of rejoined ones, while this server leads the
+/// management group. This also completes removals that were interrupted.
+pub(crate) async fn run_server_cleanup(
     node: Node,
     objects: Objects,
     clock: SharedClock,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
-    let leadership = node.leadership(GroupId::COUNCIL);
-    while timeout(clock.as_ref(), SWEEP, stop.cancelled()).await.is_err() {
-        let leads = leadership.as_ref().is_some_and(|seen| seen.borrow().here);
+    let leadership = node.leadership(GroupId::MANAGEMENT);
+    while timeout(clock.as_ref(), CLEANUP_INTERVAL, stop.cancelled())
+        .await
+        .is_err()
+    {
+        let is_leader = leadership.as_ref().is_some_and(|observed| observed.borrow().is_local);
         let removed = node.removed();
-        if !leads || removed.is_empty() {
+        if !is_leader || removed.is_empty() {
             continue;
         }
         let page = Page {
             local: true,
             ..Page::default()
         };
-        let entered = match objects.list(&SERVERS, None, page).await {
+        let registered = match objects.list(&SERVERS, None, page).await {
             Ok(list) => list.items,
             Err(error) => {
-                tracing::debug!(%error, "the servers cannot be listed");
+                tracing::debug!(%error, "cannot list the servers");
                 continue;
             }
         };
-        for (name, id, successor) in left_over(&entered, &removed, &node.roster()) {
+        for (name, id, successor) in stale_servers(&registered, &removed, &node.membership()) {
             if let Some(new) = successor {
-                match succeed(&objects, &name, id, new).await {
-                    Ok(()) => tracing::info!(
-                        name,
-                        id,
-                        new,
-                        "a server that lost log entries is entered under its new id"
-                    ),
-                    Err(error) => tracing::debug!(name, %error, "the entry of a server keeps its old id for a moment"),
+                match update_rejoined_id(&objects, &name, id, new).await {
+                    Ok(()) => tracing::info!(name, id, new, "updated the entry of a rejoined server to its new id"),
+                    Err(error) => tracing::debug!(name, %error, "cannot update the entry of a rejoined server yet"),
                 }
                 continue;
             }
-            // As long as a group has it, it must be heard: it may have to hand that group over.
-            if !node.is_out(id).await {
+            // Do not revoke its key while any group still lists it, because it may have to transfer leadership.
+            if !node.is_fully_removed(id).await {
                 continue;
             }
             if let Err(error) = retire(&objects, &name, id).await {
-                tracing::debug!(name, %error, "the entry of a removed server stays for a moment");
+                tracing::debug!(name, %error, "cannot delete the entry of a removed server yet");
             }
         }
     }
     Ok(())
 }
 
-/// Tells in the log how far this server is, until it votes or stops.
-pub(crate) async fn tell_progress(node: Node, clock: SharedClock, stop: CancellationToken) -> Result<(), BoxError> {
-    let mut told = None;
-    while timeout(clock.as_ref(), LOOK, stop.cancelled()).await.is_err() {
-        let roster = node.roster();
-        let now = seat(&roster, node.id());
-        let voters = roster.voters.len();
-        let revision = node.council().revision().max(0);
-        if told == Some(now) && now != Seat::AwaitingVote {
+/// Logs this server's progress until it becomes a voter or `stop` is cancelled.
+pub(crate) async fn log_join_progress(node: Node, clock: SharedClock, stop: CancellationToken) -> Result<(), BoxError> {
+    let mut last_logged = None;
+    while timeout(clock.as_ref(), PROGRESS_INTERVAL, stop.cancelled())
+        .await
+        .is_err()
+    {
+        let membership = node.membership();
+        let role = member_role(&membership, node.id());
+        let voters = membership.voters.len();
+        let revision = node.management().revision().max(0);
+        if last_logged == Some(role) && role != MemberRole::AwaitingVote {
             continue;
         }
-        match now {
-            Seat::Voter => {
-                tracing::info!(voters, revision, "this server votes");
+        match role {
+            MemberRole::Voter => {
+                tracing::info!(voters, revision, "this server is a voter");
                 return Ok(());
             }
-            Seat::AwaitingVote if told != Some(now) => {
-                tracing::info!(revision, "this server follows, and votes as soon as it has the data");
+            MemberRole::AwaitingVote if last_logged != Some(role) => {
+                tracing::info!(
+                    revision,
+                    "this server is a learner and will be promoted once it has caught up"
+                );
             }
-            Seat::AwaitingVote => tracing::debug!(revision, "this server catches up"),
-            Seat::Learner => tracing::info!(revision, "this server follows, without a vote"),
-            Seat::None => tracing::info!("this server waits to hear of its place from the members"),
+            MemberRole::AwaitingVote => tracing::debug!(revision, "this server is catching up"),
+            MemberRole::Learner => tracing::info!(revision, "this server is a learner"),
+            MemberRole::None => tracing::info!("this server is waiting to be added to the membership"),
         }
-        told = Some(now);
+        last_logged = Some(role);
     }
     Ok(())
 }
@@ -186,30 +206,38 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use hanse_consensus::Member;
-    use hanse_consensus::Seat as RaftSeat;
+    use hanse_consensus::MemberInfo as RaftSeat;
     use std::collections::BTreeMap;
 
     #[test]
-    fn places() {
-        let awaiting = RaftSeat {
-            awaits_vote: true,
+    fn role_is_derived_from_the_membership() {
+        let promoting = RaftSeat {
+            promoting: true,
             ..RaftSeat::default()
         };
-        let roster = Roster {
-            seats: BTreeMap::from([(1, awaiting.clone()), (2, awaiting), (3, RaftSeat::default())]),
+        let membership = ClusterMembership {
+            members: BTreeMap::from([(1, promoting.clone()), (2, promoting), (3, RaftSeat::default())]),
             voters: BTreeSet::from([1]),
             joint: false,
         };
-        let places = [1, 2, 3, 4].map(|id| seat(&roster, id));
-        assert_eq!(places, [Seat::Voter, Seat::AwaitingVote, Seat::Learner, Seat::None]);
+        let roles = [1, 2, 3, 4].map(|id| member_role(&membership, id));
+        assert_eq!(
+            roles,
+            [
+                MemberRole::Voter,
+                MemberRole::AwaitingVote,
+                MemberRole::Learner,
+                MemberRole::None
+            ]
+        );
     }
 
     #[test]
-    fn only_entries_of_removed_servers_go_and_those_that_came_back_get_their_new_ids() {
+    fn removed_servers_are_stale_and_rejoined_ones_get_their_new_ids() {
         let entry = |name: &str, id: u64| {
             let mut server = Server::default();
             server.spec.id = id;
-            Stored {
+            StoredObject {
                 namespace: String::new(),
                 name: name.to_owned(),
                 revision: 7,
@@ -219,24 +247,24 @@ mod tests {
         };
         let mut broken = entry("broken", 2);
         broken.value = Bytes::from_static(b"{");
-        let back = RaftSeat {
+        let rejoined = RaftSeat {
             replaces: 3,
             ..RaftSeat::default()
         };
         let twice = RaftSeat {
             replaces: 9,
-            ..RaftSeat::of(Member {
+            ..RaftSeat::new(Member {
                 name: "d".into(),
                 address: "h:1".into(),
             })
         };
-        let now = Roster {
-            seats: BTreeMap::from([(1, RaftSeat::default()), (10, back), (11, twice)]),
-            ..Roster::default()
+        let membership = ClusterMembership {
+            members: BTreeMap::from([(1, RaftSeat::default()), (10, rejoined), (11, twice)]),
+            ..ClusterMembership::default()
         };
-        let entered = [entry("a", 1), entry("b", 2), entry("c", 3), entry("d", 4), broken];
-        let gone = left_over(&entered, &BTreeSet::from([2, 3, 4, 9]), &now);
+        let registered = [entry("a", 1), entry("b", 2), entry("c", 3), entry("d", 4), broken];
+        let stale = stale_servers(&registered, &BTreeSet::from([2, 3, 4, 9]), &membership);
         let expected = [("b", 2, None), ("c", 3, Some(10)), ("d", 4, Some(11))];
-        assert_eq!(gone, expected.map(|(name, id, new)| (name.to_owned(), id, new)));
+        assert_eq!(stale, expected.map(|(name, id, new)| (name.to_owned(), id, new)));
     }
 }

@@ -1,15 +1,15 @@
-//! Builds a server's parts in order, runs them until a signal or a fault, ends them in order.
+//! Starts a server's components in order, runs them until a signal or a failure, and shuts them down in order.
 
-use crate::agents::Follow;
+use crate::agents::RegistrySync;
 use crate::backup::LiveBackups;
 use crate::config::{MemberConfig, ServerConfig};
 use crate::error::ServerError;
-use crate::events::Events;
+use crate::events::TunnelHandlers;
 use crate::files;
-use crate::inbox::Inbox;
-use crate::joining::{Common, Door};
+use crate::inbox::RestoreStaging;
+use crate::joining::{JoinHandler, SharedSettings};
 use crate::leadership;
-use crate::lost_data::{self, Record};
+use crate::lost_data::{self, RejoinRecord};
 use crate::membership;
 use crate::operators;
 use crate::readiness::await_agents;
@@ -17,25 +17,25 @@ use crate::rejoin;
 use crate::signals;
 use crate::status::{self, LiveStatus};
 use hanse_api::resources::ServerSpec;
-use hanse_consensus::{Member, Node, NodeConfig, NodeParts, Rejoin, Settings, TlsPem, fair};
-use hanse_gateway::{AuditSinkFiles, AuditSinks, Gateway, GatewayParts, Limits, LoginLimits, Oidc, OidcFiles, Rate};
+use hanse_consensus::{Member, Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, fair};
+use hanse_gateway::{AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate};
 use hanse_regions::author::author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
-use hanse_regions::{Regions, RegionsParts};
+use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_runtime::meter;
 use hanse_runtime::pki::{Ca, cert_key_sha256, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::shutdown::Shutdown;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, chain};
+use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_runtime::telemetry::{self, Metrics};
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::etcd::DoorTls;
+use hanse_state::etcd::ListenerTls;
 use hanse_state::objects::Objects;
 use hanse_tunnel::assertion::Signer;
-use hanse_tunnel::hub::{Hub, HubConfig, Parts};
+use hanse_tunnel::hub::{Hub, HubConfig, TunnelDeps};
 use hanse_tunnel::identity::Credentials;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -44,24 +44,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Version of the program.
+/// Version of the binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// How long a server waits for the others at its start before it gives up and says so. Three regions rarely come up together.
-const FORMING: Duration = Duration::from_secs(600);
-/// How long each phase of a shutdown may take.
-const PHASE_LIMIT: Duration = Duration::from_secs(5);
-/// Waits between tries to write the first objects.
+/// Time that a server waits for its peers at startup before it fails. Regions rarely start at the same time.
+const CLUSTER_START_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout for each shutdown phase.
+const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay between attempts to create the initial objects.
 const BOOTSTRAP_RETRY: Duration = Duration::from_millis(500);
-/// User of the first administrator.
+/// User name of the initial administrator.
 const ADMIN_USER: &str = "admin";
 
-struct Machine {
+/// Process-wide services that all components share.
+struct ProcessContext {
     clock: SharedClock,
     rng: SharedRng,
     supervisor: Supervisor,
     metrics: Metrics,
-    /// Threads for callers and tenants that keep the processors busy.
-    lanes: Lanes,
+    /// Lower-priority threads for CPU-heavy clients and tenants.
+    cpu_isolation: CpuIsolation,
 }
 
 struct Secrets {
@@ -72,79 +73,84 @@ struct Secrets {
     sealer: Sealer,
 }
 
-/// Runs the server of the configuration at `path` until SIGTERM, SIGINT or a fault. A second signal ends it at once.
+/// Runs the server configured at `path` until SIGTERM, SIGINT or a failure. A second signal stops it immediately.
+///
+/// # Errors
+///
+/// Returns an error if the server cannot start, or if a critical task fails.
 pub async fn run(path: &Path) -> Result<(), ServerError> {
-    let written: ServerConfig = hanse_runtime::config::load(path)?;
-    telemetry::init(written.log_format);
+    let file_config: ServerConfig = hanse_runtime::config::load(path)?;
+    telemetry::init(file_config.log_format);
     let clock = SystemClock::shared();
-    let machine = Machine {
-        lanes: Lanes::start(Arc::clone(&clock)).map_err(|error| ServerError::part("threads", error))?,
+    let context = ProcessContext {
+        cpu_isolation: CpuIsolation::start(Arc::clone(&clock))
+            .map_err(|error| ServerError::component("threads", error))?,
         clock,
         rng: SystemRng::shared(),
         supervisor: Supervisor::new(Shutdown::new()),
         metrics: Metrics::default(),
     };
-    let _lock = files::lock_data_dir(&written.data_dir)?;
-    files::check_free_space(&written.data_dir)?;
-    let mut config = rejoin::resume(written.clone())?;
+    let _lock = files::lock_data_dir(&file_config.data_dir)?;
+    files::check_free_space(&file_config.data_dir)?;
+    let mut config = rejoin::effective_config(file_config.clone())?;
     let secrets = read_secrets(&config)?;
-    let (gateway_listener, node, engine) = match begin(&config, &machine, &secrets).await {
-        Err(error) if lost_data::is_loss(&error) => {
-            let Some(record) = come_back(&config, &machine, &secrets, error).await? else {
+    let (gateway_listener, node, engine) = match bind_and_start(&config, &context, &secrets).await {
+        Err(error) if lost_data::is_data_loss(&error) => {
+            let Some(record) = recover_from_data_loss(&config, &context, &secrets, error).await? else {
                 return Ok(());
             };
-            config = rejoin::applied(written, &record);
-            begin(&config, &machine, &secrets).await?
+            config = rejoin::with_rejoin_record(file_config, &record);
+            bind_and_start(&config, &context, &secrets).await?
         }
-        begun => begun?,
+        started => started?,
     };
-    let outcome = serve(&config, &machine, secrets, (&node, engine), gateway_listener).await;
-    // Consensus hands leadership over by itself when its phase comes.
-    machine.supervisor.shut_down(PHASE_LIMIT).await;
+    let outcome = serve(&config, &context, secrets, (&node, engine), gateway_listener).await;
+    // The consensus layer transfers leadership in its own shutdown phase.
+    context.supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
     tracing::info!("stopped");
     outcome?;
-    machine
+    context
         .supervisor
         .failure()
         .map_or(Ok(()), |failure| Err(ServerError::Task(failure)))
 }
 
-/// Listens, and starts consensus.
-async fn begin(
+/// Binds the listeners and starts consensus.
+async fn bind_and_start(
     config: &ServerConfig,
-    machine: &Machine,
+    context: &ProcessContext,
     secrets: &Secrets,
 ) -> Result<(TcpListener, Node, SharedEngine), ServerError> {
     let gateway_listener = bind(config.gateway.listen, "the HTTPS gateway", "gateway.listen").await?;
     let raft_listener = bind(config.raft.listen, "Raft", "raft.listen").await?;
-    let (node, engine) = start_node(config, machine, secrets, raft_listener).await?;
+    let (node, engine) = start_node(config, context, secrets, raft_listener).await?;
     Ok((gateway_listener, node, engine))
 }
 
-/// Asks the others for a new id, as data is missing or damaged here, and puts what is left aside. Nothing if the server was told to stop.
-async fn come_back(
+/// Recovers from data loss by rejoining under a new ID. Returns `None` if the server is shutting down.
+async fn recover_from_data_loss(
     config: &ServerConfig,
-    machine: &Machine,
+    context: &ProcessContext,
     secrets: &Secrets,
     loss: ServerError,
-) -> Result<Option<Record>, ServerError> {
+) -> Result<Option<RejoinRecord>, ServerError> {
     let own = config.own_member().map(|member| member.raft.clone());
-    let asked = Rejoin {
+    let request = Rejoin {
         old: config.id,
         name: config.name.clone(),
         address: own.unwrap_or_default(),
-        members: founders(config),
+        members: initial_members(config),
         tls: tls_pem(secrets),
         settings: settings(config),
     };
-    let stop = machine.supervisor.shutdown_token();
-    lost_data::come_back(&rejoin::place(config), &asked, (&machine.clock, &stop), loss).await
+    let stop = context.supervisor.shutdown_token();
+    lost_data::recover(&rejoin::local_member(config), &request, (&context.clock, &stop), loss).await
 }
 
-async fn bind(address: SocketAddr, what: &'static str, key: &'static str) -> Result<TcpListener, ServerError> {
+async fn bind(address: SocketAddr, description: &'static str, key: &'static str) -> Result<TcpListener, ServerError> {
     TcpListener::bind(address).await.map_err(|source| ServerError::Listen {
         address,
-        what,
+        description,
         key,
         source,
     })
@@ -152,28 +158,29 @@ async fn bind(address: SocketAddr, what: &'static str, key: &'static str) -> Res
 
 fn read_secrets(config: &ServerConfig) -> Result<Secrets, ServerError> {
     let tls = &config.tls;
-    let ca_pem = files::read_public("the authority's certificate", &tls.ca)?;
-    let ca_key = files::read_secret("the authority's key", &tls.ca_key)?;
+    let ca_pem = files::read_public("the CA certificate", &tls.ca)?;
+    let ca_key = files::read_secret("the CA key", &tls.ca_key)?;
     files::check_secret("the seal key", &tls.seal_key)?;
     Ok(Secrets {
         cert_pem: files::read_public("the server's certificate", &tls.cert)?,
         key_pem: files::read_secret("the server's key", &tls.key)?,
-        ca: Ca::load(&ca_pem, &ca_key).map_err(|error| ServerError::part("the authority", error))?,
-        sealer: Sealer::from_key_file(&tls.seal_key).map_err(|error| ServerError::part("sealing", error))?,
+        ca: Ca::load(&ca_pem, &ca_key).map_err(|error| ServerError::component("loading the CA", error))?,
+        sealer: Sealer::from_key_file(&tls.seal_key)
+            .map_err(|error| ServerError::component("loading the seal key", error))?,
         ca_pem,
     })
 }
 
 async fn start_node(
     config: &ServerConfig,
-    machine: &Machine,
+    context: &ProcessContext,
     secrets: &Secrets,
     listener: TcpListener,
 ) -> Result<(Node, SharedEngine), ServerError> {
-    let fault = |error| ServerError::part("the store", error);
-    let engine = RocksEngine::open(&files::store_dir(&config.data_dir), &RocksOptions::default()).map_err(fault)?;
+    let map_error = |error| ServerError::component("the store", error);
+    let engine = RocksEngine::open(&files::store_dir(&config.data_dir), &RocksOptions::default()).map_err(map_error)?;
     let engine: SharedEngine = Arc::new(engine);
-    let writer = LogWriter::start(Arc::clone(&engine), WriterOptions::default()).map_err(fault)?;
+    let writer = LogWriter::start(Arc::clone(&engine), WriterOptions::default()).map_err(map_error)?;
     let node_config = NodeConfig {
         id: config.id,
         name: config.name.clone(),
@@ -181,22 +188,22 @@ async fn start_node(
         addresses: BTreeMap::new(),
         data_dir: config.data_dir.join("raft"),
         tls: tls_pem(secrets),
-        members: founders(config),
+        members: initial_members(config),
         settings: settings(config),
         version: VERSION.to_owned(),
     };
-    let parts = NodeParts {
+    let deps = NodeDeps {
         writer,
-        supervisor: machine.supervisor.clone(),
-        clock: Arc::clone(&machine.clock),
-        rng: Arc::clone(&machine.rng),
+        supervisor: context.supervisor.clone(),
+        clock: Arc::clone(&context.clock),
+        rng: Arc::clone(&context.rng),
         listener: Some(listener),
     };
-    let node = Node::start(node_config, parts)
+    let node = Node::start(node_config, deps)
         .await
-        .map_err(|error| ServerError::part("consensus", error))?;
+        .map_err(|error| ServerError::component("consensus", error))?;
     let disk = files::DataDisk(config.data_dir.clone());
-    node.watch_disk(disk, files::FREE_SPACE_LOW, &machine.supervisor);
+    node.watch_disk(disk, files::LOW_FREE_SPACE, &context.supervisor);
     Ok((node, engine))
 }
 
@@ -209,12 +216,12 @@ fn tls_pem(secrets: &Secrets) -> TlsPem {
 }
 
 fn settings(config: &ServerConfig) -> Settings {
-    let mut turns = fair::Limits::default();
+    let mut limits = fair::Limits::default();
     if config.raft.loud_kib_per_second > 0 {
-        turns.budget = u64::from(config.raft.loud_kib_per_second) << 10;
+        limits.budget = u64::from(config.raft.loud_kib_per_second) << 10;
     }
     Settings {
-        turns,
+        flow_control: limits,
         heartbeat: Duration::from_millis(config.raft.heartbeat_ms),
         election_min: Duration::from_millis(config.raft.election_ms),
         election_max: Duration::from_millis(config.raft.election_ms.saturating_mul(2)),
@@ -223,8 +230,8 @@ fn settings(config: &ServerConfig) -> Settings {
     }
 }
 
-/// The servers that the system starts with, as consensus knows them.
-pub(crate) fn founders(config: &ServerConfig) -> BTreeMap<u64, Member> {
+/// Returns the initial members in the form that the consensus layer uses.
+pub(crate) fn initial_members(config: &ServerConfig) -> BTreeMap<u64, Member> {
     let member = |m: &MemberConfig| Member {
         name: m.name.clone(),
         address: m.raft.clone(),
@@ -232,102 +239,104 @@ pub(crate) fn founders(config: &ServerConfig) -> BTreeMap<u64, Member> {
     config.members.iter().map(|m| (m.id, member(m))).collect()
 }
 
-/// SHA-256 (hex) of the authority's certificate.
+/// Returns the SHA-256 of the CA certificate, in hex.
 fn fingerprint(ca_pem: &str) -> Result<String, ServerError> {
-    let certs = load_certs(ca_pem).map_err(|error| ServerError::part("the authority", error))?;
+    let certs = load_certs(ca_pem).map_err(|error| ServerError::component("loading the CA", error))?;
     Ok(certs.first().map(|der| sha256_hex(der)).unwrap_or_default())
 }
 
 async fn serve(
     config: &ServerConfig,
-    machine: &Machine,
+    context: &ProcessContext,
     secrets: Secrets,
     (node, engine): (&Node, SharedEngine),
     gateway_listener: TcpListener,
 ) -> Result<(), ServerError> {
-    let part = |name| move |error: hanse_tunnel::TunnelError| ServerError::part(name, error);
+    let component_error = |name| move |error: hanse_tunnel::TunnelError| ServerError::component(name, error);
     let credentials = || Credentials::from_pem(&secrets.cert_pem, &secrets.key_pem, &secrets.ca_pem);
-    let objects = Objects::new(node.council()).by(author(&config.name, &machine.clock, &machine.rng));
-    let signer = Arc::new(Signer::new(&credentials().map_err(part("the tunnel"))?).map_err(part("the tunnel"))?);
-    let door = door(config, machine, (node, &objects), &secrets.sealer);
-    open_stores(config, machine, &secrets, (node, &objects)).await?;
-    let events = Arc::new(Events {
-        etcd: counted_services(config, machine, node),
+    let objects = Objects::new(node.management()).with_author(author(&config.name, &context.clock, &context.rng));
+    let signer = Arc::new(
+        Signer::new(&credentials().map_err(component_error("the tunnel"))?).map_err(component_error("the tunnel"))?,
+    );
+    let join_handler = new_join_handler(config, context, (node, &objects), &secrets.sealer);
+    open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
+    let handlers = Arc::new(TunnelHandlers {
+        etcd: instrumented_etcd(config, context, node),
         tenants: node.tenants(),
         objects: objects.clone(),
         ca: secrets.ca,
-        clock: Arc::clone(&machine.clock),
+        clock: Arc::clone(&context.clock),
         regions: OnceLock::new(),
         gateway: OnceLock::new(),
-        door,
+        join_handler,
     });
-    let own = credentials().map_err(part("the tunnel"))?;
-    let hub = start_hub(config, machine, own, Arc::clone(&events))?;
-    follow_registry(machine, (node, &objects), &hub);
-    status::tell(node, Arc::clone(&hub) as _);
-    let gateway = Gateway::new(GatewayParts {
+    let own = credentials().map_err(component_error("the tunnel"))?;
+    let hub = start_hub(config, context, own, Arc::clone(&handlers))?;
+    spawn_registry_sync(context, (node, &objects), &hub);
+    status::report_agents(node, Arc::clone(&hub) as _);
+    let gateway = Gateway::new(GatewayDeps {
         objects: objects.clone(),
         hub: Arc::clone(&hub) as _,
         signer,
-        clock: Arc::clone(&machine.clock),
-        rng: Arc::clone(&machine.rng),
+        clock: Arc::clone(&context.clock),
+        rng: Arc::clone(&context.rng),
         sealer: secrets.sealer.clone(),
         cluster_status: Arc::new(LiveStatus {
             node: node.clone(),
             objects: objects.clone(),
-            agents_here: await_agents(node, Arc::clone(&hub) as _, &machine.clock, &machine.supervisor),
+            agents_ready: await_agents(node, Arc::clone(&hub) as _, &context.clock, &context.supervisor),
         }),
-        backups: backups(config, machine, &secrets.sealer, (node, engine))?,
-        metrics: machine.metrics.clone(),
-        supervisor: machine.supervisor.clone(),
-        lanes: machine.lanes.clone(),
+        backups: backups(config, context, &secrets.sealer, (node, engine))?,
+        metrics: context.metrics.clone(),
+        supervisor: context.supervisor.clone(),
+        lanes: context.cpu_isolation.clone(),
         ca_sha256: fingerprint(&secrets.ca_pem)?,
         ca_pem: secrets.ca_pem.clone(),
-        oidc: Some(identity_providers(config, machine, &secrets.sealer)?),
+        oidc: Some(identity_providers(config, context, &secrets.sealer)?),
         audit_policy: config.audit.policy(),
-        audit_sinks: audit_sinks(config, machine)?,
+        audit_sinks: audit_sinks(config, context)?,
         limits: limits(config),
     });
     let pair = (secrets.cert_pem.as_str(), secrets.key_pem.as_str());
-    listen(machine, &gateway, gateway_listener, pair)?;
-    let regions = Regions::start(RegionsParts {
+    listen(context, &gateway, gateway_listener, pair)?;
+    let regions = Regions::start(RegionsDeps {
         server: config.name.clone(),
         objects: objects.clone(),
         tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,
         sealer: secrets.sealer,
-        clock: Arc::clone(&machine.clock),
-        rng: Arc::clone(&machine.rng),
-        supervisor: machine.supervisor.clone(),
+        clock: Arc::clone(&context.clock),
+        rng: Arc::clone(&context.rng),
+        supervisor: context.supervisor.clone(),
     });
-    let first = events.regions.set(regions).is_ok() && events.gateway.set(gateway).is_ok();
+    let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
-    form(config, machine, (node, &objects), &secrets.cert_pem);
-    signals::wait_for_the_end(&machine.supervisor.shutdown_token()).await
+    spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);
+    signals::wait_for_shutdown(&context.supervisor.shutdown_token()).await
 }
 
-/// The operators' port, if there is to be one.
-async fn open_stores(
+/// Opens the administrators' etcd endpoint, if it is configured.
+async fn open_admin_etcd(
     config: &ServerConfig,
-    machine: &Machine,
+    context: &ProcessContext,
     secrets: &Secrets,
     (node, objects): (&Node, &Objects),
 ) -> Result<(), ServerError> {
     let Some(store) = &config.store else { return Ok(()) };
-    let listener = bind(store.listen, "operators", "store.listen").await?;
-    let tls = DoorTls {
+    let listener = bind(store.listen, "the admin etcd endpoint", "store.listen").await?;
+    let tls = ListenerTls {
         cert: secrets.cert_pem.clone(),
         key: secrets.key_pem.clone(),
         ca: Some(secrets.ca_pem.clone()),
         revoked: None,
     };
-    let behind = (node.tenants() as _, objects.clone());
-    operators::open(config, listener, tls, behind, (&machine.supervisor, &machine.clock));
-    tracing::info!(address = %store.listen, "the operators' port is open");
+    let backend = (node.tenants() as _, objects.clone());
+    operators::open(config, listener, tls, backend, (&context.supervisor, &context.clock));
+    tracing::info!(address = %store.listen, "the admin etcd endpoint is open");
     Ok(())
 }
 
-/// A minute's worth may come at once.
+/// Returns a rate whose burst is one minute's allowance.
 const fn rate(per_minute: u32) -> Rate {
     Rate {
         per_minute,
@@ -337,54 +346,69 @@ const fn rate(per_minute: u32) -> Rate {
 
 fn limits(config: &ServerConfig) -> Limits {
     Limits {
-        audit: config.audit.kept(),
+        audit: config.audit.retention(),
         logins: LoginLimits {
             by_address: rate(config.gateway.failed_logins_per_minute),
-            steps: rate(config.gateway.login_steps_per_minute),
+            requests: rate(config.gateway.login_steps_per_minute),
             ..LoginLimits::default()
         },
         ..Limits::default()
     }
 }
 
-/// Where new servers come in.
-fn door(config: &ServerConfig, machine: &Machine, (node, objects): (&Node, &Objects), sealer: &Sealer) -> Door {
-    Door {
+/// Creates the handler for join requests.
+fn new_join_handler(
+    config: &ServerConfig,
+    context: &ProcessContext,
+    (node, objects): (&Node, &Objects),
+    sealer: &Sealer,
+) -> JoinHandler {
+    JoinHandler {
         node: node.clone(),
         objects: objects.clone(),
         sealer: sealer.clone(),
-        clock: Arc::clone(&machine.clock),
-        rng: Arc::clone(&machine.rng),
-        common: Common::of(config),
+        clock: Arc::clone(&context.clock),
+        rng: Arc::clone(&context.rng),
+        shared: SharedSettings::from_config(config),
     }
 }
 
-/// What takes backups of the store, and puts tenants back into it.
+/// Creates the backup and restore service.
 fn backups(
     config: &ServerConfig,
-    machine: &Machine,
+    context: &ProcessContext,
     sealer: &Sealer,
     (node, engine): (&Node, SharedEngine),
 ) -> Result<Arc<LiveBackups>, ServerError> {
-    let inbox = Inbox::in_data_dir(&config.data_dir, Arc::clone(&machine.rng))?;
-    let backups = LiveBackups::new(node, engine, &machine.clock, sealer, inbox);
+    let inbox = RestoreStaging::in_data_dir(&config.data_dir, Arc::clone(&context.rng))?;
+    let backups = LiveBackups::new(node, engine, &context.clock, sealer, inbox);
     Ok(Arc::new(backups))
 }
 
-/// The tenants' way into the store, and everything that the store counts among the process' metrics.
-fn counted_services(config: &ServerConfig, machine: &Machine, node: &Node) -> hanse_state::etcd::Services {
-    let (services, calls) = hanse_state::etcd::counted_services(node.tenants());
-    let (counted, data_dir) = (node.clone(), config.data_dir.clone());
-    machine.metrics.gather(move || {
+/// Creates the tenants' etcd service, and registers the store's metrics.
+fn instrumented_etcd(config: &ServerConfig, context: &ProcessContext, node: &Node) -> hanse_state::etcd::Services {
+    let (services, calls) = hanse_state::etcd::services_with_metrics(node.tenants());
+    let (metrics_node, data_dir) = (node.clone(), config.data_dir.clone());
+    context.metrics.gather(move || {
         let own = lost_data::families(&data_dir);
-        [counted.families(), calls.families().into(), meter::process(), own].concat()
+        [
+            metrics_node.families(),
+            calls.metric_families().into(),
+            meter::process(),
+            own,
+        ]
+        .concat()
     });
     services
 }
 
-/// How people log in: by the identity providers of the configuration, with what is in the files that it names, by others, which are
-/// objects, and by passwords.
-fn identity_providers(config: &ServerConfig, machine: &Machine, sealer: &Sealer) -> Result<Arc<Oidc>, ServerError> {
+/// Sets up login: the configured identity providers with their secret files, providers defined as objects, and
+/// passwords.
+fn identity_providers(
+    config: &ServerConfig,
+    context: &ProcessContext,
+    sealer: &Sealer,
+) -> Result<Arc<Oidc>, ServerError> {
     let mut issuers = Vec::new();
     for issuer in &config.oidc {
         let secret = issuer.client_secret_file.as_deref();
@@ -394,20 +418,20 @@ fn identity_providers(config: &ServerConfig, machine: &Machine, sealer: &Sealer)
                 .map(|path| files::read_secret("the secret of an identity provider", path))
                 .transpose()?,
             ca: ca
-                .map(|path| files::read_public("the authority of an identity provider", path))
+                .map(|path| files::read_public("the CA certificate of an identity provider", path))
                 .transpose()?,
         };
         issuers.push((issuer.clone(), files));
     }
     let session = Duration::from_secs(config.gateway.login_seconds);
     let url = &config.gateway.external_url;
-    Oidc::new(issuers, sealer.clone(), url, session, &machine.clock)
+    Oidc::new(issuers, sealer.clone(), url, session, &context.clock)
         .map(|oidc| Arc::new(oidc.with_passwords(config.gateway.password_logins)))
-        .map_err(|error| ServerError::part("logins", error))
+        .map_err(|error| ServerError::component("login setup", error))
 }
 
-/// Those of the configuration, with what is in the files that it names.
-fn audit_sinks(config: &ServerConfig, machine: &Machine) -> Result<AuditSinks, ServerError> {
+/// Creates the configured audit sinks, reading the files that they refer to.
+fn audit_sinks(config: &ServerConfig, context: &ProcessContext) -> Result<AuditSinks, ServerError> {
     let mut sinks = Vec::new();
     for sink in &config.audit.sinks {
         let webhook = sink.webhook.as_ref();
@@ -418,98 +442,104 @@ fn audit_sinks(config: &ServerConfig, machine: &Machine) -> Result<AuditSinks, S
                 .map(|path| files::read_secret("the token of an audit sink", path))
                 .transpose()?,
             ca: ca
-                .map(|path| files::read_public("the authority of an audit sink", path))
+                .map(|path| files::read_public("the CA certificate of an audit sink", path))
                 .transpose()?,
         };
         sinks.push((sink.clone(), files));
     }
-    AuditSinks::new(&config.name, sinks, &machine.clock).map_err(|error| ServerError::part("the audit", error))
+    AuditSinks::new(&config.name, sinks, &context.clock).map_err(|error| ServerError::component("audit setup", error))
 }
 
 fn start_hub(
     config: &ServerConfig,
-    machine: &Machine,
+    context: &ProcessContext,
     credentials: Credentials,
-    events: Arc<Events>,
+    handlers: Arc<TunnelHandlers>,
 ) -> Result<Arc<Hub>, ServerError> {
     let hub_config = HubConfig {
         listen: config.tunnel.listen,
         credentials,
         version: VERSION.to_owned(),
         settings: hanse_tunnel::Settings::default(),
-        lanes: machine.lanes.clone(),
+        lanes: context.cpu_isolation.clone(),
     };
-    let parts = Parts {
-        clock: Arc::clone(&machine.clock),
-        rng: Arc::clone(&machine.rng),
-        supervisor: machine.supervisor.clone(),
+    let deps = TunnelDeps {
+        clock: Arc::clone(&context.clock),
+        rng: Arc::clone(&context.rng),
+        supervisor: context.supervisor.clone(),
     };
-    let hub = Hub::start(hub_config, parts, events).map_err(|error| ServerError::part("the tunnel", error))?;
+    let hub = Hub::start(hub_config, deps, handlers).map_err(|error| ServerError::component("the tunnel", error))?;
     Ok(Arc::new(hub))
 }
 
 fn listen(
-    machine: &Machine,
+    context: &ProcessContext,
     gateway: &Gateway,
     listener: TcpListener,
     (cert_pem, key_pem): (&str, &str),
 ) -> Result<(), ServerError> {
-    let fault = |error| ServerError::part("the server's certificate", error);
-    let chain = load_certs(cert_pem).map_err(fault)?;
-    let key = load_key(key_pem).map_err(fault)?;
-    let tls = hanse_gateway::tls_config(chain, key).map_err(|error| ServerError::part("the gateway", error))?;
+    let map_error = |error| ServerError::component("the server's certificate", error);
+    let chain = load_certs(cert_pem).map_err(map_error)?;
+    let key = load_key(key_pem).map_err(map_error)?;
+    let tls = hanse_gateway::tls_config(chain, key).map_err(|error| ServerError::component("the gateway", error))?;
     let gateway = gateway.clone();
-    machine.supervisor.spawn(TaskKind::Listener, "gateway", async move {
+    context.supervisor.spawn(TaskKind::Listener, "gateway", async move {
         Ok(gateway.serve(listener, tls).await?)
     });
     Ok(())
 }
 
-/// Starts what tells agents of the servers, and says who is let in.
-fn follow_registry(machine: &Machine, (node, objects): (&Node, &Objects), hub: &Arc<Hub>) {
+/// Starts the tasks that sync the server list and the accepted keys from the registry.
+fn spawn_registry_sync(context: &ProcessContext, (node, objects): (&Node, &Objects), hub: &Arc<Hub>) {
     let kind = TaskKind::BestEffort;
-    let servers = Follow::Servers(node.clone(), Arc::clone(hub));
-    for (name, follow) in [("servers", servers), ("agents", Follow::Agents(Arc::clone(hub)))] {
-        let stop = machine.supervisor.shutdown_token().phase(kind.phase());
-        let task = follow.run(objects.clone(), Arc::clone(&machine.clock), stop);
-        machine.supervisor.spawn(kind, format!("who the {name} are"), task);
+    let servers = RegistrySync::Servers(node.clone(), Arc::clone(hub));
+    for (name, sync) in [("servers", servers), ("agents", RegistrySync::Agents(Arc::clone(hub)))] {
+        let stop = context.supervisor.shutdown_token().phase(kind.phase());
+        let task = sync.run(objects.clone(), Arc::clone(&context.clock), stop);
+        context.supervisor.spawn(kind, format!("registry sync of {name}"), task);
     }
 }
 
-/// Starts what follows the members of the cluster.
-fn follow_members(machine: &Machine, node: &Node, objects: &Objects) {
+/// Starts the tasks for Server object cleanup, join progress and leader placement.
+fn spawn_membership_tasks(context: &ProcessContext, node: &Node, objects: &Objects) {
     let spawn = |kind: TaskKind, name: &'static str, task: futures::future::BoxFuture<'static, _>| {
-        machine.supervisor.spawn(kind, name, task);
+        context.supervisor.spawn(kind, name, task);
     };
-    let stop = |kind: TaskKind| machine.supervisor.shutdown_token().phase(kind.phase());
-    let clock = || Arc::clone(&machine.clock);
+    let stop = |kind: TaskKind| context.supervisor.shutdown_token().phase(kind.phase());
+    let clock = || Arc::clone(&context.clock);
     let kind = TaskKind::BestEffort;
-    let sweep = membership::sweep(node.clone(), objects.clone(), clock(), stop(kind));
-    spawn(kind, "entries of removed servers", Box::pin(sweep));
-    let progress = membership::tell_progress(node.clone(), clock(), stop(kind));
-    spawn(kind, "progress", Box::pin(progress));
-    let leaders = leadership::keep(node.clone(), objects.clone(), clock(), stop(kind));
-    spawn(kind, "places of leaders", Box::pin(leaders));
+    let sweep = membership::run_server_cleanup(node.clone(), objects.clone(), clock(), stop(kind));
+    spawn(kind, "server cleanup", Box::pin(sweep));
+    let progress = membership::log_join_progress(node.clone(), clock(), stop(kind));
+    spawn(kind, "join progress", Box::pin(progress));
+    let leaders = leadership::run_leader_placement(node.clone(), objects.clone(), clock(), stop(kind));
+    spawn(kind, "leader placement", Box::pin(leaders));
 }
 
-/// Becomes part of the cluster and makes sure of the first objects, while everything else already answers that it waits.
-fn form(config: &ServerConfig, machine: &Machine, (node, objects): (&Node, &Objects), cert_pem: &str) {
-    follow_members(machine, node, objects);
+/// Bootstraps or joins the cluster and creates the initial objects. This runs in the background, so the other
+/// components can already report that they are not ready.
+fn spawn_bootstrap(
+    config: &ServerConfig,
+    context: &ProcessContext,
+    (node, objects): (&Node, &Objects),
+    cert_pem: &str,
+) {
+    spawn_membership_tasks(context, node, objects);
     let (seed, node, objects) = (seed(config, cert_pem), node.clone(), objects.clone());
     let joins = config.raft.joins;
-    let (clock, rng) = (Arc::clone(&machine.clock), Arc::clone(&machine.rng));
-    let stop = machine.supervisor.shutdown_token();
-    machine
+    let (clock, rng) = (Arc::clone(&context.clock), Arc::clone(&context.rng));
+    let stop = context.supervisor.shutdown_token();
+    context
         .supervisor
-        .spawn(TaskKind::Controller, "forming the cluster", async move {
+        .spawn(TaskKind::Controller, "cluster bootstrap", async move {
             let work = async {
                 if joins {
-                    node.join(FORMING).await?;
+                    node.join(CLUSTER_START_TIMEOUT).await?;
                 } else {
-                    node.initialize(FORMING).await?;
+                    node.initialize(CLUSTER_START_TIMEOUT).await?;
                 }
                 while let Err(error) = bootstrap(&objects, clock.as_ref(), rng.as_ref(), &seed).await {
-                    tracing::info!(error = chain(&error), "the first objects cannot be written yet");
+                    tracing::info!(error = error_chain(&error), "cannot create the initial objects yet");
                     clock.sleep(BOOTSTRAP_RETRY).await;
                 }
                 tracing::info!("ready");

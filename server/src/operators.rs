@@ -1,5 +1,7 @@
-//! The operators' port: etcd's API of the tenants' stores, for `etcdctl` and its like. Whoever comes in has a certificate that names one tenant
-//! cluster, and sees that one's keys. Certificates are made on the host of a server, where the system's authority has its key.
+//! The administrators' etcd endpoint, which gives `etcdctl` and similar tools access to tenant stores.
+//!
+//! A client certificate names one tenant cluster and grants access to its keys only. Certificates are issued on a
+//! server's host, where the CA key is available.
 
 use crate::config::ServerConfig;
 use crate::doors;
@@ -13,8 +15,8 @@ use hanse_api::name::project_namespace;
 use hanse_api::resources::TenantStore;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki::{Ca, LeafSpec};
-use hanse_runtime::supervisor::{Supervisor, chain};
-use hanse_state::etcd::{Door, DoorSettings, DoorTls, Doorkeeper, Entry};
+use hanse_runtime::supervisor::{Supervisor, error_chain};
+use hanse_state::etcd::{AccessPolicy, ClientAuthorizer, EtcdListener, ListenerSettings, ListenerTls};
 use hanse_state::objects::{ObjectKey, Objects};
 use hanse_state::{Access, Store};
 use hanse_tunnel::identity::Identity;
@@ -23,94 +25,105 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// How long a certificate holds, in days. It cannot be taken back.
-const DAYS: u32 = 1;
+/// Lifetime of a client certificate in days. It cannot be revoked.
+const CERT_VALIDITY_DAYS: u32 = 1;
 
-/// Opens the port.
+/// Starts serving the endpoint.
 pub(crate) fn open(
     config: &ServerConfig,
     listener: TcpListener,
-    tls: DoorTls,
+    tls: ListenerTls,
     (store, objects): (Arc<dyn Store>, Objects),
     (supervisor, clock): (&Supervisor, &SharedClock),
 ) {
-    let door = Door {
-        listener: listener.into(),
+    let etcd_listener = EtcdListener {
+        socket: listener.into(),
         tls: Some(tls),
-        entry: Entry::ByCertificate(Arc::new(ByName(objects))),
-        operator: None,
-        settings: DoorSettings {
+        access_policy: AccessPolicy::ByCertificate(Arc::new(TenantCertAuthorizer(objects))),
+        admin: None,
+        settings: ListenerSettings {
             spool: Some(config.data_dir.join("snapshots")),
-            ..DoorSettings::default()
+            ..ListenerSettings::default()
         },
     };
-    doors::open((door, store), "operators' port", (supervisor, clock));
+    doors::spawn_listener((etcd_listener, store), "admin etcd endpoint", (supervisor, clock));
 }
 
-/// Finds the key space of the tenant cluster that a certificate names.
+/// Authorizes a client for the key space of the tenant cluster that its certificate names.
 #[derive(Debug)]
-struct ByName(Objects);
+struct TenantCertAuthorizer(Objects);
 
 #[async_trait]
-impl Doorkeeper for ByName {
-    async fn admit(&self, certificate: &CertificateDer<'_>) -> Result<Access, String> {
-        let identity = Identity::of(certificate).map_err(|error| error.to_string())?;
+impl ClientAuthorizer for TenantCertAuthorizer {
+    async fn authorize(&self, certificate: &CertificateDer<'_>) -> Result<Access, String> {
+        let identity = Identity::from_cert(certificate).map_err(|error| error.to_string())?;
         let Identity::Operator { project, tenant } = &identity else {
-            return Err(format!("{identity} is no operator"));
+            return Err(format!("{identity} is not an operator certificate"));
         };
         let key = ObjectKey::new(&TENANT_STORES, project_namespace(project), tenant);
-        // By what is applied here: a port for emergencies works without a quorum. A store that was just made is asked for at the leader.
-        let found = match self.0.get_local(&key).await.map_err(|error| chain(&error))? {
+        // Read locally first, because an emergency endpoint must work without a quorum. A store that was just created
+        // needs a linearizable read.
+        let found = match self.0.get_local(&key).await.map_err(|error| error_chain(&error))? {
             Some(found) => Some(found),
-            None => self.0.get(&key).await.map_err(|error| chain(&error))?,
+            None => self.0.get(&key).await.map_err(|error| error_chain(&error))?,
         };
         let found = found.ok_or_else(|| format!("tenant cluster {project}/{tenant} has no store"))?;
         let store: TenantStore = serde_json::from_slice(&found.value).map_err(|error| error.to_string())?;
-        tracing::info!(project, tenant, "an operator has come to a tenant's store");
+        tracing::info!(project, tenant, "an administrator connected to a tenant's store");
         Ok(Access::tenant(store.spec.tenant))
     }
 }
 
-/// What opens the port for one tenant cluster.
+/// Credentials for the administrators' etcd endpoint, valid for one tenant cluster.
 #[derive(Debug)]
-pub struct Pass {
-    /// Where to go.
+pub struct EtcdCredentials {
+    /// URL of the endpoint.
     pub url: String,
-    /// The system's authority, PEM.
+    /// The installation's CA certificate, in PEM format.
     pub ca_pem: String,
-    /// Certificate and key, PEM.
+    /// Client certificate and key, in PEM format.
     pub pair: KeyPair,
 }
 
-/// Makes a pass on the host of the server that `config` is of.
-pub fn pass(config: &ServerConfig, project: &str, tenant: &str, now: Timestamp) -> Result<Pass, ServerError> {
+/// Issues credentials for one tenant cluster. It must run on the host of the server that `config` describes.
+///
+/// # Errors
+///
+/// Returns an error if the endpoint is not configured, or the CA cannot be loaded or cannot sign.
+pub fn issue_credentials(
+    config: &ServerConfig,
+    project: &str,
+    tenant: &str,
+    now: Timestamp,
+) -> Result<EtcdCredentials, ServerError> {
     let Some(store) = &config.store else {
-        let fault = "this server has none: write `[store]` and `listen = \"127.0.0.1:8446\"` into its configuration, and start it again";
-        return Err(ServerError::part("the operators' port", fault));
+        let cause = "it is not enabled on this server: add `[store]` and `listen = \"127.0.0.1:8446\"` to its \
+             configuration and restart it";
+        return Err(ServerError::component("the admin etcd endpoint", cause));
     };
     let identity = Identity::Operator {
         project: project.to_owned(),
         tenant: tenant.to_owned(),
     };
-    let ca_pem = files::read_public("the authority's certificate", &config.tls.ca)?;
-    let ca_key = files::read_secret("the authority's key", &config.tls.ca_key)?;
-    let fault = |error| ServerError::part("the authority", error);
+    let ca_pem = files::read_public("the CA certificate", &config.tls.ca)?;
+    let ca_key = files::read_secret("the CA key", &config.tls.ca_key)?;
+    let cause = |error| ServerError::component("issuing the certificate", error);
     let spec = LeafSpec {
         common_name: "operator".to_owned(),
         uris: vec![identity.uri()],
         client: true,
-        days: DAYS,
+        days: CERT_VALIDITY_DAYS,
         ..LeafSpec::default()
     };
     let pair = Ca::load(&ca_pem, &ca_key)
         .and_then(|ca| ca.issue(&spec, now))
-        .map_err(fault)?;
-    let url = format!("https://{}", place(config, store.listen));
-    Ok(Pass { url, ca_pem, pair })
+        .map_err(cause)?;
+    let url = format!("https://{}", advertised_address(config, store.listen));
+    Ok(EtcdCredentials { url, ca_pem, pair })
 }
 
-/// Where a port of this server is reached: a server that listens everywhere is where the others reach it.
-fn place(config: &ServerConfig, listen: SocketAddr) -> String {
+/// Returns the address that clients use for `listen`. For a wildcard address, the host of the Raft address is used.
+fn advertised_address(config: &ServerConfig, listen: SocketAddr) -> String {
     let raft = config.own_member().map(|member| member.raft.as_str());
     match raft.and_then(|raft| raft.rsplit_once(':')) {
         Some((host, _)) if listen.ip().is_unspecified() => format!("{host}:{}", listen.port()),

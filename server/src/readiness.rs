@@ -1,8 +1,10 @@
-//! When a server that was started may take users. Agents dial a server that was away with growing waits; a load balancer that
-//! chose it before they came would lead users to tenants that it cannot reach. So `/readyz` waits, for a bounded time, until
-//! the agents that the other servers hold are connected here too.
+//! Delays readiness after a start until agents have reconnected.
+//!
+//! Agents redial a restarted server with backoff. If a load balancer selected it before they arrive, it could not reach
+//! their tenant clusters. `/readyz` therefore waits, for a bounded time, until the agents that are connected to other
+//! servers are also connected to this one.
 
-use crate::status::{connected, told_agents};
+use crate::status::{connected_agents, reported_agents};
 use hanse_consensus::{MemberStatus, Node, NodeId};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -13,25 +15,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// From the first sight of a leader; a little more than an agent needs to notice a server that came back
-/// (`dial` and the greatest `backoff` of [`hanse_tunnel::Settings`]). An agent that cannot reach this server at all must not
-/// keep it from serving the others.
-const LIMIT: Duration = Duration::from_secs(10);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(200);
-/// Agents that the log names when the time is over.
-const NAMED: usize = 10;
+/// Maximum wait, measured from the first contact with a leader. It slightly exceeds the time that an agent needs to
+/// reconnect (`dial` plus the maximum `backoff` of [`hanse_tunnel::Settings`]). An agent that cannot reach this server
+/// at all must not keep it from serving the others.
+const MAX_WAIT: Duration = Duration::from_secs(10);
+/// Interval between checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of missing agents to log after the timeout.
+const MAX_LOGGED_AGENTS: usize = 10;
 
-/// Starts to wait; the token is cancelled when the wait is over.
+/// Starts waiting for agents. The returned token is cancelled when the wait is over.
 pub fn await_agents(
     node: &Node,
     hub: Arc<dyn AgentHub>,
     clock: &SharedClock,
     supervisor: &Supervisor,
 ) -> CancellationToken {
-    let over = CancellationToken::new();
-    // Whatever becomes of the task, the server gets ready.
-    let guard = over.clone().drop_guard();
+    let done = CancellationToken::new();
+    // The guard makes the server ready however the task ends.
+    let guard = done.clone().drop_guard();
     let (node, clock, stop) = (node.clone(), Arc::clone(clock), supervisor.shutdown_token());
     supervisor.spawn(TaskKind::BestEffort, "waiting for agents", async move {
         let _guard = guard;
@@ -41,34 +43,34 @@ pub fn await_agents(
         }
         Ok(())
     });
-    over
+    done
 }
 
 async fn wait(node: &Node, hub: &dyn AgentHub, clock: &SharedClock) {
-    while !node.council().has_leader() {
-        clock.sleep(LOOK).await;
+    while !node.management().has_leader() {
+        clock.sleep(POLL_INTERVAL).await;
     }
-    let began = clock.mono();
+    let started = clock.mono();
     loop {
         let live = node.cluster_status().await;
-        let missing = missing(&live, node.id(), &connected(hub));
+        let missing = missing_agents(&live, node.id(), &connected_agents(hub));
         if missing.is_empty() {
             return;
         }
-        if clock.mono().saturating_sub(began) >= LIMIT {
-            let some: Vec<&String> = missing.iter().take(NAMED).collect();
-            tracing::warn!(count = missing.len(), agents = ?some, "ready without agents that other servers hold");
+        if clock.mono().saturating_sub(started) >= MAX_WAIT {
+            let sample: Vec<&String> = missing.iter().take(MAX_LOGGED_AGENTS).collect();
+            tracing::warn!(count = missing.len(), agents = ?sample, "becoming ready without some agents that are connected to other servers");
             return;
         }
-        clock.sleep(LOOK).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Agents that other servers hold and this one, `own`, does not. Pure.
-fn missing(live: &[MemberStatus], own: NodeId, here: &BTreeSet<String>) -> BTreeSet<String> {
+/// Returns the agents that are connected to other servers, but not to this one (`own`).
+fn missing_agents(live: &[MemberStatus], own: NodeId, local: &BTreeSet<String>) -> BTreeSet<String> {
     let others = live.iter().filter(|member| member.id != own);
-    let held: BTreeSet<String> = others.flat_map(told_agents).collect();
-    held.difference(here).cloned().collect()
+    let elsewhere: BTreeSet<String> = others.flat_map(reported_agents).collect();
+    elsewhere.difference(local).cloned().collect()
 }
 
 #[cfg(test)]
@@ -85,8 +87,8 @@ mod tests {
     }
 
     #[test]
-    fn agents_that_any_other_server_holds_are_awaited() {
-        let silent = MemberStatus {
+    fn agents_connected_to_any_other_server_are_awaited() {
+        let offline = MemberStatus {
             id: 3,
             ..MemberStatus::default()
         };
@@ -99,12 +101,12 @@ mod tests {
                 &["eu", "us"],
             ),
             (&[member(1, &["eu"]), member(2, &["eu", "us"])], &["eu"], &["us"]),
-            // What it held itself when it last answered does not count.
+            // This server's own last report is ignored.
             (&[member(1, &["ap"]), member(2, &["eu"])], &["eu"], &[]),
-            (&[member(1, &[]), silent], &[], &[]),
+            (&[member(1, &[]), offline], &[], &[]),
         ];
-        for (live, here, expected) in cases {
-            assert_eq!(missing(live, 1, &set(here)), set(expected), "{live:?}");
+        for (live, local, expected) in cases {
+            assert_eq!(missing_agents(live, 1, &set(local)), set(expected), "{live:?}");
         }
     }
 }

@@ -1,21 +1,21 @@
-//! A server of Hanse that comes back as a new member after a loss of data ([`crate::lost_data`]): its configuration stays as it is, and is
-//! read with the new id.
+//! Applies a rejoin ([`crate::lost_data`]) to a server's configuration. The file is not modified. The new ID is
+//! substituted when it is loaded.
 
 use crate::config::{MemberConfig, ServerConfig};
 use crate::error::ServerError;
-use crate::lost_data::{self, Place, Record, Words};
+use crate::lost_data::{self, LocalMember, RecoveryHints, RejoinRecord};
 
-/// How the operators of servers do things.
-const WORDS: Words = Words {
-    switch: "raft.rejoin",
-    anew: "remove this server, wipe its data directory and let it join by a token",
-    alone: "there is no other server that could have what it lost: restore a backup",
+/// Recovery instructions for `hanse server`.
+const HINTS: RecoveryHints = RecoveryHints {
+    setting: "raft.rejoin",
+    manual_steps: "remove this server, wipe its data directory and join it again with a token",
+    no_peers: "there is no other server that could have the lost data: restore a backup",
 };
 
-/// The configuration by which a server runs that came back. Pure.
-pub(crate) fn applied(mut config: ServerConfig, record: &Record) -> ServerConfig {
+/// Returns `config` with the ID and contacts from the rejoin record.
+pub(crate) fn with_rejoin_record(mut config: ServerConfig, record: &RejoinRecord) -> ServerConfig {
     if config.id != record.configured {
-        // Its operator has given it another id: that one counts.
+        // An administrator has configured a different ID, which takes precedence.
         return config;
     }
     for member in &mut config.members {
@@ -40,33 +40,32 @@ pub(crate) fn applied(mut config: ServerConfig, record: &Record) -> ServerConfig
     config
 }
 
-/// The configuration by which this server runs: that of `config`, under the id that it has come back under, if it has. Ends what a crash
-/// cut short.
-pub(crate) fn resume(config: ServerConfig) -> Result<ServerConfig, ServerError> {
+/// Applies the rejoin record, if there is one, and completes an interrupted quarantine.
+pub(crate) fn effective_config(config: ServerConfig) -> Result<ServerConfig, ServerError> {
     let dir = config.data_dir.clone();
-    let Some(record) = lost_data::read(&dir)? else {
+    let Some(record) = lost_data::read_record(&dir)? else {
         return Ok(config);
     };
-    let config = applied(config, &record);
-    lost_data::finish(&dir, &record, config.id)?;
+    let config = with_rejoin_record(config, &record);
+    lost_data::finish_quarantine(&dir, &record, config.id)?;
     Ok(config)
 }
 
-/// The server of `config` as one that may have lost data.
-pub(crate) fn place(config: &ServerConfig) -> Place<'_> {
-    Place {
+/// Describes this server for data loss recovery.
+pub(crate) fn local_member(config: &ServerConfig) -> LocalMember<'_> {
+    LocalMember {
         data_dir: &config.data_dir,
         id: config.id,
         allowed: config.raft.rejoin,
         others: config.members.len().saturating_sub(1),
-        words: &WORDS,
+        hints: &HINTS,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lost_data::tests::{taken, with_data};
+    use crate::lost_data::tests::{simulate_rejoin, with_data};
     use hanse_runtime::config::parse_text;
     use std::path::Path;
 
@@ -88,29 +87,33 @@ mod tests {
     }
 
     #[test]
-    fn the_new_id_holds_from_then_on() {
+    fn new_id_persists_across_restarts() {
         let dir = tempfile::tempdir().unwrap();
         with_data(dir.path(), 3);
-        let record = taken(dir.path(), 3, 7);
-        let (at_once, again) = (
-            applied(config(dir.path()), &record),
-            resume(config(dir.path())).unwrap(),
+        let record = simulate_rejoin(dir.path(), 3, 7);
+        let (immediate, after_restart) = (
+            with_rejoin_record(config(dir.path()), &record),
+            effective_config(config(dir.path())).unwrap(),
         );
-        for now in [at_once, again] {
-            assert_eq!((now.id, now.raft.joins), (7, true));
-            assert_eq!(now.own_member().unwrap().name, "s-3");
-            let ids: Vec<u64> = now.members.iter().map(|member| member.id).collect();
-            assert_eq!(ids, [2, 7, 5], "one that its configuration does not know is asked, too");
+        for effective in [immediate, after_restart] {
+            assert_eq!((effective.id, effective.raft.joins), (7, true));
+            assert_eq!(effective.own_member().unwrap().name, "s-3");
+            let ids: Vec<u64> = effective.members.iter().map(|member| member.id).collect();
+            assert_eq!(ids, [2, 7, 5], "members that are not configured become contacts too");
         }
         with_data(dir.path(), 7);
         std::fs::rename(dir.path().join("lost-data"), dir.path().join("elsewhere")).unwrap();
-        taken(dir.path(), 7, 9);
-        let third = resume(config(dir.path())).unwrap();
+        simulate_rejoin(dir.path(), 7, 9);
+        let third = effective_config(config(dir.path())).unwrap();
         assert_eq!((third.id, third.members.len()), (9, 3));
         let other = ServerConfig {
             id: 2,
             ..config(dir.path())
         };
-        assert_eq!(resume(other).unwrap().id, 2, "the operator's word goes first");
+        assert_eq!(
+            effective_config(other).unwrap().id,
+            2,
+            "an explicitly configured ID takes precedence"
+        );
     }
 }

@@ -1,13 +1,13 @@
-//! A data directory from a backup, while no server runs on it (docs/design/0011-backup.md).
+//! Offline restore: creates a data directory from a backup (`docs/design/0011-backup.md`).
 //!
-//! The store is built beside its place and moved there when its hash was found equal to the backup's: a restore that fails or
-//! is cut short leaves a directory without data.
+//! The store is built in a temporary directory, and moved into place once its hash matches the backup's. A failed or
+//! interrupted restore therefore leaves the data directory without data.
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, LOCK_FILE};
-use crate::node::founders;
-use hanse_consensus::restore::begin;
+use crate::node::initial_members;
+use hanse_consensus::restore::initial_records;
 use hanse_runtime::seal::Sealer;
 use hanse_state::backup::{self, BackupError, Passphrase, Summary};
 use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
@@ -16,29 +16,37 @@ use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Folder in the data directory in which a store is built.
-const BUILDING: &str = "restoring";
+/// Subdirectory of the data directory in which the store is built.
+const STAGING_DIR: &str = "restoring";
 
-/// What was restored.
+/// Result of a restore.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Restored {
-    /// What the backup holds.
+pub struct RestoreSummary {
+    /// Summary of the backup's content.
     pub summary: Summary,
-    /// Names of the servers that the restored system has; the same must be done on each.
+    /// Names of the servers in the restored installation. The restore must be run on each of them.
     pub servers: Vec<String>,
 }
 
-/// Opens a backup for reading.
+/// Opens a backup file for reading.
+///
+/// # Errors
+///
+/// Returns an error if the file cannot be opened or decrypted.
 pub fn open<'a>(path: &Path, passphrase: Option<&Passphrase>) -> Result<Box<dyn Read + 'a>, ServerError> {
-    let fault = |source| ServerError::Backup {
+    let map_error = |source| ServerError::Backup {
         path: path.to_owned(),
         source,
     };
-    let file = File::open(path).map_err(|error| fault(BackupError::Io(error)))?;
-    backup::open(BufReader::new(file), passphrase).map_err(fault)
+    let file = File::open(path).map_err(|error| map_error(BackupError::Io(error)))?;
+    backup::open(BufReader::new(file), passphrase).map_err(map_error)
 }
 
-/// Whether the backup at `path` is whole, and what it holds.
+/// Verifies the backup at `path` and returns a summary of its content.
+///
+/// # Errors
+///
+/// Returns an error if the file is unreadable, incomplete or corrupt.
 pub fn verify(path: &Path, passphrase: Option<&Passphrase>) -> Result<Summary, ServerError> {
     backup::verify(open(path, passphrase)?).map_err(|source| ServerError::Backup {
         path: path.to_owned(),
@@ -46,108 +54,115 @@ pub fn verify(path: &Path, passphrase: Option<&Passphrase>) -> Result<Summary, S
     })
 }
 
-/// Fills the empty data directory of the server with the configuration at `config` from the backup at `path`.
-pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> Result<Restored, ServerError> {
+/// Restores the backup at `path` into the empty data directory of the server configured at `config`.
+///
+/// # Errors
+///
+/// Returns an error if the configuration or the backup is invalid, the seal key does not match, or the data directory
+/// is not empty, in use or not writable.
+pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> Result<RestoreSummary, ServerError> {
     let config: ServerConfig = hanse_runtime::config::load(config)?;
     let summary = verify(path, passphrase)?;
     check_seal_key(&config, &summary)?;
-    refuse_data(&config.data_dir)?;
+    check_empty(&config.data_dir)?;
     let _lock = files::lock_data_dir(&config.data_dir)?;
     files::check_free_space(&config.data_dir)?;
-    let building = config.data_dir.join(BUILDING);
-    clear(&building)?;
-    let built = build(&config, &building, open(path, passphrase)?, path);
-    let placed = built.and_then(|restored| {
-        place(&building, &config.data_dir)?;
+    let staging = config.data_dir.join(STAGING_DIR);
+    clear(&staging)?;
+    let built = build(&config, &staging, open(path, passphrase)?, path);
+    let result = built.and_then(|restored| {
+        move_into_place(&staging, &config.data_dir)?;
         Ok(restored)
     });
-    if placed.is_err() {
-        // The first fault is the one to tell.
-        clear(&building).ok();
+    if result.is_err() {
+        // Report the original error, not one from the cleanup.
+        clear(&staging).ok();
     }
-    placed
+    result
 }
 
-/// Secrets in the registry can only be opened with the key that sealed them.
+/// Verifies that the configured seal key is the one that sealed the backup's secrets.
 fn check_seal_key(config: &ServerConfig, summary: &Summary) -> Result<(), ServerError> {
     let path = &config.tls.seal_key;
     files::check_secret("the seal key", path)?;
-    let sealer = Sealer::from_key_file(path).map_err(|error| ServerError::part("sealing", error))?;
-    let wanted = &summary.head.seal_key_id;
-    if wanted.is_empty() || wanted.as_ref() == sealer.id() {
+    let sealer = Sealer::from_key_file(path).map_err(|error| ServerError::component("loading the seal key", error))?;
+    let expected = &summary.head.seal_key_id;
+    if expected.is_empty() || expected.as_ref() == sealer.id() {
         return Ok(());
     }
     let text = format!(
-        "the secrets in the backup were sealed with another key than {}: put the seal key of the lost system there",
+        "the secrets in the backup were sealed with another key than {}: copy the seal key of the lost \
+         installation there",
         path.display()
     );
     Err(ServerError::Restore(text))
 }
 
-fn refuse_data(data_dir: &Path) -> Result<(), ServerError> {
+fn check_empty(data_dir: &Path) -> Result<(), ServerError> {
     let entries = match std::fs::read_dir(data_dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(dir_fault(data_dir, format!("cannot be read: {error}"))),
+        Err(error) => return Err(data_dir_error(data_dir, format!("cannot be read: {error}"))),
     };
     for entry in entries {
         let name = entry
-            .map_err(|error| dir_fault(data_dir, format!("cannot be read: {error}")))?
+            .map_err(|error| data_dir_error(data_dir, format!("cannot be read: {error}")))?
             .file_name();
-        if name != LOCK_FILE && name != BUILDING {
-            let fault = format!(
+        if name != LOCK_FILE && name != STAGING_DIR {
+            let reason = format!(
                 "holds data ({}): a backup is restored into an empty directory only; move it away first",
                 name.display()
             );
-            return Err(dir_fault(data_dir, fault));
+            return Err(data_dir_error(data_dir, reason));
         }
     }
     Ok(())
 }
 
-fn dir_fault(path: &Path, fault: String) -> ServerError {
+fn data_dir_error(path: &Path, reason: String) -> ServerError {
     ServerError::File {
-        what: "the data directory",
+        description: "the data directory",
         path: path.to_owned(),
-        fault,
+        reason,
     }
 }
 
 fn clear(dir: &Path) -> Result<(), ServerError> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(dir_fault(dir, format!("cannot be removed: {error}")))
+            Err(data_dir_error(dir, format!("cannot be removed: {error}")))
         }
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
-fn build(config: &ServerConfig, dir: &Path, input: Box<dyn Read>, path: &Path) -> Result<Restored, ServerError> {
-    let fault = |error| ServerError::part("the store", error);
-    std::fs::create_dir(dir).map_err(|error| dir_fault(dir, format!("cannot be created: {error}")))?;
-    let engine = RocksEngine::open(&files::store_dir(dir), &RocksOptions::default()).map_err(fault)?;
+fn build(config: &ServerConfig, dir: &Path, input: Box<dyn Read>, path: &Path) -> Result<RestoreSummary, ServerError> {
+    let map_error = |error| ServerError::component("the store", error);
+    std::fs::create_dir(dir).map_err(|error| data_dir_error(dir, format!("cannot be created: {error}")))?;
+    let engine = RocksEngine::open(&files::store_dir(dir), &RocksOptions::default()).map_err(map_error)?;
     let engine: SharedEngine = Arc::new(engine);
-    let filled = backup::fill(&engine, input).map_err(|source| ServerError::Backup {
+    let filled = backup::restore_engine(&engine, input).map_err(|source| ServerError::Backup {
         path: path.to_owned(),
         source,
     })?;
-    let members = founders(config);
+    let members = initial_members(config);
     for (group, marker) in filled.markers {
-        let batch = begin(group, marker, &members).map_err(|error| ServerError::part("consensus", error))?;
-        engine.write(batch, true).map_err(fault)?;
+        let batch =
+            initial_records(group, marker, &members).map_err(|error| ServerError::component("consensus", error))?;
+        engine.write(batch, true).map_err(map_error)?;
     }
-    Ok(Restored {
+    Ok(RestoreSummary {
         summary: filled.summary,
         servers: config.members.iter().map(|m| m.name.clone()).collect(),
     })
 }
 
-/// Moves the finished store to its place.
-fn place(building: &Path, data_dir: &Path) -> Result<(), ServerError> {
+/// Moves the finished store into the data directory.
+fn move_into_place(staging: &Path, data_dir: &Path) -> Result<(), ServerError> {
     let moved = || -> io::Result<()> {
-        std::fs::rename(files::store_dir(building), files::store_dir(data_dir))?;
-        std::fs::remove_dir(building)?;
+        std::fs::rename(files::store_dir(staging), files::store_dir(data_dir))?;
+        std::fs::remove_dir(staging)?;
         File::open(data_dir)?.sync_all()
     };
-    moved().map_err(|error| dir_fault(data_dir, format!("cannot take the restored store: {error}")))
+    moved().map_err(|error| data_dir_error(data_dir, format!("cannot move the restored store into place: {error}")))
 }

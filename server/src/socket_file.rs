@@ -1,4 +1,4 @@
-//! Unix sockets in the file system, whose files outlive the processes that made them.
+//! Unix socket listeners, and cleanup of the socket files that outlive their process.
 
 use crate::error::ServerError;
 use std::fs;
@@ -7,7 +7,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixStream};
 
-/// The file of a socket, which goes with this.
+/// A socket file that is removed on drop.
 #[derive(Debug)]
 pub(crate) struct SocketFile(PathBuf);
 
@@ -16,35 +16,35 @@ impl Drop for SocketFile {
         if let Err(error) = fs::remove_file(&self.0)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.0.display(), %error, "the file of a socket was left behind");
+            tracing::warn!(path = %self.0.display(), %error, "cannot remove the socket file");
         }
     }
 }
 
-/// Listens at `path`. A file that a dead process left there is replaced; anything else is left alone. Who may write to the new file may
-/// connect: that follows from the umask, as with etcd.
+/// Listens at `path`. A stale socket file is replaced, and anything else is an error. As with etcd, the umask
+/// determines which users may connect.
 pub(crate) async fn listen(path: &Path) -> Result<(UnixListener, SocketFile), ServerError> {
-    let fault = |fault: String| ServerError::File {
-        what: "the socket for clients",
+    let fault = |error: String| ServerError::File {
+        description: "the socket for clients",
         path: path.to_owned(),
-        fault,
+        reason: error,
     };
-    clear(path).await.map_err(fault)?;
-    let listener = UnixListener::bind(path).map_err(|error| fault(format!("cannot be made: {error}")))?;
+    remove_stale(path).await.map_err(fault)?;
+    let listener = UnixListener::bind(path).map_err(|error| fault(format!("cannot be created: {error}")))?;
     Ok((listener, SocketFile(path.to_owned())))
 }
 
-async fn clear(path: &Path) -> Result<(), String> {
+async fn remove_stale(path: &Path) -> Result<(), String> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(format!("cannot be examined: {error}")),
         Ok(found) if !found.file_type().is_socket() => {
-            return Err("is there already and is no socket: move it away, or choose another path".to_owned());
+            return Err("already exists and is not a socket: move it away, or choose another path".to_owned());
         }
         Ok(_) => {}
     }
     match UnixStream::connect(path).await {
-        // Nobody listens there any more.
+        // No process is listening, so the file is stale.
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             fs::remove_file(path).map_err(|error| format!("cannot be replaced: {error}"))
         }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_socket_of_a_dead_process_is_replaced() {
+    async fn only_a_stale_socket_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
@@ -70,10 +70,10 @@ mod tests {
         drop((listener, file));
         assert!(!path.exists());
         fs::write(&path, "precious").unwrap();
-        let taken = listen(&path).await.unwrap_err().to_string();
-        assert!(taken.contains("is no socket"), "{taken}");
+        let occupied = listen(&path).await.unwrap_err().to_string();
+        assert!(occupied.contains("is not a socket"), "{occupied}");
         assert_eq!(fs::read_to_string(&path).unwrap(), "precious");
-        let nowhere = listen(&dir.path().join("no/s")).await.unwrap_err().to_string();
-        assert!(nowhere.contains("cannot be made"), "{nowhere}");
+        let no_parent = listen(&dir.path().join("no/s")).await.unwrap_err().to_string();
+        assert!(no_parent.contains("cannot be created"), "{no_parent}");
     }
 }

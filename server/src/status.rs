@@ -1,11 +1,11 @@
-//! Live status of all servers: asked over the Raft port, joined with what the registry says of them.
+//! Live status of all servers. It combines their Server objects with the status that they report over the Raft port.
 
 use crate::membership;
 use async_trait::async_trait;
 use hanse_api::kinds::SERVERS;
 use hanse_api::resources::{Server, ServerStatus};
-use hanse_consensus::{MemberStatus, Node, Roster};
-use hanse_gateway::{ChangeFault, ClusterStatus};
+use hanse_consensus::{ClusterMembership, MemberStatus, Node};
+use hanse_gateway::{ClusterStatus, MembershipError};
 use hanse_state::objects::{Objects, Page};
 use hanse_tunnel::AgentHub;
 use serde::{Deserialize, Serialize};
@@ -13,44 +13,44 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// Agents that a server tells of, in an answer of bounded size.
-const MAX_TOLD_AGENTS: usize = 10_000;
+/// Maximum number of agents in a status response, to bound its size.
+const MAX_REPORTED_AGENTS: usize = 10_000;
 
-/// Answers the gateway's question how the servers are.
+/// Provides the gateway with server status and membership changes.
 pub struct LiveStatus {
-    /// This server's consensus.
+    /// This server's consensus node.
     pub node: Node,
     /// The registry.
     pub objects: Objects,
-    /// Cancelled once this server need not wait for agents, see [`crate::readiness`].
-    pub agents_here: CancellationToken,
+    /// Cancelled once this server no longer waits for agents. See [`crate::readiness`].
+    pub agents_ready: CancellationToken,
 }
 
-/// All servers as the registry knows them, with how they are now.
+/// Returns all Server objects with their live status.
 pub(crate) async fn servers(node: &Node, objects: &Objects) -> Vec<Server> {
     let page = Page {
         local: true,
         ..Page::default()
     };
-    let known = match objects.list(&SERVERS, None, page).await {
+    let registered = match objects.list(&SERVERS, None, page).await {
         Ok(list) => list.items,
         Err(error) => {
-            tracing::warn!(%error, "the servers cannot be listed");
+            tracing::warn!(%error, "cannot list the servers");
             Vec::new()
         }
     };
     let live = node.cluster_status().await;
-    let roster = node.roster();
-    known
+    let membership = node.membership();
+    registered
         .iter()
         .filter_map(|stored| match serde_json::from_slice::<Server>(&stored.value) {
             Ok(server) => Some(server),
             Err(error) => {
-                tracing::warn!(name = stored.name, %error, "a stored server cannot be read");
+                tracing::warn!(name = stored.name, %error, "cannot decode a stored server");
                 None
             }
         })
-        .map(|server| join(server, &live, &roster))
+        .map(|server| with_live_status(server, &live, &membership))
         .collect()
 }
 
@@ -60,63 +60,67 @@ impl ClusterStatus for LiveStatus {
         servers(&self.node, &self.objects).await
     }
 
-    fn awaits_agents(&self) -> bool {
-        !self.agents_here.is_cancelled()
+    fn is_awaiting_agents(&self) -> bool {
+        !self.agents_ready.is_cancelled()
     }
 
-    async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), ChangeFault> {
+    async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {
         membership::remove(&self.node, objects, name, id).await
     }
 
-    async fn relocate(&self, id: u64, address: &str) -> Result<(), ChangeFault> {
-        membership::relocate(&self.node, id, address).await
+    async fn update_peer_address(&self, id: u64, address: &str) -> Result<(), MembershipError> {
+        membership::update_address(&self.node, id, address).await
     }
 }
 
-/// What a server tells of itself beside its part in consensus; a server that knows more fields may tell an older one.
+/// Server-level data in a Raft status response. Unknown fields are ignored, so newer servers can add some.
 #[derive(Default, Serialize, Deserialize)]
-struct Told {
+struct StatusExtra {
     #[serde(default)]
     agents: Vec<String>,
 }
 
-/// Lets this server tell the others which agents are connected here.
-pub fn tell(node: &Node, hub: Arc<dyn AgentHub>) {
-    node.tell(move || {
-        let agents = connected(hub.as_ref()).into_iter().take(MAX_TOLD_AGENTS).collect();
-        serde_json::to_vec(&Told { agents }).unwrap_or_default()
+/// Includes this server's connected agents in its status responses.
+pub fn report_agents(node: &Node, hub: Arc<dyn AgentHub>) {
+    node.set_status_extra(move || {
+        let agents = connected_agents(hub.as_ref())
+            .into_iter()
+            .take(MAX_REPORTED_AGENTS)
+            .collect();
+        serde_json::to_vec(&StatusExtra { agents }).unwrap_or_default()
     });
 }
 
-/// Agents that are connected to this server.
-pub(crate) fn connected(hub: &dyn AgentHub) -> BTreeSet<String> {
+/// Returns the clusters whose agents are connected to this server.
+pub(crate) fn connected_agents(hub: &dyn AgentHub) -> BTreeSet<String> {
     hub.sessions().into_iter().map(|session| session.cluster).collect()
 }
 
-/// Agents that another server told of; none of one that runs another version or did not answer.
-pub(crate) fn told_agents(member: &MemberStatus) -> Vec<String> {
+/// Returns the agents that another server reported. The list is empty if it did not respond or its data cannot be
+/// decoded.
+pub(crate) fn reported_agents(member: &MemberStatus) -> Vec<String> {
     if member.extra.is_empty() {
         return Vec::new();
     }
-    match serde_json::from_slice::<Told>(&member.extra) {
-        Ok(told) => told.agents,
+    match serde_json::from_slice::<StatusExtra>(&member.extra) {
+        Ok(extra) => extra.agents,
         Err(error) => {
-            tracing::warn!(server = member.name, %error, "what a server tells of itself cannot be read");
+            tracing::warn!(server = member.name, %error, "cannot decode a server's reported status");
             Vec::new()
         }
     }
 }
 
-/// The stored server with what was observed of it.
-fn join(mut server: Server, live: &[MemberStatus], roster: &Roster) -> Server {
+/// Fills in the status of a Server object.
+fn with_live_status(mut server: Server, live: &[MemberStatus], membership: &ClusterMembership) -> Server {
     let member = live.iter().find(|member| member.id == server.spec.id);
     server.status = member.map_or_else(ServerStatus::default, |member| ServerStatus {
         online: member.online,
-        seat: membership::seat(roster, member.id),
+        seat: membership::member_role(membership, member.id),
         address: member.address.clone(),
         version: member.version.clone(),
         groups: member.groups.clone(),
-        agents: told_agents(member),
+        agents: reported_agents(member),
     });
     server
 }
@@ -126,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_did_not_answer_is_offline() {
+    fn server_without_a_status_response_is_offline() {
         let mut server = Server::default();
         server.spec.id = 2;
         server.status.online = true;
@@ -135,7 +139,11 @@ mod tests {
             online: true,
             ..MemberStatus::default()
         }];
-        assert!(!join(server.clone(), &live, &Roster::default()).status.online);
+        assert!(
+            !with_live_status(server.clone(), &live, &ClusterMembership::default())
+                .status
+                .online
+        );
         let live = [MemberStatus {
             id: 2,
             online: true,
@@ -143,7 +151,7 @@ mod tests {
             extra: br#"{"agents": ["eu"], "newer": 1}"#.to_vec(),
             ..MemberStatus::default()
         }];
-        let joined = join(server, &live, &Roster::default());
+        let joined = with_live_status(server, &live, &ClusterMembership::default());
         assert!(joined.status.online && joined.status.version == "x" && joined.status.agents == ["eu"]);
     }
 }

@@ -1,46 +1,46 @@
-//! What `hanse store` runs with, and what it makes of that: the configuration of its consensus, and the certificates of its doors.
+//! Configuration of `hanse store`, and the consensus settings and TLS material derived from it.
 
 use crate::error::ServerError;
 use crate::files;
 use crate::node::VERSION;
-use crate::store_members::id_of;
+use crate::store_members::id_from_hash;
 use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
 use hanse_consensus::{Member, NodeConfig, NodeId, Settings, TlsPem, Trust};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError};
 use hanse_runtime::revocation::RevocationList;
-use hanse_state::etcd::DoorTls;
+use hanse_state::etcd::ListenerTls;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Name in certificates that are made up.
+/// Common name of generated certificates.
 const AUTO_NAME: &str = "hanse-store";
-/// Lifetime of certificates that are made up; each start makes new ones.
+/// Lifetime of generated certificates in days. They are regenerated at every start.
 const AUTO_DAYS: u32 = 3650;
 
-/// Files of one side's TLS.
+/// TLS files for either the client or the peer side.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Certificate chain, PEM.
+    /// Certificate chain, in PEM format.
     pub cert: PathBuf,
-    /// Its key.
+    /// Private key, in PEM format.
     pub key: PathBuf,
-    /// Authority of those who call; none: callers need no certificate.
+    /// CA that signs callers' certificates. If `None`, callers need no certificate.
     pub ca: Option<PathBuf>,
-    /// The certificates that this authority revoked, DER or PEM; read anew when it changes.
+    /// Revocation list of that CA, in DER or PEM format. It is reloaded when it changes.
     pub crl: Option<PathBuf>,
 }
 
-/// Where clients come in.
+/// A listen address for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
     /// `host:port`.
     Port(String),
-    /// The file of a unix socket.
+    /// Path of a Unix socket.
     Socket(PathBuf),
 }
 
@@ -53,101 +53,102 @@ impl fmt::Display for Address {
     }
 }
 
-/// One address for clients.
+/// A listener for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientListen {
-    /// Where.
+    /// Address to listen on.
     pub address: Address,
-    /// Whether it speaks TLS.
+    /// True if the listener uses TLS.
     pub tls: bool,
 }
 
-/// How the other members are met.
+/// TLS mode for peer connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerTls {
-    /// http URLs.
+    /// Plaintext, for `http` URLs.
     Open,
-    /// https URLs without certificates: every member makes up its own, of an authority that follows from the token. Nobody
-    /// who listens on the wire can read; who reaches the port and knows the token is let in.
+    /// For `https` URLs without certificate files. Each member generates its certificate from a CA that is derived from
+    /// the cluster token. This prevents eavesdropping, but any client that knows the token is accepted.
     Auto,
-    /// https URLs: certificates of one authority, for the hosts in the URLs.
+    /// For `https` URLs with certificates from one CA, issued for the hosts in the URLs.
     Files(TlsFiles),
 }
 
-/// Certificates of the addresses for clients with TLS.
+/// Source of the certificate for client listeners with TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientTls {
-    /// Made up at each start, for the hosts of the addresses; clients cannot check them.
+    /// Generated at each start for the listen addresses. Clients cannot verify it.
     Auto,
-    /// From files.
+    /// Loaded from files.
     Files(TlsFiles),
 }
 
-/// What history is dropped without being asked.
+/// Automatic compaction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compaction {
-    /// None.
+    /// No automatic compaction.
     #[default]
     Off,
-    /// Revisions older than this.
+    /// Compacts revisions older than this.
     Periodic(Duration),
-    /// All but so many revisions.
+    /// Keeps this number of revisions.
     Revision(i64),
 }
 
-/// One member as `initial-cluster` has it.
+/// One member in `initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorePeer {
-    /// Name.
+    /// Member name.
     pub name: String,
     /// `host:port` of its peer URL.
     pub address: String,
 }
 
-/// What `hanse store` runs with.
+/// Configuration of `hanse store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
     /// This member's name.
     pub name: String,
-    /// Where everything lies.
+    /// Directory for all of the member's data.
     pub data_dir: PathBuf,
-    /// Tells clusters apart.
+    /// Cluster token, which distinguishes clusters.
     pub token: String,
-    /// All members, this one included.
+    /// Initial members, including this one.
     pub members: Vec<StorePeer>,
-    /// Whether it is to join a cluster that runs, to which it was added, rather than to found one.
+    /// True to join a running cluster to which this member was added, instead of bootstrapping one.
     pub existing: bool,
-    /// Whether it comes back as a new member by itself when it has lost data.
+    /// True to rejoin automatically under a new ID after data loss.
     pub rejoin: bool,
-    /// Whether members must have been together for a while before one is added or removed. The quorum is minded in any case.
+    /// True to reject adding or removing members shortly after a start. The quorum checks always apply.
     pub strict: bool,
-    /// `host:port` to listen on for members.
+    /// `host:port` to listen on for peers.
     pub peer_listen: String,
-    /// How members meet.
+    /// TLS mode for peer connections.
     pub peer_tls: PeerTls,
-    /// Addresses for clients.
+    /// Listeners for clients.
     pub clients: Vec<ClientListen>,
-    /// Addresses that show metrics and health beside those, and take no calls.
+    /// Additional listeners that serve only metrics and health checks.
     pub metrics: Vec<ClientListen>,
-    /// What members tell clients of this one.
+    /// Client URLs of this member that the cluster advertises.
     pub advertise: Vec<String>,
-    /// For client addresses with TLS.
+    /// Certificate for client listeners with TLS.
     pub client_tls: Option<ClientTls>,
-    /// How often the leader is heard of.
+    /// Heartbeat interval.
     pub heartbeat: Duration,
-    /// Without the leader for so long there is an election.
+    /// Election timeout.
     pub election: Duration,
-    /// Log entries after which older ones are purged.
+    /// Number of log entries between snapshots, after which older entries are purged.
     pub snapshot_every: u64,
-    /// Compaction by itself.
+    /// Automatic compaction policy.
     pub compaction: Compaction,
-    /// Bytes that keys and their history may take; none: no limit.
+    /// Maximum size of keys and their history in bytes, or `None` for no limit.
     pub quota: Option<u64>,
 }
 
-/// Id of a founder: from what all founders know of it, so that they find the same one. Who joins later is given one.
+/// Derives the ID of an initial member from values that all initial members share. Members that are added later get a
+/// random ID.
 pub fn member_id(token: &str, peer: &StorePeer) -> NodeId {
-    id_of(&format!("{token}\n{}\n{}", peer.name, peer.address))
+    id_from_hash(&format!("{token}\n{}\n{}", peer.name, peer.address))
 }
 
 impl StoreConfig {
@@ -198,10 +199,10 @@ impl StoreConfig {
                 Ok((Trust::Open, none))
             }
             PeerTls::Auto => {
-                let fault = |error| ServerError::part("certificates for members", error);
-                let ca = Ca::derived(AUTO_NAME, self.token.as_bytes(), AUTO_DAYS, now).map_err(fault)?;
+                let map_error = |error| ServerError::component("certificates for members", error);
+                let ca = Ca::derive(AUTO_NAME, self.token.as_bytes(), AUTO_DAYS, now).map_err(map_error)?;
                 let me = self.members.iter().find(|peer| peer.name == self.name);
-                let leaf = made_up(&ca, me.map(|peer| peer.address.as_str()), now).map_err(fault)?;
+                let leaf = generate_cert(&ca, me.map(|peer| peer.address.as_str()), now).map_err(map_error)?;
                 let pem = TlsPem {
                     ca: ca.cert_pem().to_owned(),
                     cert: leaf.cert,
@@ -212,7 +213,9 @@ impl StoreConfig {
             PeerTls::Files(files) => {
                 let ca = files.ca.as_ref();
                 let pem = TlsPem {
-                    ca: ca.map_or(Ok(String::new()), |ca| files::read_public("the peers' authority", ca))?,
+                    ca: ca.map_or(Ok(String::new()), |ca| {
+                        files::read_public("the peer CA certificate", ca)
+                    })?,
                     cert: files::read_public("the peer certificate", &files.cert)?,
                     key: files::read_public("the peer key", &files.key)?,
                 };
@@ -221,8 +224,8 @@ impl StoreConfig {
         }
     }
 
-    /// A member without a leader stands for election after `election_max` and a random time between the two: together once to
-    /// one and a third times etcd's timeout, whose own range is once to twice.
+    /// Maps etcd's timing to consensus settings. A follower campaigns after `election_max` plus a random timeout, which
+    /// totals 1 to 1.33 times etcd's election timeout. etcd's own range is 1 to 2 times.
     fn settings(&self, trust: Trust) -> Settings {
         Settings {
             heartbeat: self.heartbeat,
@@ -236,19 +239,19 @@ impl StoreConfig {
         }
     }
 
-    pub(crate) fn client_tls(&self, clock: &SharedClock) -> Result<Option<DoorTls>, ServerError> {
+    pub(crate) fn client_tls(&self, clock: &SharedClock) -> Result<Option<ListenerTls>, ServerError> {
         let files = match &self.client_tls {
             None => return Ok(None),
             Some(ClientTls::Auto) => {
-                let fault = |error| ServerError::part("certificates for clients", error);
+                let map_error = |error| ServerError::component("certificates for clients", error);
                 let now = clock.wall();
                 let hosts = self.clients.iter().map(|listen| match &listen.address {
                     Address::Port(address) => address.as_str(),
                     Address::Socket(_) => "localhost",
                 });
-                let ca = Ca::generate(AUTO_NAME, AUTO_DAYS, now).map_err(fault)?;
-                let leaf = made_up(&ca, hosts, now).map_err(fault)?;
-                return Ok(Some(DoorTls {
+                let ca = Ca::generate(AUTO_NAME, AUTO_DAYS, now).map_err(map_error)?;
+                let leaf = generate_cert(&ca, hosts, now).map_err(map_error)?;
+                return Ok(Some(ListenerTls {
                     cert: leaf.cert + ca.cert_pem(),
                     key: leaf.key,
                     ca: None,
@@ -257,9 +260,9 @@ impl StoreConfig {
             }
             Some(ClientTls::Files(files)) => files,
         };
-        let authority = |ca: &PathBuf| files::read_public("the authority of clients", ca);
-        let ca = files.ca.as_ref().map(authority).transpose()?;
-        Ok(Some(DoorTls {
+        let read_ca = |ca: &PathBuf| files::read_public("the client CA certificate", ca);
+        let ca = files.ca.as_ref().map(read_ca).transpose()?;
+        Ok(Some(ListenerTls {
             cert: files::read_public("the certificate for clients", &files.cert)?,
             key: files::read_public("the key for clients", &files.key)?,
             revoked: revocations(files.crl.as_deref(), ca.as_deref(), clock)?,
@@ -268,7 +271,7 @@ impl StoreConfig {
     }
 }
 
-/// The list of revoked certificates in a file, if one is given. Without an authority nobody shows certificates.
+/// Loads the revocation list, if both it and a CA are configured. Without a CA, callers present no certificates.
 fn revocations(
     file: Option<&Path>,
     ca_pem: Option<&str>,
@@ -279,11 +282,15 @@ fn revocations(
     };
     let list = RevocationList::open(file, ca_pem, Arc::clone(clock));
     list.map(Some)
-        .map_err(|error| ServerError::part("the list of revoked certificates", error))
+        .map_err(|error| ServerError::component("the list of revoked certificates", error))
 }
 
-/// A certificate for the hosts of addresses.
-fn made_up<'a>(ca: &Ca, addresses: impl IntoIterator<Item = &'a str>, now: Timestamp) -> Result<KeyPair, PkiError> {
+/// Issues a certificate for the hosts in `addresses`.
+fn generate_cert<'a>(
+    ca: &Ca,
+    addresses: impl IntoIterator<Item = &'a str>,
+    now: Timestamp,
+) -> Result<KeyPair, PkiError> {
     let mut spec = LeafSpec {
         common_name: AUTO_NAME.to_owned(),
         client: true,
@@ -306,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_has_one_id_and_clusters_do_not_share_any() {
+    fn member_id_is_stable_and_differs_between_clusters() {
         let peer = StorePeer {
             name: "a".into(),
             address: "127.0.0.1:2380".into(),

@@ -1,20 +1,20 @@
-//! The members of a `hanse store` cluster: as the etcd API's operators see and change them, and how a new one finds its place.
+//! Membership of a `hanse store` cluster: etcd's member API, and how a member determines its own ID.
 
 use crate::error::ServerError;
-use crate::lost_data::{self, Place, Record, Words};
+use crate::lost_data::{self, LocalMember, RecoveryHints, RejoinRecord};
 use async_trait::async_trait;
 use hanse_consensus::{
-    Change, ConsensusError, Discovery, Member, MemberStatus, Node, NodeConfig, NodeId, Refusal, Rejoin, Roster,
-    identity,
+    ClusterMembership, ConsensusError, Discovery, Member, MemberStatus, MembershipChange, MembershipRejection, Node,
+    NodeConfig, NodeId, Rejoin, identity,
 };
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::meter::Family;
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Shutdown;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::SharedEngine;
-use hanse_state::etcd::{MemberChange, MemberFault, MemberRefused, MoveRefused, Operator};
+use hanse_state::etcd::{ClusterAdmin, MemberChange, MemberChangeError, MemberErrorKind, MoveLeaderError};
 use hanse_state::pb;
 use hanse_state::{GroupId, StoreError};
 use std::collections::BTreeMap;
@@ -23,82 +23,87 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long a joining member looks for itself among the members of the running cluster.
-const DISCOVERY: Duration = Duration::from_secs(30);
+/// Time for which a joining member looks for itself in the running cluster.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the members must have been together before their number changes; etcd's rule. What makes members fail at their start
-/// shows by then.
-const TOGETHER: Duration = Duration::from_secs(5);
+/// Minimum uptime before a member may be added or removed, as in etcd. Members that fail at startup have done so by
+/// then.
+const MIN_UPTIME: Duration = Duration::from_secs(5);
 
-/// How the operators of `hanse store` do things.
-const WORDS: Words = Words {
-    switch: "--hanse-rejoin",
-    anew: "remove this member and add it again (etcdctl member remove, member add), wipe its data directory and start it with \
+/// Recovery instructions for `hanse store`.
+const HINTS: RecoveryHints = RecoveryHints {
+    setting: "--hanse-rejoin",
+    manual_steps: "remove this member and add it again (etcdctl member remove, member add), wipe its data directory and start it with \
            --initial-cluster-state=existing",
-    alone: "--initial-cluster names no other member that could have what it lost: if there are others, name them there and start it again",
+    no_peers: "--initial-cluster names no other member that could have the lost data: if there are others, add them \
+         there and restart it",
 };
 
-/// The cluster as the etcd API's operators see it.
-pub(crate) struct Members {
+/// Implements etcd's member and leader administration on a consensus node.
+pub(crate) struct EtcdMemberAdmin {
     pub(crate) node: Node,
     pub(crate) clock: SharedClock,
     pub(crate) rng: SharedRng,
-    /// Of peer URLs.
+    /// Scheme of the peer URLs.
     pub(crate) scheme: &'static str,
-    /// For handing leadership over.
-    pub(crate) limit: Duration,
-    /// Since when this member serves, on the clock's `mono`.
-    pub(crate) since: Duration,
-    /// Whether [`TOGETHER`] counts.
+    /// Timeout for a leadership transfer.
+    pub(crate) transfer_timeout: Duration,
+    /// Monotonic time at which this member started serving.
+    pub(crate) serving_since: Duration,
+    /// True if [`MIN_UPTIME`] is enforced.
     pub(crate) strict: bool,
-    /// URLs for clients, as members told last: one that is down keeps its own.
+    /// Last reported client URLs of each member, so that they are still listed while it is down.
     pub(crate) urls: Mutex<BTreeMap<NodeId, Vec<String>>>,
-    /// This member's.
+    /// This member's data directory.
     pub(crate) data_dir: PathBuf,
 }
 
-impl fmt::Debug for Members {
+impl fmt::Debug for EtcdMemberAdmin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Members")
+        f.debug_struct("EtcdMemberAdmin")
             .field("node", &self.node)
             .finish_non_exhaustive()
     }
 }
 
-/// In the API's words.
+/// Converts a consensus error for the etcd API.
 fn store_error(error: ConsensusError) -> StoreError {
     match error {
         ConsensusError::Store(error) => error,
         ConsensusError::Timeout { .. } => StoreError::Timeout,
         other => {
-            tracing::warn!(error = chain(&other), "the members could not be asked or changed");
+            tracing::warn!(error = error_chain(&other), "a membership request failed");
             StoreError::Timeout
         }
     }
 }
 
-fn refused(error: ConsensusError) -> MemberRefused {
-    let refusal = match error {
-        ConsensusError::Refused(refusal) => refusal,
+fn to_member_error(error: ConsensusError) -> MemberChangeError {
+    let rejection = match error {
+        ConsensusError::ChangeRejected(rejection) => rejection,
         other => return store_error(other).into(),
     };
-    tracing::warn!(%refusal, "a change of the members is refused");
-    let fault = match &refusal {
-        Refusal::NoSuchMember { .. } | Refusal::Gone { .. } | Refusal::Foreign { .. } => MemberFault::NotFound,
-        Refusal::IdUsed { .. } => MemberFault::IdExists,
-        Refusal::AddressTaken { .. } => MemberFault::UrlExists,
-        Refusal::NotLearner { .. } => MemberFault::NotLearner,
-        Refusal::Behind { .. } => MemberFault::NotReady,
-        Refusal::TooManyLearners => MemberFault::TooManyLearners,
-        Refusal::Unstarted { .. } => MemberFault::NotEnoughStarted,
-        Refusal::Unreachable { .. } | Refusal::Alive { .. } => MemberFault::Unhealthy,
+    tracing::warn!(%rejection, "rejected a membership change");
+    let kind = match &rejection {
+        MembershipRejection::NoSuchMember { .. }
+        | MembershipRejection::Gone { .. }
+        | MembershipRejection::WrongIdentity { .. } => MemberErrorKind::NotFound,
+        MembershipRejection::IdUsed { .. } => MemberErrorKind::IdExists,
+        MembershipRejection::AddressTaken { .. } => MemberErrorKind::UrlExists,
+        MembershipRejection::NotLearner { .. } => MemberErrorKind::NotLearner,
+        MembershipRejection::NotCaughtUp { .. } => MemberErrorKind::NotReady,
+        MembershipRejection::TooManyLearners => MemberErrorKind::TooManyLearners,
+        MembershipRejection::TooFewStarted { .. } => MemberErrorKind::NotEnoughStarted,
+        MembershipRejection::TooFewReachable { .. } | MembershipRejection::StillRunning { .. } => {
+            MemberErrorKind::Unhealthy
+        }
     };
-    MemberRefused::fault(fault, refusal)
+    MemberChangeError::rejected(kind, rejection)
 }
 
-/// The address in the one URL of a member. Pure.
-fn address(scheme: &str, urls: &[String]) -> Result<String, MemberRefused> {
-    let bad = |reason: String| Err(MemberRefused::fault(MemberFault::BadUrls, reason));
+/// Extracts `host:port` from a member's only peer URL.
+fn peer_address(scheme: &str, urls: &[String]) -> Result<String, MemberChangeError> {
+    let bad = |reason: String| Err(MemberChangeError::rejected(MemberErrorKind::BadUrls, reason));
     let [url] = urls else {
         return bad(format!("a member has one peer URL, not {}", urls.len()));
     };
@@ -110,11 +115,11 @@ fn address(scheme: &str, urls: &[String]) -> Result<String, MemberRefused> {
         return bad(format!("{url:?} has a scheme other than http and https"));
     }
     if found != scheme {
-        // etcd takes such a URL, too; it could not reach anybody there.
+        // etcd also accepts such a URL, although it could not connect to it.
         tracing::warn!(
             url,
             scheme,
-            "the members of this cluster meet by another scheme, which is used"
+            "the peer URL's scheme differs from the cluster's; using the cluster's scheme"
         );
     }
     match address.rsplit_once(':') {
@@ -125,29 +130,29 @@ fn address(scheme: &str, urls: &[String]) -> Result<String, MemberRefused> {
     }
 }
 
-/// The first 64 bits of a hash. Zero is no id in etcd's API.
-pub(crate) fn id_of(text: &str) -> NodeId {
+/// Derives an ID from the first 64 bits of a hash. It is never 0, which is not a valid ID in etcd.
+pub(crate) fn id_from_hash(text: &str) -> NodeId {
     let hash = sha256_hex(text.as_bytes());
     u64::from_str_radix(&hash[..16], 16).map_or(1, |id| id.max(1))
 }
 
-impl Members {
-    /// An id that was never used: nobody draws the same bits twice.
+impl EtcdMemberAdmin {
+    /// Returns a random ID, which in practice has never been used.
     fn new_id(&self, address: &str) -> NodeId {
         let mut salt = [0; 16];
         self.rng.fill(&mut salt);
-        id_of(&format!("{address}\n{salt:?}"))
+        id_from_hash(&format!("{address}\n{salt:?}"))
     }
 
     async fn list(&self) -> Vec<pb::Member> {
         let statuses = self.node.cluster_status().await;
-        let roster = self.node.roster();
-        let voting = roster.voting();
+        let membership = self.node.membership();
+        let voting = membership.voters_and_promoting();
         let mut urls = self.urls.lock().unwrap_or_else(PoisonError::into_inner);
-        urls.retain(|id, _| roster.seats.contains_key(id));
+        urls.retain(|id, _| membership.members.contains_key(id));
         for status in statuses.iter().filter(|status| !status.extra.is_empty()) {
-            let told = String::from_utf8_lossy(&status.extra);
-            urls.insert(status.id, told.split(',').map(str::to_owned).collect());
+            let reported = String::from_utf8_lossy(&status.extra);
+            urls.insert(status.id, reported.split(',').map(str::to_owned).collect());
         }
         let member = |status: &MemberStatus| pb::Member {
             id: status.id,
@@ -159,36 +164,40 @@ impl Members {
         statuses.iter().map(member).collect()
     }
 
-    /// Refuses to change the number of voters, and to add learners, right after a start. One member alone may always grow.
-    fn check_together(&self, change: &Change) -> Result<(), MemberRefused> {
-        let roster = self.node.roster();
-        let voting = roster.voting();
-        // That a member was never started is said first, as by etcd.
-        let unstarted = roster.seats.values().any(|seat| seat.awaits_vote && !seat.held);
-        let counts = match change {
-            Change::Add { .. } => true,
-            Change::Remove(id) => voting.contains(id),
-            Change::Promote(_) | Change::Update { .. } => false,
+    /// Rejects adding a member or removing a voter right after a start. A single-member cluster may always grow.
+    fn check_uptime(&self, change: &MembershipChange) -> Result<(), MemberChangeError> {
+        let membership = self.node.membership();
+        let voting = membership.voters_and_promoting();
+        // As in etcd, the error about a member that was never started takes precedence.
+        let unstarted = membership
+            .members
+            .values()
+            .any(|info| info.promoting && !info.has_acknowledged);
+        let is_guarded = match change {
+            MembershipChange::Add { .. } => true,
+            MembershipChange::Remove(id) => voting.contains(id),
+            MembershipChange::Promote(_) | MembershipChange::Update { .. } => false,
         };
-        let age = self.clock.mono().saturating_sub(self.since);
-        if !self.strict || !counts || unstarted || voting.len() < 2 || age >= TOGETHER {
+        let age = self.clock.mono().saturating_sub(self.serving_since);
+        if !self.strict || !is_guarded || unstarted || voting.len() < 2 || age >= MIN_UPTIME {
             return Ok(());
         }
         let reason = format!(
-            "this member serves for {} s only: members must have been together for {} s before one is added or removed",
+            "this member has been serving for only {} s: members must have been together for {} s before one is \
+             added or removed",
             age.as_secs(),
-            TOGETHER.as_secs()
+            MIN_UPTIME.as_secs()
         );
-        Err(MemberRefused::fault(MemberFault::Unhealthy, reason))
+        Err(MemberChangeError::rejected(MemberErrorKind::Unhealthy, reason))
     }
 
-    fn wanted(&self, change: MemberChange) -> Result<Change, MemberRefused> {
+    fn to_membership_change(&self, change: MemberChange) -> Result<MembershipChange, MemberChangeError> {
         Ok(match change {
             MemberChange::Add { peer_urls, learner } => {
-                let address = address(self.scheme, &peer_urls)?;
-                Change::Add {
+                let address = peer_address(self.scheme, &peer_urls)?;
+                MembershipChange::Add {
                     id: self.new_id(&address),
-                    // Nobody knows its name before it is there.
+                    // The name is unknown until the member starts.
                     member: Member {
                         name: String::new(),
                         address,
@@ -196,24 +205,27 @@ impl Members {
                     learner,
                 }
             }
-            MemberChange::Remove(id) => Change::Remove(id),
-            MemberChange::Promote(id) => Change::Promote(id),
-            MemberChange::Update { id, peer_urls } => Change::Update {
+            MemberChange::Remove(id) => MembershipChange::Remove(id),
+            MemberChange::Promote(id) => MembershipChange::Promote(id),
+            MemberChange::Update { id, peer_urls } => MembershipChange::Update {
                 id,
-                address: address(self.scheme, &peer_urls)?,
+                address: peer_address(self.scheme, &peer_urls)?,
             },
         })
     }
 }
 
-fn subject(change: &Change) -> NodeId {
+fn member_id_of(change: &MembershipChange) -> NodeId {
     match change {
-        Change::Add { id, .. } | Change::Promote(id) | Change::Remove(id) | Change::Update { id, .. } => *id,
+        MembershipChange::Add { id, .. }
+        | MembershipChange::Promote(id)
+        | MembershipChange::Remove(id)
+        | MembershipChange::Update { id, .. } => *id,
     }
 }
 
 #[async_trait]
-impl Operator for Members {
+impl ClusterAdmin for EtcdMemberAdmin {
     async fn members(&self, linearizable: bool) -> Result<Vec<pb::Member>, StoreError> {
         if linearizable {
             self.node.catch_up().await.map_err(store_error)?;
@@ -224,59 +236,65 @@ impl Operator for Members {
     async fn change_members(
         &self,
         change: MemberChange,
-    ) -> Result<(Option<pb::Member>, Vec<pb::Member>), MemberRefused> {
-        let change = self.wanted(change)?;
-        self.check_together(&change)?;
-        self.node.change(change.clone()).await.map_err(refused)?;
-        let id = subject(&change);
-        // One that has left is told nothing any more, and answers by what it knew.
-        if change != Change::Remove(self.node.id()) {
-            self.node.catch_up().await.map_err(refused)?;
+    ) -> Result<(Option<pb::Member>, Vec<pb::Member>), MemberChangeError> {
+        let change = self.to_membership_change(change)?;
+        self.check_uptime(&change)?;
+        self.node
+            .change_membership(change.clone())
+            .await
+            .map_err(to_member_error)?;
+        let id = member_id_of(&change);
+        // A member that removed itself receives no more entries, so it responds from its last known state.
+        if change != MembershipChange::Remove(self.node.id()) {
+            self.node.catch_up().await.map_err(to_member_error)?;
         }
         let mut members = self.list().await;
-        if matches!(change, Change::Remove(_)) {
+        if matches!(change, MembershipChange::Remove(_)) {
             members.retain(|member| member.id != id);
         }
         Ok((members.iter().find(|member| member.id == id).cloned(), members))
     }
 
-    async fn move_leader(&self, to: u64) -> Result<(), MoveRefused> {
-        let group = GroupId::COUNCIL;
-        let mut leadership = self.node.leadership(group).ok_or(MoveRefused::NotLeader)?;
-        if !leadership.borrow().here {
-            return Err(MoveRefused::NotLeader);
+    async fn move_leader(&self, to: u64) -> Result<(), MoveLeaderError> {
+        let group = GroupId::MANAGEMENT;
+        let mut leadership = self.node.leadership(group).ok_or(MoveLeaderError::NotLeader)?;
+        if !leadership.borrow().is_local {
+            return Err(MoveLeaderError::NotLeader);
         }
-        let Roster { voters, .. } = self.node.roster();
+        let ClusterMembership { voters, .. } = self.node.membership();
         if !voters.contains(&to) {
-            return Err(MoveRefused::BadTransferee);
+            return Err(MoveLeaderError::BadTransferee);
         }
         if to == self.node.id() {
             return Ok(());
         }
         if let Err(error) = self.node.transfer_leadership(group, to).await {
-            tracing::warn!(error = chain(&error), "leadership could not be handed over");
-            return Err(MoveRefused::Timeout);
+            tracing::warn!(error = error_chain(&error), "cannot transfer leadership");
+            return Err(MoveLeaderError::Timeout);
         }
-        let taken = leadership.wait_for(|now| now.leader == Some(to));
-        match timeout(self.clock.as_ref(), self.limit, taken).await {
+        let transferred = leadership.wait_for(|now| now.leader == Some(to));
+        match timeout(self.clock.as_ref(), self.transfer_timeout, transferred).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(MoveRefused::Timeout),
+            Ok(Err(_)) | Err(_) => Err(MoveLeaderError::Timeout),
         }
     }
 
-    fn families(&self) -> Vec<Family> {
+    fn metric_families(&self) -> Vec<Family> {
         lost_data::families(&self.data_dir)
     }
 }
 
-/// Who this member is where its data directory says so: the configuration with its id, and what was noted when it came back under that.
-/// Ends what a crash cut short of that.
-fn known(mut config: NodeConfig, data_dir: &Path) -> Result<(NodeConfig, Option<Record>), ServerError> {
-    let record = lost_data::read(data_dir)?;
+/// Applies the ID stored in the data directory to `config`, and returns the rejoin record, if any. Also completes an
+/// interrupted quarantine.
+fn with_stored_identity(
+    mut config: NodeConfig,
+    data_dir: &Path,
+) -> Result<(NodeConfig, Option<RejoinRecord>), ServerError> {
+    let record = lost_data::read_record(data_dir)?;
     if let Some(record) = &record {
-        lost_data::finish(data_dir, record, record.id)?;
+        lost_data::finish_quarantine(data_dir, record, record.id)?;
     }
-    let stored = identity::stored_id(&config.data_dir).map_err(nowhere)?;
+    let stored = identity::stored_id(&config.data_dir).map_err(identity_error)?;
     let id = stored.or(record.as_ref().map(|record| record.id));
     if let Some(id) = id.filter(|id| *id != config.id)
         && let Some(me) = config.members.remove(&config.id)
@@ -287,46 +305,48 @@ fn known(mut config: NodeConfig, data_dir: &Path) -> Result<(NodeConfig, Option<
     Ok((config, record))
 }
 
-fn nowhere(error: ConsensusError) -> ServerError {
-    ServerError::part("finding this member's place in the cluster", error)
+fn identity_error(error: ConsensusError) -> ServerError {
+    ServerError::component("determining this member's id", error)
 }
 
-/// The configuration of a member that came back and has no data yet: with the others by the ids that they had then, and their addresses as
-/// its own flags say. Pure.
-fn returned(mut config: NodeConfig, record: &Record) -> NodeConfig {
+/// Returns the configuration of a rejoined member that has no data yet. It uses the peers' IDs from the record, and
+/// prefers their addresses from the flags.
+fn rejoined_config(mut config: NodeConfig, record: &RejoinRecord) -> NodeConfig {
     let mut listed = std::mem::take(&mut config.members);
     let own = listed.remove(&config.id);
     let named = record.members.iter().filter(|contact| !contact.name.is_empty());
     for contact in named {
         let found = listed.values().find(|member| member.name == contact.name);
-        let told = || Member {
+        let recorded = || Member {
             name: contact.name.clone(),
             address: contact.raft.clone(),
         };
-        config.members.insert(contact.id, found.cloned().unwrap_or_else(told));
+        config
+            .members
+            .insert(contact.id, found.cloned().unwrap_or_else(recorded));
     }
     config.members.extend(own.map(|own| (config.id, own)));
     config
 }
 
-/// Asks the others to take this member in again as a new one, as data is missing or damaged here. Says whether they did, and it may start
-/// again; not if it was told to stop.
-pub(crate) async fn come_back(
+/// Recovers from data loss by rejoining under a new ID. Returns true if the member may start again, or false if it is
+/// shutting down.
+pub(crate) async fn recover_from_data_loss(
     config: NodeConfig,
     (data_dir, allowed): (&Path, bool),
     (clock, stop): (&SharedClock, &Shutdown),
     loss: ServerError,
 ) -> Result<bool, ServerError> {
-    let (config, _) = known(config, data_dir)?;
-    let place = Place {
+    let (config, _) = with_stored_identity(config, data_dir)?;
+    let local = LocalMember {
         data_dir,
         id: config.id,
         allowed,
         others: config.members.len().saturating_sub(1),
-        words: &WORDS,
+        hints: &HINTS,
     };
     let own = config.members.get(&config.id).map(|me| me.address.clone());
-    let asked = Rejoin {
+    let request = Rejoin {
         old: config.id,
         name: config.name,
         address: own.unwrap_or_default(),
@@ -334,26 +354,28 @@ pub(crate) async fn come_back(
         tls: config.tls,
         settings: config.settings,
     };
-    let record = lost_data::come_back(&place, &asked, (clock, stop), loss).await?;
+    let record = lost_data::recover(&local, &request, (clock, stop), loss).await?;
     Ok(record.is_some())
 }
 
-/// Completes the configuration of a member by who it is: the directory says so where there is one already; of a cluster that
-/// runs (`existing`), a new member learns it from the others; else it is as `config` has it. Says, too, whether it joins, or may found a
-/// cluster.
-pub(crate) async fn settle_identity(
+/// Determines this member's ID and completes `config` with it. Also returns true if the member joins a cluster and must
+/// not bootstrap one.
+///
+/// The ID comes from the data directory if there is one. Otherwise a new member of an `existing` cluster discovers it
+/// from its peers, and an initial member keeps the configured one.
+pub(crate) async fn resolve_identity(
     config: NodeConfig,
     (data_dir, existing): (&Path, bool),
     engine: &SharedEngine,
     clock: &SharedClock,
 ) -> Result<(NodeConfig, bool), ServerError> {
-    let (mut config, record) = known(config, data_dir)?;
+    let (mut config, record) = with_stored_identity(config, data_dir)?;
     let joins = existing || record.is_some();
-    if !joins || identity::has_data(engine).map_err(nowhere)? {
+    if !joins || identity::has_data(engine).map_err(identity_error)? {
         return Ok((config, joins));
     }
     if let Some(record) = record.filter(|record| record.id == config.id) {
-        return Ok((returned(config, &record), joins));
+        return Ok((rejoined_config(config, &record), joins));
     }
     let address = config.members.get(&config.id).map(|me| me.address.clone());
     let others = config.members.iter().filter(|(id, _)| **id != config.id);
@@ -364,11 +386,11 @@ pub(crate) async fn settle_identity(
         tls: config.tls.clone(),
         settings: config.settings.clone(),
     };
-    let joined = discovery.run(clock, DISCOVERY).await.map_err(nowhere)?;
+    let joined = discovery.run(clock, DISCOVERY_TIMEOUT).await.map_err(identity_error)?;
     tracing::info!(
         id = format!("{:x}", joined.id),
         members = joined.members.len(),
-        "this member's place was found"
+        "discovered this member's id"
     );
     config.id = joined.id;
     config.members = joined.members;
@@ -378,10 +400,10 @@ pub(crate) async fn settle_identity(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lost_data::tests::{taken, with_data};
+    use crate::lost_data::tests::{simulate_rejoin, with_data};
     use hanse_consensus::{Settings, TlsPem};
 
-    /// As the flags have it: three founders, of whom this is `s-3`.
+    /// Returns the configuration from the flags: three initial members, of which this is `s-3`.
     fn configured(dir: &Path) -> NodeConfig {
         let member = |n: u64| Member {
             name: format!("s-{n}"),
@@ -405,16 +427,16 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_came_back_is_who_the_others_say_and_finds_them() {
+    fn rejoined_member_uses_the_recorded_ids_and_configured_addresses() {
         let dir = tempfile::tempdir().unwrap();
-        let known = |dir: &Path| known(configured(dir), dir).unwrap();
-        assert_eq!(known(dir.path()).0.id, 103, "a founder that never started");
+        let load = |dir: &Path| with_stored_identity(configured(dir), dir).unwrap();
+        assert_eq!(load(dir.path()).0.id, 103, "an initial member that never started");
         with_data(dir.path(), 3);
-        assert_eq!(known(dir.path()).0.id, 3, "its data says who it is");
-        taken(dir.path(), 3, 7);
-        let (config, record) = known(dir.path());
+        assert_eq!(load(dir.path()).0.id, 3, "the stored ID takes precedence");
+        simulate_rejoin(dir.path(), 3, 7);
+        let (config, record) = load(dir.path());
         assert_eq!(config.id, 7);
-        let config = returned(config, &record.unwrap());
+        let config = rejoined_config(config, &record.unwrap());
         let members: Vec<(u64, &str)> = config
             .members
             .iter()
@@ -422,19 +444,19 @@ mod tests {
             .collect();
         assert_eq!(members, [(2, "moved2:1"), (5, "h5:1"), (7, "moved3:1")]);
         with_data(dir.path(), 7);
-        let (config, record) = known(dir.path());
+        let (config, record) = load(dir.path());
         assert_eq!((config.id, record.is_some()), (7, true));
     }
 
     #[test]
-    fn a_member_has_one_url() {
+    fn member_must_have_exactly_one_valid_peer_url() {
         let urls = |all: &[&str]| -> Vec<String> { all.iter().map(|url| (*url).to_owned()).collect() };
         assert_eq!(
-            address("http", &urls(&["http://127.0.0.1:2380"])).unwrap(),
+            peer_address("http", &urls(&["http://127.0.0.1:2380"])).unwrap(),
             "127.0.0.1:2380"
         );
-        assert_eq!(address("https", &urls(&[" https://[::1]:1 "])).unwrap(), "[::1]:1");
-        assert_eq!(address("https", &urls(&["http://h:1"])).unwrap(), "h:1");
+        assert_eq!(peer_address("https", &urls(&[" https://[::1]:1 "])).unwrap(), "[::1]:1");
+        assert_eq!(peer_address("https", &urls(&["http://h:1"])).unwrap(), "h:1");
         let bad: [&[&str]; 8] = [
             &[],
             &["http://a:1", "http://b:1"],
@@ -446,7 +468,7 @@ mod tests {
             &["http://a:port"],
         ];
         for all in bad {
-            assert!(address("http", &urls(all)).is_err(), "{all:?}");
+            assert!(peer_address("http", &urls(all)).is_err(), "{all:?}");
         }
     }
 }

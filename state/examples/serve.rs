@@ -1,13 +1,13 @@
-//! Serves one tenant's space of a store in this process through the etcd API, in the clear:
-//! `serve <address> [<directory>]`. Without a directory everything is in memory.
+//! Serves one tenant's key space from a local store through the etcd API, in plaintext. Usage:
+//! `serve <address> [<directory>]`. Without a directory, the data is kept in memory.
 //!
-//! For trying real clients by hand (kube-apiserver, etcdctl, load generators) and for comparing with etcd.
+//! Use it to try real clients (kube-apiserver, etcdctl, load generators) by hand, and to compare with etcd.
 
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::{Access, GroupId, LocalParts, LocalStore, etcd};
+use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps, etcd};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         None => Arc::new(MemoryEngine::new()),
     };
     let supervisor = Supervisor::default();
-    let parts = LocalParts {
+    let deps = LocalStoreDeps {
         writer: LogWriter::start(engine, WriterOptions::default())?,
         clock: SystemClock::shared(),
         rng: SystemRng::shared(),
         supervisor: supervisor.clone(),
     };
-    let writer = parts.writer.clone();
-    let store = LocalStore::open(GroupId::TENANTS, parts)?;
+    let writer = deps.writer.clone();
+    let store = LocalStore::open(GroupId::TENANTS, deps)?;
     let listener = tokio::net::TcpListener::bind(&address).await?;
     println!("ready to serve client requests on {}", listener.local_addr()?);
     let end = async {

@@ -1,48 +1,48 @@
-//! The one error of the store, its retry class, its form in the log and its form in the etcd v3 API.
+//! The store's error type, with its retry classification, its serialized form and its mapping to the etcd v3 API.
 //!
-//! etcd's clients recognise errors by gRPC code and exact text, so the texts of [`StoreError::status`] are a wire
-//! format and never change.
+//! etcd's clients recognise errors by gRPC code and exact message, so the messages of [`StoreError::status`] are a wire
+//! format and must not change.
 
 use crate::engine::EngineError;
 use crate::keys::GroupId;
 use crate::pb::command::Refusal;
 use tonic::{Code, Status};
 
-/// Why the store did not do what was asked.
+/// Error returned by store operations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The revision asked for is below the floor of the key space.
-    #[error("revision is compacted, the oldest readable one is {floor}; list anew")]
+    /// The requested revision is below the compact revision of the key space.
+    #[error("revision has been compacted (the compact revision is {compact_revision}); list again")]
     Compacted {
         /// Oldest readable revision.
-        floor: i64,
+        compact_revision: i64,
     },
-    /// The revision asked for does not exist yet.
-    #[error("revision does not exist yet, the present one is {current}")]
+    /// The requested revision does not exist yet.
+    #[error("revision is in the future (the current revision is {current})")]
     FutureRevision {
-        /// Present revision.
+        /// Current revision.
         current: i64,
     },
-    /// The caller runs by an epoch that another host has replaced, or the key space was dropped.
-    #[error("host epoch {epoch} of tenant store {tenant:?} is fenced off by {fence}; this host must stop the tenant")]
+    /// The caller's host epoch was superseded by another host, or the key space was dropped.
+    #[error("host epoch {epoch} of tenant store {tenant:?} is fenced by epoch {fence}; this host must stop the tenant")]
     Fenced {
-        /// Tenant.
+        /// Tenant ID.
         tenant: String,
-        /// Epoch of the caller.
+        /// Host epoch of the caller.
         epoch: u64,
-        /// Lowest epoch that is allowed; `u64::MAX`: the space was dropped.
+        /// Lowest allowed epoch, or `u64::MAX` if the key space was dropped.
         fence: u64,
     },
-    /// The key space belongs to another group than the store that was asked.
-    #[error("key space of group {asked} was asked of the store of group {here}; use that group's store")]
+    /// The key space belongs to a different group than this store.
+    #[error("key space belongs to group {requested}, but this store serves group {actual}; use that group's store")]
     WrongGroup {
         /// Group of the key space.
-        asked: GroupId,
+        requested: GroupId,
         /// Group of the store.
-        here: GroupId,
+        actual: GroupId,
     },
-    /// The tenant id cannot name a key space.
-    #[error("tenant id {0:?} cannot name a key space: it must have 1 to 253 bytes")]
+    /// The tenant ID is not a valid key space name.
+    #[error("invalid tenant ID {0:?}: it must be 1 to 253 bytes long")]
     InvalidTenant(String),
     /// No key was given.
     #[error("key is not provided")]
@@ -53,17 +53,17 @@ pub enum StoreError {
     /// Both `ignore_lease` and a lease were given.
     #[error("lease is provided although ignore_lease is set")]
     LeaseProvided,
-    /// `ignore_value` or `ignore_lease` of a key that does not exist.
-    #[error("key not found, so that its value or lease cannot be kept")]
+    /// `ignore_value` or `ignore_lease` was set for a key that does not exist.
+    #[error("key not found: ignore_value and ignore_lease require an existing key")]
     KeyNotFound,
-    /// More operations than [`crate::machine::MAX_TXN_OPS`].
+    /// The transaction has more than [`crate::machine::MAX_TXN_OPS`] operations.
     #[error(
         "too many operations in one transaction, at most {} are allowed",
         crate::machine::MAX_TXN_OPS
     )]
     TooManyOps,
     /// One transaction changes a key twice.
-    #[error("a transaction changes one key twice")]
+    #[error("transaction modifies the same key more than once")]
     DuplicateKey,
     /// The request is larger than [`crate::machine::MAX_REQUEST_BYTES`].
     #[error("request is larger than {} bytes", crate::machine::MAX_REQUEST_BYTES)]
@@ -71,81 +71,86 @@ pub enum StoreError {
     /// Unknown sort order or target.
     #[error("sort order or target is unknown")]
     InvalidSort,
-    /// There is no such lease.
+    /// The lease does not exist.
     #[error("lease not found")]
     LeaseNotFound,
-    /// A lease with this id exists.
-    #[error("a lease with this id exists")]
+    /// A lease with this ID already exists.
+    #[error("a lease with this ID already exists")]
     LeaseExists,
-    /// The time to live is out of bounds.
-    #[error("lease's time to live is larger than {} s", crate::machine::MAX_LEASE_TTL)]
+    /// The lease TTL is too large.
+    #[error("lease TTL exceeds {} s", crate::machine::MAX_LEASE_TTL)]
     LeaseTtlTooLarge,
-    /// The group has no leader now.
-    #[error("the group has no leader now; try again")]
+    /// The group currently has no leader.
+    #[error("the group has no leader; try again")]
     NoLeader,
-    /// The leader changed while the request was under way; whether it took effect is unknown.
-    #[error("the leader changed while the request was under way; whether it took effect is unknown")]
+    /// The leader changed while the request was in flight. The request may or may not have taken effect.
+    #[error("the leader changed while the request was in flight; it may or may not have taken effect")]
     LeaderChanged,
-    /// No answer in time; whether it took effect is unknown.
-    #[error("no answer in time; whether the request took effect is unknown")]
+    /// The request timed out. It may or may not have taken effect.
+    #[error("the request timed out; it may or may not have taken effect")]
     Timeout,
-    /// Too much is under way; nothing was done.
-    #[error("too many requests are under way; try again later")]
+    /// Too many requests are in flight. The request had no effect.
+    #[error("too many requests in flight; try again later")]
     Overloaded,
-    /// The key space has used up its quota.
-    #[error("the key space has used up its quota; delete or compact")]
+    /// The key space has exceeded its quota.
+    #[error("the key space has exceeded its quota; delete keys or compact")]
     NoSpace,
-    /// The store is stopping.
-    #[error("the store is stopping; ask another server")]
+    /// The store is shutting down.
+    #[error("the store is shutting down; try another server")]
     Stopped,
-    /// Storage failed or does not hold what it must; this server takes no writes until it was restarted.
-    #[error("storage of this server failed: {0}; it must be restarted or replaced")]
+    /// The storage engine failed. This server accepts no writes until it is restarted.
+    #[error("storage failed on this server: {0}; restart or replace the server")]
     Storage(String),
-    /// Stored data contradicts itself.
+    /// Stored data is inconsistent.
     #[error("stored data is corrupt: {0}; this server must be replaced")]
     Corrupt(String),
-    /// Somebody raised an alarm that a member's data is corrupt.
-    #[error("an alarm says that a member is corrupt; changes are refused until it is disarmed")]
+    /// A CORRUPT alarm is active for a member.
+    #[error("a CORRUPT alarm is active; writes are rejected until it is disarmed")]
     CorruptAlarm,
-    /// The group's members do not all know this feature yet.
+    /// Not all members of the group support this feature yet.
     #[error(
-        "this needs feature level {needed} and the store is at {present}: all servers must run a version that has it"
+        "feature level {required} is required, but the store is at level {current}: upgrade all servers to a \
+         version that supports it"
     )]
     LevelTooLow {
-        /// Level that has the feature.
-        needed: u32,
-        /// Level of the group.
-        present: u32,
+        /// Level that introduced the feature.
+        required: u32,
+        /// Current level of the group.
+        current: u32,
     },
     /// The data was written by a newer version.
-    #[error("the store's data has feature level {found} and this version knows up to {known}: run the newer version")]
-    TooNew {
-        /// Level of the data.
-        found: u32,
-        /// Newest level of this version.
-        known: u32,
-    },
-    /// The key space is being put back from a backup.
     #[error(
-        "the key space of tenant {0:?} is being restored and closed until that is done; if the restore was broken off, do it again"
+        "the store's data has feature level {found}, but this version supports only up to level {supported}: run a \
+         newer version"
+    )]
+    UnsupportedLevel {
+        /// Feature level of the data.
+        found: u32,
+        /// Highest level that this version supports.
+        supported: u32,
+    },
+    /// The key space is being restored from a backup.
+    #[error(
+        "the key space of tenant {0:?} is being restored and is unavailable until the restore completes; if it was \
+         interrupted, run it again"
     )]
     Restoring(String),
-    /// A step of a restore was refused.
-    #[error("the restore of a key space cannot go on: {0}; begin it anew")]
-    RestoreRefused(String),
-    /// A peer answered with an error that this version does not know.
-    #[error("error {code} of a newer server: {text}")]
+    /// A restore step was rejected.
+    #[error("cannot continue restoring the key space: {0}; start the restore again")]
+    RestoreRejected(String),
+    /// A peer returned an error that this version does not recognise.
+    #[error("error {code} from a newer server: {text}")]
     Unknown {
-        /// Its code.
+        /// Error code.
         code: u32,
-        /// Its text.
+        /// Error message.
         text: String,
     },
 }
 
 impl StoreError {
-    /// Whether the same request may succeed later without the caller doing anything else. It says nothing about
-    /// whether a write took effect: see [`StoreError::outcome_unknown`].
+    /// Returns true if retrying the same request later may succeed. To find out whether a write may have taken effect,
+    /// use [`StoreError::outcome_unknown`].
     pub fn retryable(&self) -> bool {
         match self {
             Self::NoLeader | Self::LeaderChanged | Self::Timeout | Self::Overloaded | Self::Stopped => true,
@@ -169,13 +174,13 @@ impl StoreError {
             | Self::Storage(_)
             | Self::Corrupt(_)
             | Self::CorruptAlarm
-            | Self::TooNew { .. }
-            | Self::RestoreRefused(_)
+            | Self::UnsupportedLevel { .. }
+            | Self::RestoreRejected(_)
             | Self::Unknown { .. } => false,
         }
     }
 
-    /// Whether a write that ended with this error may have taken effect.
+    /// Returns true if a write that failed with this error may still have taken effect.
     pub fn outcome_unknown(&self) -> bool {
         matches!(
             self,
@@ -183,7 +188,7 @@ impl StoreError {
         )
     }
 
-    /// gRPC code and etcd's text for it.
+    /// Converts the error to a gRPC status, with etcd's code and message where etcd has an equivalent.
     pub fn status(&self) -> Status {
         let (code, text) = match self {
             Self::Compacted { .. } => (
@@ -214,7 +219,7 @@ impl StoreError {
             Self::Corrupt(_) | Self::CorruptAlarm => (Code::DataLoss, "etcdserver: corrupt cluster"),
             Self::Restoring(_) => return Status::unavailable(format!("hanse: {self}")),
             Self::Fenced { .. } => return Status::permission_denied(format!("hanse: {self}")),
-            Self::LevelTooLow { .. } | Self::TooNew { .. } | Self::RestoreRefused(_) => {
+            Self::LevelTooLow { .. } | Self::UnsupportedLevel { .. } | Self::RestoreRejected(_) => {
                 return Status::failed_precondition(format!("hanse: {self}"));
             }
             Self::InvalidTenant(_) => return Status::invalid_argument(format!("hanse: {self}")),
@@ -225,7 +230,7 @@ impl StoreError {
         Status::new(code, text)
     }
 
-    /// The form in which a leader hands the error to a follower.
+    /// Serializes the error, so that a leader can return it to a follower.
     pub fn to_refusal(&self) -> Refusal {
         let plain = |code| Refusal {
             code,
@@ -243,9 +248,9 @@ impl StoreError {
             ..Refusal::default()
         };
         match self {
-            Self::Compacted { floor } => Refusal {
+            Self::Compacted { compact_revision } => Refusal {
                 code: 1,
-                first: *floor,
+                first: *compact_revision,
                 ..Refusal::default()
             },
             Self::FutureRevision { current } => Refusal {
@@ -259,10 +264,10 @@ impl StoreError {
                 second: fence.cast_signed(),
                 text: tenant.clone(),
             },
-            Self::WrongGroup { asked, here } => Refusal {
+            Self::WrongGroup { requested, actual } => Refusal {
                 code: 4,
-                first: i64::from(asked.0),
-                second: i64::from(here.0),
+                first: i64::from(requested.0),
+                second: i64::from(actual.0),
                 text: String::new(),
             },
             Self::InvalidTenant(tenant) => text(5, tenant),
@@ -286,15 +291,15 @@ impl StoreError {
             Self::Storage(detail) => text(23, detail),
             Self::Corrupt(detail) => text(24, detail),
             Self::CorruptAlarm => plain(25),
-            Self::LevelTooLow { needed, present } => pair(26, *needed, *present),
-            Self::TooNew { found, known } => pair(27, *found, *known),
+            Self::LevelTooLow { required, current } => pair(26, *required, *current),
+            Self::UnsupportedLevel { found, supported } => pair(27, *found, *supported),
             Self::Restoring(tenant) => text(28, tenant),
-            Self::RestoreRefused(why) => text(29, why),
+            Self::RestoreRejected(reason) => text(29, reason),
             Self::Unknown { code, text: detail } => text(*code, detail),
         }
     }
 
-    /// Reads what [`StoreError::to_refusal`] made, also of a newer version.
+    /// Deserializes the result of [`StoreError::to_refusal`]. Codes from newer versions become [`StoreError::Unknown`].
     pub fn from_refusal(refusal: Refusal) -> Self {
         let Refusal {
             code,
@@ -305,7 +310,9 @@ impl StoreError {
         let level = |n: i64| u32::try_from(n).unwrap_or(u32::MAX);
         let group = |n: i64| GroupId(u32::try_from(n).unwrap_or(u32::MAX));
         match code {
-            1 => Self::Compacted { floor: first },
+            1 => Self::Compacted {
+                compact_revision: first,
+            },
             2 => Self::FutureRevision { current: first },
             3 => Self::Fenced {
                 tenant: text,
@@ -313,8 +320,8 @@ impl StoreError {
                 fence: second.cast_unsigned(),
             },
             4 => Self::WrongGroup {
-                asked: group(first),
-                here: group(second),
+                requested: group(first),
+                actual: group(second),
             },
             5 => Self::InvalidTenant(text),
             6 => Self::EmptyKey,
@@ -338,15 +345,15 @@ impl StoreError {
             24 => Self::Corrupt(text),
             25 => Self::CorruptAlarm,
             26 => Self::LevelTooLow {
-                needed: level(first),
-                present: level(second),
+                required: level(first),
+                current: level(second),
             },
-            27 => Self::TooNew {
+            27 => Self::UnsupportedLevel {
                 found: level(first),
-                known: level(second),
+                supported: level(second),
             },
             28 => Self::Restoring(text),
-            29 => Self::RestoreRefused(text),
+            29 => Self::RestoreRejected(text),
             _ => Self::Unknown { code, text },
         }
     }
@@ -362,10 +369,10 @@ impl From<EngineError> for StoreError {
 mod tests {
     use super::*;
 
-    fn all() -> Vec<StoreError> {
+    fn all_errors() -> Vec<StoreError> {
         use StoreError as E;
         vec![
-            E::Compacted { floor: 7 },
+            E::Compacted { compact_revision: 7 },
             E::FutureRevision { current: 9 },
             E::Fenced {
                 tenant: "t".into(),
@@ -373,8 +380,8 @@ mod tests {
                 fence: u64::MAX,
             },
             E::WrongGroup {
-                asked: GroupId(1),
-                here: GroupId(0),
+                requested: GroupId(1),
+                actual: GroupId(0),
             },
             E::InvalidTenant(String::new()),
             E::EmptyKey,
@@ -397,10 +404,13 @@ mod tests {
             E::Storage("disk".into()),
             E::Corrupt("index".into()),
             E::CorruptAlarm,
-            E::LevelTooLow { needed: 3, present: 2 },
-            E::TooNew { found: 9, known: 2 },
+            E::LevelTooLow {
+                required: 3,
+                current: 2,
+            },
+            E::UnsupportedLevel { found: 9, supported: 2 },
             E::Restoring("t".into()),
-            E::RestoreRefused("step".into()),
+            E::RestoreRejected("step".into()),
             E::Unknown {
                 code: 99,
                 text: "new".into(),
@@ -409,9 +419,9 @@ mod tests {
     }
 
     #[test]
-    fn every_error_survives_the_way_to_a_follower() {
+    fn every_error_round_trips_through_refusal() {
         let mut codes = std::collections::BTreeSet::new();
-        for error in all() {
+        for error in all_errors() {
             let refusal = error.to_refusal();
             assert!(codes.insert(refusal.code), "code of {error:?} is taken");
             assert_eq!(StoreError::from_refusal(refusal), error);
@@ -419,10 +429,10 @@ mod tests {
     }
 
     #[test]
-    fn the_texts_that_clients_match_on() {
+    fn status_messages_match_etcd() {
         let cases = [
             (
-                StoreError::Compacted { floor: 1 },
+                StoreError::Compacted { compact_revision: 1 },
                 "etcdserver: mvcc: required revision has been compacted",
             ),
             (

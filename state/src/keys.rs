@@ -1,34 +1,33 @@
-//! The only place that builds keys: of the registry, of key spaces inside a group, and of the engine.
+//! Layout of all keys: registry keys, key space prefixes and engine keys. No other module builds keys.
 //!
-//! Every engine key starts with the group (4 bytes, big endian), so that all groups of a server share one engine.
-//! Below the group a key space has a prefix of its own; no space's prefix is the prefix of another's.
+//! Every engine key starts with the group ID (4 bytes, big-endian), so that all groups of a server can share one
+//! engine. Within a group, each key space has its own prefix, and no such prefix is a prefix of another. After the
+//! group ID, the column families use these keys:
 //!
-//! | family | key after the group |
-//! |---|---|
-//! | `key` | space, escaped key, inverted revision: newest version first |
-//! | `rev` | space, revision, sub-revision: the events of a space in order |
-//! | `lease` | space, lease id |
-//! | `meta` | a name |
+//! - `key`: key space, escaped user key, inverted revision. The newest version of a key sorts first.
+//! - `rev`: key space, revision, sub-revision. The events of a key space sort in order.
+//! - `lease`: key space, lease ID.
+//! - `meta`: record name.
 
 use crate::error::StoreError;
 use bytes::Bytes;
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, KindName};
 use std::fmt;
 
-/// Longest tenant id in bytes; its length must fit one byte of the prefix.
+/// Maximum length of a tenant ID in bytes. The length must fit in one byte of the prefix.
 pub const MAX_TENANT_ID: usize = 253;
 
-/// A Raft group.
+/// ID of a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// Group 0: the management store.
-    pub const COUNCIL: Self = Self(0);
-    /// Group 1: the first store of tenants' key spaces.
+    /// Group 0, which stores management objects.
+    pub const MANAGEMENT: Self = Self(0);
+    /// Group 1, which stores the key spaces of tenant clusters.
     pub const TENANTS: Self = Self(1);
 
-    /// What every engine key of the group starts with.
+    /// Returns the prefix of all engine keys of the group.
     pub const fn prefix(self) -> [u8; 4] {
         self.0.to_be_bytes()
     }
@@ -40,25 +39,25 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// Whose keys are meant. Keys of different spaces never meet, though spaces of one group share its revisions.
+/// An isolated set of keys. The key spaces of a group share its revision counter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeySpace {
-    /// Objects of the management API; group 0.
+    /// Objects of the management API, in group 0.
     Registry,
-    /// The store of one tenant cluster; group 1.
+    /// The etcd data of one tenant cluster, in group 1.
     Tenant(String),
 }
 
 impl KeySpace {
-    /// The group that holds the space.
+    /// Returns the group that stores the key space.
     pub fn group(&self) -> GroupId {
         match self {
-            Self::Registry => GroupId::COUNCIL,
+            Self::Registry => GroupId::MANAGEMENT,
             Self::Tenant(_) => GroupId::TENANTS,
         }
     }
 
-    /// The name in a command: the tenant, empty for the registry.
+    /// Returns the tenant ID as it appears in commands. It is empty for the registry.
     pub fn tenant(&self) -> &str {
         match self {
             Self::Registry => "",
@@ -66,7 +65,11 @@ impl KeySpace {
         }
     }
 
-    /// Reads the name in a command.
+    /// Parses the tenant ID of a command.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::InvalidTenant`] if the ID is too long.
     pub fn from_tenant(tenant: &str) -> Result<Self, StoreError> {
         if tenant.is_empty() {
             return Ok(Self::Registry);
@@ -76,7 +79,11 @@ impl KeySpace {
         Ok(space)
     }
 
-    /// Whether the space can exist.
+    /// Validates the tenant ID.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::InvalidTenant`] if the ID is empty or too long.
     pub fn check(&self) -> Result<(), StoreError> {
         match self {
             Self::Tenant(id) if id.is_empty() || id.len() > MAX_TENANT_ID => Err(StoreError::InvalidTenant(id.clone())),
@@ -84,14 +91,14 @@ impl KeySpace {
         }
     }
 
-    /// What the keys of the space start with inside the families `key`, `rev` and `lease`, group included.
+    /// Returns the prefix of the key space, including the group ID, in the column families `key`, `rev` and `lease`.
     pub(crate) fn engine_prefix(&self) -> Vec<u8> {
         let mut out = self.group().prefix().to_vec();
         match self {
             Self::Registry => out.push(b'r'),
             Self::Tenant(id) => {
                 out.push(b't');
-                // `check` bounds the length; a longer id could not have been stored.
+                // `check` limits the length, so a longer ID cannot have been stored.
                 out.push(u8::try_from(id.len()).unwrap_or(u8::MAX));
                 out.extend_from_slice(id.as_bytes());
             }
@@ -99,7 +106,7 @@ impl KeySpace {
         out
     }
 
-    /// Splits what [`KeySpace::engine_prefix`] made off an engine key.
+    /// Splits an engine key into its key space and the bytes after [`KeySpace::engine_prefix`].
     pub(crate) fn split(key: &[u8]) -> Option<(Self, &[u8])> {
         let rest = key.get(4..)?;
         match rest.first()? {
@@ -114,7 +121,7 @@ impl KeySpace {
     }
 }
 
-/// The first key after all that start with `prefix`; empty when there is none.
+/// Returns the smallest key that is greater than all keys starting with `prefix`, or an empty key if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -126,32 +133,32 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// Key in family `meta`: a group's own record of this name. `state` uses names that start with [`META_MACHINE`];
-/// consensus takes `raft/`.
+/// Returns the key of a group's named record in the `meta` column family. This crate uses names that start with
+/// [`META_MACHINE`], and `consensus` uses `raft/`.
 pub fn meta_key(group: GroupId, name: &[u8]) -> Vec<u8> {
     [group.prefix().as_slice(), name].concat()
 }
 
-/// Start of the names of all records in family `meta` that belong to a group's machine, and so to its snapshots.
+/// Name prefix of all `meta` records that belong to a group's state machine and are included in its snapshots.
 pub const META_MACHINE: &[u8] = b"m/";
-/// Name of the group's state record in family `meta`.
+/// Name of the group's state record in the `meta` column family.
 pub(crate) const META_STATE: &[u8] = b"m/state";
-/// Name of the marker of the last applied batch in family `meta`.
+/// Name of the `meta` record that stores the marker of the last applied batch.
 pub const META_MARKER: &[u8] = b"m/marker";
-/// Name of the group's feature level in family `meta`.
+/// Name of the `meta` record that stores the group's feature level.
 pub(crate) const META_LEVEL: &[u8] = b"m/level";
-/// Start of the names of the space records in family `meta`; the tenant follows.
+/// Name prefix of the key space records in the `meta` column family. The tenant ID follows it.
 pub(crate) const META_SPACE: &[u8] = b"m/space/";
 
-/// Key in family `meta` of a space's record.
+/// Returns the key of a key space's record in the `meta` column family.
 pub(crate) fn space_meta_key(space: &KeySpace) -> Vec<u8> {
     let mut name = META_SPACE.to_vec();
     name.extend_from_slice(space.tenant().as_bytes());
     meta_key(space.group(), &name)
 }
 
-/// Key in family `key` of one version of a user key. Zero bytes are escaped and the key is closed by two of them, so
-/// that engine order is the order of user keys whatever revision follows.
+/// Returns the key of one version of a user key in the `key` column family. Zero bytes are escaped and two zero bytes
+/// terminate the user key, so that engine keys sort by user key regardless of the revision.
 pub(crate) fn version_key(space_prefix: &[u8], key: &[u8], revision: i64) -> Vec<u8> {
     let mut out = Vec::with_capacity(space_prefix.len() + key.len() + 12);
     out.extend_from_slice(space_prefix);
@@ -166,7 +173,7 @@ pub(crate) fn version_key(space_prefix: &[u8], key: &[u8], revision: i64) -> Vec
     out
 }
 
-/// Reads what follows the space's prefix in family `key`: user key and revision.
+/// Decodes the user key and revision that follow the key space prefix in the `key` column family.
 pub(crate) fn split_version_key(rest: &[u8]) -> Option<(Bytes, i64)> {
     let cut = rest.len().checked_sub(10)?;
     let (escaped, tail) = rest.split_at(cut);
@@ -175,7 +182,7 @@ pub(crate) fn split_version_key(rest: &[u8]) -> Option<(Bytes, i64)> {
         return None;
     }
     let revision = (!revision).cast_signed();
-    // So nearly all are, and a start reads every one.
+    // Fast path: almost no key has an escaped byte, and startup decodes every key.
     if !escaped.contains(&0) {
         return Some((Bytes::copy_from_slice(escaped), revision));
     }
@@ -190,12 +197,12 @@ pub(crate) fn split_version_key(rest: &[u8]) -> Option<(Bytes, i64)> {
     Some((key.into(), revision))
 }
 
-/// Key in family `rev` of one event.
+/// Returns the key of an event in the `rev` column family.
 pub(crate) fn event_key(space_prefix: &[u8], revision: i64, sub: u32) -> Vec<u8> {
     [space_prefix, &revision.to_be_bytes(), &sub.to_be_bytes()].concat()
 }
 
-/// Reads what follows the space's prefix in family `rev`.
+/// Decodes the revision and sub-revision that follow the key space prefix in the `rev` column family.
 pub(crate) fn split_event_key(rest: &[u8]) -> Option<(i64, u32)> {
     let (revision, sub) = rest.split_at_checked(8)?;
     Some((
@@ -204,30 +211,31 @@ pub(crate) fn split_event_key(rest: &[u8]) -> Option<(i64, u32)> {
     ))
 }
 
-/// Key in family `lease`.
+/// Returns the key of a lease in the `lease` column family.
 pub(crate) fn lease_key(space_prefix: &[u8], id: i64) -> Vec<u8> {
     [space_prefix, &id.to_be_bytes()].concat()
 }
 
-/// Reads what follows the space's prefix in family `lease`.
+/// Decodes the lease ID that follows the key space prefix in the `lease` column family.
 pub(crate) fn split_lease_key(rest: &[u8]) -> Option<i64> {
     Some(i64::from_be_bytes(rest.try_into().ok()?))
 }
 
-/// What the keys of all objects start with. No object has it as its key.
-pub(crate) const REGISTRY: &str = "/registry/";
+/// Prefix of all object keys. It is never itself the key of an object.
+pub(crate) const REGISTRY_PREFIX: &str = "/registry/";
 
-/// What the keys of all objects of a kind start with.
+/// Returns the key prefix of all objects of a kind.
 pub fn kind_prefix(kind: &KindName) -> String {
     format!("/registry/{}/{}/", kind.group, kind.plural)
 }
 
-/// What the keys of a kind's objects in one namespace start with.
+/// Returns the key prefix of a kind's objects in one namespace.
 pub fn namespace_prefix(kind: &KindName, namespace: &str) -> String {
     format!("/registry/{}/{}/{namespace}/", kind.group, kind.plural)
 }
 
-/// Key of an object: `/registry/<group>/<resource>/<namespace>/<name>`, without namespace for cluster-scoped kinds.
+/// Returns the key of an object: `/registry/<group>/<resource>/<namespace>/<name>`. Cluster-scoped kinds omit the
+/// namespace.
 pub fn object_key(kind: &KindName, namespace: &str, name: &str) -> String {
     if namespace.is_empty() {
         kind_prefix(kind) + name
@@ -236,10 +244,10 @@ pub fn object_key(kind: &KindName, namespace: &str, name: &str) -> String {
     }
 }
 
-/// Namespace (empty for cluster-scoped kinds) and name in an object's key.
+/// Extracts the namespace and name from an object key. The namespace is empty for cluster-scoped kinds.
 pub fn split_object_key<'a>(kind: &KindName, key: &'a [u8]) -> Option<(&'a str, &'a str)> {
-    // Piece by piece: each watch of a kind comes here for each change, and a text to compare with would have to be made.
-    let rest = std::str::from_utf8(key).ok()?.strip_prefix(REGISTRY)?;
+    // Strip the prefix piece by piece to avoid allocating it: this runs for every event of every watch.
+    let rest = std::str::from_utf8(key).ok()?.strip_prefix(REGISTRY_PREFIX)?;
     let rest = rest.strip_prefix(kind.group)?.strip_prefix('/')?;
     let rest = rest.strip_prefix(kind.plural)?.strip_prefix('/')?;
     if kind.namespaced {
@@ -249,12 +257,12 @@ pub fn split_object_key<'a>(kind: &KindName, key: &'a [u8]) -> Option<(&'a str, 
     }
 }
 
-/// Key of an audit event.
+/// Returns the key of an audit event.
 pub(crate) fn audit_event_key(name: &str) -> String {
     object_key(&AUDIT_EVENTS, "", name)
 }
 
-/// Key of what says where the audit's chain begins or ends.
+/// Returns the key of the object that records the start or the head of the audit hash chain.
 pub(crate) fn audit_chain_key(name: &str) -> String {
     object_key(&AUDIT_CHAINS, "", name)
 }
@@ -289,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn no_space_is_the_prefix_of_another() {
+    fn no_key_space_prefix_is_a_prefix_of_another() {
         let spaces = ["a", "ab", "b", "r"].map(|id| KeySpace::Tenant(id.into()));
         for one in &spaces {
             for other in &spaces {
@@ -303,7 +311,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn version_keys_sort_as_keys_then_newest_first(
+        fn version_keys_sort_by_key_then_newest_first(
             a in proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(0xff), any::<u8>()], 0..5),
             b in proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(0xff), any::<u8>()], 0..5),
             ra in 1i64..1000, rb in 1i64..1000,

@@ -1,19 +1,19 @@
-//! The replicated, versioned, watchable key-value store, without its replication.
+//! A versioned, watchable key-value store with etcd's semantics. Replication is added by the `consensus` crate.
 //!
-//! - [`store`]: the trait that everything above is written against, and [`objects`], the registry on top of it.
-//! - [`machine`]: what a command does to the state; pure and deterministic.
-//! - [`watch`]: changes in order, from any revision.
-//! - [`engine`]: bytes on disk, and the one thread that makes them durable.
-//! - [`local`]: the store in one process, without replication.
-//! - [`etcd`]: the etcd v3 API on top of any store.
-//! - [`backup`]: what a store holds, as a file of its own format, and back.
-//! - [`bolt`]: files in the format of etcd's database, for snapshots that leave this store.
-//! - [`meters`]: what a store counts of itself.
-//! - [`keys`]: the only place that builds keys.
+//! - [`store`]: the [`Store`] trait that all higher layers use.
+//! - [`objects`]: the registry of management objects, built on a store.
+//! - [`machine`]: the deterministic MVCC state machine that applies commands.
+//! - [`watch`]: ordered streams of changes, starting at any revision.
+//! - [`engine`]: local storage, and the thread that makes writes durable.
+//! - [`local`]: a single-process store without replication.
+//! - [`etcd`]: the etcd v3 API, served from any store.
+//! - [`backup`]: backup and restore, in an engine-independent file format.
+//! - [`bolt`]: a writer for etcd's database format, used to export snapshots.
+//! - [`meters`]: Prometheus metrics.
+//! - [`keys`]: the layout of all registry and engine keys.
 
 pub mod backup;
 pub mod bolt;
-#[cfg(any(test, feature = "testing"))]
 pub mod conformance;
 pub mod engine;
 pub mod error;
@@ -28,5 +28,5 @@ pub mod store;
 pub mod watch;
 
 pub use error::StoreError;
-pub use local::{LocalParts, LocalStore};
+pub use local::{LocalStore, LocalStoreDeps};
 pub use store::{Access, GroupId, KeySpace, Role, Store, StoreStatus, WatchItem, WatchRequest};

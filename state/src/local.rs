@@ -1,12 +1,12 @@
-//! The store in one process: no replication, every answer durable.
+//! A single-process store without replication. Writes are durable before they are acknowledged.
 //!
-//! Writes queue up, are decided in order as one batch, made durable by the log writer with one sync, then published and
-//! answered. While a batch is on its way to the disk the next one is decided already.
+//! Writes are queued and staged in order as one batch. The log writer makes the batch durable with one sync, after
+//! which it is published and acknowledged. The next batch is staged while the previous one is being written.
 
 use crate::engine::{EngineError, LogWriter};
 use crate::error::StoreError;
 use crate::keys::{GroupId, KeySpace};
-use crate::machine::level::{self, LEVEL};
+use crate::machine::level::{self, MAX_LEVEL};
 use crate::machine::limits::limits_command;
 use crate::machine::{self, Machine, Staged};
 use crate::pb::command::{self, command::Op, outcome::Answer};
@@ -26,140 +26,147 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Writes that may wait; a further one waits for room.
-const QUEUE: usize = 4096;
-/// Writes that are decided as one batch.
-const BATCH: usize = 1024;
-/// Batches on their way to the disk.
-const IN_FLIGHT: usize = 3;
-/// How often due leases and compacted versions are looked for.
-const ROUND: Duration = Duration::from_millis(500);
-/// Rounds after which idle watches hear how far the store is.
-const ROUNDS_PER_TICK: u32 = 10;
-/// Keys looked at in one go while compacted versions are removed.
-const PRUNE_KEYS: usize = 2048;
-/// Leases that one command expires.
-const EXPIRE: u32 = 256;
-/// Lease ids that are tried when the store chooses one.
-const ID_TRIES: usize = 8;
+/// Maximum number of queued writes. Further writes wait for capacity.
+const QUEUE_CAPACITY: usize = 4096;
+/// Maximum number of writes in one batch.
+const MAX_BATCH_SIZE: usize = 1024;
+/// Maximum number of batches being written at the same time.
+const MAX_BATCHES_IN_FLIGHT: usize = 3;
+/// Interval between checks for expired leases and compacted versions.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of maintenance rounds between progress notifications to idle watchers.
+const ROUNDS_PER_PROGRESS_NOTIFY: u32 = 10;
+/// Maximum number of keys examined in one pruning step.
+const PRUNE_BATCH_SIZE: usize = 2048;
+/// Maximum number of leases that one command expires.
+const MAX_EXPIRED_PER_COMMAND: u32 = 256;
+/// Maximum number of random lease IDs to try when the store assigns one.
+const MAX_LEASE_ID_ATTEMPTS: usize = 8;
 
 struct Proposal {
     command: Command,
-    answer: oneshot::Sender<Result<Outcome, StoreError>>,
+    responder: oneshot::Sender<Result<Outcome, StoreError>>,
 }
 
-/// What the store needs of its surroundings.
+/// Dependencies of a [`LocalStore`].
 #[derive(Clone)]
-pub struct LocalParts {
-    /// Makes writes durable; its engine holds the state.
+pub struct LocalStoreDeps {
+    /// Makes writes durable. Its engine stores the state.
     pub writer: LogWriter,
-    /// Time.
+    /// Clock for command timestamps and timers.
     pub clock: SharedClock,
-    /// Ids of leases.
+    /// Source of lease IDs.
     pub rng: SharedRng,
-    /// Runs the store's tasks.
+    /// Runs the store's background tasks.
     pub supervisor: Supervisor,
 }
 
-impl std::fmt::Debug for LocalParts {
+impl std::fmt::Debug for LocalStoreDeps {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LocalParts")
+        f.debug_struct("LocalStoreDeps")
             .field("writer", &self.writer)
             .finish_non_exhaustive()
     }
 }
 
-/// A store of one group in one process.
+/// A [`Store`] for one group that runs in a single process.
 #[derive(Debug)]
 pub struct LocalStore {
     machine: Arc<Machine>,
     queue: mpsc::Sender<Proposal>,
-    parts: LocalParts,
+    deps: LocalStoreDeps,
 }
 
 impl LocalStore {
-    /// Opens the group's state in the writer's engine and starts the tasks that keep it.
-    pub fn open(group: GroupId, parts: LocalParts) -> Result<Arc<Self>, StoreError> {
-        let machine = Arc::new(Machine::open(group, parts.writer.engine().clone())?);
-        let (queue, proposals) = mpsc::channel(QUEUE);
+    /// Loads the group's state from the writer's engine and starts the background tasks.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the state cannot be read, is corrupt, or was written by a newer version.
+    pub fn open(group: GroupId, deps: LocalStoreDeps) -> Result<Arc<Self>, StoreError> {
+        let machine = Arc::new(Machine::open(group, deps.writer.engine().clone())?);
+        let (queue, proposals) = mpsc::channel(QUEUE_CAPACITY);
         let store = Arc::new(Self {
             machine: machine.clone(),
             queue,
-            parts: parts.clone(),
+            deps: deps.clone(),
         });
-        let shutdown = parts.supervisor.shutdown_token();
+        let shutdown = deps.supervisor.shutdown_token();
         let committer = Committer {
             machine: machine.clone(),
-            writer: parts.writer.clone(),
+            writer: deps.writer.clone(),
             in_flight: FuturesOrdered::new(),
         };
         let task = committer.run(proposals, shutdown.clone());
-        parts
-            .supervisor
+        deps.supervisor
             .spawn(TaskKind::Apply, format!("local store {group}"), async {
                 Ok(task.await?)
             });
-        let keeper = Keeper {
+        let maintenance = MaintenanceTask {
             machine,
             queue: store.queue.downgrade(),
-            clock: parts.clock.clone(),
+            clock: deps.clock.clone(),
         };
-        let task = keeper.run(shutdown);
-        parts
-            .supervisor
-            .spawn(TaskKind::BestEffort, format!("keeper of local store {group}"), async {
-                Ok(task.await?)
-            });
+        let task = maintenance.run(shutdown);
+        deps.supervisor.spawn(
+            TaskKind::BestEffort,
+            format!("maintenance of local store {group}"),
+            async { Ok(task.await?) },
+        );
         Ok(store)
     }
 
     async fn propose(&self, access: &Access, op: Op) -> Result<Answer, StoreError> {
         access.space.check()?;
-        let at = self.parts.clock.wall().as_millis();
+        let at = self.deps.clock.wall().as_millis();
         propose(&self.queue, Machine::command(at, &access.space, access.epoch, op)).await
     }
 }
 
-/// Puts a command through the queue.
+/// Queues a command and waits for its result.
 async fn propose(queue: &mpsc::Sender<Proposal>, command: Command) -> Result<Answer, StoreError> {
-    let (answer, wait) = oneshot::channel();
+    let (response, receiver) = oneshot::channel();
     queue
-        .send(Proposal { command, answer })
+        .send(Proposal {
+            command,
+            responder: response,
+        })
         .await
         .map_err(|_| StoreError::Stopped)?;
-    match answered(queue, wait).await?.answer {
+    match await_outcome(queue, receiver).await?.answer {
         Some(Answer::Refusal(refusal)) => Err(StoreError::from_refusal(refusal)),
-        Some(answer) => Ok(answer),
-        None => Err(unexpected()),
+        Some(response) => Ok(response),
+        None => Err(unexpected_result()),
     }
 }
 
-/// Waits for the answer. What is sent in the moment in which the committer goes away stays in the queue for as long as anybody could
-/// send, so a closed queue is an answer, too: the committer answers whatever it can before it goes.
-async fn answered(
+/// Waits for the outcome of a proposal. A proposal that is sent just as the committer exits stays in the queue for as
+/// long as any sender exists, so a closed queue also ends the wait. The committer sends every outcome it can before it
+/// exits.
+async fn await_outcome(
     queue: &mpsc::Sender<Proposal>,
-    mut wait: oneshot::Receiver<Result<Outcome, StoreError>>,
+    mut receiver: oneshot::Receiver<Result<Outcome, StoreError>>,
 ) -> Result<Outcome, StoreError> {
     tokio::select! {
         biased;
-        answer = &mut wait => answer.unwrap_or(Err(StoreError::Stopped)),
-        () = queue.closed() => wait.try_recv().unwrap_or(Err(StoreError::Stopped)),
+        response = &mut receiver => response.unwrap_or(Err(StoreError::Stopped)),
+        () = queue.closed() => receiver.try_recv().unwrap_or(Err(StoreError::Stopped)),
     }
 }
 
-fn unexpected() -> StoreError {
-    StoreError::Corrupt("a command was answered in a form that does not belong to it".to_owned())
+fn unexpected_result() -> StoreError {
+    StoreError::Corrupt("a command returned a result of an unexpected type".to_owned())
 }
 
-type Waiting = Vec<oneshot::Sender<Result<Outcome, StoreError>>>;
+type Responders = Vec<oneshot::Sender<Result<Outcome, StoreError>>>;
 
-struct Written {
+struct WrittenBatch {
     staged: Staged,
-    waiting: Waiting,
+    responders: Responders,
     result: Result<(), EngineError>,
 }
 
-struct Committer<F: Future<Output = Written> = futures::future::BoxFuture<'static, Written>> {
+struct Committer<F: Future<Output = WrittenBatch> = futures::future::BoxFuture<'static, WrittenBatch>> {
     machine: Arc<Machine>,
     writer: LogWriter,
     in_flight: FuturesOrdered<F>,
@@ -173,7 +180,7 @@ impl Committer {
             tokio::select! {
                 biased;
                 Some(written) = self.in_flight.next() => self.publish(written)?,
-                count = proposals.recv_many(&mut batch, BATCH), if self.in_flight.len() < IN_FLIGHT => {
+                count = proposals.recv_many(&mut batch, MAX_BATCH_SIZE), if self.in_flight.len() < MAX_BATCHES_IN_FLIGHT => {
                     if count == 0 {
                         break;
                     }
@@ -189,94 +196,96 @@ impl Committer {
     }
 
     async fn stage(&mut self, proposals: Vec<Proposal>) -> Result<(), StoreError> {
-        let (commands, waiting): (Vec<_>, Waiting) = proposals.into_iter().map(|p| (p.command, p.answer)).unzip();
+        let (commands, responders): (Vec<_>, Responders) =
+            proposals.into_iter().map(|p| (p.command, p.responder)).unzip();
         let mut staged = match self.machine.stage(commands, None) {
             Ok(staged) => staged,
             Err(error) => {
-                refuse(waiting, &error);
+                fail_all(responders, &error);
                 return Err(error);
             }
         };
-        let (done, wait) = oneshot::channel();
+        let (done, receiver) = oneshot::channel();
         let batch = std::mem::take(&mut staged.batch);
         let submitted = self.writer.submit(
             batch,
             Box::new(move |result| {
-                // The committer went away with the process.
+                // The receiver is gone only if the committer has exited.
                 done.send(result).ok();
             }),
         );
         submitted.await;
         self.in_flight.push_back(Box::pin(async move {
-            let stopped = || EngineError::Stopped("the log writer has ended".to_owned());
-            let result = wait.await.unwrap_or_else(|_| Err(stopped()));
-            Written {
+            let stopped = || EngineError::Stopped("the log writer has stopped".to_owned());
+            let result = receiver.await.unwrap_or_else(|_| Err(stopped()));
+            WrittenBatch {
                 staged,
-                waiting,
+                responders,
                 result,
             }
         }));
         Ok(())
     }
 
-    fn publish(&self, written: Written) -> Result<(), StoreError> {
+    fn publish(&self, written: WrittenBatch) -> Result<(), StoreError> {
         if let Err(error) = written.result {
             let error = StoreError::from(error);
             self.machine.fail(error.clone());
-            refuse(written.waiting, &error);
+            fail_all(written.responders, &error);
             return Err(error);
         }
         let outcomes = self.machine.publish(written.staged);
-        for (waiting, outcome) in written.waiting.into_iter().zip(outcomes) {
-            // A caller that went away no longer wants the answer.
-            waiting.send(Ok(outcome)).ok();
+        for (responder, outcome) in written.responders.into_iter().zip(outcomes) {
+            // The caller may have cancelled the request.
+            responder.send(Ok(outcome)).ok();
         }
         Ok(())
     }
 }
 
-fn refuse(waiting: Waiting, error: &StoreError) {
-    for waiting in waiting {
-        // A caller that went away no longer wants the answer.
-        waiting.send(Err(error.clone())).ok();
+fn fail_all(senders: Responders, error: &StoreError) {
+    for senders in senders {
+        // The caller may have cancelled the request.
+        senders.send(Err(error.clone())).ok();
     }
 }
 
-/// Expires leases, removes what was compacted, tells idle watches how far the store is.
-struct Keeper {
+/// Background task that expires leases, prunes compacted versions and sends progress notifications to idle watchers.
+struct MaintenanceTask {
     machine: Arc<Machine>,
     queue: mpsc::WeakSender<Proposal>,
     clock: SharedClock,
 }
 
-impl Keeper {
+impl MaintenanceTask {
     async fn run(self, shutdown: Shutdown) -> Result<(), StoreError> {
         let drain = shutdown.phase(Phase::Drain);
-        self.extend().await?;
+        self.initialize().await?;
         for round in 1u32.. {
             tokio::select! {
                 biased;
                 () = drain.cancelled() => break,
-                () = self.clock.sleep(ROUND) => {}
+                () = self.clock.sleep(MAINTENANCE_INTERVAL) => {}
             }
-            if !self.expire().await? {
+            if !self.expire_leases().await? {
                 return Ok(());
             }
             self.prune().await?;
-            if round.is_multiple_of(ROUNDS_PER_TICK) {
-                self.machine.tick();
+            if round.is_multiple_of(ROUNDS_PER_PROGRESS_NOTIFY) {
+                self.machine.notify_progress();
             }
         }
         self.machine.close_watches();
         Ok(())
     }
 
-    /// Nobody could keep a lease alive while the store was down. And there is nobody else whose program could be too old.
-    async fn extend(&self) -> Result<(), StoreError> {
+    /// Renews all leases, because clients could not send keep-alives while the store was down. Also raises the feature
+    /// level, which is safe because there are no other members.
+    async fn initialize(&self) -> Result<(), StoreError> {
         if self.machine.next_deadline().is_some() {
             self.propose(Op::ExtendLeases(command::ExtendLeases {})).await?;
         }
-        if self.machine.level() < LEVEL {
+        if self.machine.level() < MAX_LEVEL {
             self.propose(level::raise()).await?;
         }
         Ok(())
@@ -292,14 +301,16 @@ impl Keeper {
         ))
     }
 
-    /// False: the store is gone.
-    async fn expire(&self) -> Result<bool, StoreError> {
+    /// Revokes expired leases. Returns false if the store has been dropped.
+    async fn expire_leases(&self) -> Result<bool, StoreError> {
         while self
             .machine
             .next_deadline()
             .is_some_and(|deadline| deadline <= self.clock.wall().as_millis())
         {
-            let op = Op::ExpireLeases(command::ExpireLeases { limit: EXPIRE });
+            let op = Op::ExpireLeases(command::ExpireLeases {
+                limit: MAX_EXPIRED_PER_COMMAND,
+            });
             match self.propose(op).await? {
                 Some(Answer::Expired(expired)) if expired.leases > 0 => {}
                 Some(_) => return Ok(true),
@@ -312,7 +323,7 @@ impl Keeper {
     async fn prune(&self) -> Result<(), StoreError> {
         loop {
             let machine = self.machine.clone();
-            let work = tokio::task::spawn_blocking(move || machine.prune(PRUNE_KEYS));
+            let work = tokio::task::spawn_blocking(move || machine.prune(PRUNE_BATCH_SIZE));
             if !work.await.unwrap_or(Err(StoreError::Stopped))? {
                 return Ok(());
             }
@@ -323,7 +334,7 @@ impl Keeper {
 #[async_trait]
 impl Store for LocalStore {
     async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
-        // Every write is published before it is answered, so the published state is linearizable.
+        // Every write is published before it is acknowledged, so reading the published state is linearizable.
         self.machine.range(access, req).await
     }
 
@@ -333,23 +344,23 @@ impl Store for LocalStore {
             return self.machine.read_txn(access, &req);
         }
         match self.propose(access, Op::Txn(req)).await? {
-            Answer::Txn(answer) => Ok(answer),
-            _ => Err(unexpected()),
+            Answer::Txn(response) => Ok(response),
+            _ => Err(unexpected_result()),
         }
     }
 
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError> {
         let audited = machine::check_audited(req, events)?;
         match self.propose(&Access::registry(), Op::AuditedTxn(audited)).await? {
-            Answer::Txn(answer) => Ok(answer),
-            _ => Err(unexpected()),
+            Answer::Txn(response) => Ok(response),
+            _ => Err(unexpected_result()),
         }
     }
 
     async fn compact(&self, access: &Access, revision: i64) -> Result<i64, StoreError> {
         match self.propose(access, Op::Compact(command::Compact { revision })).await? {
             Answer::Revision(revision) => Ok(revision),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_result()),
         }
     }
 
@@ -359,15 +370,15 @@ impl Store for LocalStore {
         id: i64,
         ttl_seconds: i64,
     ) -> Result<pb::LeaseGrantResponse, StoreError> {
-        for _ in 0..ID_TRIES {
-            let chosen = if id == 0 { random_id(&self.parts.rng) } else { id };
+        for _ in 0..MAX_LEASE_ID_ATTEMPTS {
+            let chosen = if id == 0 { random_lease_id(&self.deps.rng) } else { id };
             let op = Op::LeaseGrant(command::LeaseGrant {
                 id: chosen,
                 ttl_seconds,
             });
             match self.propose(access, op).await {
-                Ok(Answer::LeaseGrant(answer)) => return Ok(answer),
-                Ok(_) => return Err(unexpected()),
+                Ok(Answer::LeaseGrant(response)) => return Ok(response),
+                Ok(_) => return Err(unexpected_result()),
                 Err(StoreError::LeaseExists) if id == 0 => {}
                 Err(error) => return Err(error),
             }
@@ -381,7 +392,7 @@ impl Store for LocalStore {
             .await?
         {
             Answer::Revision(revision) => Ok(revision),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_result()),
         }
     }
 
@@ -390,8 +401,8 @@ impl Store for LocalStore {
             .propose(access, Op::LeaseKeepAlive(command::LeaseKeepAlive { id }))
             .await?
         {
-            Answer::LeaseKeepAlive(answer) => Ok(answer),
-            _ => Err(unexpected()),
+            Answer::LeaseKeepAlive(response) => Ok(response),
+            _ => Err(unexpected_result()),
         }
     }
 
@@ -402,7 +413,7 @@ impl Store for LocalStore {
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, StoreError> {
         self.machine
-            .lease_time_to_live(access, id, keys, self.parts.clock.wall().as_millis())
+            .lease_time_to_live(access, id, keys, self.deps.clock.wall().as_millis())
     }
 
     async fn leases(&self, access: &Access) -> Result<Vec<i64>, StoreError> {
@@ -430,7 +441,7 @@ impl Store for LocalStore {
         self.machine.check_level(&op)?;
         match self.propose(&Access::tenant(tenant), op).await? {
             Answer::Revision(revision) => Ok(revision),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_result()),
         }
     }
 
@@ -473,13 +484,13 @@ impl Store for LocalStore {
         }
     }
 
-    fn families(&self) -> Vec<Family> {
-        let mut families = self.machine.families();
-        families.extend(self.parts.writer.meters().families());
-        // Nothing is proposed that is not decided at once.
-        let none = "No log: what is decided is applied.";
+    fn metric_families(&self) -> Vec<Family> {
+        let mut families = self.machine.metric_families();
+        families.extend(self.deps.writer.metrics().metric_families());
+        // Without replication, every proposal is committed immediately.
+        let help = "Number of committed proposals. This store has no Raft log, so it equals the revision.";
         let revision = self.machine.revision().unsigned_abs();
-        families.push(Family::gauge("etcd_server_proposals_committed_total", none, revision));
+        families.push(Family::gauge("etcd_server_proposals_committed_total", help, revision));
         families
     }
 
@@ -500,13 +511,13 @@ impl Store for LocalStore {
             last_index: applied,
             applied_index: applied,
             revision,
-            db_size: self.parts.writer.engine().size(),
+            db_size: self.deps.writer.engine().size(),
         }
     }
 }
 
-/// A positive lease id, as etcd's are.
-pub fn random_id(rng: &SharedRng) -> i64 {
+/// Returns a random lease ID. Like etcd's, it is positive.
+pub fn random_lease_id(rng: &SharedRng) -> i64 {
     let mut bytes = [0; 8];
     rng.fill(&mut bytes);
     (i64::from_be_bytes(bytes) & i64::MAX).max(1)
@@ -517,15 +528,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_proposal_that_came_as_the_committer_went_is_answered() {
+    async fn proposal_sent_while_committer_exits_fails_with_stopped() {
         let (queue, proposals) = mpsc::channel(1);
-        let (answer, wait) = oneshot::channel();
-        let room = queue.reserve().await.unwrap();
+        let (responder, receiver) = oneshot::channel();
+        let permit = queue.reserve().await.unwrap();
         drop(proposals);
-        room.send(Proposal {
+        permit.send(Proposal {
             command: Command::default(),
-            answer,
+            responder,
         });
-        assert!(matches!(answered(&queue, wait).await, Err(StoreError::Stopped)));
+        assert!(matches!(
+            await_outcome(&queue, receiver).await,
+            Err(StoreError::Stopped)
+        ));
     }
 }

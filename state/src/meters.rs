@@ -1,4 +1,4 @@
-//! What a store counts of itself, and the families that it is shown as: etcd's names where etcd has one.
+//! Prometheus metrics of the store. They use etcd's names wherever etcd has an equivalent metric.
 
 use crate::pb::command::{command::Op, outcome::Answer};
 use crate::pb::{Command, Outcome, TxnRequest, request_op::Request};
@@ -6,134 +6,134 @@ use hanse_runtime::meter::{Family, Histogram, Kind, Stopwatch};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Something that is counted.
+/// A monotonic counter.
 #[derive(Debug, Default)]
-pub struct Count(AtomicU64);
+pub struct Counter(AtomicU64);
 
-impl Count {
-    /// Counts so many more.
-    pub fn add(&self, more: u64) {
-        self.0.fetch_add(more, Ordering::Relaxed);
+impl Counter {
+    /// Increments the counter by `delta`.
+    pub fn add(&self, delta: u64) {
+        self.0.fetch_add(delta, Ordering::Relaxed);
     }
 
-    /// How many.
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Something that is under way as long as its guard lives.
+/// Gauge of in-flight operations. An operation is counted until its guard is dropped.
 #[derive(Debug, Default)]
 pub struct InFlight(Arc<AtomicU64>);
 
-/// See [`InFlight`].
+/// Guard returned by [`InFlight::begin`].
 #[derive(Debug)]
-pub struct Under(Arc<AtomicU64>);
+pub struct InFlightGuard(Arc<AtomicU64>);
 
 impl InFlight {
-    /// Counts until the guard is dropped.
-    pub fn begin(&self) -> Under {
+    /// Counts one operation until the guard is dropped.
+    pub fn begin(&self) -> InFlightGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Under(Arc::clone(&self.0))
+        InFlightGuard(Arc::clone(&self.0))
     }
 
-    /// How many are under way.
+    /// Returns the number of operations in flight.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-impl Drop for Under {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Of the log writer.
+/// Metrics of the log writer.
 #[derive(Debug)]
-pub struct WriterMeters {
+pub struct WriterMetrics {
     pub(crate) stopwatch: Stopwatch,
-    /// How long each sync took.
+    /// Duration of each sync.
     pub(crate) sync: Histogram,
-    /// Requests that were made durable; with the number of syncs, how many share one.
-    pub(crate) requests: Count,
+    /// Number of requests made durable. Dividing it by the number of syncs gives the mean batch size.
+    pub(crate) requests: Counter,
 }
 
-impl Default for WriterMeters {
+impl Default for WriterMetrics {
     fn default() -> Self {
         Self {
             stopwatch: Stopwatch::default(),
             sync: Histogram::of_disk(),
-            requests: Count::default(),
+            requests: Counter::default(),
         }
     }
 }
 
-impl WriterMeters {
-    /// As they are shown.
-    pub fn families(&self) -> Vec<Family> {
+impl WriterMetrics {
+    /// Returns the metric families to export.
+    pub fn metric_families(&self) -> Vec<Family> {
         vec![
             Family::histogram(
                 "etcd_disk_wal_fsync_duration_seconds",
-                "Time of a sync of the log.",
+                "Latency of syncing the write-ahead log.",
                 Vec::new(),
                 &self.sync,
             ),
             Family::counter(
                 "hanse_store_log_requests_total",
-                "Requests that were made durable; many share one sync.",
+                "Number of write requests made durable. Concurrent requests share one sync.",
                 self.requests.get(),
             ),
         ]
     }
 }
 
-/// Of a machine: what was applied on this member since its start.
+/// Metrics of the state machine, counted since this member started.
 #[derive(Debug)]
-pub(crate) struct MachineMeters {
+pub(crate) struct MachineMetrics {
     pub(crate) stopwatch: Stopwatch,
-    /// How long it took to write a batch of applied changes to the engine.
+    /// Time taken to write a batch of applied changes to the engine.
     pub(crate) commit: Histogram,
-    /// How long it took to apply a batch, its commit included.
+    /// Time taken to apply a batch, including its commit.
     pub(crate) apply: Histogram,
-    pub(crate) commands: Count,
-    pub(crate) refused: Count,
-    pub(crate) puts: Count,
-    pub(crate) deletes: Count,
-    pub(crate) txns: Count,
-    pub(crate) ranges: Count,
-    pub(crate) leases: Leases,
+    pub(crate) commands: Counter,
+    pub(crate) rejected: Counter,
+    pub(crate) puts: Counter,
+    pub(crate) deletes: Counter,
+    pub(crate) txns: Counter,
+    pub(crate) ranges: Counter,
+    pub(crate) leases: LeaseMetrics,
 }
 
-/// What became of leases.
+/// Counters of lease operations.
 #[derive(Debug, Default)]
-pub(crate) struct Leases {
-    pub(crate) granted: Count,
-    pub(crate) revoked: Count,
-    pub(crate) renewed: Count,
-    pub(crate) expired: Count,
+pub(crate) struct LeaseMetrics {
+    pub(crate) granted: Counter,
+    pub(crate) revoked: Counter,
+    pub(crate) renewed: Counter,
+    pub(crate) expired: Counter,
 }
 
-impl Default for MachineMeters {
+impl Default for MachineMetrics {
     fn default() -> Self {
         Self {
             stopwatch: Stopwatch::default(),
             commit: Histogram::of_disk(),
             apply: Histogram::of_requests(),
-            commands: Count::default(),
-            refused: Count::default(),
-            puts: Count::default(),
-            deletes: Count::default(),
-            txns: Count::default(),
-            ranges: Count::default(),
-            leases: Leases::default(),
+            commands: Counter::default(),
+            rejected: Counter::default(),
+            puts: Counter::default(),
+            deletes: Counter::default(),
+            txns: Counter::default(),
+            ranges: Counter::default(),
+            leases: LeaseMetrics::default(),
         }
     }
 }
 
-/// What a command is for, taken before it is consumed.
+/// The kind of a command for metrics purposes. It is determined before the command is consumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sort {
+pub(crate) enum CommandKind {
     Put,
     Delete,
     Txn,
@@ -144,10 +144,10 @@ pub(crate) enum Sort {
     Other,
 }
 
-impl Sort {
-    pub(crate) fn of(command: &Command) -> Self {
+impl CommandKind {
+    pub(crate) fn from_command(command: &Command) -> Self {
         match &command.op {
-            Some(Op::Txn(txn)) => Self::of_txn(txn),
+            Some(Op::Txn(txn)) => Self::from_txn(txn),
             Some(Op::AuditedTxn(_)) => Self::Txn,
             Some(Op::LeaseGrant(_)) => Self::Grant,
             Some(Op::LeaseRevoke(_)) => Self::Revoke,
@@ -157,8 +157,8 @@ impl Sort {
         }
     }
 
-    /// A lone put or deletion goes through the log as a transaction of one operation.
-    fn of_txn(txn: &TxnRequest) -> Self {
+    /// A single put or delete is logged as a transaction with one operation.
+    fn from_txn(txn: &TxnRequest) -> Self {
         match (&txn.success[..], txn.compare.is_empty() && txn.failure.is_empty()) {
             ([one], true) => match one.request {
                 Some(Request::RequestPut(_)) => Self::Put,
@@ -170,29 +170,29 @@ impl Sort {
     }
 }
 
-impl MachineMeters {
-    /// Counts a command and what it was answered.
-    pub(crate) fn applied(&self, sort: Sort, outcome: &Outcome) {
+impl MachineMetrics {
+    /// Records an applied command and its outcome.
+    pub(crate) fn record_applied(&self, kind: CommandKind, outcome: &Outcome) {
         self.commands.add(1);
         let expired = match &outcome.answer {
-            Some(Answer::Refusal(_)) | None => return self.refused.add(1),
+            Some(Answer::Refusal(_)) | None => return self.rejected.add(1),
             Some(Answer::Expired(expired)) => u64::from(expired.leases),
             Some(_) => 0,
         };
-        match sort {
-            Sort::Put => self.puts.add(1),
-            Sort::Delete => self.deletes.add(1),
-            Sort::Txn => self.txns.add(1),
-            Sort::Grant => self.leases.granted.add(1),
-            Sort::Revoke => self.leases.revoked.add(1),
-            Sort::KeepAlive => self.leases.renewed.add(1),
-            Sort::Expire => self.leases.expired.add(expired),
-            Sort::Other => {}
+        match kind {
+            CommandKind::Put => self.puts.add(1),
+            CommandKind::Delete => self.deletes.add(1),
+            CommandKind::Txn => self.txns.add(1),
+            CommandKind::Grant => self.leases.granted.add(1),
+            CommandKind::Revoke => self.leases.revoked.add(1),
+            CommandKind::KeepAlive => self.leases.renewed.add(1),
+            CommandKind::Expire => self.leases.expired.add(expired),
+            CommandKind::Other => {}
         }
     }
 
-    /// As they are shown.
-    pub(crate) fn families(&self) -> Vec<Family> {
+    /// Returns the metric families to export.
+    pub(crate) fn metric_families(&self) -> Vec<Family> {
         let applied = |op: &str| {
             vec![
                 ("version", "v3".to_owned()),
@@ -203,51 +203,51 @@ impl MachineMeters {
         let mut families = vec![
             Family::histogram(
                 "etcd_disk_backend_commit_duration_seconds",
-                "Time of writing a batch of applied changes to the engine.",
+                "Latency of writing a batch of applied changes to the engine.",
                 Vec::new(),
                 &self.commit,
             ),
             Family::histogram(
                 "etcd_server_apply_duration_seconds",
-                "Time of applying a batch of log entries, its commit included.",
+                "Latency of applying a batch of log entries, including its commit.",
                 applied("Batch"),
                 &self.apply,
             ),
         ];
         let counters = [
-            ("etcd_mvcc_put_total", "Puts that were applied.", &self.puts),
-            ("etcd_mvcc_delete_total", "Deletions that were applied.", &self.deletes),
-            ("etcd_mvcc_txn_total", "Transactions that were applied.", &self.txns),
-            ("etcd_mvcc_range_total", "Ranges that were read.", &self.ranges),
+            ("etcd_mvcc_put_total", "Number of puts applied.", &self.puts),
+            ("etcd_mvcc_delete_total", "Number of deletes applied.", &self.deletes),
+            ("etcd_mvcc_txn_total", "Number of transactions applied.", &self.txns),
+            ("etcd_mvcc_range_total", "Number of range reads.", &self.ranges),
             (
                 "etcd_debugging_lease_granted_total",
-                "Leases that were granted.",
+                "Number of leases granted.",
                 &self.leases.granted,
             ),
             (
                 "etcd_debugging_lease_revoked_total",
-                "Leases that were revoked.",
+                "Number of leases revoked.",
                 &self.leases.revoked,
             ),
             (
                 "etcd_debugging_lease_renewed_total",
-                "Times that a lease was renewed.",
+                "Number of lease renewals.",
                 &self.leases.renewed,
             ),
             (
                 "etcd_debugging_server_lease_expired_total",
-                "Leases that ran out.",
+                "Number of leases that expired.",
                 &self.leases.expired,
             ),
             (
                 "hanse_store_commands_applied_total",
-                "Commands that were applied.",
+                "Number of commands applied.",
                 &self.commands,
             ),
             (
                 "hanse_store_commands_refused_total",
-                "Commands that every member refuses.",
-                &self.refused,
+                "Number of commands that the state machine rejected.",
+                &self.rejected,
             ),
         ];
         families.extend(counters.map(|(name, help, count)| Family::counter(name, help, count.get())));
@@ -255,26 +255,26 @@ impl MachineMeters {
     }
 }
 
-/// Spaces that are shown by their names; the others are one sample.
-pub(crate) const SPACES_SHOWN: usize = 100;
+/// Maximum number of key spaces that are exported individually. The rest are summed into one sample.
+pub(crate) const MAX_EXPORTED_SPACES: usize = 100;
 
-/// How much each space holds, the largest by name and the rest together, so that a store of ten thousand tenants does not
-/// drown its scraper.
-pub(crate) fn of_spaces(mut spaces: Vec<(String, crate::store::SpaceUsage)>) -> Vec<Family> {
+/// Returns usage metrics per key space. Only the largest are exported by name, to bound the cardinality when there are
+/// thousands of tenants.
+pub(crate) fn space_metrics(mut spaces: Vec<(String, crate::store::SpaceUsage)>) -> Vec<Family> {
     spaces.retain(|(_, usage)| usage.keys > 0);
     spaces.sort_by(|(a, x), (b, y)| y.bytes.cmp(&x.bytes).then_with(|| a.cmp(b)));
     let mut bytes = Family::new(
         "hanse_store_space_bytes",
-        "Bytes of keys and history of a key space; the smallest spaces are added up.",
+        "Size of a key space's keys and history in bytes. The smallest key spaces are summed as \"others\".",
         Kind::Gauge,
     );
     let mut keys = Family::new(
         "hanse_store_space_keys",
-        "Keys of a key space, deleted ones included until they are removed.",
+        "Number of keys in a key space, including deleted keys that have not been pruned.",
         Kind::Gauge,
     );
     let count = spaces.len() as u64;
-    let rest = spaces.split_off(spaces.len().min(SPACES_SHOWN));
+    let rest = spaces.split_off(spaces.len().min(MAX_EXPORTED_SPACES));
     for (name, usage) in spaces {
         let name = if name.is_empty() {
             "registry".to_owned()
@@ -285,12 +285,12 @@ pub(crate) fn of_spaces(mut spaces: Vec<(String, crate::store::SpaceUsage)>) -> 
         keys = keys.and(vec![("space", name)], usage.keys as u64);
     }
     if !rest.is_empty() {
-        let sum = |of: fn(&crate::store::SpaceUsage) -> u64| rest.iter().map(|(_, usage)| of(usage)).sum();
+        let sum = |field: fn(&crate::store::SpaceUsage) -> u64| rest.iter().map(|(_, usage)| field(usage)).sum();
         let name = vec![("space", "others".to_owned())];
         bytes = bytes.and(name.clone(), sum(|usage| usage.bytes));
         keys = keys.and(name, sum(|usage| usage.keys as u64));
     }
-    let spaces = Family::gauge("hanse_store_spaces", "Key spaces that hold something.", count);
+    let spaces = Family::gauge("hanse_store_spaces", "Number of non-empty key spaces.", count);
     vec![spaces, bytes, keys]
 }
 
@@ -301,16 +301,20 @@ mod tests {
     use hanse_runtime::meter;
 
     #[test]
-    fn ten_thousand_spaces_are_a_hundred_samples_and_one() {
+    fn space_metrics_have_bounded_cardinality() {
         let usage = |n: u64| SpaceUsage {
             bytes: n,
             keys: 1,
-            floor: -1,
+            compact_revision: -1,
             ..SpaceUsage::default()
         };
         let spaces = (0..10_000).map(|n| (format!("t{n}"), usage(n))).collect();
-        let families = of_spaces(spaces);
-        assert!(families.iter().all(|family| family.samples.len() <= SPACES_SHOWN + 1));
+        let families = space_metrics(spaces);
+        assert!(
+            families
+                .iter()
+                .all(|family| family.samples.len() <= MAX_EXPORTED_SPACES + 1)
+        );
         let text = meter::text(&families);
         assert!(text.contains("hanse_store_spaces 10000\n"), "{text}");
         assert!(
@@ -326,13 +330,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_under_way_is_counted_until_its_guard_goes() {
-        let under_way = InFlight::default();
-        let (first, second) = (under_way.begin(), under_way.begin());
-        assert_eq!(under_way.get(), 2);
+    fn in_flight_operation_is_counted_until_guard_is_dropped() {
+        let in_flight = InFlight::default();
+        let (first, second) = (in_flight.begin(), in_flight.begin());
+        assert_eq!(in_flight.get(), 2);
         drop(first);
-        assert_eq!(under_way.get(), 1);
+        assert_eq!(in_flight.get(), 1);
         drop(second);
-        assert_eq!(under_way.get(), 0);
+        assert_eq!(in_flight.get(), 0);
     }
 }

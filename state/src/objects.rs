@@ -1,7 +1,7 @@
-//! Typed access of gateway and controllers to the registry: objects by kind, namespace and name, on top of any
-//! [`Store`] of the council.
+//! The registry: access to management objects by kind, namespace and name, on top of any [`Store`] of the management
+//! group. Used by the gateway and the controllers.
 //!
-//! An object's `resourceVersion` is the revision of its last change; it is not part of the stored value.
+//! An object's `resourceVersion` is the revision of its last change. It is not part of the stored value.
 
 use crate::error::StoreError;
 use crate::keys;
@@ -14,19 +14,19 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-/// Names one object.
+/// Identifies one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectKey {
-    /// Its kind.
+    /// Kind of the object.
     pub kind: KindName,
-    /// Its namespace, empty for a cluster-scoped kind.
+    /// Namespace. Empty for a cluster-scoped kind.
     pub namespace: String,
-    /// Its name.
+    /// Name of the object.
     pub name: String,
 }
 
 impl ObjectKey {
-    /// A namespaced object, or with an empty namespace a cluster-scoped one.
+    /// Creates a key. Pass an empty namespace for a cluster-scoped object.
     pub fn new(kind: &KindName, namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             kind: *kind,
@@ -36,11 +36,11 @@ impl ObjectKey {
     }
 
     fn encode(&self) -> Result<Bytes, ObjectError> {
-        let bad = self.name.is_empty()
+        let invalid = self.name.is_empty()
             || self.name.contains('/')
             || self.namespace.contains('/')
             || self.kind.namespaced == self.namespace.is_empty();
-        if bad {
+        if invalid {
             return Err(ObjectError::InvalidKey(self.to_string()));
         }
         Ok(keys::object_key(&self.kind, &self.namespace, &self.name).into())
@@ -53,27 +53,27 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-/// An object as the store holds it.
+/// A serialized object with its revisions.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Stored {
-    /// Namespace, empty for a cluster-scoped kind.
+pub struct StoredObject {
+    /// Namespace. Empty for a cluster-scoped kind.
     pub namespace: String,
-    /// Name.
+    /// Name of the object.
     pub name: String,
     /// The object, as JSON.
     pub value: Bytes,
-    /// Revision of its last change: its `resourceVersion`.
+    /// Revision of the last change, which is the object's `resourceVersion`.
     pub revision: i64,
-    /// Revision of its creation.
+    /// Revision at which the object was created.
     pub created: i64,
 }
 
-impl fmt::Debug for Stored {
+impl fmt::Debug for StoredObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Values may hold sealed keys: they do not belong in a log.
+        // Values may contain sealed keys and must not be logged.
         write!(
             f,
-            "Stored({}/{} at {}, {} bytes)",
+            "StoredObject({}/{} at {}, {} bytes)",
             self.namespace,
             self.name,
             self.revision,
@@ -82,89 +82,90 @@ impl fmt::Debug for Stored {
     }
 }
 
-/// One part of a [`Objects::commit`].
+/// One operation of an [`Objects::commit`].
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Creates an object that does not exist.
+    /// Creates an object. It must not exist yet.
     Create {
-        /// Its name.
+        /// Key of the object.
         key: ObjectKey,
-        /// Its JSON.
+        /// The object, as JSON.
         value: Bytes,
     },
     /// Replaces an object whose revision is `expected`.
     Update {
-        /// Its name.
+        /// Key of the object.
         key: ObjectKey,
-        /// Its new JSON.
+        /// The new object, as JSON.
         value: Bytes,
-        /// Revision that it must have.
+        /// Revision that the object must have.
         expected: i64,
     },
     /// Deletes an object whose revision is `expected`.
     Delete {
-        /// Its name.
+        /// Key of the object.
         key: ObjectKey,
-        /// Revision that it must have.
+        /// Revision that the object must have.
         expected: i64,
     },
-    /// Changes nothing, but fails the whole commit unless the object has this revision.
+    /// Precondition that fails the whole commit unless the object has the given revision.
     Require {
-        /// Its name.
+        /// Key of the object.
         key: ObjectKey,
-        /// Revision that it must have; 0: it must not exist.
+        /// Revision that the object must have, or 0 if it must not exist.
         revision: i64,
     },
-    /// Changes nothing, but fails the whole commit if a namespace has an object of a kind that was made after a revision.
+    /// Precondition that fails the whole commit if a namespace contains an object of a kind that was created after a
+    /// revision.
     RequireNone {
-        /// Kind and namespace; no name.
-        place: ObjectKey,
-        /// The revision; 0: there must be no object at all.
+        /// Kind and namespace to check. The name is empty.
+        scope: ObjectKey,
+        /// The revision. If 0, the namespace must not contain any object of the kind.
         after: i64,
-        /// Whether one that was only changed after the revision counts too.
+        /// If true, objects that were modified after the revision also fail the commit.
         changed: bool,
     },
 }
 
 impl Op {
-    /// Requires that `namespace` has no object of a kind that was made after a revision.
-    pub fn none_made(kind: &KindName, namespace: &str, after: i64) -> Self {
+    /// Requires that no object of `kind` in `namespace` was created after revision `after`.
+    pub fn none_created_since(kind: &KindName, namespace: &str, after: i64) -> Self {
         Self::RequireNone {
-            place: ObjectKey::new(kind, namespace, ""),
+            scope: ObjectKey::new(kind, namespace, ""),
             after,
             changed: false,
         }
     }
 
-    /// Requires that `namespace` has no object of a kind that was made or changed after a revision.
-    pub fn none_changed(kind: &KindName, namespace: &str, after: i64) -> Self {
+    /// Requires that no object of `kind` in `namespace` was created or modified after revision `after`.
+    pub fn none_modified_since(kind: &KindName, namespace: &str, after: i64) -> Self {
         Self::RequireNone {
-            place: ObjectKey::new(kind, namespace, ""),
+            scope: ObjectKey::new(kind, namespace, ""),
             after,
             changed: true,
         }
     }
 
-    /// The object that it is about.
+    /// Returns the key that the operation refers to.
     pub fn key(&self) -> &ObjectKey {
         match self {
             Self::Create { key, .. }
             | Self::Update { key, .. }
             | Self::Delete { key, .. }
             | Self::Require { key, .. }
-            | Self::RequireNone { place: key, .. } => key,
+            | Self::RequireNone { scope: key, .. } => key,
         }
     }
 
-    /// Whether it changes something.
-    pub fn changes(&self) -> bool {
+    /// Returns true if the operation is a write, and false if it is only a precondition.
+    pub fn is_write(&self) -> bool {
         match self {
             Self::Create { .. } | Self::Update { .. } | Self::Delete { .. } => true,
             Self::Require { .. } | Self::RequireNone { .. } => false,
         }
     }
 
-    /// The revision that its condition is about.
+    /// Returns the revision that the precondition compares with.
     fn revision(&self) -> i64 {
         match self {
             Self::Create { .. } => 0,
@@ -174,21 +175,21 @@ impl Op {
         }
     }
 
-    /// What must hold, and what to read when it does not.
+    /// Returns the precondition, and the read to perform if the transaction fails.
     fn condition(&self) -> Result<(pb::Compare, pb::RangeRequest), ObjectError> {
         let revision = self.revision();
-        let Self::RequireNone { place, changed, .. } = self else {
+        let Self::RequireNone { scope, changed, .. } = self else {
             let key = self.key().encode()?;
             let read = pb::RangeRequest {
                 key: key.clone(),
                 ..Default::default()
             };
-            return Ok((at_revision(key, revision), read));
+            return Ok((mod_revision_equals(key, revision), read));
         };
-        if !place.kind.namespaced || place.namespace.is_empty() || place.namespace.contains('/') {
-            return Err(ObjectError::InvalidKey(place.to_string()));
+        if !scope.kind.namespaced || scope.namespace.is_empty() || scope.namespace.contains('/') {
+            return Err(ObjectError::InvalidKey(scope.to_string()));
         }
-        let prefix = prefix(&place.kind, Some(&place.namespace));
+        let prefix = prefix(&scope.kind, Some(&scope.namespace));
         let range_end = Bytes::from(keys::prefix_end(&prefix));
         let next = revision.saturating_add(1);
         let (target, union) = if *changed {
@@ -199,7 +200,7 @@ impl Op {
                 compare::TargetUnion::CreateRevision(next),
             )
         };
-        // Where there is nothing, the revision that is compared is 0.
+        // An empty range compares as revision 0.
         let compare = pb::Compare {
             result: compare::CompareResult::Less.into(),
             target: target.into(),
@@ -218,8 +219,8 @@ impl Op {
         Ok((compare, read))
     }
 
-    /// Whether its condition holds, by the first object that [`Op::condition`] reads.
-    fn holds(&self, found: Option<&pb::KeyValue>) -> bool {
+    /// Evaluates the precondition, given the first object that the read from [`Op::condition`] returned.
+    fn is_satisfied(&self, found: Option<&pb::KeyValue>) -> bool {
         match self {
             Self::RequireNone { .. } => found.is_none(),
             _ => found.map_or(0, |kv| kv.mod_revision) == self.revision(),
@@ -227,37 +228,38 @@ impl Op {
     }
 }
 
-/// Objects in a page of a [`Walk`].
-const AT_ONCE: i64 = 500;
+/// Default page size of a [`Pager`].
+const DEFAULT_PAGE_SIZE: i64 = 500;
 
-/// Which part of a list is wanted.
+/// Options that select one page of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// At most so many objects; 0: all.
+    /// Maximum number of objects, or 0 for no limit.
     pub limit: i64,
     /// Namespace and name of the object after which the page starts.
     pub after: Option<(String, String)>,
-    /// Revision to list at; 0: the present one.
+    /// Revision to list at, or 0 for the current revision.
     pub revision: i64,
-    /// Whether this member's applied state will do.
+    /// If true, reads this member's applied state, which may be stale.
     pub local: bool,
 }
 
 /// A page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct List {
-    /// Objects by namespace and name.
-    pub items: Vec<Stored>,
-    /// Revision that the whole list is of: watch from here, and give it with the next page.
+    /// Objects, ordered by namespace and name.
+    pub items: Vec<StoredObject>,
+    /// Revision of the whole list. Start watches from it, and pass it when requesting the next page.
     pub revision: i64,
-    /// Whether objects follow.
+    /// True if more objects follow.
     pub more: bool,
-    /// How many follow.
+    /// Number of objects that follow.
     pub remaining: i64,
 }
 
 impl List {
-    /// What to ask for after this answer to `page`, at the same revision; none if nothing follows.
+    /// Given the `page` that produced this list, returns the next page at the same revision, or `None` if this is the
+    /// last.
     pub fn next_page(&self, page: Page) -> Option<Page> {
         let last = self.items.last().filter(|_| self.more)?;
         Some(Page {
@@ -268,31 +270,35 @@ impl List {
     }
 }
 
-/// A list that is read page by page, all of it at one revision.
+/// Reads a list page by page, with all pages at the same revision.
 #[derive(Debug)]
-pub struct Walk<'a> {
+pub struct Pager<'a> {
     objects: &'a Objects,
     kind: KindName,
     namespace: Option<&'a str>,
     next: Option<Page>,
 }
 
-impl Walk<'_> {
-    /// From this member's applied state, which may lag.
+impl Pager<'_> {
+    /// Reads from this member's applied state, which may be stale.
     #[must_use]
     pub fn local(mut self) -> Self {
         self.next.iter_mut().for_each(|page| page.local = true);
         self
     }
 
-    /// In pages of `limit` objects.
+    /// Sets the number of objects per page.
     #[must_use]
-    pub fn at_once(mut self, limit: i64) -> Self {
+    pub fn page_size(mut self, limit: i64) -> Self {
         self.next.iter_mut().for_each(|page| page.limit = limit);
         self
     }
 
-    /// The next page, an empty one only if there are no objects at all; none after the last.
+    /// Returns the next page, or `None` after the last. A page is empty only if there are no objects at all.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails, for example because the list's revision has been compacted.
     pub async fn next(&mut self) -> Result<Option<List>, ObjectError> {
         let Some(page) = self.next.clone() else {
             return Ok(None);
@@ -303,29 +309,29 @@ impl Walk<'_> {
     }
 }
 
-/// Why an access to objects failed.
+/// Error returned by registry operations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
-    /// A part of a commit does not hold, so that nothing was changed.
-    #[error("precondition of part {index} does not hold, the object is {}", found_text(.found))]
-    Failed {
-        /// Index of the first part that does not hold.
+    /// A precondition of the commit failed, so nothing was changed.
+    #[error("precondition of operation {index} failed: the object is {}", describe_found(.found))]
+    PreconditionFailed {
+        /// Index of the first operation whose precondition failed.
         index: usize,
-        /// The object as it is, none if it does not exist.
-        found: Option<Stored>,
+        /// The current object, or `None` if it does not exist.
+        found: Option<StoredObject>,
     },
-    /// The name cannot be a key.
-    #[error("{0:?} names no object: check namespace and name")]
+    /// The namespace or name is invalid.
+    #[error("invalid object key {0:?}: check the namespace and name")]
     InvalidKey(String),
-    /// An update or a deletion must say which revision it expects.
-    #[error("update or deletion of {0:?} without an expected revision: read the object first")]
-    NoRevision(String),
+    /// An update or delete did not specify the expected revision.
+    #[error("update or delete of {0:?} requires an expected revision: read the object first")]
+    MissingRevision(String),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-fn found_text(found: &Option<Stored>) -> String {
+fn describe_found(found: &Option<StoredObject>) -> String {
     match found {
         Some(stored) => format!("at revision {}", stored.revision),
         None => "absent".to_owned(),
@@ -333,32 +339,33 @@ fn found_text(found: &Option<Stored>) -> String {
 }
 
 impl ObjectError {
-    /// Whether the same request may succeed later without the caller doing anything else.
+    /// Returns true if retrying the same request later may succeed.
     pub fn retryable(&self) -> bool {
         match self {
             Self::Store(error) => error.retryable(),
-            Self::Failed { .. } | Self::InvalidKey(_) | Self::NoRevision(_) => false,
+            Self::PreconditionFailed { .. } | Self::InvalidKey(_) | Self::MissingRevision(_) => false,
         }
     }
 }
 
-/// Says for the audit who makes changes. Events are canonical JSON in the shape of `audit.k8s.io/v1` Event.
-pub trait Author: Send + Sync {
-    /// An event for each part of a commit that the audit shall know of.
+/// Produces the audit events for changes made on behalf of one user. Events are canonical JSON in the format of an
+/// `audit.k8s.io/v1` Event.
+pub trait AuditAuthor: Send + Sync {
+    /// Returns an event for each operation of a commit that must be audited.
     fn events(&self, ops: &[Op]) -> Vec<String>;
 
-    /// An event that says what is about to happen, for what is more than a commit.
-    fn begun(&self) -> Option<String> {
+    /// Returns the event to record before an action that involves more than a single commit.
+    fn start_event(&self) -> Option<String> {
         None
     }
 }
 
-/// The registry.
+/// Handle to the registry.
 #[derive(Clone)]
 pub struct Objects {
     store: Arc<dyn Store>,
-    author: Option<Arc<dyn Author>>,
-    dry: bool,
+    author: Option<Arc<dyn AuditAuthor>>,
+    dry_run: bool,
 }
 
 impl fmt::Debug for Objects {
@@ -370,106 +377,141 @@ impl fmt::Debug for Objects {
 }
 
 impl Objects {
-    /// On top of the council's store.
+    /// Creates a handle on top of the management group's store.
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self {
             store,
             author: None,
-            dry: false,
+            dry_run: false,
         }
     }
 
-    /// The same registry for one who makes changes: each commit carries the events that he writes, both or neither.
+    /// Returns a handle whose commits atomically include the audit events of `author`.
     #[must_use]
-    pub fn by(&self, author: Arc<dyn Author>) -> Self {
+    pub fn with_author(&self, author: Arc<dyn AuditAuthor>) -> Self {
         Self {
             store: Arc::clone(&self.store),
             author: Some(author),
-            dry: self.dry,
+            dry_run: self.dry_run,
         }
     }
 
-    /// The same registry for one who only asks what would happen: his commits are checked, and change nothing.
+    /// Returns a handle for dry runs. Its commits check their preconditions but change nothing.
     #[must_use]
-    pub fn dry(&self) -> Self {
+    pub fn dry_run(&self) -> Self {
         Self {
             store: Arc::clone(&self.store),
             author: None,
-            dry: true,
+            dry_run: true,
         }
     }
 
-    /// Whether commits change nothing.
-    pub fn is_dry(&self) -> bool {
-        self.dry
+    /// Returns true if this handle is for dry runs.
+    pub fn is_dry_run(&self) -> bool {
+        self.dry_run
     }
 
-    /// Writes audit events about what changed nothing, in order, at one revision.
-    pub async fn record(&self, events: Vec<String>) -> Result<(), ObjectError> {
+    /// Records audit events that have no associated change, in order and in one revision.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the events exceed the size limits or the write fails.
+    pub async fn record_audit_events(&self, events: Vec<String>) -> Result<(), ObjectError> {
         self.store.txn_audited(pb::TxnRequest::default(), events).await?;
         Ok(())
     }
 
-    /// Writes the audit event of what is about to happen and is more than a commit, before it does.
-    pub async fn begin(&self) -> Result<(), ObjectError> {
-        match self.author.as_ref().and_then(|author| author.begun()) {
-            Some(event) => self.record(vec![event]).await,
+    /// Records the author's audit event for an action that involves more than a single commit. Call it before the
+    /// action starts.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the event cannot be recorded.
+    pub async fn record_start(&self) -> Result<(), ObjectError> {
+        match self.author.as_ref().and_then(|author| author.start_event()) {
+            Some(event) => self.record_audit_events(vec![event]).await,
             None => Ok(()),
         }
     }
 
-    /// The store below.
+    /// Returns the underlying store.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.store
     }
 
-    /// Reads an object, linearizable.
-    pub async fn get(&self, key: &ObjectKey) -> Result<Option<Stored>, ObjectError> {
+    /// Reads an object with linearizable consistency.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key is invalid or the read fails.
+    pub async fn get(&self, key: &ObjectKey) -> Result<Option<StoredObject>, ObjectError> {
         self.read(key, false).await
     }
 
-    /// Reads an object from this member's applied state, which may lag.
-    pub async fn get_local(&self, key: &ObjectKey) -> Result<Option<Stored>, ObjectError> {
+    /// Reads an object from this member's applied state, which may be stale.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key is invalid or the read fails.
+    pub async fn get_local(&self, key: &ObjectKey) -> Result<Option<StoredObject>, ObjectError> {
         self.read(key, true).await
     }
 
-    /// Reads an object as it was at a revision that is applied here.
-    pub async fn get_at(&self, key: &ObjectKey, revision: i64) -> Result<Option<Stored>, ObjectError> {
+    /// Reads an object as of a revision that this member has applied.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key is invalid, or the revision is compacted or not yet applied.
+    pub async fn get_at(&self, key: &ObjectKey, revision: i64) -> Result<Option<StoredObject>, ObjectError> {
         let req = pb::RangeRequest {
             key: key.encode()?,
             revision,
             serializable: true,
             ..Default::default()
         };
-        self.one(&key.kind, req).await
+        self.read_one(&key.kind, req).await
     }
 
-    /// The present revision, linearizable: all that was acknowledged before the call is in it, and it is applied here.
+    /// Returns the current revision with linearizable consistency. It includes every write that was acknowledged before
+    /// the call, and this member has applied it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the linearizable read fails.
     pub async fn revision(&self) -> Result<i64, ObjectError> {
         let req = pb::RangeRequest {
-            key: keys::REGISTRY.into(),
+            key: keys::REGISTRY_PREFIX.into(),
             count_only: true,
             ..Default::default()
         };
-        let answer = self.store.range(&Access::registry(), req).await?;
-        Ok(answer.header.unwrap_or_default().revision)
+        let response = self.store.range(&Access::registry(), req).await?;
+        Ok(response.header.unwrap_or_default().revision)
     }
 
-    async fn read(&self, key: &ObjectKey, serializable: bool) -> Result<Option<Stored>, ObjectError> {
+    async fn read(&self, key: &ObjectKey, serializable: bool) -> Result<Option<StoredObject>, ObjectError> {
         let req = pb::RangeRequest {
             key: key.encode()?,
             serializable,
             ..Default::default()
         };
-        self.one(&key.kind, req).await
+        self.read_one(&key.kind, req).await
     }
 
-    async fn one(&self, kind: &KindName, req: pb::RangeRequest) -> Result<Option<Stored>, ObjectError> {
-        let answer = self.store.range(&Access::registry(), req).await?;
-        answer.kvs.into_iter().next().map(|kv| stored(kind, kv)).transpose()
+    async fn read_one(&self, kind: &KindName, req: pb::RangeRequest) -> Result<Option<StoredObject>, ObjectError> {
+        let response = self.store.range(&Access::registry(), req).await?;
+        response
+            .kvs
+            .into_iter()
+            .next()
+            .map(|kv| decode_object(kind, kv))
+            .transpose()
     }
 
-    /// Lists a kind's objects, of one namespace or of all.
+    /// Lists one page of a kind's objects, in one namespace or in all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `page.after` is invalid or the read fails.
     pub async fn list(&self, kind: &KindName, namespace: Option<&str>, page: Page) -> Result<List, ObjectError> {
         let prefix = prefix(kind, namespace);
         let key = match &page.after {
@@ -488,30 +530,30 @@ impl Objects {
             serializable: page.local,
             ..Default::default()
         };
-        let answer = self.store.range(&Access::registry(), req).await?;
-        let now = answer.header.unwrap_or_default().revision;
-        let items = answer
+        let response = self.store.range(&Access::registry(), req).await?;
+        let now = response.header.unwrap_or_default().revision;
+        let items = response
             .kvs
             .into_iter()
-            .map(|kv| stored(kind, kv))
+            .map(|kv| decode_object(kind, kv))
             .collect::<Result<Vec<_>, _>>()?;
-        let remaining = answer.count - i64::try_from(items.len()).unwrap_or(i64::MAX);
+        let remaining = response.count - i64::try_from(items.len()).unwrap_or(i64::MAX);
         let revision = if page.revision > 0 { page.revision } else { now };
         Ok(List {
             items,
             revision,
-            more: answer.more,
+            more: response.more,
             remaining,
         })
     }
 
-    /// Lists all of them page by page, linearizable.
-    pub fn walk<'a>(&'a self, kind: &KindName, namespace: Option<&'a str>) -> Walk<'a> {
+    /// Returns a [`Pager`] over all objects of a kind. Reads are linearizable by default.
+    pub fn pager<'a>(&'a self, kind: &KindName, namespace: Option<&'a str>) -> Pager<'a> {
         let first = Page {
-            limit: AT_ONCE,
+            limit: DEFAULT_PAGE_SIZE,
             ..Page::default()
         };
-        Walk {
+        Pager {
             objects: self,
             kind: *kind,
             namespace,
@@ -519,13 +561,18 @@ impl Objects {
         }
     }
 
-    /// Does all of `ops` at one revision, which is answered, or nothing. Without a change the answer is the present
+    /// Applies `ops` atomically and returns the revision of the change. If nothing changes, returns the current
     /// revision.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ObjectError::PreconditionFailed`] if a precondition fails, and another error if an operation is
+    /// invalid or the store fails.
     pub async fn commit(&self, ops: Vec<Op>) -> Result<i64, ObjectError> {
         let mut txn = pb::TxnRequest::default();
         for op in &ops {
             if matches!(op, Op::Update { .. } | Op::Delete { .. }) && op.revision() <= 0 {
-                return Err(ObjectError::NoRevision(op.key().to_string()));
+                return Err(ObjectError::MissingRevision(op.key().to_string()));
             }
             let (compare, read) = op.condition()?;
             let key = read.key.clone();
@@ -551,22 +598,27 @@ impl Objects {
                 Op::Require { .. } | Op::RequireNone { .. } => {}
             }
         }
-        if self.dry {
+        if self.dry_run {
             txn.success.clear();
         }
-        let author = self.author.as_ref().filter(|_| !self.dry);
+        let author = self.author.as_ref().filter(|_| !self.dry_run);
         let events = author.map(|author| author.events(&ops));
-        let answer = match events.filter(|events| !events.is_empty()) {
+        let response = match events.filter(|events| !events.is_empty()) {
             Some(events) => self.store.txn_audited(txn, events).await?,
             None => self.store.txn(&Access::registry(), txn).await?,
         };
-        if answer.succeeded {
-            return Ok(answer.header.unwrap_or_default().revision);
+        if response.succeeded {
+            return Ok(response.header.unwrap_or_default().revision);
         }
-        Err(first_failure(&ops, answer.responses)?)
+        Err(first_failure(&ops, response.responses)?)
     }
 
-    /// Watches a kind's objects, of one namespace or of all, from after revision `after`; 0: from now on.
+    /// Watches a kind's objects in one namespace or in all namespaces. Reports changes after revision `after`, or after
+    /// the current revision if it is 0.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store cannot create the watch.
     pub async fn watch(
         &self,
         kind: &KindName,
@@ -579,7 +631,7 @@ impl Objects {
             key: prefix.into(),
             start_revision: if after > 0 { after + 1 } else { 0 },
             prev_kv: true,
-            progress: true,
+            progress_notify: true,
             ..Default::default()
         };
         let watch = self.store.watch(&Access::registry(), req).await?;
@@ -602,7 +654,7 @@ fn request(request: request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-fn at_revision(key: Bytes, revision: i64) -> pb::Compare {
+fn mod_revision_equals(key: Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: compare::CompareResult::Equal.into(),
         target: compare::CompareTarget::Mod.into(),
@@ -612,13 +664,13 @@ fn at_revision(key: Bytes, revision: i64) -> pb::Compare {
     }
 }
 
-fn stored(kind: &KindName, kv: pb::KeyValue) -> Result<Stored, ObjectError> {
+fn decode_object(kind: &KindName, kv: pb::KeyValue) -> Result<StoredObject, ObjectError> {
     let Some((namespace, name)) = keys::split_object_key(kind, &kv.key) else {
         let key = String::from_utf8_lossy(&kv.key).into_owned();
-        return Err(StoreError::Corrupt(format!("registry key {key:?} names no object of {}", kind.plural)).into());
+        return Err(StoreError::Corrupt(format!("registry key {key:?} is not a valid key for {}", kind.plural)).into());
     };
     let (namespace, name) = (namespace.to_owned(), name.to_owned());
-    Ok(Stored {
+    Ok(StoredObject {
         namespace,
         name,
         value: kv.value,
@@ -633,45 +685,45 @@ fn first_failure(ops: &[Op], responses: Vec<pb::ResponseOp>) -> Result<ObjectErr
             continue;
         };
         let found = range.kvs.into_iter().next();
-        if !op.holds(found.as_ref()) {
-            let found = found.map(|kv| stored(&op.key().kind, kv)).transpose()?;
-            return Ok(ObjectError::Failed { index, found });
+        if !op.is_satisfied(found.as_ref()) {
+            let found = found.map(|kv| decode_object(&op.key().kind, kv)).transpose()?;
+            return Ok(ObjectError::PreconditionFailed { index, found });
         }
     }
-    Err(StoreError::Corrupt("a transaction failed although all its preconditions hold".to_owned()).into())
+    Err(StoreError::Corrupt("a transaction failed although all its preconditions are met".to_owned()).into())
 }
 
-/// One change of an object.
+/// An event of an [`ObjectWatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObjectEvent {
-    /// Created (`old` is none) or changed.
+    /// The object was created (`old` is `None`) or updated.
     Put {
-        /// The object now.
-        new: Stored,
-        /// The object before.
-        old: Option<Stored>,
+        /// The object after the change.
+        new: StoredObject,
+        /// The object before the change.
+        old: Option<StoredObject>,
     },
-    /// Deleted.
+    /// The object was deleted.
     Deleted {
-        /// The object before.
-        old: Stored,
+        /// The object before the deletion.
+        old: StoredObject,
         /// Revision of the deletion.
         revision: i64,
     },
-    /// Everything up to the revision was yielded before.
+    /// All events up to the revision have been delivered.
     Progress {
         /// The revision.
         revision: i64,
     },
-    /// The watch cannot go on and nothing follows: list anew.
+    /// The watch cannot continue, and no more events follow. The caller must list again.
     Expired {
-        /// Oldest revision that can be watched from; 0 when the watch was cut for being slow, and going on after the
-        /// last revision seen is possible.
+        /// Oldest revision that can be watched. It is 0 if the watch was cancelled for lagging, in which case the
+        /// caller can resume after the last revision that it saw.
         compacted: i64,
     },
 }
 
-/// A stream of changes of objects.
+/// A stream of changes to objects.
 #[derive(Debug)]
 pub struct ObjectWatch {
     kind: KindName,
@@ -680,8 +732,8 @@ pub struct ObjectWatch {
 }
 
 impl ObjectWatch {
-    /// The next change; none when the store stopped or after [`ObjectEvent::Expired`]. Dropping the future loses
-    /// nothing.
+    /// Returns the next event, or `None` after [`ObjectEvent::Expired`] or when the store stops. This method is cancel
+    /// safe.
     pub async fn next(&mut self) -> Option<Result<ObjectEvent, ObjectError>> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -703,7 +755,8 @@ impl ObjectWatch {
         }
     }
 
-    /// The revision up to which every change was yielded; none while some are still to come. What a bookmark says.
+    /// Returns the revision up to which all events have been delivered, or `None` if some are pending. Used for watch
+    /// bookmarks.
     pub fn progress(&self) -> Option<i64> {
         if self.ready.is_empty() {
             self.watch.progress()
@@ -714,15 +767,15 @@ impl ObjectWatch {
 }
 
 fn object_event(kind: &KindName, event: pb::Event) -> Result<ObjectEvent, ObjectError> {
-    let old = event.prev_kv.map(|kv| stored(kind, kv)).transpose()?;
+    let old = event.prev_kv.map(|kv| decode_object(kind, kv)).transpose()?;
     let kv = event.kv.unwrap_or_default();
     if event.r#type == i32::from(pb::event::EventType::Put) {
         return Ok(ObjectEvent::Put {
-            new: stored(kind, kv)?,
+            new: decode_object(kind, kv)?,
             old,
         });
     }
-    let missing = || StoreError::Corrupt("a deletion without the object that was deleted".to_owned());
+    let missing = || StoreError::Corrupt("delete event has no previous value".to_owned());
     Ok(ObjectEvent::Deleted {
         old: old.ok_or_else(missing)?,
         revision: kv.mod_revision,

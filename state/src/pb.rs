@@ -1,4 +1,4 @@
-//! Messages and services of the etcd v3 API, generated from our own `.proto` files, and the store's commands.
+//! Generated protobuf types: the etcd v3 API, the store's commands and the backup format.
 
 #[expect(
     missing_docs,
@@ -43,11 +43,11 @@ mod generated {
 
 pub use command::{Command, Outcome};
 pub use generated::etcdserverpb::*;
-/// gRPC's health check.
+/// The gRPC health checking protocol.
 pub use generated::grpc::health::v1 as health;
-/// What a backup file holds.
+/// The backup file format.
 pub use generated::hanse::backup::v1 as backup;
-/// What goes through a group's log, and what it answers.
+/// Commands in a group's Raft log, and their results.
 pub use generated::hanse::state::v1 as command;
 pub use generated::mvccpb::{Event, KeyValue, event};
 /// etcd's election service.

@@ -1,8 +1,8 @@
-//! The hinge of the control plane: what a replicated, versioned, watchable key-value store does.
+//! The [`Store`] trait: the interface to a replicated, versioned, watchable key-value store.
 //!
-//! The vocabulary is etcd's ([`crate::pb`]). Keys in requests and answers are the space's own; the store adds and
-//! strips what keeps spaces apart. `LocalStore` is one process, consensus' `ReplicatedStore` is Raft; both pass
-//! [`crate::conformance`].
+//! Requests and responses are etcd's ([`crate::pb`]). Their keys are relative to a key space: the store adds and strips
+//! the prefix that isolates key spaces. `LocalStore` implements the trait for a single process, and `ReplicatedStore`
+//! in the `consensus` crate implements it with Raft. Both pass [`crate::conformance`].
 
 use crate::error::StoreError;
 use crate::machine::Machine;
@@ -17,17 +17,17 @@ use std::time::Duration;
 pub use crate::keys::{GroupId, KeySpace};
 pub use crate::watch::Watch;
 
-/// Whose keys a caller means, and by which right.
+/// The key space that a request addresses, and the caller's host epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
     /// Key space.
     pub space: KeySpace,
-    /// Host epoch of a tenant's control plane; the store refuses an older one than the tenant's fence.
+    /// Host epoch of a tenant's control plane. The store rejects requests with an epoch below the tenant's fence.
     pub epoch: Option<u64>,
 }
 
 impl Access {
-    /// The control plane's own access to the registry.
+    /// Returns access to the registry.
     pub fn registry() -> Self {
         Self {
             space: KeySpace::Registry,
@@ -35,7 +35,7 @@ impl Access {
         }
     }
 
-    /// Access to a tenant's space without a host epoch: the control plane's own, or an operator's.
+    /// Returns access to a tenant's key space without a host epoch, for Hanse itself or an administrator.
     pub fn tenant(id: impl Into<String>) -> Self {
         Self {
             space: KeySpace::Tenant(id.into()),
@@ -43,7 +43,7 @@ impl Access {
         }
     }
 
-    /// The same access by a host epoch.
+    /// Sets the host epoch.
     #[must_use]
     pub fn with_epoch(mut self, epoch: u64) -> Self {
         self.epoch = Some(epoch);
@@ -51,152 +51,224 @@ impl Access {
     }
 }
 
-/// What to watch.
+/// Parameters of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchRequest {
     /// First key.
     pub key: Bytes,
     /// End of the range, as in [`pb::RangeRequest`].
     pub range_end: Bytes,
-    /// First revision to report; 0: from now on. One that does not exist yet is waited for in silence.
+    /// First revision to report, or 0 to start after the current revision. For a future revision, the watch yields
+    /// nothing until it is reached.
     pub start_revision: i64,
-    /// Whether events carry the key as it was before.
+    /// If true, events include the previous key-value pair.
     pub prev_kv: bool,
-    /// Leave puts out.
+    /// Filters out put events.
     pub no_put: bool,
-    /// Leave deletions out.
+    /// Filters out delete events.
     pub no_delete: bool,
-    /// Whether the store sends [`WatchItem::Progress`] of its own accord when the watch was idle for some seconds.
-    pub progress: bool,
+    /// If true, the store sends [`WatchItem::Progress`] when the watch has been idle for a few seconds.
+    pub progress_notify: bool,
 }
 
-/// What a watch yields, in order.
+/// An item of a watch stream.
 #[derive(Clone, Debug, PartialEq)]
 pub enum WatchItem {
-    /// All matching events of one revision, never split.
+    /// All matching events of one revision. A revision is never split across items.
     Events {
         /// The revision.
         revision: i64,
-        /// In the order in which the transaction made them.
+        /// The events, in the order in which the transaction produced them.
         events: Vec<pb::Event>,
     },
-    /// Everything up to the revision was yielded before.
+    /// All events up to the revision have been delivered.
     Progress {
         /// The revision.
         revision: i64,
     },
-    /// The next revision to report was compacted; nothing follows. List anew.
+    /// The next revision to report has been compacted. The stream ends, and the caller must list again.
     Compacted {
-        /// Oldest revision that can be watched from.
+        /// Oldest revision that can be watched.
         revision: i64,
     },
-    /// The watch was cut, because it or this server fell behind (as when a snapshot replaced the state); nothing
-    /// follows. Watch again from the revision after the last one seen, here or elsewhere.
+    /// The watch was cancelled because this member cannot continue it, for example because it is shutting down or
+    /// failed to read past events. The stream ends. The caller can resume after the last revision that it saw, on any
+    /// member.
     Lagged,
 }
 
-/// Part of a member in its group.
+/// Raft role of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Decides the order of writes.
+    /// Orders writes and replicates them.
     Leader,
-    /// Votes and follows.
+    /// Replicates the log and votes.
     #[default]
     Follower,
-    /// Follows without a vote.
+    /// Replicates the log but does not vote.
     Learner,
-    /// Asks for votes.
+    /// Campaigns to become the leader.
     Candidate,
 }
 
-/// How a store's member is doing.
+/// Status of one member of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreStatus {
-    /// Constant over the members of a group and its life.
+    /// Cluster ID. It is the same on all members and never changes.
     pub cluster_id: u64,
-    /// This member.
+    /// ID of this member.
     pub member_id: u64,
-    /// Its part.
+    /// Raft role of this member.
     pub role: Role,
     /// Raft term.
     pub term: u64,
-    /// Leader, if there is one.
+    /// ID of the leader, if there is one.
     pub leader: Option<u64>,
     /// Last index in this member's log.
     pub last_index: u64,
-    /// Last index that is applied here.
+    /// Last index that this member has applied.
     pub applied_index: u64,
-    /// Revision that is applied here.
+    /// Revision that this member has applied.
     pub revision: i64,
-    /// Bytes on disk, of all groups of the server.
+    /// Size on disk in bytes, for all groups of the server.
     pub db_size: u64,
 }
 
-/// A versioned key-value store of one group.
+/// The versioned key-value store of one Raft group.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// Reads keys: linearizable, or from this member's applied state if `serializable` is set.
+    /// Reads a range of keys. The read is linearizable unless `serializable` is set, in which case it uses this
+    /// member's applied state.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request is invalid or fenced, the revision is compacted or in the future, or the group
+    /// is unavailable.
     async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError>;
-    /// Compares, then changes and reads, all or nothing.
+    /// Executes a transaction atomically.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the transaction is rejected or the group is unavailable. See
+    /// [`StoreError::outcome_unknown`].
     async fn txn(&self, access: &Access, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError>;
-    /// As [`Store::txn`] in the registry, and in the same revision writes audit events if the compares hold: either both or
-    /// neither. The events are canonical JSON; the store chains them ([`hanse_api::audit`]).
+    /// Executes a transaction in the registry. If its compares succeed, the audit events are written atomically in the
+    /// same revision. The events are canonical JSON, and the store appends them to the hash chain (see
+    /// `hanse_api::audit`).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Store::txn`], and also if there are too many events or one is too large.
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError>;
-    /// Makes revisions below `revision` of this space unreadable. Answers the present revision.
+    /// Compacts the key space, making revisions below `revision` unreadable. Returns the current revision.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `revision` is already compacted or in the future, or the write fails.
     async fn compact(&self, access: &Access, revision: i64) -> Result<i64, StoreError>;
-    /// Creates a lease; id 0: the store chooses one.
+    /// Creates a lease. If `id` is 0, the store assigns one.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the ID is in use, the TTL is too large, the quota is exceeded, or the write fails.
     async fn lease_grant(
         &self,
         access: &Access,
         id: i64,
         ttl_seconds: i64,
     ) -> Result<pb::LeaseGrantResponse, StoreError>;
-    /// Deletes a lease and its keys. Answers the present revision.
+    /// Deletes a lease and its keys. Returns the current revision.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the lease does not exist or the write fails.
     async fn lease_revoke(&self, access: &Access, id: i64) -> Result<i64, StoreError>;
-    /// Starts a lease's time to live anew; the answer's is 0 if there is no such lease.
+    /// Renews a lease. The TTL in the response is 0 if the lease does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible or the group is unavailable.
     async fn lease_keep_alive(&self, access: &Access, id: i64) -> Result<pb::LeaseKeepAliveResponse, StoreError>;
-    /// Time that a lease has left; -1 if there is no such lease.
+    /// Returns the remaining TTL of a lease. It is -1 if the lease does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible or the group is unavailable.
     async fn lease_time_to_live(
         &self,
         access: &Access,
         id: i64,
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, StoreError>;
-    /// Ids of the space's leases, ascending.
+    /// Returns the IDs of the key space's leases in ascending order.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible or the group is unavailable.
     async fn leases(&self, access: &Access) -> Result<Vec<i64>, StoreError>;
-    /// Watches keys from this member's applied state.
+    /// Watches keys in this member's applied state.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key is empty, or the key space is inaccessible or has too many watchers.
     async fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError>;
-    /// Refuses hosts of an older epoch from now on. Only grows: a lower epoch than the present fence changes nothing.
+    /// Rejects further requests with a host epoch below `epoch`. The fence never decreases, so a lower epoch has no
+    /// effect.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space was dropped or the write fails.
     async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError>;
-    /// Says what a tenant's space may hold and how fast it may write.
+    /// Sets the storage quota and write rate limit of a tenant's key space.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the feature level is too low, the key space was dropped, or the write fails.
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError>;
-    /// Does one step of putting a tenant's space back from a backup ([`crate::backup::replace`]). Answers the revision that the
-    /// step's keys have.
+    /// Executes one step of restoring a tenant's key space from a backup ([`crate::backup::replace`]). Returns the
+    /// revision assigned to the step's keys.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the feature level is too low, the step is invalid or out of sequence, or the write fails.
     async fn restore(&self, tenant: &str, step: pb::command::RestoreSpace) -> Result<i64, StoreError>;
-    /// Deletes a tenant's space for good. Its id is never used again.
+    /// Permanently deletes a tenant's key space. The tenant ID is never reused.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the tenant ID is invalid or the write fails.
     async fn drop_space(&self, tenant: &str) -> Result<(), StoreError>;
-    /// Raises or lowers an alarm of a member in the space. Lowering [`pb::AlarmType::None`] lowers all of that member's.
+    /// Raises or disarms a member's alarm in the key space. Disarming [`pb::AlarmType::None`] disarms all alarms of
+    /// that member.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there are too many alarms or the write fails.
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError>;
-    /// The state that is applied here, for what only looks at it.
+    /// Returns this member's state machine, for read-only use.
     fn machine(&self) -> &Arc<Machine>;
-    /// Checksum over the content of the space that every member must agree on. Serves comparison of members.
+    /// Computes a hash of the key space's contents, to check that members are consistent.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible or is compacted during the computation.
     async fn hash(&self, access: &Access) -> Result<SpaceHash, StoreError>;
-    /// Revision that is applied here.
+    /// Returns the revision that this member has applied.
     fn revision(&self) -> i64;
-    /// Whether the group has a leader that this member hears of.
+    /// Returns true if this member is in contact with a leader.
     fn has_leader(&self) -> bool;
-    /// For how long this member has heard of no leader, or as the leader of no majority: what is read here without asking may lack what was
-    /// written since.
-    fn silence(&self) -> Duration {
+    /// Returns the time since this member last heard from the leader or, on the leader, from a quorum. Serializable
+    /// reads may miss writes made during that time.
+    fn staleness(&self) -> Duration {
         Duration::ZERO
     }
-    /// How this member is doing.
+    /// Returns the status of this member.
     fn status(&self) -> StoreStatus;
-    /// What this member counts of itself.
-    fn families(&self) -> Vec<Family>;
+    /// Returns this member's metrics.
+    fn metric_families(&self) -> Vec<Family>;
 
-    /// What every answer of the etcd API starts with. Cheap, unlike [`Store::status`], which may ask the engine: a
-    /// store under load answers this one itself.
+    /// Returns the header for etcd API responses. It is called for every response, so implementations should override
+    /// the default, which calls [`Store::status`] and may query the engine.
     fn header(&self) -> pb::ResponseHeader {
         let StoreStatus {
             cluster_id,
@@ -214,30 +286,30 @@ pub trait Store: Send + Sync + 'static {
     }
 }
 
-/// Checksum over what a space holds at a revision.
+/// Hash of a key space at one revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpaceHash {
-    /// The checksum, over every version that can still be read or watched.
+    /// Hash of all versions that can still be read or watched.
     pub hash: u64,
-    /// Revision that it was taken at.
+    /// Revision at which the hash was computed.
     pub revision: i64,
-    /// Oldest readable revision; -1 before the first compaction.
-    pub floor: i64,
+    /// Oldest readable revision, or -1 before the first compaction.
+    pub compact_revision: i64,
 }
 
-/// How much a space holds on one member.
+/// Storage usage of a key space on one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpaceUsage {
-    /// Bytes of keys that exist and of their newest values.
+    /// Size of live keys and their current values in bytes.
     pub live_bytes: u64,
-    /// Keys that exist.
+    /// Number of live keys.
     pub live_keys: u64,
-    /// What the space may hold.
+    /// Limits of the key space.
     pub limits: StoreLimits,
-    /// Bytes of all versions that are not removed yet, before compression.
+    /// Uncompressed size in bytes of all versions that have not been pruned.
     pub bytes: u64,
-    /// Keys, deleted ones included until they are removed.
+    /// Number of keys, including deleted keys that have not been pruned.
     pub keys: usize,
-    /// Oldest readable revision; -1 before the first compaction.
-    pub floor: i64,
+    /// Oldest readable revision, or -1 before the first compaction.
+    pub compact_revision: i64,
 }

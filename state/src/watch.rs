@@ -1,4 +1,4 @@
-//! A watch, as its reader sees it: a stream of [`WatchItem`] that can be asked how far it is.
+//! The consumer's end of a watch: a stream of [`WatchItem`]s that can report its progress.
 
 use crate::store::WatchItem;
 use futures::Stream;
@@ -6,9 +6,9 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// What stands behind a [`Watch`].
+/// The stream that backs a [`Watch`].
 pub trait WatchSource: Stream<Item = WatchItem> + Send + Unpin {
-    /// The revision up to which the reader was given every event; none while some are still to come.
+    /// Returns the revision up to which all events have been delivered, or `None` if some are pending.
     fn progress(&self) -> Option<i64>;
 }
 
@@ -20,23 +20,22 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// A watch made when the store was at revision `created`.
+    /// Wraps a source that was created when the store was at revision `created`.
     pub fn new(created: i64, source: Box<dyn WatchSource>) -> Self {
         Self { created, source }
     }
 
-    /// Revision of the store when the watch was made.
+    /// Returns the store's revision at the time the watch was created.
     pub fn created(&self) -> i64 {
         self.created
     }
 
-    /// The revision up to which this reader was given every event; none while some are still to come. Two watches
-    /// that answer one number here were both given all events up to it.
+    /// Returns the revision up to which all events have been delivered, or `None` if some are pending.
     pub fn progress(&self) -> Option<i64> {
         self.source.progress()
     }
 
-    /// The next item; none at the end. Dropping the future loses nothing.
+    /// Returns the next item, or `None` at the end of the stream. This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchItem> {
         futures::StreamExt::next(&mut self.source).await
     }

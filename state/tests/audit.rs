@@ -1,10 +1,10 @@
-//! The audit's chain in the machine: in the transaction or not at all, the same on every member, and telling when somebody
-//! laid hands on what is stored.
+//! Tests of the audit hash chain in the state machine: it is atomic with transactions, identical on all members, and
+//! tamper-evident.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
-use hanse_api::audit::{Fault, HEAD, Head, Verifier, name};
+use hanse_api::audit::{ChainError, HEAD, Head, Verifier, name};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, PROJECTS};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::engine::{Cf, MemoryEngine, SharedEngine, WriteBatch};
@@ -22,7 +22,7 @@ fn memory() -> SharedEngine {
 }
 
 fn open(engine: &SharedEngine) -> Machine {
-    Machine::open(GroupId::COUNCIL, engine.clone()).unwrap()
+    Machine::open(GroupId::MANAGEMENT, engine.clone()).unwrap()
 }
 
 fn project(name: &str) -> Bytes {
@@ -33,7 +33,7 @@ fn event(text: &str) -> String {
     serde_json::json!({ "auditID": text, "verb": "create" }).to_string()
 }
 
-/// Creates a project, unless it is there, and says so.
+/// Returns a command that creates a project if it does not exist, with the given audit events.
 fn create(name: &str, at: i64, events: &[&str]) -> Command {
     let txn = pb::TxnRequest {
         compare: vec![pb::Compare {
@@ -87,19 +87,19 @@ fn head(machine: &Machine) -> Head {
     let stored = range(machine, &object_key(&AUDIT_CHAINS, "", HEAD));
     stored
         .first()
-        .map_or(Head::start(0), |kv| Head::of_object(&kv.value).unwrap())
+        .map_or(Head::start(0), |kv| Head::from_object(&kv.value).unwrap())
 }
 
-fn verify(machine: &Machine) -> Result<u64, Fault> {
+fn verify(machine: &Machine) -> Result<u64, ChainError> {
     let mut verifier = Verifier::new(Some(Head::start(0)), sha256_hex);
     for object in events(machine) {
-        verifier.object(&object)?;
+        verifier.verify_object(&object)?;
     }
     verifier.finish(&head(machine)).map(|()| verifier.count())
 }
 
 #[test]
-fn an_event_is_written_with_its_change_or_not_at_all() {
+fn event_is_written_atomically_with_its_change() {
     let machine = open(&memory());
     let outcomes = machine
         .apply(vec![create("a", 5, &["one"]), create("a", 6, &["two"])], None)
@@ -119,7 +119,7 @@ fn an_event_is_written_with_its_change_or_not_at_all() {
 }
 
 #[test]
-fn what_cannot_be_chained_is_refused() {
+fn invalid_audited_txn_is_rejected() {
     let machine = open(&memory());
     let large = vec!["x".repeat(MAX_EVENT_BYTES + 1)];
     assert_eq!(
@@ -138,7 +138,7 @@ fn what_cannot_be_chained_is_refused() {
     assert_eq!(verify(&machine), Ok(0));
 }
 
-/// The record of a key's newest version in the engine.
+/// Returns the engine record of the newest version of the first key that contains `part`.
 fn stored(engine: &SharedEngine, part: &str) -> (Vec<u8>, Vec<u8>) {
     let mut cursor = engine.cursor(Cf::Key, &[0], &[u8::MAX]).unwrap();
     while let Some((key, value)) = cursor.current() {
@@ -151,7 +151,7 @@ fn stored(engine: &SharedEngine, part: &str) -> (Vec<u8>, Vec<u8>) {
 }
 
 #[test]
-fn stored_events_that_were_changed_or_taken_out_are_found() {
+fn modified_or_removed_events_are_detected() {
     let engine = memory();
     let machine = open(&engine);
     let commands = ["a", "b", "c", "d"].map(|name| create(name, 1, &[name]));
@@ -163,20 +163,20 @@ fn stored_events_that_were_changed_or_taken_out_are_found() {
     let mut batch = WriteBatch::new();
     batch.put(Cf::Key, key.clone(), text.into_bytes());
     engine.write(batch, false).unwrap();
-    assert_eq!(verify(&open(&engine)), Err(Fault::Changed(2)));
+    assert_eq!(verify(&open(&engine)), Err(ChainError::Changed(2)));
     let without = |name: String| {
         let mut batch = WriteBatch::new();
         batch.delete(Cf::Key, stored(&engine, &name).0);
         engine.write(batch, false).unwrap();
         verify(&open(&engine))
     };
-    assert_eq!(without(name(2)), Err(Fault::Missing { from: 2, to: 2 }));
-    assert_eq!(without(name(1)), Err(Fault::Missing { from: 1, to: 2 }));
-    assert_eq!(without(name(4)), Err(Fault::Missing { from: 1, to: 2 }));
+    assert_eq!(without(name(2)), Err(ChainError::Missing { from: 2, to: 2 }));
+    assert_eq!(without(name(1)), Err(ChainError::Missing { from: 1, to: 2 }));
+    assert_eq!(without(name(4)), Err(ChainError::Missing { from: 1, to: 2 }));
 }
 
 #[test]
-fn the_newest_event_cannot_go_without_a_trace() {
+fn removal_of_newest_event_is_detected() {
     let engine = memory();
     open(&engine)
         .apply(vec![create("a", 1, &["one", "two"])], None)
@@ -184,12 +184,12 @@ fn the_newest_event_cannot_go_without_a_trace() {
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Key, stored(&engine, &name(2)).0);
     engine.write(batch, false).unwrap();
-    assert_eq!(verify(&open(&engine)), Err(Fault::Missing { from: 2, to: 2 }));
+    assert_eq!(verify(&open(&engine)), Err(ChainError::Missing { from: 2, to: 2 }));
 }
 
 proptest! {
     #[test]
-    fn the_chain_is_the_same_however_commands_are_cut_into_batches(
+    fn chain_is_independent_of_batching(
         steps in proptest::collection::vec((0u8..8, 0i64..100, 0usize..3), 1..24),
         cuts in proptest::collection::vec(1usize..5, 1..24),
         reopen in any::<bool>(),
@@ -202,24 +202,24 @@ proptest! {
                 create(&format!("p{key}"), *at, &ids.iter().map(String::as_str).collect::<Vec<_>>())
             })
             .collect();
-        let whole = open(&memory());
-        whole.apply(commands.clone(), None).unwrap();
+        let single_batch = open(&memory());
+        single_batch.apply(commands.clone(), None).unwrap();
         let engine = memory();
-        let mut cut = open(&engine);
+        let mut batched = open(&engine);
         let mut rest = commands.as_slice();
         for size in cuts.iter().cycle() {
             if rest.is_empty() {
                 break;
             }
             let (batch, after) = rest.split_at((*size).min(rest.len()));
-            cut.apply(batch.to_vec(), None).unwrap();
+            batched.apply(batch.to_vec(), None).unwrap();
             rest = after;
             if reopen {
-                cut = open(&engine);
+                batched = open(&engine);
             }
         }
-        prop_assert_eq!(events(&whole), events(&cut));
-        prop_assert_eq!(head(&whole), head(&cut));
-        prop_assert!(verify(&whole).is_ok());
+        prop_assert_eq!(events(&single_batch), events(&batched));
+        prop_assert_eq!(head(&single_batch), head(&batched));
+        prop_assert!(verify(&single_batch).is_ok());
     }
 }

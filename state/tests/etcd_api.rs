@@ -1,4 +1,4 @@
-//! The etcd API over a real connection: what does not need a real etcd to compare with.
+//! Tests of the etcd API over a real connection that do not need a real etcd for comparison.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -47,12 +47,12 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
     }
 }
 
-struct Watching {
+struct WatchStream {
     requests: mpsc::Sender<pb::WatchRequest>,
-    answers: tonic::Streaming<pb::WatchResponse>,
+    responses: tonic::Streaming<pb::WatchResponse>,
 }
 
-impl Watching {
+impl WatchStream {
     async fn open(channel: &Channel, create: pb::WatchCreateRequest) -> Self {
         let (requests, stream) = mpsc::channel(16);
         let this = RequestUnion::CreateRequest(create);
@@ -60,13 +60,13 @@ impl Watching {
             request_union: Some(this),
         };
         requests.send(request).await.unwrap();
-        let answers = WatchClient::new(channel.clone())
+        let responses = WatchClient::new(channel.clone())
             .max_decoding_message_size(usize::MAX)
             .watch(ReceiverStream::new(stream))
             .await
             .unwrap()
             .into_inner();
-        let mut this = Self { requests, answers };
+        let mut this = Self { requests, responses };
         assert!(this.next().await.created);
         this
     }
@@ -80,8 +80,8 @@ impl Watching {
 
     async fn next(&mut self) -> pb::WatchResponse {
         let clock = SystemClock::new();
-        let next = timeout(&clock, Duration::from_secs(20), self.answers.next()).await;
-        next.expect("an answer in time").unwrap().unwrap()
+        let next = timeout(&clock, Duration::from_secs(20), self.responses.next()).await;
+        next.expect("a response before the timeout").unwrap().unwrap()
     }
 }
 
@@ -95,7 +95,7 @@ fn all() -> pb::WatchCreateRequest {
 }
 
 #[tokio::test]
-async fn calls_without_access_are_refused() {
+async fn requests_without_access_are_rejected() {
     let fixture = Fixture::memory();
     let services = etcd::services(fixture.store.clone());
     let status = KvClient::new(services.clone())
@@ -112,7 +112,7 @@ async fn calls_without_access_are_refused() {
 }
 
 #[tokio::test]
-async fn a_read_that_asks_nobody_says_how_old_it_may_be() {
+async fn serializable_read_reports_its_age() {
     let (fixture, channel) = serve().await;
     let mut client = KvClient::new(channel);
     for (serializable, age) in [(true, Some("0")), (false, None)] {
@@ -121,7 +121,7 @@ async fn a_read_that_asks_nobody_says_how_old_it_may_be() {
             serializable,
             ..Default::default()
         };
-        let of = |head: &MetadataMap| head.get("hanse-age-ms").map(|value| value.to_str().unwrap().to_owned());
+        let age_header = |head: &MetadataMap| head.get("hanse-age-ms").map(|value| value.to_str().unwrap().to_owned());
         let read = pb::RequestOp {
             request: Some(request_op::Request::RequestRange(request.clone())),
         };
@@ -129,18 +129,18 @@ async fn a_read_that_asks_nobody_says_how_old_it_may_be() {
             success: vec![read],
             ..Default::default()
         };
-        let told = [
-            of(client.range(request.clone()).await.unwrap().metadata()),
-            of(client.range_stream(request).await.unwrap().metadata()),
-            of(client.txn(txn).await.unwrap().metadata()),
+        let ages = [
+            age_header(client.range(request.clone()).await.unwrap().metadata()),
+            age_header(client.range_stream(request).await.unwrap().metadata()),
+            age_header(client.txn(txn).await.unwrap().metadata()),
         ];
-        assert_eq!(told, [age; 3].map(|age| age.map(str::to_owned)));
+        assert_eq!(ages, [age; 3].map(|age| age.map(str::to_owned)));
     }
     fixture.stop().await;
 }
 
 #[tokio::test]
-async fn what_clients_look_for_first() {
+async fn status_member_list_and_headers_satisfy_clients() {
     let (fixture, channel) = serve().await;
     let status = MaintenanceClient::new(channel.clone())
         .status(pb::StatusRequest {})
@@ -153,14 +153,14 @@ async fn what_clients_look_for_first() {
     let header = KvClient::new(channel.clone()).put(put("a", "1")).await.unwrap();
     let header = header.into_inner().header.unwrap();
     assert_eq!((header.revision, header.member_id), (2, 1));
-    // A method that this service does not have: clients fall back on exactly this code.
+    // An unimplemented method must return exactly this code, because clients fall back on it.
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
     let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/UserList");
     let codec = tonic_prost::ProstCodec::<pb::RangeRequest, pb::RangeResponse>::default();
     let request = tonic::Request::new(pb::RangeRequest::default());
-    let answer = client.unary(request, path, codec).await;
-    assert_eq!(answer.unwrap_err().code(), Code::Unimplemented);
+    let response = client.unary(request, path, codec).await;
+    assert_eq!(response.unwrap_err().code(), Code::Unimplemented);
     fixture.stop().await;
 }
 
@@ -168,41 +168,41 @@ async fn what_clients_look_for_first() {
 async fn progress_never_overtakes_events() {
     let (fixture, channel) = serve().await;
     let mut kv = KvClient::new(channel.clone());
-    let mut watching = Watching::open(&channel, all()).await;
+    let mut watch = WatchStream::open(&channel, all()).await;
     let create = pb::WatchCreateRequest {
         key: "other".into(),
         ..Default::default()
     };
-    watching.send(RequestUnion::CreateRequest(create)).await;
-    assert_eq!(watching.next().await.watch_id, 1);
+    watch.send(RequestUnion::CreateRequest(create)).await;
+    assert_eq!(watch.next().await.watch_id, 1);
     let mut seen = 1;
     for round in 0..200 {
         let revision = kv.put(put("k", &round.to_string())).await.unwrap();
         let revision = revision.into_inner().header.unwrap().revision;
         while seen < revision {
-            watching
+            watch
                 .send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
                 .await;
-            let answer = watching.next().await;
-            let at = answer.header.unwrap().revision;
-            if answer.watch_id == -1 {
-                assert!(answer.events.is_empty());
+            let response = watch.next().await;
+            let at = response.header.unwrap().revision;
+            if response.watch_id == -1 {
+                assert!(response.events.is_empty());
                 assert!(at <= seen, "progress {at} although only {seen} was seen");
             } else {
-                for event in answer.events {
+                for event in response.events {
                     seen = event.kv.unwrap().mod_revision;
                 }
             }
         }
     }
-    // All is seen: now progress must say so.
+    // All events have been received, so progress must reach the last revision.
     loop {
-        watching
+        watch
             .send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
             .await;
-        let answer = watching.next().await;
-        assert_eq!(answer.watch_id, -1);
-        if answer.header.unwrap().revision == seen {
+        let response = watch.next().await;
+        assert_eq!(response.watch_id, -1);
+        if response.header.unwrap().revision == seen {
             break;
         }
     }
@@ -222,33 +222,33 @@ async fn fragments_and_cancelled_watches() {
         fragment: true,
         ..all()
     };
-    let mut watching = Watching::open(&channel, create).await;
+    let mut watch = WatchStream::open(&channel, create).await;
     let mut events = 0;
-    let mut answers = 0;
+    let mut responses = 0;
     while events < 3 {
-        let answer = watching.next().await;
-        events += answer.events.len();
-        answers += 1;
-        assert_eq!(answer.events.len(), 1, "two of these are more than a fragment");
+        let response = watch.next().await;
+        events += response.events.len();
+        responses += 1;
+        assert_eq!(response.events.len(), 1, "two of these are more than a fragment");
     }
-    assert_eq!(answers, 3);
-    watching
+    assert_eq!(responses, 3);
+    watch
         .send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }))
         .await;
-    let answer = watching.next().await;
-    assert!(answer.canceled && answer.watch_id == 0 && answer.compact_revision == 0);
+    let response = watch.next().await;
+    assert!(response.canceled && response.watch_id == 0 && response.compact_revision == 0);
     kv.put(put("a", "2")).await.unwrap();
-    watching.send(RequestUnion::CreateRequest(all())).await;
-    let answer = watching.next().await;
+    watch.send(RequestUnion::CreateRequest(all())).await;
+    let response = watch.next().await;
     assert!(
-        answer.created && answer.watch_id == 1,
-        "an id is not used again: {answer:?}"
+        response.created && response.watch_id == 1,
+        "an id is not used again: {response:?}"
     );
     fixture.stop().await;
 }
 
 #[tokio::test]
-async fn a_lease_is_kept_alive_on_one_stream() {
+async fn lease_keep_alives_share_one_stream() {
     let (fixture, channel) = serve().await;
     let mut lease = LeaseClient::new(channel);
     let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
@@ -257,20 +257,20 @@ async fn a_lease_is_kept_alive_on_one_stream() {
     for id in [id, 4711] {
         requests.send(pb::LeaseKeepAliveRequest { id }).await.unwrap();
     }
-    let answers = lease.lease_keep_alive(ReceiverStream::new(stream)).await;
-    let mut answers = answers.unwrap().into_inner();
-    let first = answers.next().await.unwrap().unwrap();
+    let responses = lease.lease_keep_alive(ReceiverStream::new(stream)).await;
+    let mut responses = responses.unwrap().into_inner();
+    let first = responses.next().await.unwrap().unwrap();
     assert_eq!((first.id, first.ttl), (id, 60));
-    let unknown = answers.next().await.unwrap().unwrap();
+    let unknown = responses.next().await.unwrap().unwrap();
     assert_eq!((unknown.id, unknown.ttl), (4711, 0));
-    drop((requests, answers, lease));
+    drop((requests, responses, lease));
     fixture.stop().await;
 }
 
 #[tokio::test]
-async fn a_call_ends_when_its_caller_no_longer_waits() {
+async fn call_is_cancelled_at_grpc_timeout() {
     let (fixture, clock) = (Fixture::memory(), ManualClock::default());
-    let calls = etcd::services_with(fixture.store.clone(), Arc::new(clock.clone()));
+    let calls = etcd::services_with_clock(fixture.store.clone(), Arc::new(clock.clone()));
     let lock = |limit: Option<&'static str>| {
         let message = LockRequest {
             name: Bytes::from_static(b"one"),
@@ -294,7 +294,7 @@ async fn a_call_ends_when_its_caller_no_longer_waits() {
     clock.advance(Duration::from_secs(3));
     assert_eq!(code(&second.await.unwrap()), Some(Code::DeadlineExceeded));
     assert_eq!(code(&lock(Some("3 s")).await.unwrap()), Some(Code::Internal));
-    // They hold the store.
+    // The services keep the store alive.
     drop(calls);
     fixture.stop().await;
 }

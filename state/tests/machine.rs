@@ -1,6 +1,5 @@
-//! The machine against a naive model that keeps a whole map per revision, and against itself: however commands are cut
-//! into batches, whether memory was rebuilt in between, and whether compacted versions were removed or not, the same
-//! commands give the same answers and the same content.
+//! Property tests of the state machine. It is compared with a naive model that stores a full map per revision. The same
+//! commands must also give the same outcomes and contents regardless of batching, restarts and pruning.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -10,7 +9,7 @@ mod commands;
 use commands::{any_commands, delete_op, hashes, key_name, put_op, space};
 use hanse_state::engine::{Cf, MemoryEngine, SharedEngine};
 use hanse_state::machine::Machine;
-use hanse_state::machine::level::LEVEL;
+use hanse_state::machine::level::MAX_LEVEL;
 use hanse_state::pb::command::{self, command::Op, outcome::Answer};
 use hanse_state::pb::{self, Command, Outcome, compare, request_op::Request, response_op::Response};
 use hanse_state::{Access, GroupId, StoreError, WatchItem, WatchRequest};
@@ -30,7 +29,7 @@ fn memory() -> SharedEngine {
 enum Step {
     Put(u8, u8),
     Delete(u8, u8),
-    /// Puts both if the key has this version, else reads it.
+    /// Puts both keys if `key` has this version, and reads it otherwise.
     Swap {
         key: u8,
         version: i64,
@@ -39,12 +38,12 @@ enum Step {
     },
     Compact(i64),
     Grant,
-    /// Puts a key that goes with the lease, if there is one.
+    /// Puts a key attached to the lease, if the lease exists.
     Attach(u8, u8),
     Revoke,
 }
 
-/// The only lease.
+/// ID of the only lease.
 const LEASE: i64 = 1;
 
 fn step() -> impl Strategy<Value = Step> {
@@ -60,24 +59,24 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A whole map for each revision.
+/// Reference model with a full map for each revision.
 #[derive(Default)]
 struct Model {
     maps: BTreeMap<i64, BTreeMap<u8, pb::KeyValue>>,
     revision: i64,
-    floor: i64,
+    compact_revision: i64,
     granted: bool,
 }
 
-/// Kind, key-value and the one before, by key.
-type Told = BTreeMap<bytes::Bytes, (bool, pb::KeyValue, Option<pb::KeyValue>)>;
+/// The events of one revision by key: whether it was deleted, the new key-value pair and the previous one.
+type EventsByKey = BTreeMap<bytes::Bytes, (bool, pb::KeyValue, Option<pb::KeyValue>)>;
 
 impl Model {
     fn new() -> Self {
         Self {
             maps: BTreeMap::from([(1, BTreeMap::new())]),
             revision: 1,
-            floor: -1,
+            compact_revision: -1,
             granted: false,
         }
     }
@@ -96,8 +95,8 @@ impl Model {
         }
     }
 
-    /// What a watch hears of a revision.
-    fn told(&self, revision: i64) -> Told {
+    /// Returns the events that a watch must receive for a revision.
+    fn events_at(&self, revision: i64) -> EventsByKey {
         let (before, after) = (self.at(revision - 1), self.at(revision));
         let changed = after.iter().filter(|(key, kv)| before.get(*key) != Some(*kv));
         let changed = changed.map(|(key, kv)| (kv.key.clone(), (false, kv.clone(), before.get(key).cloned())));
@@ -147,8 +146,8 @@ impl Model {
             }
             Step::Compact(back) => {
                 let to = self.revision - back;
-                if to > self.floor {
-                    self.floor = to;
+                if to > self.compact_revision {
+                    self.compact_revision = to;
                 }
             }
             Step::Grant => self.granted = true,
@@ -247,13 +246,18 @@ fn check_against(model: &Model, machine: &Machine) {
     for revision in 1..=model.revision {
         match read(machine, revision) {
             Ok(kvs) => {
-                assert!(revision >= model.floor);
+                assert!(revision >= model.compact_revision);
                 let want: Vec<_> = model.at(revision).values().cloned().collect();
                 assert_eq!(kvs, want, "at {revision}");
             }
             Err(error) => {
-                assert_eq!(error, StoreError::Compacted { floor: model.floor });
-                assert!(revision < model.floor);
+                assert_eq!(
+                    error,
+                    StoreError::Compacted {
+                        compact_revision: model.compact_revision
+                    }
+                );
+                assert!(revision < model.compact_revision);
             }
         }
     }
@@ -266,7 +270,7 @@ fn check_against(model: &Model, machine: &Machine) {
     );
 }
 
-/// A watch from any revision hears of each change since, once and in order, with the values before.
+/// Checks that a watch from any revision receives each later change once, in order and with its previous value.
 async fn check_watches(model: &Model, machine: &Machine) {
     let access = Access {
         space: space(0),
@@ -281,8 +285,8 @@ async fn check_watches(model: &Model, machine: &Machine) {
             ..Default::default()
         };
         let mut watch = machine.watch(&access, request).unwrap();
-        if start < model.floor {
-            let revision = model.floor;
+        if start < model.compact_revision {
+            let revision = model.compact_revision;
             assert_eq!(
                 watch.next().await,
                 Some(WatchItem::Compacted { revision }),
@@ -290,17 +294,17 @@ async fn check_watches(model: &Model, machine: &Machine) {
             );
             continue;
         }
-        for wanted in start.max(2)..=model.revision {
+        for expected in start.max(2)..=model.revision {
             let Some(WatchItem::Events { revision, events }) = watch.next().await else {
-                panic!("nothing of {wanted} from {start}")
+                panic!("nothing of {expected} from {start}")
             };
-            let told = events.into_iter().map(|event| {
+            let received = events.into_iter().map(|event| {
                 let kv = event.kv.unwrap();
                 (kv.key.clone(), (event.r#type == 1, kv, event.prev_kv))
             });
             assert_eq!(
-                (revision, told.collect::<Told>()),
-                (wanted, model.told(wanted)),
+                (revision, received.collect::<EventsByKey>()),
+                (expected, model.events_at(expected)),
                 "from {start}"
             );
         }
@@ -315,7 +319,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn every_revision_reads_and_is_told_as_the_model_says(steps in proptest::collection::vec(step(), 1..60), pruned: bool) {
+    fn reads_and_watches_match_the_model_at_every_revision(steps in proptest::collection::vec(step(), 1..60), pruned: bool) {
         let engine = memory();
         let machine = machine(&engine);
         let mut model = Model::new();
@@ -346,48 +350,48 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn batches_restarts_and_pruning_do_not_matter(
+    fn state_is_independent_of_batching_restarts_and_pruning(
         commands in any_commands(),
         cuts in proptest::collection::vec(1usize..12, 360),
     ) {
         let one = memory();
-        let at_once = machine(&one);
-        let outcomes = at_once.apply(commands.clone(), Some("end".into())).unwrap();
+        let single_batch = machine(&one);
+        let outcomes = single_batch.apply(commands.clone(), Some("end".into())).unwrap();
 
         let cut = memory();
-        let mut in_parts = machine(&cut);
+        let mut batched = machine(&cut);
         let pruned = memory();
         let pruning = machine(&pruned);
-        let mut answers: Vec<Outcome> = Vec::new();
+        let mut responses: Vec<Outcome> = Vec::new();
         let mut rest = commands.as_slice();
         for (index, size) in cuts.into_iter().enumerate() {
             let (part, after) = rest.split_at(size.min(rest.len()));
             rest = after;
             let marker = if rest.is_empty() { "end".to_owned() } else { index.to_string() };
-            let outcomes = in_parts.apply(part.to_vec(), Some(marker.clone().into())).unwrap();
+            let outcomes = batched.apply(part.to_vec(), Some(marker.clone().into())).unwrap();
             prop_assert_eq!(&pruning.apply(part.to_vec(), Some(marker.into())).unwrap(), &outcomes);
-            answers.extend(outcomes);
+            responses.extend(outcomes);
             prune(&pruning);
             if index % 3 == 2 {
-                in_parts = machine(&cut);
+                batched = machine(&cut);
             }
             if rest.is_empty() {
                 break;
             }
         }
-        prop_assert_eq!(answers, outcomes);
-        prop_assert_eq!(in_parts.revision(), at_once.revision());
-        prop_assert_eq!(in_parts.marker().unwrap().unwrap(), "end");
-        prop_assert_eq!(in_parts.next_deadline(), at_once.next_deadline());
+        prop_assert_eq!(responses, outcomes);
+        prop_assert_eq!(batched.revision(), single_batch.revision());
+        prop_assert_eq!(batched.marker().unwrap().unwrap(), "end");
+        prop_assert_eq!(batched.next_deadline(), single_batch.next_deadline());
         prop_assert_eq!(content(&cut), content(&one));
-        prop_assert_eq!(hashes(&in_parts), hashes(&at_once));
-        prop_assert_eq!(hashes(&pruning), hashes(&at_once));
-        prop_assert_eq!(hashes(&machine(&pruned)), hashes(&at_once));
+        prop_assert_eq!(hashes(&batched), hashes(&single_batch));
+        prop_assert_eq!(hashes(&pruning), hashes(&single_batch));
+        prop_assert_eq!(hashes(&machine(&pruned)), hashes(&single_batch));
     }
 }
 
 #[test]
-fn a_snapshot_takes_the_contents_place() {
+fn installing_a_snapshot_replaces_the_state() {
     let (from, to) = (memory(), memory());
     let (source, target) = (machine(&from), machine(&to));
     for value in 0..20 {
@@ -409,7 +413,7 @@ fn a_snapshot_takes_the_contents_place() {
     target
         .apply(vec![Machine::command(0, &space(1), None, Op::Txn(stale))], None)
         .unwrap();
-    let result = target.replace(&mut || {
+    let result = target.replace_state(&mut || {
         let mut batch = hanse_state::engine::WriteBatch::new();
         for cf in [Cf::Rev, Cf::Key, Cf::Lease, Cf::Meta] {
             batch.delete_range(cf, bytes::Bytes::new(), vec![0xff].as_slice().to_vec());
@@ -436,9 +440,9 @@ fn a_snapshot_takes_the_contents_place() {
     );
 }
 
-/// More keys than go into memory at once, so that they are read in one thread and entered in another.
+/// Uses more keys than fit in one load batch, so that they are read and indexed on separate threads.
 #[test]
-fn many_keys_of_several_spaces_are_there_after_a_restart() {
+fn many_keys_in_several_spaces_survive_a_restart() {
     const KEYS: u32 = 9_500;
     let engine = memory();
     let before = machine(&engine);
@@ -482,7 +486,7 @@ fn many_keys_of_several_spaces_are_there_after_a_restart() {
     for revision in [2, 50, 100, 200, before.revision()] {
         assert_eq!(read(&after, revision), read(&before, revision), "at {revision}");
     }
-    // What the lease holds is known again: it goes with it.
+    // Lease attachments were rebuilt, so revoking the lease deletes its keys.
     let revoke = Machine::command(0, &space(0), None, Op::LeaseRevoke(command::LeaseRevoke { id: 7 }));
     assert_eq!(
         after.apply(vec![revoke.clone()], None),
@@ -493,11 +497,11 @@ fn many_keys_of_several_spaces_are_there_after_a_restart() {
 }
 
 #[test]
-fn a_command_of_a_newer_format_stops_the_machine() {
+fn command_of_newer_format_stops_the_machine() {
     let engine = memory();
     let machine = machine(&engine);
     let mut command = command_of(&Step::Put(1, 1), 1);
-    command.version = LEVEL + 1;
+    command.version = MAX_LEVEL + 1;
     assert!(matches!(
         machine.apply(vec![command], None),
         Err(StoreError::Corrupt(_))
@@ -521,7 +525,7 @@ fn time_never_runs_backwards() {
             .remove(0)
     };
     run(100_000, Op::LeaseGrant(command::LeaseGrant { id: 1, ttl_seconds: 10 }));
-    // A proposer whose clock is behind gives a lease no earlier end than one that came before.
+    // A proposer with a slow clock cannot give a lease an earlier deadline than a previous lease with the same TTL.
     run(1_000, Op::LeaseGrant(command::LeaseGrant { id: 2, ttl_seconds: 10 }));
     assert_eq!(machine.next_deadline(), Some(110_000));
     let expired = run(109_999, Op::ExpireLeases(command::ExpireLeases { limit: 10 }));

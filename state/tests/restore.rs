@@ -1,5 +1,5 @@
-//! One key space is put back from a backup while the store serves others: what comes back, what nobody sees meanwhile, and what
-//! is refused before anything is lost.
+//! Tests of restoring one key space while the store serves others: the restored contents, isolation during the restore,
+//! and validation before any data is deleted.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -8,9 +8,9 @@ mod common;
 use common::{Fixture, put, range};
 use hanse_api::resources::StoreLimits;
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
-use hanse_state::backup::{BackupError, Checked, Head, KeySpace, Replaced, Scope, extract, take};
+use hanse_state::backup::{BackupError, Head, KeySpace, RestoredSpace, Scope, ValidatedBackup, extract, take};
 use hanse_state::engine::{MemoryEngine, SharedEngine};
-use hanse_state::machine::level::LEVEL;
+use hanse_state::machine::level::MAX_LEVEL;
 use hanse_state::pb::command::restore_space::Part;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, request_op::Request};
@@ -19,25 +19,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct World {
+struct TestEnv {
     fixture: Fixture,
     engine: SharedEngine,
     dir: tempfile::TempDir,
 }
 
-impl World {
+impl TestEnv {
     async fn new() -> Self {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
-        let fixture = Fixture::on(Arc::clone(&engine));
+        let fixture = Fixture::with_engine(Arc::clone(&engine));
         let clock = SystemClock::new();
-        let risen = async {
-            while fixture.store.machine().level() < LEVEL {
+        let level_raised = async {
+            while fixture.store.machine().level() < MAX_LEVEL {
                 clock.sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(&clock, PATIENCE, risen).await.expect("the feature level rises");
+        timeout(&clock, TIMEOUT, level_raised)
+            .await
+            .expect("the feature level rises");
         let dir = tempfile::tempdir().unwrap();
         Self { fixture, engine, dir }
     }
@@ -46,18 +48,18 @@ impl World {
         &self.fixture.store
     }
 
-    /// A backup of the scope, with one tenant's space cut out of it if that is named.
-    fn backup(&self, scope: &Scope, cut: Option<&str>) -> Vec<u8> {
-        let mut whole = Vec::new();
-        take(self.engine.snapshot().as_ref(), Head::default(), scope, &mut |piece| {
-            whole.extend_from_slice(&piece);
+    /// Takes a backup of `scope`. If `extract_tenant` is set, extracts only that tenant's key space from it.
+    fn backup(&self, scope: &Scope, extract_tenant: Option<&str>) -> Vec<u8> {
+        let mut full = Vec::new();
+        take(self.engine.snapshot().as_ref(), Head::default(), scope, &mut |chunk| {
+            full.extend_from_slice(&chunk);
             Ok(())
         })
         .unwrap();
-        let Some(tenant) = cut else { return whole };
+        let Some(tenant) = extract_tenant else { return full };
         let mut part = Vec::new();
-        extract(whole.as_slice(), &KeySpace::Tenant(tenant.to_owned()), &mut |piece| {
-            part.extend_from_slice(&piece);
+        extract(full.as_slice(), &KeySpace::Tenant(tenant.to_owned()), &mut |chunk| {
+            part.extend_from_slice(&chunk);
             Ok(())
         })
         .unwrap();
@@ -70,10 +72,10 @@ impl World {
         path
     }
 
-    async fn restore(&self, path: &Path, tenant: &str, id: u64) -> Result<Replaced, BackupError> {
-        let checked = Checked::new(path.to_owned(), tenant)?;
+    async fn restore(&self, path: &Path, tenant: &str, id: u64) -> Result<RestoredSpace, BackupError> {
+        let backup = ValidatedBackup::new(path.to_owned(), tenant)?;
         let clock = SystemClock::new();
-        checked.replace(self.fixture.store.as_ref(), &clock, id, &|_| {}).await
+        backup.restore(self.fixture.store.as_ref(), &clock, id, &|_| {}).await
     }
 
     async fn all(&self, access: &Access) -> pb::RangeResponse {
@@ -135,9 +137,9 @@ fn watch_all(start_revision: i64) -> WatchRequest {
     }
 }
 
-/// Values and counts, without what a restore changes.
-fn held(all: &pb::RangeResponse) -> Vec<(bytes::Bytes, bytes::Bytes, i64, i64, i64)> {
-    let of = |kv: &pb::KeyValue| {
+/// Returns the fields of each key that a restore preserves.
+fn preserved_fields(all: &pb::RangeResponse) -> Vec<(bytes::Bytes, bytes::Bytes, i64, i64, i64)> {
+    let fields = |kv: &pb::KeyValue| {
         (
             kv.key.clone(),
             kv.value.clone(),
@@ -146,12 +148,12 @@ fn held(all: &pb::RangeResponse) -> Vec<(bytes::Bytes, bytes::Bytes, i64, i64, i
             kv.lease,
         )
     };
-    all.kvs.iter().map(of).collect()
+    all.kvs.iter().map(fields).collect()
 }
 
-/// A tenant with more than one piece of keys, some under a lease.
-async fn fill(world: &World, access: &Access) {
-    let store = world.store();
+/// Writes enough keys for several backup chunks, some of them attached to a lease.
+async fn fill(env: &TestEnv, access: &Access) {
+    let store = env.store();
     store.lease_grant(access, 42, 600).await.unwrap();
     for n in 0..250 {
         put_leased(
@@ -166,15 +168,15 @@ async fn fill(world: &World, access: &Access) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_space_comes_back_under_new_revisions_and_its_watches_end() {
-    let world = World::new().await;
-    let (store, a, b) = (world.store(), Access::tenant("a"), Access::tenant("b"));
-    fill(&world, &a).await;
+async fn restored_space_gets_new_revisions_and_its_watches_end() {
+    let env = TestEnv::new().await;
+    let (store, a, b) = (env.store(), Access::tenant("a"), Access::tenant("b"));
+    fill(&env, &a).await;
     put(store, &b, "k", "kept").await;
-    let before = world.all(&a).await;
-    let file = world.file(
+    let before = env.all(&a).await;
+    let file = env.file(
         "a.backup",
-        &world.backup(&Scope::Groups(vec![GroupId::TENANTS]), Some("a")),
+        &env.backup(&Scope::Groups(vec![GroupId::TENANTS]), Some("a")),
     );
     delete_all(store, &a).await;
     put(store, &a, "later", "lost").await;
@@ -183,10 +185,10 @@ async fn a_space_comes_back_under_new_revisions_and_its_watches_end() {
     let seen = store.revision();
     let mut watch = store.watch(&a, watch_all(0)).await.unwrap();
     let mut other = store.watch(&b, watch_all(0)).await.unwrap();
-    let done = world.restore(&file, "a", 1).await.unwrap();
+    let done = env.restore(&file, "a", 1).await.unwrap();
 
-    let after = world.all(&a).await;
-    assert_eq!(held(&after), held(&before));
+    let after = env.all(&a).await;
+    assert_eq!(preserved_fields(&after), preserved_fields(&before));
     assert_eq!((done.keys, done.leases), (201, 1));
     assert!(
         after.kvs.iter().all(|kv| kv.mod_revision > seen),
@@ -194,37 +196,42 @@ async fn a_space_comes_back_under_new_revisions_and_its_watches_end() {
     );
     let hash = store.machine().hash_at(&a, 0).unwrap();
     assert_eq!(hash.hash, done.hash);
-    let floor = WatchItem::Compacted {
+    let compacted = WatchItem::Compacted {
         revision: done.revision,
     };
-    let item = timeout(&SystemClock::new(), PATIENCE, watch.next()).await.unwrap();
+    let item = timeout(&SystemClock::new(), TIMEOUT, watch.next()).await.unwrap();
     assert!(matches!(item, Some(WatchItem::Compacted { .. })), "{item:?}");
-    // Whoever has seen everything before lists anew all the same.
+    // Even a client that had seen every event must list again.
     let mut late = store.watch(&a, watch_all(seen + 1)).await.unwrap();
     assert_eq!(
-        timeout(&SystemClock::new(), PATIENCE, late.next()).await.unwrap(),
-        Some(floor)
+        timeout(&SystemClock::new(), TIMEOUT, late.next()).await.unwrap(),
+        Some(compacted)
     );
     let mut old = everything();
     old.revision = seen;
-    let refused = store.range(&a, old).await;
-    assert_eq!(refused, Err(StoreError::Compacted { floor: done.revision }));
-    // Leases: those of the backup with their keys, and the present ones, for whoever holds their ids.
+    let result = store.range(&a, old).await;
+    assert_eq!(
+        result,
+        Err(StoreError::Compacted {
+            compact_revision: done.revision
+        })
+    );
+    // The backup's leases are restored with their keys, and existing leases are kept.
     assert_eq!(store.leases(&a).await.unwrap(), [42, 43]);
     let left = store.lease_time_to_live(&a, 42, true).await.unwrap();
     assert!(left.ttl > 590 && left.keys.len() > 60, "{left:?}");
     assert!(store.lease_keep_alive(&a, 42).await.unwrap().ttl > 590);
     put_leased(store, &a, "new", 43).await;
     store.lease_revoke(&a, 42).await.unwrap();
-    assert_eq!(world.all(&a).await.kvs.len(), 201 + 1 - left.keys.len());
-    // Nobody else noticed.
+    assert_eq!(env.all(&a).await.kvs.len(), 201 + 1 - left.keys.len());
+    // The other tenant is not affected.
     put(store, &b, "k", "again").await;
-    let item = timeout(&SystemClock::new(), PATIENCE, other.next()).await.unwrap();
+    let item = timeout(&SystemClock::new(), TIMEOUT, other.next()).await.unwrap();
     assert!(
         matches!(&item, Some(WatchItem::Events { events, .. }) if events.len() == 1),
         "{item:?}"
     );
-    world.fixture.stop().await;
+    env.fixture.stop().await;
 }
 
 fn step(id: u64, step: u64, part: Part) -> RestoreSpace {
@@ -256,8 +263,8 @@ fn end(id: u64, number: u64, keys: u64) -> RestoreSpace {
     step(id, number, Part::End(RestoreEnd { keys }))
 }
 
-/// Everything that a tenant can ask for is refused, in a way that lets him try again.
-async fn closed(store: &Arc<impl Store>, access: &Access) {
+/// Asserts that every tenant request fails with a retryable error.
+async fn assert_closed(store: &Arc<impl Store>, access: &Access) {
     let restoring = StoreError::Restoring("t".to_owned());
     assert_eq!(store.range(access, range("a")).await, Err(restoring.clone()));
     let read = pb::TxnRequest {
@@ -281,92 +288,95 @@ async fn closed(store: &Arc<impl Store>, access: &Access) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_space_is_closed_from_the_first_step_to_the_last_and_across_a_restart() {
-    let world = World::new().await;
+async fn space_stays_closed_during_restore_and_across_restart() {
+    let env = TestEnv::new().await;
     let t = Access::tenant("t");
-    put(world.store(), &t, "a", "old").await;
-    world.store().restore("t", begin(1)).await.unwrap();
-    closed(world.store(), &t).await;
-    let first = world.store().restore("t", row(1, 1, "k1")).await.unwrap();
+    put(env.store(), &t, "a", "old").await;
+    env.store().restore("t", begin(1)).await.unwrap();
+    assert_closed(env.store(), &t).await;
+    let first = env.store().restore("t", row(1, 1, "k1")).await.unwrap();
     assert_eq!(
-        world.store().restore("t", row(1, 1, "k1")).await,
+        env.store().restore("t", row(1, 1, "k1")).await,
         Ok(first),
-        "asked again, answered again"
+        "a repeated step returns the same result"
     );
-    let refused = |result| assert!(matches!(result, Err(StoreError::RestoreRefused(_))), "{result:?}");
-    refused(world.store().restore("t", row(1, 3, "k2")).await);
-    refused(world.store().restore("t", row(2, 2, "k2")).await);
-    refused(world.store().restore("t", row(1, 2, "k1")).await);
-    refused(world.store().restore("t", end(1, 2, 7)).await);
-    // A backup that is taken now must not pass for whole.
-    let part = world.file("part", &world.backup(&Scope::Groups(vec![GroupId::TENANTS]), None));
-    assert!(matches!(Checked::new(part, "t"), Err(BackupError::Part(_))));
-    let World { fixture, engine, dir } = world;
+    let assert_rejected = |result| assert!(matches!(result, Err(StoreError::RestoreRejected(_))), "{result:?}");
+    assert_rejected(env.store().restore("t", row(1, 3, "k2")).await);
+    assert_rejected(env.store().restore("t", row(2, 2, "k2")).await);
+    assert_rejected(env.store().restore("t", row(1, 2, "k1")).await);
+    assert_rejected(env.store().restore("t", end(1, 2, 7)).await);
+    // A backup taken during the restore must be recognised as incomplete.
+    let part = env.file("part", &env.backup(&Scope::Groups(vec![GroupId::TENANTS]), None));
+    assert!(matches!(
+        ValidatedBackup::new(part, "t"),
+        Err(BackupError::IncompleteSpace(_))
+    ));
+    let TestEnv { fixture, engine, dir } = env;
     fixture.stop().await;
 
-    let fixture = Fixture::on(Arc::clone(&engine));
-    let world = World { fixture, engine, dir };
-    closed(world.store(), &t).await;
-    world.store().restore("t", row(1, 2, "k2")).await.unwrap();
-    // Another one takes its place, and the first can do nothing any more.
-    world.store().restore("t", begin(2)).await.unwrap();
-    refused(world.store().restore("t", end(1, 3, 2)).await);
-    world.store().restore("t", row(2, 1, "only")).await.unwrap();
-    closed(world.store(), &t).await;
-    let opened = world.store().restore("t", end(2, 2, 1)).await.unwrap();
-    assert_eq!(world.store().restore("t", end(2, 2, 1)).await, Ok(opened));
-    let all = world.all(&t).await;
+    let fixture = Fixture::with_engine(Arc::clone(&engine));
+    let env = TestEnv { fixture, engine, dir };
+    assert_closed(env.store(), &t).await;
+    env.store().restore("t", row(1, 2, "k2")).await.unwrap();
+    // A second restore supersedes the first, whose further steps are rejected.
+    env.store().restore("t", begin(2)).await.unwrap();
+    assert_rejected(env.store().restore("t", end(1, 3, 2)).await);
+    env.store().restore("t", row(2, 1, "only")).await.unwrap();
+    assert_closed(env.store(), &t).await;
+    let opened = env.store().restore("t", end(2, 2, 1)).await.unwrap();
+    assert_eq!(env.store().restore("t", end(2, 2, 1)).await, Ok(opened));
+    let all = env.all(&t).await;
     assert_eq!(all.kvs.iter().map(|kv| kv.key.clone()).collect::<Vec<_>>(), ["only"]);
-    put(world.store(), &t, "only", "more").await;
-    world.store().restore("t", begin(3)).await.unwrap();
-    world.store().drop_space("t").await.unwrap();
-    let gone = world.store().range(&t, range("a")).await;
+    put(env.store(), &t, "only", "more").await;
+    env.store().restore("t", begin(3)).await.unwrap();
+    env.store().drop_space("t").await.unwrap();
+    let gone = env.store().range(&t, range("a")).await;
     assert!(matches!(gone, Err(StoreError::Fenced { .. })), "{gone:?}");
-    world.fixture.stop().await;
+    env.fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_does_not_fit_is_refused_before_anything_is_lost() {
-    let world = World::new().await;
-    let (store, a) = (world.store(), Access::tenant("a"));
-    fill(&world, &a).await;
+async fn invalid_backup_is_rejected_before_data_is_deleted() {
+    let env = TestEnv::new().await;
+    let (store, a) = (env.store(), Access::tenant("a"));
+    fill(&env, &a).await;
     put(store, &Access::tenant("b"), "k", "v").await;
     store.drop_space("gone").await.unwrap();
-    let file = world.backup(&only("a"), None);
-    let before = world.all(&a).await;
-    let refused = async |bytes: &[u8], tenant: &str, says: &str| {
-        let path = world.file("refused", bytes);
-        let error = world.restore(&path, tenant, 1).await.unwrap_err();
-        let said = error.to_string();
-        assert!(said.contains(says), "{says:?} is not in {said:?}");
-        assert_eq!(world.all(&a).await.kvs, before.kvs);
+    let file = env.backup(&only("a"), None);
+    let before = env.all(&a).await;
+    let assert_rejected = async |bytes: &[u8], tenant: &str, expected: &str| {
+        let path = env.file("refused", bytes);
+        let error = env.restore(&path, tenant, 1).await.unwrap_err();
+        let message = error.to_string();
+        assert!(message.contains(expected), "{expected:?} is not in {message:?}");
+        assert_eq!(env.all(&a).await.kvs, before.kvs);
     };
     let mut flipped = file.clone();
     flipped[file.len() / 2] ^= 1;
-    refused(&flipped, "a", "damaged").await;
-    refused(&file[..file.len() - 1], "a", "cut short").await;
-    refused(b"something else", "a", "no backup").await;
-    refused(
+    assert_rejected(&flipped, "a", "damaged").await;
+    assert_rejected(&file[..file.len() - 1], "a", "truncated").await;
+    assert_rejected(b"something else", "a", "not a Hanse backup").await;
+    assert_rejected(
         &file,
         "x",
-        "does not hold the key space of tenant x; it holds those of a",
+        "does not contain the key space of tenant x; it contains tenants a",
     )
     .await;
-    let whole = world.backup(&Scope::Groups(vec![GroupId::TENANTS]), None);
-    refused(&whole, "a", "those of a, b, gone").await;
-    refused(&world.backup(&only("gone"), None), "gone", "deleted for good").await;
+    let full = env.backup(&Scope::Groups(vec![GroupId::TENANTS]), None);
+    assert_rejected(&full, "a", "tenants a, b, gone").await;
+    assert_rejected(&env.backup(&only("gone"), None), "gone", "permanently deleted").await;
     let limits = StoreLimits {
         keys: 200,
         ..StoreLimits::default()
     };
     store.set_limits("a", limits).await.unwrap();
-    refused(&file, "a", "more than the tenant's limits").await;
+    assert_rejected(&file, "a", "more than the tenant's limits").await;
     store.set_limits("a", StoreLimits::default()).await.unwrap();
-    let other = World::new().await;
+    let other = TestEnv::new().await;
     let path = other.file("a.backup", &file);
     let error = other.restore(&path, "a", 1).await.unwrap_err();
-    assert!(matches!(error, BackupError::Ahead { store: 1, .. }), "{error}");
-    for world in [world, other] {
-        world.fixture.stop().await;
+    assert!(matches!(error, BackupError::RevisionAhead { store: 1, .. }), "{error}");
+    for env in [env, other] {
+        env.fixture.stop().await;
     }
 }

@@ -1,4 +1,4 @@
-//! The conformance suites against every engine, and what only a store in one process can show: restarts.
+//! Runs the conformance suites against every engine, and tests restarts of a `LocalStore`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[test]
-fn engines() {
+fn engines_pass_engine_suite() {
     engine_suite(&MemoryEngine::new());
     let dir = tempfile::tempdir().unwrap();
     engine_suite(&RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap());
@@ -28,10 +28,10 @@ async fn suite_in_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn suite_of_the_registry() {
+async fn registry_suite_in_memory() {
     let engine: SharedEngine = Arc::new(MemoryEngine::new());
     for prefix in ["first", "after-a-restart"] {
-        let fixture = Fixture::of(GroupId::COUNCIL, Arc::clone(&engine));
+        let fixture = Fixture::for_group(GroupId::MANAGEMENT, Arc::clone(&engine));
         registry_suite(fixture.store.clone(), prefix).await;
         fixture.stop().await;
     }
@@ -45,17 +45,17 @@ async fn suite_on_rocks() {
     let before = fixture.store.revision();
     let hash = fixture.store.hash(&Access::tenant("first-kv-large")).await.unwrap();
     fixture.stop().await;
-    // Everything is back after a restart, and the store goes on.
+    // After a restart, all data is intact and the store keeps working.
     let fixture = Fixture::rocks(dir.path());
     assert_eq!(fixture.store.revision(), before);
     let again = fixture.store.hash(&Access::tenant("first-kv-large")).await.unwrap();
-    assert_eq!((again.hash, again.floor), (hash.hash, hash.floor));
+    assert_eq!((again.hash, again.compact_revision), (hash.hash, hash.compact_revision));
     store_suite(fixture.store.clone(), "second").await;
     fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_keeps_floors_fences_leases_and_past_events() {
+async fn restart_preserves_compact_revision_fences_leases_and_history() {
     let dir = tempfile::tempdir().unwrap();
     let access = Access::tenant("t");
     let fixture = Fixture::rocks(dir.path());
@@ -86,7 +86,9 @@ async fn a_restart_keeps_floors_fences_leases_and_past_events() {
     past.revision = first;
     assert_eq!(
         store.range(&access, past).await,
-        Err(StoreError::Compacted { floor: second })
+        Err(StoreError::Compacted {
+            compact_revision: second
+        })
     );
     assert_eq!(store.leases(&access).await.unwrap(), [42]);
     let left = store.lease_time_to_live(&access, 42, true).await.unwrap();
@@ -115,7 +117,7 @@ async fn a_restart_keeps_floors_fences_leases_and_past_events() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compacted_versions_leave_the_engine() {
+async fn compacted_versions_are_pruned_from_the_engine() {
     let fixture = Fixture::memory();
     let access = Access::tenant("t");
     let store: Arc<dyn Store> = fixture.store.clone();
@@ -132,7 +134,7 @@ async fn compacted_versions_leave_the_engine() {
         }
     };
     timeout(&clock, Duration::from_secs(10), pruned).await.expect("pruned");
-    // What is left is what can still be read or watched, with the values before.
+    // The versions that can still be read or watched remain, including previous values.
     let req = WatchRequest {
         key: "k".into(),
         range_end: "l".into(),

@@ -1,4 +1,4 @@
-//! The log writer: order, shared syncs, and what follows a failed write.
+//! Tests of the log writer: ordering, group commit, and behaviour after a failed write.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -13,15 +13,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
-/// An engine whose disk can be broken and whose syncs can be held up.
+/// An engine whose writes can be made to fail or block.
 #[derive(Default)]
-struct Fragile {
+struct FaultyEngine {
     inner: MemoryEngine,
     broken: AtomicBool,
-    held: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
-impl Reader for Fragile {
+impl Reader for FaultyEngine {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<bytes::Bytes>, EngineError> {
         self.inner.get(cf, key)
     }
@@ -35,9 +35,9 @@ impl Reader for Fragile {
     }
 }
 
-impl Engine for Fragile {
+impl Engine for FaultyEngine {
     fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), EngineError> {
-        let _held = self.held.lock().unwrap();
+        let _guard = self.write_lock.lock().unwrap();
         if self.broken.load(Ordering::SeqCst) {
             return Err(EngineError::Write("the disk is gone".to_owned()));
         }
@@ -64,30 +64,30 @@ fn batch(key: usize) -> WriteBatch {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_share_syncs_and_are_answered_in_order() {
+async fn requests_share_syncs_and_complete_in_order() {
     const REQUESTS: usize = 500;
-    let engine = Arc::new(Fragile::default());
+    let engine = Arc::new(FaultyEngine::default());
     let writer = LogWriter::start(engine.clone(), WriterOptions::default()).unwrap();
-    let (answers, mut answered) = mpsc::channel(REQUESTS);
-    // While the disk is busy with the first, the others queue up.
-    let held = engine.held.lock().unwrap();
+    let (sender, mut receiver) = mpsc::channel(REQUESTS);
+    // While the first write is blocked, the others queue up.
+    let guard = engine.write_lock.lock().unwrap();
     let submit = async {
         for key in 0..REQUESTS {
-            let answers = answers.clone();
-            let done = Box::new(move |result: Result<(), EngineError>| answers.try_send((key, result)).unwrap());
+            let sender = sender.clone();
+            let done = Box::new(move |result: Result<(), EngineError>| sender.try_send((key, result)).unwrap());
             writer.submit(batch(key), done).await;
         }
     };
-    futures::FutureExt::now_or_never(tokio::task::unconstrained(submit)).expect("the queue has room");
-    drop(held);
+    futures::FutureExt::now_or_never(tokio::task::unconstrained(submit)).expect("the queue has capacity");
+    drop(guard);
     for key in 0..REQUESTS {
-        assert_eq!(answered.recv().await, Some((key, Ok(()))));
+        assert_eq!(receiver.recv().await, Some((key, Ok(()))));
     }
     let syncs = engine.inner.syncs();
     assert!(syncs <= 3, "{syncs} syncs for {REQUESTS} requests");
     assert_eq!(engine.scan(Cf::Log, b"", b"", usize::MAX).unwrap().len(), REQUESTS);
 
-    // Appended entries can be read at once and are called durable later.
+    // Appended entries are readable immediately and are reported as durable later.
     let (done, durable) = tokio::sync::oneshot::channel();
     let append = writer.append(batch(REQUESTS), Box::new(move |result| done.send(result).unwrap()));
     append.await.unwrap();
@@ -96,9 +96,9 @@ async fn requests_share_syncs_and_are_answered_in_order() {
     tokio::task::spawn_blocking(move || writer.close()).await.unwrap();
 }
 
-/// A process that exits while the thread still closes RocksDB aborts, and says it failed.
+/// A process that exits while the writer thread is still closing RocksDB aborts with a failure status.
 #[test]
-fn the_last_handle_takes_the_thread_and_its_engine_along() {
+fn dropping_last_handle_joins_thread_and_releases_engine() {
     for round in 0..20_usize {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
         let writer = LogWriter::start(Arc::clone(&engine), WriterOptions::default()).unwrap();
@@ -124,7 +124,7 @@ fn the_last_handle_takes_the_thread_and_its_engine_along() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_written_after_a_failed_write() {
-    let engine = Arc::new(Fragile::default());
+    let engine = Arc::new(FaultyEngine::default());
     let writer = LogWriter::start(engine.clone(), WriterOptions::default()).unwrap();
     writer.write(batch(1)).await.unwrap();
     engine.broken.store(true, Ordering::SeqCst);
@@ -132,7 +132,7 @@ async fn nothing_is_written_after_a_failed_write() {
         writer.write(batch(2)).await,
         Err(EngineError::Write("the disk is gone".to_owned()))
     );
-    // A disk that seems well again is not trusted.
+    // Writes stay rejected even if the disk recovers.
     engine.broken.store(false, Ordering::SeqCst);
     assert!(matches!(writer.write(batch(3)).await, Err(EngineError::Stopped(_))));
     assert!(matches!(
@@ -143,10 +143,10 @@ async fn nothing_is_written_after_a_failed_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_whose_disk_fails_acknowledges_nothing_more_and_stops_the_process() {
-    let engine = Arc::new(Fragile::default());
+async fn disk_failure_stops_acknowledgements_and_shuts_down() {
+    let engine = Arc::new(FaultyEngine::default());
     let shared: SharedEngine = engine.clone();
-    let fixture = Fixture::on(shared);
+    let fixture = Fixture::with_engine(shared);
     let access = Access::tenant("t");
     let revision = put(&fixture.store, &access, "a", "1").await;
     engine.broken.store(true, Ordering::SeqCst);
@@ -161,7 +161,7 @@ async fn a_store_whose_disk_fails_acknowledges_nothing_more_and_stops_the_proces
     assert!(fixture.supervisor.failure().unwrap().contains("the disk is gone"));
     engine.broken.store(false, Ordering::SeqCst);
     assert!(fixture.store.txn(&access, write("3")).await.is_err());
-    // What was decided but never became durable was never to be seen.
+    // A write that was staged but never became durable is not visible.
     assert_eq!(fixture.store.revision(), revision);
     let found = fixture.store.range(&access, range("a")).await.unwrap();
     assert_eq!(found.kvs[0].value, "1");

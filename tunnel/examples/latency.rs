@@ -1,16 +1,18 @@
-//! Prints how long an exchange takes between a hub and an agent over QUIC on the loopback interface, with as many bytes there as
-//! back: `cargo run --release -p hanse-tunnel --example latency [exchanges] [parallel] [bytes]`.
+//! Measures the latency of exchanges between a hub and an agent over QUIC on loopback. The agent echoes each request
+//! body.
+//!
+//! Usage: `cargo run --release -p hanse-tunnel --example latency [exchanges] [parallel] [bytes]`.
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_runtime::clock::SystemClock;
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{
-    AgentEvents, AgentHub, Body, Dialer, DialerConfig, Enrolled, Hub, HubConfig, Parts, RequestHead, ServerAddress,
-    ServerEvents, Servers, Settings, StoreHead, Target, Upgraded, full_body,
+    AgentEvents, AgentHub, Body, Dialer, DialerConfig, EnrolledAgent, Hub, HubConfig, RequestHead, ServerAddress,
+    ServerEvents, Servers, Settings, StoreHead, Target, TunnelDeps, UpgradeOutcome, full_body,
 };
 use http_body_util::BodyExt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -34,8 +36,8 @@ impl AgentEvents for Echo {
         echo(body).await
     }
 
-    async fn upgrade(&self, _server: &str, _head: RequestHead) -> Upgraded {
-        Upgraded::Answered(http::Response::new(full_body("no")))
+    async fn upgrade(&self, _server: &str, _head: RequestHead) -> UpgradeOutcome {
+        UpgradeOutcome::NotSwitched(http::Response::new(full_body("no")))
     }
 
     fn intent(&self, _server: &str, _intent: Bytes) {}
@@ -49,7 +51,7 @@ impl ServerEvents for Echo {
         echo(body).await
     }
 
-    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<Enrolled, String> {
+    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, String> {
         Err("not here".into())
     }
 }
@@ -69,16 +71,16 @@ fn head(n: usize) -> RequestHead {
 async fn exchange(hub: &Hub, n: usize, payload: Bytes) -> Result<Duration, AnyError> {
     let began = Instant::now();
     let response = hub.request("here", head(n), full_body(payload.clone())).await?;
-    let back = response.into_body().collect().await?.to_bytes();
-    if back != payload {
-        return Err("something else came back".into());
+    let echoed = response.into_body().collect().await?.to_bytes();
+    if echoed != payload {
+        return Err("the echoed body differs from the request".into());
     }
     Ok(began.elapsed())
 }
 
 fn start() -> Result<(Hub, Dialer), AnyError> {
     let clock = SystemClock::shared();
-    let parts = Parts {
+    let deps = TunnelDeps {
         clock: clock.clone(),
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),
@@ -91,9 +93,9 @@ fn start() -> Result<(Hub, Dialer), AnyError> {
         credentials: pki.server("s1")?,
         version: "example".into(),
         settings: settings.clone(),
-        lanes: Lanes::start(clock)?,
+        lanes: CpuIsolation::start(clock)?,
     };
-    let hub = Hub::start(config, parts.clone(), Arc::new(Echo))?;
+    let hub = Hub::start(config, deps.clone(), Arc::new(Echo))?;
     let servers = vec![ServerAddress {
         name: "s1".into(),
         address: hub.local_addr()?.to_string(),
@@ -109,7 +111,7 @@ fn start() -> Result<(Hub, Dialer), AnyError> {
         local: None,
         settings,
     };
-    let dialer = Dialer::start(config, parts, Arc::new(Echo))?;
+    let dialer = Dialer::start(config, deps, Arc::new(Echo))?;
     Ok((hub, dialer))
 }
 
@@ -145,9 +147,9 @@ async fn main() -> Result<(), AnyError> {
     }
     let took = began.elapsed();
     times.sort_unstable();
-    let at = |share: usize| {
+    let quantile = |per_mille: usize| {
         times
-            .get((times.len() * share / 1000).min(times.len() - 1))
+            .get((times.len() * per_mille / 1000).min(times.len() - 1))
             .copied()
             .unwrap_or_default()
     };
@@ -157,10 +159,10 @@ async fn main() -> Result<(), AnyError> {
     );
     println!(
         "p50 {:?}  p90 {:?}  p99 {:?}  p99.9 {:?}",
-        at(500),
-        at(900),
-        at(990),
-        at(999)
+        quantile(500),
+        quantile(900),
+        quantile(990),
+        quantile(999)
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The seams of the tunnel: what its users call and what they implement.
+//! Public interface of the tunnel: the traits that its users call and implement.
 
 use crate::error::TunnelError;
 use crate::wire::{RequestHead, StoreHead};
@@ -16,26 +16,26 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Body of a request or response: data frames, then perhaps trailers.
+/// Body of a request or response: data frames, optionally followed by trailers.
 pub type Body = UnsyncBoxBody<Bytes, TunnelError>;
 
-/// `headers` without any value of the names that are not `kept`.
-pub fn retain_headers(mut headers: http::HeaderMap, kept: impl Fn(&http::HeaderName) -> bool) -> http::HeaderMap {
-    let dropped = Vec::from_iter(headers.keys().filter(|name| !kept(name)).cloned());
+/// Returns `headers` with only the names for which `keep` returns true.
+pub fn retain_headers(mut headers: http::HeaderMap, keep: impl Fn(&http::HeaderName) -> bool) -> http::HeaderMap {
+    let dropped = Vec::from_iter(headers.keys().filter(|name| !keep(name)).cloned());
     for name in dropped {
         headers.remove(name);
     }
     headers
 }
 
-/// A body without bytes.
+/// Returns an empty body.
 pub fn empty_body() -> Body {
     http_body_util::Empty::new()
         .map_err(|never| match never {})
         .boxed_unsync()
 }
 
-/// A body of known bytes.
+/// Returns a body that consists of `bytes`.
 pub fn full_body(bytes: impl Into<Bytes>) -> Body {
     http_body_util::Full::new(bytes.into())
         .map_err(|never| match never {})
@@ -45,8 +45,9 @@ pub fn full_body(bytes: impl Into<Bytes>) -> Body {
 trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// The raw byte stream of a connection that was switched to another protocol. `shutdown` ends the written direction and
-/// leaves the other open; dropping it breaks both off.
+/// Raw byte stream of an upgraded connection.
+///
+/// `shutdown` closes the write half and leaves the read half open. Dropping the stream aborts both halves.
 pub struct TunnelIo(Box<dyn Duplex>);
 
 impl TunnelIo {
@@ -82,26 +83,28 @@ impl AsyncWrite for TunnelIo {
     }
 }
 
-/// Answer to a request to switch protocols.
+/// Outcome of a protocol upgrade request.
 #[derive(Debug)]
-pub enum Upgraded {
-    /// `101`: both directions are raw from here on.
+pub enum UpgradeOutcome {
+    /// A `101` response. Both directions carry raw bytes from now on.
     Switched {
-        /// The head of the answer.
+        /// The response head.
         response: http::Response<()>,
         /// The raw stream.
         io: TunnelIo,
     },
-    /// Any other answer; nothing was switched.
-    Answered(http::Response<Body>),
+    /// Any other response. The protocol was not switched.
+    NotSwitched(http::Response<Body>),
 }
 
-// Extensions of a response must be `Clone`; the error inside is only ever moved out.
+// Response extensions must be `Clone`, but the error is only ever moved out.
 #[derive(Clone)]
 struct Refusal(Arc<Mutex<Option<TunnelError>>>);
 
-/// An answer that stands for a failure: the tunnel breaks the stream off with the error's code instead of sending a
-/// response, so that the other end gets a [`TunnelError`] of the same class (say `NotDialed`: safe to repeat).
+/// Wraps a tunnel error in a placeholder response.
+///
+/// The tunnel does not send this response. It resets the stream with the error's code, so that the peer gets a
+/// [`TunnelError`] of the same class, such as `NotDialed`, which is safe to retry.
 pub fn refuse(error: TunnelError) -> http::Response<Body> {
     let mut response = http::Response::new(empty_body());
     *response.status_mut() = http::StatusCode::BAD_GATEWAY;
@@ -111,101 +114,126 @@ pub fn refuse(error: TunnelError) -> http::Response<Body> {
     response
 }
 
-/// The failure that `response` stands for, if it was made by [`refuse`].
+/// Takes the error out of a response that was created by [`refuse`].
 pub fn take_refusal<B>(response: &mut http::Response<B>) -> Option<TunnelError> {
     response.extensions_mut().remove::<Refusal>()?.0.lock().take()
 }
 
-/// A connected agent.
+/// Description of a connected agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionInfo {
-    /// Its connected cluster, from its certificate.
+    /// Name of the agent's connected cluster, from its certificate.
     pub cluster: String,
-    /// When it connected.
-    pub since: Timestamp,
-    /// Its address.
+    /// Time at which the agent connected.
+    pub connected_at: Timestamp,
+    /// Remote address of the agent.
     pub remote: SocketAddr,
-    /// Version of its program.
+    /// Version of the agent's binary.
     pub version: String,
-    /// Drawn once per start of the agent's process.
+    /// Random ID that is generated each time the agent's process starts.
     pub boot_id: String,
 }
 
-/// The server's side of the tunnel, as the gateway and the coordinators see it.
+/// The server's end of the tunnel, as used by the gateway and the coordinators.
 #[async_trait]
 pub trait AgentHub: Send + Sync {
-    /// Passes a request to the agent of `cluster`. No time limit of its own: drop the future, or the response's body, to cancel.
+    /// Forwards a request to the agent of `cluster`.
+    ///
+    /// There is no built-in timeout. Drop the future or the response body to cancel the request.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the agent is not connected, rejects the request, or the stream fails.
     async fn request(&self, cluster: &str, head: RequestHead, body: Body) -> Result<http::Response<Body>, TunnelError>;
-    /// Asks the agent of `cluster` to switch protocols; no body byte is sent before a `101`.
-    async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<Upgraded, TunnelError>;
-    /// Whether the agent of `cluster` takes one assertion for many requests ([`crate::assertion::Signer::vouch`]).
+    /// Sends a protocol upgrade request to the agent of `cluster`. No payload is sent before a `101`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the agent is not connected, rejects the request, or the stream fails.
+    async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError>;
+    /// Returns true if the agent of `cluster` accepts one assertion for many requests
+    /// ([`crate::assertion::Signer::sign_shared`]).
     fn shares_assertions(&self, cluster: &str) -> bool;
-    /// Pushes the desired state; only the latest counts. False when the agent has no session here.
+    /// Pushes an intent to the agent, replacing any that has not been sent yet. Returns false if the agent has no
+    /// session with this server.
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool;
-    /// The agents that are connected here.
+    /// Returns the agents that are connected to this server.
     fn sessions(&self) -> Vec<SessionInfo>;
-    /// Changes whenever an agent connects or disconnects.
+    /// Returns a receiver that is notified whenever an agent connects or disconnects.
     fn changes(&self) -> tokio::sync::watch::Receiver<u64>;
 }
 
-/// Certificate of a newly enrolled agent.
+/// Result of enrolling an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Enrolled {
-    /// Its certificate, PEM.
+pub struct EnrolledAgent {
+    /// The agent's certificate, in PEM.
     pub cert_pem: String,
-    /// The system's authority, PEM.
+    /// The installation's CA certificate, in PEM.
     pub ca_pem: String,
-    /// The name of its cluster.
+    /// Name of the agent's connected cluster.
     pub cluster: String,
 }
 
-/// A server that was taken in.
+/// Result of enrolling a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admitted {
-    /// Its certificate, PEM.
+pub struct EnrolledServer {
+    /// The server's certificate, in PEM.
     pub cert_pem: String,
-    /// The system's authority, PEM.
+    /// The installation's CA certificate, in PEM.
     pub ca_pem: String,
-    /// Its name.
+    /// Name of the server.
     pub name: String,
-    /// Its place in the system, in a form that the tunnel does not know.
-    pub place: Bytes,
+    /// Information that the server needs to join the installation. It is opaque to the tunnel.
+    pub join_info: Bytes,
 }
 
-/// What the server's side of the tunnel calls.
+/// Callbacks that the server's end of the tunnel invokes.
 #[async_trait]
 pub trait ServerEvents: Send + Sync + 'static {
-    /// An agent reports what it observes.
+    /// Handles an agent's observation report.
     async fn report(&self, cluster: &str, report: Bytes);
-    /// An agent calls a tenant's store. Dropping the future means that the caller gave up.
+    /// Handles an agent's call to a tenant's store. The future is dropped if the caller cancels.
     async fn store_call(&self, cluster: &str, head: StoreHead, body: Body) -> http::Response<Body>;
-    /// A new agent shows its token. The error is for its operator.
-    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<Enrolled, String>;
-    /// A new server shows its token and says of itself what `newcomer` holds. The error is for its operator.
-    async fn admit(&self, _token: &str, _csr_pem: &str, _newcomer: Bytes) -> Result<Admitted, String> {
-        Err("no server can join here".to_owned())
+    /// Exchanges a new agent's token and certificate signing request for a certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message for the agent's operator if the enrolment is rejected.
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, String>;
+    /// Exchanges a new server's token and certificate signing request for a certificate. `newcomer` is the server's
+    /// description of itself, which is opaque to the tunnel.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message for the new server's operator if the enrolment is rejected.
+    async fn admit(&self, _token: &str, _csr_pem: &str, _newcomer: Bytes) -> Result<EnrolledServer, String> {
+        Err("this server does not accept joining servers".to_owned())
     }
 }
 
-/// What the agent's side of the tunnel calls.
+/// Callbacks that the agent's end of the tunnel invokes.
 #[async_trait]
 pub trait AgentEvents: Send + Sync + 'static {
-    /// A server passes a request. Dropping the future means that the caller gave up.
+    /// Handles a request that a server forwards. The future is dropped if the caller cancels.
     async fn request(&self, server: &str, head: RequestHead, body: Body) -> http::Response<Body>;
-    /// A server asks to switch protocols. The tunnel copies between the returned stream and its own.
-    async fn upgrade(&self, server: &str, head: RequestHead) -> Upgraded;
-    /// A server pushes desired state.
+    /// Handles a protocol upgrade request. The tunnel splices the returned stream to its own.
+    async fn upgrade(&self, server: &str, head: RequestHead) -> UpgradeOutcome;
+    /// Handles an intent that a server pushes.
     fn intent(&self, server: &str, intent: Bytes);
-    /// A server says who the servers are, in a form that the tunnel does not know.
+    /// Handles a server's list of the installation's servers, which is opaque to the tunnel.
     fn members(&self, _server: &str, _members: Bytes) {}
 }
 
-/// The agent's side of the tunnel, as the rest of the agent sees it.
+/// The agent's end of the tunnel, as used by the rest of the agent.
 #[async_trait]
 pub trait Uplink: Send + Sync {
-    /// Calls a tenant's store through any server.
+    /// Calls a tenant's store through any connected server.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if no server is connected, the server rejects the call, or the stream fails.
     async fn store_call(&self, head: StoreHead, body: Body) -> Result<http::Response<Body>, TunnelError>;
-    /// Hands over a report; only the latest counts, and it is kept until a server has taken it.
+    /// Queues a report, replacing any earlier one. It is retained until a server has received it.
     fn report(&self, report: Bytes);
 }
 
@@ -214,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_taken_once() {
+    fn refusal_can_be_taken_only_once() {
         let mut response = refuse(TunnelError::Draining { peer: "eu".into() });
         assert!(matches!(
             take_refusal(&mut response),

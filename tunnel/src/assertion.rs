@@ -1,20 +1,22 @@
-//! Short-lived statements of a server to an agent: "these requests are of that caller".
+//! Identity assertions: short-lived signed statements in which a server identifies the caller of a request to an agent.
 //!
-//! The gateway signs with its server's TLS key (ECDSA P-256, SHA-256) and sends its certificate along. The agent checks the
-//! chain to the system's authority, that the certificate is a server's, the signature, the cluster, the target and the
-//! time. A region that relays requests can therefore not invent users, and an agent not reuse what it was shown elsewhere.
+//! The gateway signs with its server's TLS key (ECDSA P-256, SHA-256) and attaches its certificate chain. The agent
+//! verifies the chain against the installation's CA, that the certificate belongs to a server, the signature, the
+//! cluster, the target and the expiry. A region that only relays requests therefore cannot forge users, and an agent
+//! cannot replay an assertion against another cluster.
 //!
-//! One statement serves all requests of a caller to a target for half a minute, and both ends remember it: to sign and check
-//! one for each request took a third of what the way to a tenant costs. Agents of level 1 (`wire::LEVEL`) get one each.
+//! A shared assertion covers all requests of one caller to one target for about 30 seconds, and both ends cache it.
+//! Signing and verifying one per request accounted for a third of the cost of proxying to a tenant. Agents at protocol
+//! level 1 (`wire::LEVEL`) still get one assertion per request.
 
 use crate::error::TunnelError;
-use crate::identity::{Chains, Credentials, Identity};
+use crate::identity::{ChainVerifier, Credentials, Identity};
 use crate::wire::Target;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
-use hanse_runtime::recent::Recent;
+use hanse_runtime::recent::GenerationalCache;
 use parking_lot::Mutex;
 use prost::Message;
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -24,59 +26,62 @@ use std::sync::Arc;
 use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
 
-/// Longest life of an assertion.
-pub const LIFE_MAX: Duration = Duration::from_secs(60);
-/// Difference of clocks that is forgiven.
+/// Maximum lifetime of an assertion.
+pub const MAX_TTL: Duration = Duration::from_secs(60);
+/// Tolerated clock skew.
 pub const LEEWAY: Duration = Duration::from_secs(5);
-/// Longest encoded assertion.
-pub const LEN_MAX: usize = 256 << 10;
-/// Most certificates in an assertion.
-const CHAIN_MAX: usize = 4;
-/// How many checked certificates a verifier remembers.
-const REMEMBERED: usize = 64;
-/// How many statements each end remembers: callers of the last minute.
-const STATEMENTS: usize = 1024;
-/// How long a statement for many requests is good at first.
-const LIFE: Duration = Duration::from_secs(45);
-/// How long it must still be good to be used again: enough for two tries of a request and clocks that differ a little.
-const LEAST: Duration = Duration::from_secs(15);
-/// How long a checked certificate is not checked again.
-const REMEMBER_FOR: Duration = Duration::from_secs(60);
-/// Keeps these signatures apart from all others of the same key, TLS handshakes above all.
+/// Maximum size of an encoded assertion, in bytes.
+pub const MAX_LEN: usize = 256 << 10;
+/// Maximum number of certificates in an assertion.
+const MAX_CHAIN_LEN: usize = 4;
+/// Capacity of a verifier's cache of verified certificates.
+const CERT_CACHE_CAPACITY: usize = 64;
+/// Capacity of each end's cache of shared assertions, sized for the callers of the last minute.
+const ASSERTION_CACHE_CAPACITY: usize = 1024;
+/// Initial lifetime of a shared assertion.
+const SHARED_TTL: Duration = Duration::from_secs(45);
+/// Minimum remaining lifetime for reusing a shared assertion. It covers two attempts at a request and a small clock
+/// skew.
+const MIN_REMAINING_TTL: Duration = Duration::from_secs(15);
+/// Time for which a verified certificate is not verified again.
+const CERT_CACHE_TTL: Duration = Duration::from_secs(60);
+/// Domain separation prefix. It distinguishes these signatures from all others made with the same key, especially in
+/// TLS handshakes.
 const CONTEXT: &[u8] = b"hanse identity assertion, version 1\0";
 
-/// What an assertion says.
+/// Contents of an assertion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
     /// The caller.
     pub principal: Principal,
-    /// The connected cluster whose agent is addressed.
+    /// The connected cluster whose agent the assertion is for.
     pub cluster: String,
-    /// The API server that is addressed.
+    /// The API server that the assertion is for.
     pub target: Target,
-    /// The request that it is good for; empty: any of this caller to this target.
+    /// ID of the request that the assertion is valid for. If empty, it is valid for any request of this caller to this
+    /// target.
     pub request_id: String,
-    /// Until when it is good, at most [`LIFE_MAX`] ahead.
+    /// Expiry time, at most [`MAX_TTL`] in the future.
     pub not_after: Timestamp,
 }
 
-/// What the verifying agent knows of the request by itself.
+/// Values that the verifying agent knows independently of the assertion.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected<'a> {
-    /// Its own cluster.
+    /// The agent's own cluster.
     pub cluster: &'a str,
-    /// Target in the head of the request.
+    /// Target in the request head.
     pub target: &'a Target,
-    /// Id in the head of the request.
+    /// Request ID in the request head.
     pub request_id: &'a str,
 }
 
-/// A checked assertion.
+/// A verified assertion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
-    /// What it says.
+pub struct VerifiedAssertion {
+    /// The assertion's claims.
     pub claims: Claims,
-    /// The server that signed it.
+    /// Name of the server that signed it.
     pub server: String,
 }
 
@@ -100,7 +105,7 @@ struct WireClaims {
     extra: Vec<WireExtra>,
     #[prost(string, tag = "5")]
     cluster: String,
-    /// Empty: the cluster itself.
+    /// Empty if the target is the connected cluster itself.
     #[prost(string, tag = "6")]
     tenant: String,
     #[prost(string, tag = "7")]
@@ -119,8 +124,8 @@ struct WireAssertion {
     chain: Vec<Vec<u8>>,
 }
 
-fn fault(fault: impl Into<String>) -> TunnelError {
-    TunnelError::Assertion { fault: fault.into() }
+fn invalid(reason: impl Into<String>) -> TunnelError {
+    TunnelError::Assertion { reason: reason.into() }
 }
 
 fn signed_bytes(claims: &[u8]) -> Vec<u8> {
@@ -132,8 +137,8 @@ pub struct Signer {
     key: EcdsaKeyPair,
     random: SystemRandom,
     chain: Vec<Vec<u8>>,
-    /// Statements for many requests, by what they say, and until when each is good.
-    made: Mutex<Recent<(Timestamp, Vec<u8>)>>,
+    /// Shared assertions and their expiry times, keyed by their encoded claims.
+    cache: Mutex<GenerationalCache<(Timestamp, Vec<u8>)>>,
 }
 
 impl fmt::Debug for Signer {
@@ -143,26 +148,34 @@ impl fmt::Debug for Signer {
 }
 
 impl Signer {
-    /// A signer with a server's key, which must be ECDSA P-256 in PKCS#8.
+    /// Creates a signer from a server's credentials.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the certificate is not a server's, or if the key is not ECDSA P-256 in PKCS#8.
     pub fn new(credentials: &Credentials) -> Result<Self, TunnelError> {
-        let bad = TunnelError::credentials("reading the key that signs identity assertions");
+        let credentials_error = TunnelError::credentials("reading the key that signs identity assertions");
         if !matches!(credentials.identity()?, Identity::Server(_)) {
-            return Err(bad("the certificate is not a server's".into()));
+            return Err(credentials_error("the certificate is not a server's".into()));
         }
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, credentials.key.secret_der())
-            .map_err(|error| bad(error.to_string()))?;
+            .map_err(|error| credentials_error(error.to_string()))?;
         let chain = credentials.chain.iter().map(|cert| cert.to_vec()).collect();
         Ok(Self {
             key,
             random: SystemRandom::new(),
             chain,
-            made: Mutex::new(Recent::new(STATEMENTS)),
+            cache: Mutex::new(GenerationalCache::new(ASSERTION_CACHE_CAPACITY)),
         })
     }
 
-    /// An assertion for any request of `principal` to `target` of `cluster`, good for at least [`LEAST`] from `now` on. Mostly one that
-    /// was signed before.
-    pub fn vouch(
+    /// Returns an assertion for any request of `principal` to `target` in `cluster`. It is valid for at least
+    /// [`MIN_REMAINING_TTL`] from `now`, and usually comes from the cache.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if signing fails or the assertion exceeds [`MAX_LEN`].
+    pub fn sign_shared(
         &self,
         principal: Principal,
         (cluster, target): (&str, &Target),
@@ -175,18 +188,23 @@ impl Signer {
             request_id: String::new(),
             not_after: Timestamp::default(),
         };
-        let said = encode(&claims);
-        let known = self.made.lock().get(&said);
-        if let Some((_, assertion)) = known.filter(|(not_after, _)| now.plus(LEAST) <= *not_after) {
+        let cache_key = encode(&claims);
+        let cached = self.cache.lock().get(&cache_key);
+        if let Some((_, assertion)) = cached.filter(|(not_after, _)| now.plus(MIN_REMAINING_TTL) <= *not_after) {
             return Ok(assertion);
         }
-        claims.not_after = now.plus(LIFE);
+        claims.not_after = now.plus(SHARED_TTL);
         let assertion = self.sign(&claims)?;
-        self.made.lock().put(said, (claims.not_after, assertion.clone()));
+        self.cache.lock().put(cache_key, (claims.not_after, assertion.clone()));
         Ok(assertion)
     }
 
-    /// Signs `claims`. `not_after` is the caller's to set; an agent refuses one that lies more than [`LIFE_MAX`] ahead.
+    /// Signs `claims`. The caller sets `not_after`, and an agent rejects a value that is more than [`MAX_TTL`] in the
+    /// future.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if signing fails or the assertion exceeds [`MAX_LEN`].
     pub fn sign(&self, claims: &Claims) -> Result<Vec<u8>, TunnelError> {
         let claims = encode(claims);
         let signature = self
@@ -199,10 +217,10 @@ impl Signer {
             chain: self.chain.clone(),
         }
         .encode_to_vec();
-        if assertion.len() > LEN_MAX {
+        if assertion.len() > MAX_LEN {
             return Err(TunnelError::TooLarge {
                 what: "the identity assertion",
-                limit: LEN_MAX,
+                limit: MAX_LEN,
             });
         }
         Ok(assertion)
@@ -221,7 +239,7 @@ fn encode(claims: &Claims) -> Vec<u8> {
         groups: principal.groups.clone(),
         extra: extra.collect(),
         cluster: claims.cluster.clone(),
-        tenant: claims.target.written(),
+        tenant: claims.target.to_wire(),
         request_id: claims.request_id.clone(),
         not_after_millis: claims.not_after.as_millis(),
     }
@@ -229,7 +247,7 @@ fn encode(claims: &Claims) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Result<Claims, TunnelError> {
-    let wire = WireClaims::decode(bytes).map_err(|error| fault(format!("its claims cannot be read: {error}")))?;
+    let wire = WireClaims::decode(bytes).map_err(|error| invalid(format!("failed to decode its claims: {error}")))?;
     let extra: BTreeMap<_, _> = wire.extra.into_iter().map(|extra| (extra.key, extra.values)).collect();
     Ok(Claims {
         principal: Principal {
@@ -240,19 +258,20 @@ fn decode(bytes: &[u8]) -> Result<Claims, TunnelError> {
             ..Principal::default()
         },
         cluster: wire.cluster,
-        target: Target::read(wire.tenant),
+        target: Target::from_wire(wire.tenant),
         request_id: wire.request_id,
         not_after: Timestamp::from_millis(wire.not_after_millis),
     })
 }
 
-/// Checks assertions for one agent.
+/// Verifies assertions for one agent.
 pub struct Verifier {
-    chains: Chains,
-    /// Servers by their certificates, and when these were checked: a server signs thousands of assertions with the same one.
-    servers: Mutex<Recent<(Timestamp, String)>>,
-    /// Assertions for many requests whose signatures are right.
-    statements: Mutex<Recent<Arc<Verified>>>,
+    chains: ChainVerifier,
+    /// Verification time and server name, keyed by certificate. A server signs thousands of assertions with the same
+    /// certificate.
+    servers: Mutex<GenerationalCache<(Timestamp, String)>>,
+    /// Shared assertions whose signatures have been verified.
+    assertions: Mutex<GenerationalCache<Arc<VerifiedAssertion>>>,
 }
 
 impl fmt::Debug for Verifier {
@@ -262,69 +281,79 @@ impl fmt::Debug for Verifier {
 }
 
 impl Verifier {
-    /// A verifier that trusts servers of the authority `ca`.
+    /// Creates a verifier that trusts server certificates issued by `ca`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `ca` is not a valid CA certificate.
     pub fn new(ca: &CertificateDer<'_>) -> Result<Self, TunnelError> {
         Ok(Self {
-            chains: Chains::new(ca)?,
-            servers: Mutex::new(Recent::new(REMEMBERED)),
-            statements: Mutex::new(Recent::new(STATEMENTS)),
+            chains: ChainVerifier::new(ca)?,
+            servers: Mutex::new(GenerationalCache::new(CERT_CACHE_CAPACITY)),
+            assertions: Mutex::new(GenerationalCache::new(ASSERTION_CACHE_CAPACITY)),
         })
     }
 
-    /// Checks `assertion` against what is known of the request, at time `now`.
+    /// Verifies `assertion` against the request's `expected` values, at time `now`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the assertion is missing, too large, malformed, not signed by a trusted server, expired, or
+    /// meant for another request.
     pub fn verify(
         &self,
         assertion: &[u8],
         expected: Expected<'_>,
         now: Timestamp,
-    ) -> Result<Arc<Verified>, TunnelError> {
+    ) -> Result<Arc<VerifiedAssertion>, TunnelError> {
         if assertion.is_empty() {
-            return Err(fault("there is none"));
+            return Err(invalid("there is none"));
         }
-        if assertion.len() > LEN_MAX {
+        if assertion.len() > MAX_LEN {
             return Err(TunnelError::TooLarge {
                 what: "the identity assertion",
-                limit: LEN_MAX,
+                limit: MAX_LEN,
             });
         }
-        let known = self.statements.lock().get(assertion);
-        let verified = match known {
+        let cached = self.assertions.lock().get(assertion);
+        let verified = match cached {
             Some(verified) => verified,
-            None => self.signed(assertion, now)?,
+            None => self.verify_signature(assertion, now)?,
         };
-        check(&verified.claims, expected, now)?;
+        check_claims(&verified.claims, expected, now)?;
         Ok(verified)
     }
 
-    /// What `assertion` says, after checking who signed it.
-    fn signed(&self, assertion: &[u8], now: Timestamp) -> Result<Arc<Verified>, TunnelError> {
-        let wire = WireAssertion::decode(assertion).map_err(|error| fault(format!("it cannot be read: {error}")))?;
-        if wire.chain.is_empty() || wire.chain.len() > CHAIN_MAX {
-            return Err(fault("it carries no certificate, or too many"));
+    /// Verifies the certificate chain and the signature, and returns the claims.
+    fn verify_signature(&self, assertion: &[u8], now: Timestamp) -> Result<Arc<VerifiedAssertion>, TunnelError> {
+        let wire =
+            WireAssertion::decode(assertion).map_err(|error| invalid(format!("failed to decode it: {error}")))?;
+        if wire.chain.is_empty() || wire.chain.len() > MAX_CHAIN_LEN {
+            return Err(invalid("it carries no certificate, or too many"));
         }
-        let server = self.server(&wire.chain, now)?;
+        let server = self.verify_chain(&wire.chain, now)?;
         let leaf = CertificateDer::from(wire.chain[0].as_slice());
         EndEntityCert::try_from(&leaf)
             .and_then(|cert| {
                 let message = signed_bytes(&wire.claims);
                 cert.verify_signature(webpki::aws_lc_rs::ECDSA_P256_SHA256, &message, &wire.signature)
             })
-            .map_err(|error| fault(format!("its signature is wrong: {error}")))?;
-        let verified = Arc::new(Verified {
+            .map_err(|error| invalid(format!("its signature is invalid: {error}")))?;
+        let verified = Arc::new(VerifiedAssertion {
             claims: decode(&wire.claims)?,
             server,
         });
         if verified.claims.request_id.is_empty() {
-            self.statements.lock().put(assertion.to_vec(), Arc::clone(&verified));
+            self.assertions.lock().put(assertion.to_vec(), Arc::clone(&verified));
         }
         Ok(verified)
     }
 
-    /// The name in the signer's certificate, after checking that it is a server's of our authority.
-    fn server(&self, chain: &[Vec<u8>], now: Timestamp) -> Result<String, TunnelError> {
-        let known = self.servers.lock().get(&chain[0]);
-        let fresh = |checked: Timestamp| now >= checked && now.since(checked) < REMEMBER_FOR;
-        if let Some((_, server)) = known.filter(|(checked, _)| fresh(*checked)) {
+    /// Verifies that `chain` is a server certificate issued by the installation's CA, and returns the server's name.
+    fn verify_chain(&self, chain: &[Vec<u8>], now: Timestamp) -> Result<String, TunnelError> {
+        let cached = self.servers.lock().get(&chain[0]);
+        let fresh = |checked: Timestamp| now >= checked && now.since(checked) < CERT_CACHE_TTL;
+        if let Some((_, server)) = cached.filter(|(checked, _)| fresh(*checked)) {
             return Ok(server);
         }
         let certs: Vec<CertificateDer<'_>> = chain.iter().map(|cert| CertificateDer::from(cert.as_slice())).collect();
@@ -336,38 +365,40 @@ impl Verifier {
                 UnixTime::since_unix_epoch(since_epoch),
                 KeyUsage::server_auth(),
             )
-            .map_err(|error| fault(format!("its certificate is not good: {error}")))?;
-        let Identity::Server(server) = Identity::of(&certs[0])? else {
-            return Err(fault("its certificate is not a server's"));
+            .map_err(|error| invalid(format!("its certificate is invalid: {error}")))?;
+        let Identity::Server(server) = Identity::from_cert(&certs[0])? else {
+            return Err(invalid("its certificate is not a server's"));
         };
         self.servers.lock().put(chain[0].clone(), (now, server.clone()));
         Ok(server)
     }
 }
 
-fn check(claims: &Claims, expected: Expected<'_>, now: Timestamp) -> Result<(), TunnelError> {
+fn check_claims(claims: &Claims, expected: Expected<'_>, now: Timestamp) -> Result<(), TunnelError> {
     if claims.principal.user.is_empty() {
-        return Err(fault("it names no user"));
+        return Err(invalid("it names no user"));
     }
     if claims.cluster != expected.cluster {
-        return Err(fault(format!(
+        return Err(invalid(format!(
             "it is for cluster {:?}, not for {:?}",
             claims.cluster, expected.cluster
         )));
     }
     if claims.target != *expected.target {
-        return Err(fault("it is for another target than the request"));
+        return Err(invalid("it is for another target than the request"));
     }
     if !claims.request_id.is_empty() && claims.request_id != expected.request_id {
-        return Err(fault("it is for another request"));
+        return Err(invalid("it is for another request"));
     }
     if now > claims.not_after.plus(LEEWAY) {
-        return Err(fault(
+        return Err(invalid(
             "it has expired; check the clocks of agent and server if this happens often",
         ));
     }
-    if claims.not_after > now.plus(LIFE_MAX).plus(LEEWAY) {
-        return Err(fault("it would live too long; check the clocks of agent and server"));
+    if claims.not_after > now.plus(MAX_TTL).plus(LEEWAY) {
+        return Err(invalid(
+            "its expiry is too far in the future; check the clocks of agent and server",
+        ));
     }
     Ok(())
 }
@@ -411,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn holds_when_everything_fits_also_from_memory() {
+    fn valid_assertion_is_accepted_also_with_a_cached_certificate() {
         let (_, signer, verifier) = setup();
         let claims = claims();
         let bytes = signer.sign(&claims).unwrap();
@@ -420,7 +451,7 @@ mod tests {
             let got = verifier.verify(&bytes, expected(&claims), now).unwrap();
             assert_eq!(
                 *got,
-                Verified {
+                VerifiedAssertion {
                     claims: claims.clone(),
                     server: "s1".into()
                 }
@@ -429,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn each_lie_is_refused() {
+    fn each_invalid_claim_is_rejected() {
         let (_, signer, verifier) = setup();
         let good = claims();
         let with = |change: &dyn Fn(&mut Claims)| {
@@ -443,7 +474,7 @@ mod tests {
                 with(&|c| c.not_after = Timestamp::from_millis(NOW.as_millis() - 5001)),
             ),
             (
-                "live too long",
+                "too far in the future",
                 with(&|c| c.not_after = NOW.plus(Duration::from_secs(66))),
             ),
             ("not for \"eu\"", with(&|c| c.cluster = "us".into())),
@@ -460,12 +491,12 @@ mod tests {
     }
 
     #[test]
-    fn one_statement_serves_many_requests_for_a_while() {
+    fn shared_assertion_is_reused_until_near_expiry() {
         let (_, signer, verifier) = setup();
         let good = claims();
         let vouch = |principal: &Principal, target: &Target, after: u64| {
             let now = NOW.plus(Duration::from_secs(after));
-            signer.vouch(principal.clone(), ("eu", target), now).unwrap()
+            signer.sign_shared(principal.clone(), ("eu", target), now).unwrap()
         };
         let first = vouch(&good.principal, &good.target, 0);
         assert_eq!(vouch(&good.principal, &good.target, 30), first);
@@ -473,40 +504,47 @@ mod tests {
         assert_ne!(vouch(&good.principal, &Target::Cluster, 0), first);
         let mut fewer = good.principal.clone();
         fewer.groups.clear();
-        assert_ne!(vouch(&fewer, &good.target, 0), first, "rights that went are not kept");
+        assert_ne!(
+            vouch(&fewer, &good.target, 0),
+            first,
+            "removed groups must not be asserted"
+        );
         for request_id in ["r1", "r2"] {
             let at = |after| {
-                let asked = Expected {
+                let request = Expected {
                     request_id,
                     ..expected(&good)
                 };
-                verifier.verify(&first, asked, NOW.plus(Duration::from_secs(after)))
+                verifier.verify(&first, request, NOW.plus(Duration::from_secs(after)))
             };
             assert_eq!(at(0).unwrap().claims.principal, good.principal);
             assert_eq!(at(50).unwrap().server, "s1");
-            assert!(at(51).unwrap_err().to_string().contains("expired"), "also from memory");
+            assert!(
+                at(51).unwrap_err().to_string().contains("expired"),
+                "a cached assertion expires too"
+            );
         }
         for (cluster, target) in [("us", &good.target), ("eu", &Target::Cluster)] {
-            let asked = Expected {
+            let request = Expected {
                 cluster,
                 target,
                 request_id: "r1",
             };
-            assert!(verifier.verify(&first, asked, NOW).is_err());
+            assert!(verifier.verify(&first, request, NOW).is_err());
         }
     }
 
     #[test]
-    fn tampering_anywhere_is_noticed() {
+    fn tampering_is_detected() {
         let (_, signer, verifier) = setup();
         let claims = claims();
         let good = signer.sign(&claims).unwrap();
         verifier.verify(&good, expected(&claims), NOW).unwrap();
         for at in 0..good.len() {
-            let mut bad = good.clone();
-            bad[at] ^= 1;
-            // A flip in the chain's own signature may hit a remembered certificate's twin, but never changes what is said.
-            if let Ok(got) = verifier.verify(&bad, expected(&claims), NOW) {
+            let mut credentials_error = good.clone();
+            credentials_error[at] ^= 1;
+            // A flipped bit in the chain may still verify, but it must never change the claims.
+            if let Ok(got) = verifier.verify(&credentials_error, expected(&claims), NOW) {
                 assert_eq!(got.claims, claims, "byte {at}");
             }
         }
@@ -525,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn only_servers_of_our_authority_may_sign() {
+    fn only_servers_of_the_trusted_ca_may_sign() {
         let (pki, _, verifier) = setup();
         let claims = claims();
         assert!(Signer::new(&pki.agent("eu").unwrap()).is_err());
@@ -533,13 +571,13 @@ mod tests {
         let error = verifier
             .verify(&stranger.sign(&claims).unwrap(), expected(&claims), NOW)
             .unwrap_err();
-        assert!(error.to_string().contains("certificate is not good"), "{error}");
+        assert!(error.to_string().contains("certificate is invalid"), "{error}");
         let agent = pki.agent("eu").unwrap();
         let forger = Signer {
             key: EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, agent.key.secret_der()).unwrap(),
             random: SystemRandom::new(),
             chain: agent.chain.iter().map(|cert| cert.to_vec()).collect(),
-            made: Mutex::new(Recent::new(1)),
+            cache: Mutex::new(GenerationalCache::new(1)),
         };
         assert!(
             verifier

@@ -1,40 +1,41 @@
-//! Codes that travel in RESET_STREAM, STOP_SENDING and CONNECTION_CLOSE frames. The numbers are part of the protocol.
+//! Error codes carried in RESET_STREAM, STOP_SENDING and CONNECTION_CLOSE frames. Their numbers are part of the
+//! protocol.
 
 use crate::error::TunnelError;
 use std::fmt;
 
-/// Why one end gave up a stream or a connection.
+/// Reason for which one end closed a stream or a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// Nothing is wrong; the rest is not needed.
+    /// No error. The remaining data is not needed.
     None,
-    /// The request was not passed on; it is safe to repeat it.
+    /// The request was not forwarded, so it is safe to retry.
     NotDialed,
-    /// The upstream broke off.
+    /// The upstream connection failed.
     UpstreamReset,
-    /// Forbidden by a rule.
+    /// A policy denied the request.
     PolicyDenied,
-    /// The process shuts down; on a stream: the request was not read.
+    /// The process is shutting down. On a stream, the request was not read.
     Draining,
-    /// Took too long.
+    /// A deadline was exceeded.
     Deadline,
-    /// Nobody waits for the rest.
+    /// The request was cancelled.
     Cancelled,
-    /// The protocol was broken.
+    /// The peer violated the protocol.
     Malformed,
     /// A message was too large.
     TooLarge,
-    /// Too much at once; the request was not read.
+    /// A concurrency limit was reached. The request was not read.
     Busy,
-    /// The store has no leader that this server knows of; the request was not read.
+    /// The server knows of no leader for the store. The request was not read.
     NoLeader,
-    /// A newer session of the same agent took over.
+    /// A newer session of the same agent replaced this one.
     Superseded,
-    /// The connection gave no sign of life.
-    Silent,
-    /// The identity's right to connect was withdrawn.
+    /// The peer stopped responding to liveness checks.
+    Unresponsive,
+    /// The peer's identity was revoked.
     Revoked,
-    /// A code of a later version.
+    /// An unknown code from a later version.
     Other(u32),
 }
 
@@ -52,11 +53,11 @@ impl Code {
         (0x18, Self::Busy),
         (0x19, Self::NoLeader),
         (0x20, Self::Superseded),
-        (0x21, Self::Silent),
+        (0x21, Self::Unresponsive),
         (0x22, Self::Revoked),
     ];
 
-    /// The number on the wire.
+    /// Returns the code's number on the wire.
     pub fn number(self) -> u32 {
         match self {
             Self::Other(number) => number,
@@ -67,7 +68,7 @@ impl Code {
         }
     }
 
-    /// The meaning of a number.
+    /// Returns the code for a number from the wire.
     pub fn from_number(number: u64) -> Self {
         let number = u32::try_from(number).unwrap_or(u32::MAX);
         Self::TABLE
@@ -76,17 +77,17 @@ impl Code {
             .map_or(Self::Other(number), |(_, code)| *code)
     }
 
-    /// What a stream's end with this code means to the end that sees it.
+    /// Returns the error for a stream that `peer` ended with this code.
     pub(crate) fn stream_error(self, peer: &str) -> TunnelError {
         let peer = peer.to_owned();
         match self {
             Self::NotDialed => TunnelError::NotDialed {
                 peer,
-                fault: "its upstream cannot be reached".into(),
+                reason: "its upstream cannot be reached".into(),
             },
             Self::PolicyDenied => TunnelError::PolicyDenied {
                 peer,
-                fault: "no reason given".into(),
+                reason: "no reason given".into(),
             },
             Self::Draining => TunnelError::Draining { peer },
             Self::Busy => TunnelError::Busy { peer },
@@ -95,13 +96,15 @@ impl Code {
                 what: format!("{peer}'s upstream"),
             },
             Self::None | Self::Cancelled => TunnelError::Cancelled { peer },
-            Self::Malformed => TunnelError::malformed("message", format!("{peer} could not read it")),
+            Self::Malformed => TunnelError::malformed("message", format!("{peer} could not decode it")),
             Self::TooLarge => TunnelError::TooLarge {
                 what: "the message",
                 limit: crate::frame::HEAD_MAX,
             },
             Self::Superseded => TunnelError::Superseded { peer },
-            Self::UpstreamReset | Self::Silent | Self::Revoked | Self::Other(_) => TunnelError::UpstreamReset { peer },
+            Self::UpstreamReset | Self::Unresponsive | Self::Revoked | Self::Other(_) => {
+                TunnelError::UpstreamReset { peer }
+            }
         }
     }
 }
@@ -121,7 +124,7 @@ impl fmt::Display for Code {
             Self::Busy => "busy",
             Self::NoLeader => "no leader",
             Self::Superseded => "superseded by a newer session",
-            Self::Silent => "no sign of life",
+            Self::Unresponsive => "peer unresponsive",
             Self::Revoked => "revoked",
             Self::Other(number) => return write!(f, "code {number}"),
         })
@@ -133,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_round_trip_and_unknown_ones_survive() {
+    fn codes_round_trip_and_unknown_codes_are_preserved() {
         for (number, code) in Code::TABLE {
             assert_eq!(code.number(), number);
             assert_eq!(Code::from_number(u64::from(number)), code);

@@ -1,9 +1,10 @@
-//! Enrolment of a new agent, or of a new server: a one-time token and a certificate request against a certificate.
+//! Enrolment of a new agent or server: exchanges a one-time token and a certificate signing request for a certificate.
 //!
-//! The newcomer has no certificate yet and knows of the system only the checksum of its authority, which is part of the token. It
-//! therefore checks the server by that, and sends the token only after. Its key never leaves it.
+//! The new process has no certificate yet. All it knows about the installation is the hash of the CA certificate, which
+//! is part of the token. It authenticates the server against that hash before it sends the token. Its private key is
+//! never sent.
 
-use crate::api::{Admitted, Enrolled, ServerEvents};
+use crate::api::{EnrolledAgent, EnrolledServer, ServerEvents};
 use crate::code::Code;
 use crate::error::TunnelError;
 use crate::exchange::reader::FrameReader;
@@ -12,19 +13,19 @@ use crate::frame::{Grammar, Kind};
 use crate::identity::{Credentials, Identity};
 use crate::quic::{self, Conn};
 use crate::settings::Settings;
-use crate::wire::{self, EnrolAnswer, EnrolRequest};
+use crate::wire::{self, EnrolRequest, EnrolResponse};
 use bytes::Bytes;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki;
 use std::fmt;
 use std::time::Duration;
 
-/// First word of a token.
-const TOKEN_FORM: &str = "het1";
-/// Longest part of a token.
+/// Prefix of a token, which identifies its format.
+const TOKEN_PREFIX: &str = "het1";
+/// Maximum length of a token's ID and of its secret.
 const PART_MAX: usize = 128;
 
-/// An enrolment token, `het1.<id>.<secret>.<SHA-256 of the authority's certificate (DER), hex>`.
+/// An enrolment token: `het1.<id>.<secret>.<pin>`, where the pin is the hex SHA-256 of the CA certificate (DER).
 #[derive(Clone, PartialEq, Eq)]
 pub struct EnrolmentToken {
     text: String,
@@ -40,27 +41,33 @@ impl fmt::Debug for EnrolmentToken {
 }
 
 impl EnrolmentToken {
-    /// Reads a token.
+    /// Parses a token.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `text` is not a well-formed token.
     pub fn parse(text: &str) -> Result<Self, TunnelError> {
-        let fault = |fault| TunnelError::Token { fault };
+        let invalid = |invalid| TunnelError::Token { reason: invalid };
         let parts: Vec<&str> = text.trim().split('.').collect();
-        let &[form, id, secret, pin] = parts.as_slice() else {
-            return Err(fault("it must have four parts"));
+        let &[prefix, id, secret, pin] = parts.as_slice() else {
+            return Err(invalid("it must have four parts"));
         };
-        if form != TOKEN_FORM {
-            return Err(fault("it does not begin with het1"));
+        if prefix != TOKEN_PREFIX {
+            return Err(invalid("it does not begin with het1"));
         }
-        let plain = |part: &str| {
+        let is_valid_part = |part: &str| {
             (1..=PART_MAX).contains(&part.len())
                 && part
                     .bytes()
                     .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
         };
-        if !plain(id) || !plain(secret) {
-            return Err(fault("its id or secret is empty, too long or has bad characters"));
+        if !is_valid_part(id) || !is_valid_part(secret) {
+            return Err(invalid(
+                "its ID or secret is empty, too long or contains invalid characters",
+            ));
         }
         if pin.len() != 64 || !pin.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
-            return Err(fault("its checksum is not 64 lower-case hex digits"));
+            return Err(invalid("its checksum is not 64 lower-case hex digits"));
         }
         Ok(Self {
             text: text.trim().to_owned(),
@@ -68,89 +75,105 @@ impl EnrolmentToken {
         })
     }
 
-    /// Puts a token together.
+    /// Builds a token from its parts.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a part is malformed.
     pub fn compose(id: &str, secret: &str, ca_sha256_hex: &str) -> Result<Self, TunnelError> {
-        Self::parse(&format!("{TOKEN_FORM}.{id}.{secret}.{ca_sha256_hex}"))
+        Self::parse(&format!("{TOKEN_PREFIX}.{id}.{secret}.{ca_sha256_hex}"))
     }
 
-    /// The whole text. A secret.
+    /// Returns the full token. It is a secret.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The id, which is not secret.
+    /// Returns the token's ID, which is not secret.
     pub fn id(&self) -> &str {
         self.text.split('.').nth(1).unwrap_or_default()
     }
 
-    /// The secret.
+    /// Returns the token's secret.
     pub fn secret(&self) -> &str {
         self.text.split('.').nth(2).unwrap_or_default()
     }
 
-    /// SHA-256 of the authority's certificate (DER), in hex.
+    /// Returns the hex SHA-256 of the CA certificate (DER).
     pub fn ca_pin(&self) -> &str {
         &self.ca_pin
     }
 }
 
-/// Enrols at the server at `address` (host:port) with the key `key_pem` (PKCS#8 PEM, ECDSA P-256). A lost answer may be asked
-/// for again with the same key and token.
+/// Enrols an agent at the server at `address` (`host:port`), with the key `key_pem` (PKCS#8 PEM, ECDSA P-256).
+///
+/// If the response is lost, the call can be retried with the same key and token.
+///
+/// # Errors
+///
+/// Returns an error if the server cannot be reached or authenticated, rejects the token, or issues a certificate that
+/// does not match the request.
 pub async fn enrol(
     address: &str,
     token: &EnrolmentToken,
     key_pem: &str,
     settings: &Settings,
     clock: &SharedClock,
-) -> Result<Enrolled, TunnelError> {
-    let request = request(token, "agent", key_pem, Bytes::new())?;
-    let answer = exchange(address, token, request, settings, (settings.handshake, clock)).await?;
-    check(&answer, token, key_pem, &Identity::Agent(answer.cluster.clone()))?;
-    Ok(Enrolled {
-        cert_pem: answer.cert_pem,
-        ca_pem: answer.ca_pem,
-        cluster: answer.cluster,
+) -> Result<EnrolledAgent, TunnelError> {
+    let request = build_request(token, "agent", key_pem, Bytes::new())?;
+    let response = exchange(address, token, request, settings, (settings.handshake_timeout, clock)).await?;
+    verify_response(&response, token, key_pem, &Identity::Agent(response.cluster.clone()))?;
+    Ok(EnrolledAgent {
+        cert_pem: response.cert_pem,
+        ca_pem: response.ca_pem,
+        cluster: response.cluster,
     })
 }
 
-/// A server that wants to join.
+/// A server that wants to join the installation.
 #[derive(Clone, Debug)]
-pub struct Newcomer {
-    /// Its name.
+pub struct JoiningServer {
+    /// Name of the server.
     pub name: String,
-    /// What else it says of itself.
-    pub about: Bytes,
+    /// The server's description of itself, which is opaque to the tunnel.
+    pub description: Bytes,
 }
 
-/// Joins at the server at `address` as a server of its own, as [`enrol`] does as an agent. The members change before the answer
-/// comes, which may take as long as `limit`.
+/// Enrols a server at the server at `address`, as [`enrol`] does for an agent.
+///
+/// The Raft membership changes before the response is sent, so the call waits for up to `limit`.
+///
+/// # Errors
+///
+/// Returns an error if the server cannot be reached or authenticated, rejects the token, or issues a certificate that
+/// does not match the request.
 pub async fn join(
     address: &str,
     token: &EnrolmentToken,
     key_pem: &str,
-    newcomer: &Newcomer,
+    newcomer: &JoiningServer,
     settings: &Settings,
     (limit, clock): (Duration, &SharedClock),
-) -> Result<Admitted, TunnelError> {
-    let request = request(token, "server", key_pem, newcomer.about.clone())?;
-    let answer = exchange(address, token, request, settings, (limit, clock)).await?;
-    check(&answer, token, key_pem, &Identity::Server(newcomer.name.clone()))?;
-    Ok(Admitted {
-        cert_pem: answer.cert_pem,
-        ca_pem: answer.ca_pem,
-        name: answer.server,
-        place: answer.place,
+) -> Result<EnrolledServer, TunnelError> {
+    let request = build_request(token, "server", key_pem, newcomer.description.clone())?;
+    let response = exchange(address, token, request, settings, (limit, clock)).await?;
+    verify_response(&response, token, key_pem, &Identity::Server(newcomer.name.clone()))?;
+    Ok(EnrolledServer {
+        cert_pem: response.cert_pem,
+        ca_pem: response.ca_pem,
+        name: response.server,
+        join_info: response.join_info,
     })
 }
 
-fn request(
+fn build_request(
     token: &EnrolmentToken,
     common_name: &str,
     key_pem: &str,
     newcomer: Bytes,
 ) -> Result<EnrolRequest, TunnelError> {
     let csr_pem = pki::csr_for_key(common_name, key_pem)
-        .map_err(|error| TunnelError::credentials("making a certificate request")(error.to_string()))?;
+        .map_err(|error| TunnelError::credentials("creating a certificate signing request")(error.to_string()))?;
     Ok(EnrolRequest {
         token: token.text().to_owned(),
         csr_pem,
@@ -164,101 +187,112 @@ async fn exchange(
     request: EnrolRequest,
     settings: &Settings,
     (limit, clock): (Duration, &SharedClock),
-) -> Result<EnrolAnswer, TunnelError> {
-    // An idle connection must outlive the wait for the answer.
+) -> Result<EnrolResponse, TunnelError> {
+    // The idle timeout must not expire while waiting for the response.
     let settings = &Settings {
-        handshake: settings.handshake.max(limit),
+        handshake_timeout: settings.handshake_timeout.max(limit),
         ..settings.clone()
     };
     let conn = timeout(
         &**clock,
-        settings.handshake,
+        settings.handshake_timeout,
         quic::connect_to_enrol(address, token.ca_pin(), settings),
     )
     .await
     .map_err(|_elapsed| TunnelError::Connect {
         server: address.to_owned(),
-        fault: "no answer; check the address and that UDP is not blocked on the way".into(),
+        reason: "no response; check the address and that UDP is not blocked".into(),
     })??;
-    let answer = timeout(&**clock, limit, ask(&conn, &request)).await;
-    conn.close(Code::None, "enrolment is over");
-    let answer = answer.map_err(TunnelError::deadline("the server's answer to the enrolment"))??;
-    if !answer.refusal.is_empty() {
-        return Err(TunnelError::EnrolmentRefused { fault: answer.refusal });
+    let response = timeout(&**clock, limit, send_request(&conn, &request)).await;
+    conn.close(Code::None, "enrolment finished");
+    let response = response.map_err(TunnelError::deadline("the server's enrolment response"))??;
+    if !response.refusal.is_empty() {
+        return Err(TunnelError::EnrolmentRefused {
+            reason: response.refusal,
+        });
     }
-    Ok(answer)
+    Ok(response)
 }
 
-async fn ask(conn: &Conn, request: &EnrolRequest) -> Result<EnrolAnswer, TunnelError> {
+async fn send_request(conn: &Conn, request: &EnrolRequest) -> Result<EnrolResponse, TunnelError> {
     let (send, recv) = conn.open(0).await?;
     let mut writer = FrameWriter::new(send, conn.peer());
     let mut reader = FrameReader::new(recv, Grammar::Enrol, conn.peer(), Code::Cancelled);
     wire::put(Kind::EnrolRequest, request, writer.buffer())?;
     writer.finish().await?;
-    let (_, bytes) = reader.message(&[Kind::EnrolAnswer]).await?;
-    wire::read(Kind::EnrolAnswer, bytes)
+    let (_, bytes) = reader.message(&[Kind::EnrolResponse]).await?;
+    wire::read(Kind::EnrolResponse, bytes)
 }
 
-/// Whether what came back is of the pinned authority, for this key, and names whom it should.
-fn check(answer: &EnrolAnswer, token: &EnrolmentToken, key_pem: &str, wanted: &Identity) -> Result<(), TunnelError> {
-    let fault = |fault: &str| TunnelError::Identity { fault: fault.into() };
-    let credentials = Credentials::from_pem(&answer.cert_pem, key_pem, &answer.ca_pem)?;
+/// Checks that the issued certificate comes with the pinned CA, matches the key, and has the expected identity.
+fn verify_response(
+    response: &EnrolResponse,
+    token: &EnrolmentToken,
+    key_pem: &str,
+    expected: &Identity,
+) -> Result<(), TunnelError> {
+    let identity_error = |identity_error: &str| TunnelError::Identity {
+        reason: identity_error.into(),
+    };
+    let credentials = Credentials::from_pem(&response.cert_pem, key_pem, &response.ca_pem)?;
     if pki::sha256_hex(&credentials.ca) != token.ca_pin() {
-        return Err(fault("the server answered with another authority than the token names"));
+        return Err(identity_error(
+            "the server responded with a CA that does not match the token",
+        ));
     }
-    if credentials.identity()? != *wanted {
+    if credentials.identity()? != *expected {
         return Err(TunnelError::Identity {
-            fault: format!("the issued certificate does not name {wanted}"),
+            reason: format!("the issued certificate does not name {expected}"),
         });
     }
-    if !credentials.key_fits() {
-        return Err(fault("the issued certificate is for another key"));
+    if !credentials.key_matches() {
+        return Err(identity_error("the issued certificate is for another key"));
     }
     Ok(())
 }
 
-/// The server's end: one exchange. `limit` bounds what the stranger does; how long the decision takes is the server's own affair.
+/// Serves one enrolment. `limit` bounds each wait for the unauthenticated peer, but not the server's own decision.
 pub(crate) async fn serve(
     conn: &Conn,
     events: &dyn ServerEvents,
     (limit, clock): (Duration, &SharedClock),
 ) -> Result<(), TunnelError> {
     let peer = conn.peer();
-    let asking = async {
+    let receive = async {
         let ((send, recv), guard) = conn.accept(0).await?;
         let mut reader = FrameReader::new(recv, Grammar::Enrol, peer, Code::None);
         let (_, bytes) = reader.message(&[Kind::EnrolRequest]).await?;
         let request: EnrolRequest = wire::read(Kind::EnrolRequest, bytes)?;
         Ok((request, FrameWriter::new(send, peer), guard))
     };
-    let asked = timeout(&**clock, limit, asking).await;
-    let (request, mut writer, _guard) = asked.map_err(TunnelError::deadline("an enrolment"))??;
-    let answer = match decide(&request, events).await {
-        Ok(answer) => answer,
-        Err(refusal) => {
-            tracing::warn!(peer, refusal, "an enrolment was refused");
-            EnrolAnswer {
-                refusal,
+    let received = timeout(&**clock, limit, receive).await;
+    let (request, mut writer, _guard) = received.map_err(TunnelError::deadline("an enrolment"))??;
+    let response = match decide(&request, events).await {
+        Ok(response) => response,
+        Err(rejection) => {
+            tracing::warn!(peer, rejection, "an enrolment was refused");
+            EnrolResponse {
+                refusal: rejection,
                 ..Default::default()
             }
         }
     };
-    wire::put(Kind::EnrolAnswer, &answer, writer.buffer())?;
-    let telling = async {
+    wire::put(Kind::EnrolResponse, &response, writer.buffer())?;
+    let send_response = async {
         writer.finish().await?;
-        // The connection must not be closed before the answer has arrived.
+        // Keep the connection open until the peer has received the response.
         writer.stopped().await;
         Ok(())
     };
-    let told = timeout(&**clock, limit, telling).await;
-    told.map_err(TunnelError::deadline("an enrolment"))?
+    let sent = timeout(&**clock, limit, send_response).await;
+    sent.map_err(TunnelError::deadline("an enrolment"))?
 }
 
-async fn decide(request: &EnrolRequest, events: &dyn ServerEvents) -> Result<EnrolAnswer, String> {
+async fn decide(request: &EnrolRequest, events: &dyn ServerEvents) -> Result<EnrolResponse, String> {
     let token = EnrolmentToken::parse(&request.token).map_err(|error| error.to_string())?;
     if request.newcomer.is_empty() {
         let enrolled = events.enrol(token.text(), &request.csr_pem).await?;
-        return Ok(EnrolAnswer {
+        return Ok(EnrolResponse {
             cert_pem: enrolled.cert_pem,
             ca_pem: enrolled.ca_pem,
             cluster: enrolled.cluster,
@@ -267,11 +301,11 @@ async fn decide(request: &EnrolRequest, events: &dyn ServerEvents) -> Result<Enr
     }
     let newcomer = request.newcomer.clone();
     let admitted = events.admit(token.text(), &request.csr_pem, newcomer).await?;
-    Ok(EnrolAnswer {
+    Ok(EnrolResponse {
         cert_pem: admitted.cert_pem,
         ca_pem: admitted.ca_pem,
         server: admitted.name,
-        place: admitted.place,
+        join_info: admitted.join_info,
         ..Default::default()
     })
 }
@@ -281,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens() {
+    fn tokens_are_parsed_strictly_and_redacted_in_debug() {
         let pin = "0123456789abcdef".repeat(4);
         let token = EnrolmentToken::compose("id-1", "s_e", &pin).unwrap();
         assert_eq!(

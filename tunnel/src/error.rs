@@ -1,108 +1,108 @@
-//! What can go wrong in a tunnel, sorted by the one question that callers have: did the other end get the request?
+//! Tunnel errors, classified by whether the request may have been delivered.
 
 use crate::code::Code;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::Elapsed;
 use std::io;
 
-/// Why an exchange, a session or a handshake failed.
+/// Failure of an exchange, a session or a handshake.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
-    /// No session of that agent, or no live connection to any server.
-    #[error("{peer} is not connected; check that its process runs and reaches this network")]
+    /// The agent has no session, or there is no live connection to any server.
+    #[error("{peer} is not connected; check that it is running and can reach this network")]
     NotConnected {
-        /// Who was wanted.
+        /// The peer that was to be reached.
         peer: String,
     },
-    /// The request was turned away before its body was read.
-    #[error("{peer} did not take the request: {fault}; it is safe to send it again")]
+    /// The request was rejected before its body was read.
+    #[error("{peer} did not accept the request: {reason}; it is safe to retry")]
     NotDialed {
-        /// Who turned it away.
+        /// The peer that rejected the request.
         peer: String,
-        /// Its reason.
-        fault: String,
+        /// Reason for the rejection.
+        reason: String,
     },
     /// All streams of the connection are in use.
     #[error("{peer} has no free stream; try again later")]
     Busy {
-        /// Who is busy.
+        /// The busy peer.
         peer: String,
     },
-    /// The other end is shutting down and turned the request away unread.
+    /// The peer is shutting down and rejected the request without reading it.
     #[error("{peer} is shutting down; send the request to another server")]
     Draining {
-        /// Who drains.
+        /// The draining peer.
         peer: String,
     },
-    /// The store has no leader that the other end knows of: it is cut off from the others, or there is none.
-    #[error("{peer} knows no leader of the store, and did not take the call; ask another server")]
+    /// The peer knows of no leader for the store: it is partitioned from the other servers, or no leader exists.
+    #[error("{peer} knows of no store leader and did not accept the call; try another server")]
     NoLeader {
-        /// Who knows none.
+        /// The peer that knows of no leader.
         peer: String,
     },
-    /// The agent's right to connect was withdrawn.
+    /// The agent was revoked.
     #[error(
         "{peer} refuses this agent: it was revoked, or another agent of its cluster has enrolled since; enrol it anew with a new token"
     )]
     Revoked {
-        /// Who refuses.
+        /// The peer that rejected the agent.
         peer: String,
     },
-    /// A rule of the other end forbids it.
-    #[error("{peer} refused the request by its policy: {fault}")]
+    /// A policy of the peer denied the request.
+    #[error("{peer} refused the request by its policy: {reason}")]
     PolicyDenied {
-        /// Who refused.
+        /// The peer that denied the request.
         peer: String,
-        /// Its reason.
-        fault: String,
+        /// Reason for the denial.
+        reason: String,
     },
-    /// The other end's own upstream broke the exchange off.
+    /// The peer's own upstream failed during the exchange.
     #[error("{peer} lost its upstream in the middle of the exchange")]
     UpstreamReset {
-        /// Who lost it.
+        /// The peer whose upstream failed.
         peer: String,
     },
-    /// The other end no longer wants the exchange.
+    /// The peer cancelled the exchange.
     #[error("{peer} cancelled the exchange")]
     Cancelled {
-        /// Who cancelled.
+        /// The peer that cancelled.
         peer: String,
     },
-    /// No answer in time.
-    #[error("{what}: no answer in time")]
+    /// An operation timed out.
+    #[error("timed out waiting for {what}")]
     Deadline {
-        /// What was waited for.
+        /// Description of the operation.
         what: String,
     },
-    /// The connection died in the middle.
-    #[error("the connection to {peer} was lost: {fault}")]
+    /// The connection was lost during the exchange.
+    #[error("the connection to {peer} was lost: {reason}")]
     Lost {
-        /// The other end.
+        /// The peer of the connection.
         peer: String,
-        /// What the transport says.
-        fault: String,
+        /// The transport's error message.
+        reason: String,
     },
-    /// A newer session of the same agent took over.
+    /// A newer session of the same agent replaced this one.
     #[error("{peer} has a newer session; only one agent may run with the same certificate")]
     Superseded {
-        /// Whose session ended.
+        /// The peer whose session ended.
         peer: String,
     },
     /// A message body ended without its last frame.
     #[error("a message ended before its last frame")]
     Truncated,
-    /// The other end broke the protocol.
-    #[error("malformed {what}: {fault}")]
+    /// The peer violated the protocol.
+    #[error("malformed {what}: {reason}")]
     Malformed {
-        /// Which message.
+        /// Name of the message.
         what: &'static str,
-        /// What is wrong with it.
-        fault: String,
+        /// Description of the violation.
+        reason: String,
     },
-    /// A message is larger than allowed.
-    #[error("{what} is larger than {limit} bytes; send less")]
+    /// A message exceeds its size limit.
+    #[error("{what} is larger than {limit} bytes; reduce its size")]
     TooLarge {
-        /// Which message.
+        /// Name of the message.
         what: &'static str,
         /// The limit in bytes.
         limit: usize,
@@ -113,69 +113,69 @@ pub enum TunnelError {
     /// A local stream failed.
     #[error("copying between a stream and its upstream failed")]
     Io(#[source] io::Error),
-    /// The tunnel's UDP port cannot be used.
+    /// The tunnel's UDP port cannot be bound.
     #[error("cannot listen on {address} (udp); free the port or configure another")]
     Bind {
         /// The address.
         address: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// No connection to a server could be made.
-    #[error("cannot connect to server {server} (udp): {fault}")]
+    /// A connection to a server could not be established.
+    #[error("cannot connect to server {server} (udp): {reason}")]
     Connect {
-        /// Name or address.
+        /// Name or address of the server.
         server: String,
-        /// Why.
-        fault: String,
+        /// Reason for the failure.
+        reason: String,
     },
     /// Keys or certificates are unusable.
-    #[error("{what}: {fault}")]
+    #[error("{what}: {reason}")]
     Credentials {
-        /// What was being done.
+        /// The operation that failed.
         what: &'static str,
-        /// What is wrong.
-        fault: String,
+        /// Reason for the failure.
+        reason: String,
     },
-    /// The other end is not who it must be.
-    #[error("the other end's certificate does not fit: {fault}")]
+    /// A certificate does not have the required identity.
+    #[error("certificate identity check failed: {reason}")]
     Identity {
-        /// What does not fit.
-        fault: String,
+        /// Description of the mismatch.
+        reason: String,
     },
-    /// An assertion does not hold.
-    #[error("the identity assertion does not hold: {fault}")]
+    /// An identity assertion is invalid.
+    #[error("the identity assertion is invalid: {reason}")]
     Assertion {
-        /// What does not hold.
-        fault: String,
+        /// Reason why it is invalid.
+        reason: String,
     },
-    /// The text is no enrolment token.
-    #[error("not an enrolment token: {fault}; copy the whole token, `het1.<id>.<secret>.<checksum>`")]
+    /// The text is not an enrolment token.
+    #[error("not an enrolment token: {reason}; copy the whole token, `het1.<id>.<secret>.<checksum>`")]
     Token {
-        /// What is wrong with it.
-        fault: &'static str,
+        /// Reason why it is invalid.
+        reason: &'static str,
     },
-    /// The server refused to enrol.
-    #[error("the server refused the enrolment: {fault}")]
+    /// The server rejected the enrolment.
+    #[error("the server refused the enrolment: {reason}")]
     EnrolmentRefused {
-        /// The server's words.
-        fault: String,
+        /// The server's message.
+        reason: String,
     },
 }
 
-/// What a caller may conclude about a failed exchange.
+/// Delivery status of the request of a failed exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// The other end's upstream has certainly not seen the request.
-    Not,
-    /// It may or may not have been carried out.
+    /// The peer's upstream has certainly not received the request.
+    NotDelivered,
+    /// The request may or may not have been applied.
     Unknown,
 }
 
 impl TunnelError {
-    /// Whether the same request may succeed later. Says nothing of whether it is safe to repeat it:
-    /// see [`TunnelError::certainly_not_delivered`].
+    /// Returns true if the same request may succeed later. This does not mean that it is safe to repeat: see
+    /// [`TunnelError::certainly_not_delivered`].
     pub const fn retryable(&self) -> bool {
         match self {
             Self::NotConnected { .. }
@@ -205,7 +205,7 @@ impl TunnelError {
         }
     }
 
-    /// What may be concluded about the request.
+    /// Returns the delivery status of the request.
     pub const fn delivery(&self) -> Delivery {
         match self {
             Self::NotConnected { .. }
@@ -220,7 +220,7 @@ impl TunnelError {
             | Self::Credentials { .. }
             | Self::Identity { .. }
             | Self::Assertion { .. }
-            | Self::Token { .. } => Delivery::Not,
+            | Self::Token { .. } => Delivery::NotDelivered,
             Self::UpstreamReset { .. }
             | Self::Cancelled { .. }
             | Self::Deadline { .. }
@@ -235,21 +235,21 @@ impl TunnelError {
         }
     }
 
-    /// Whether any request, also one that changes something, may be sent again without doing it twice.
+    /// Returns true if the request, even a mutating one, can be retried without being applied twice.
     pub const fn certainly_not_delivered(&self) -> bool {
-        matches!(self.delivery(), Delivery::Not)
+        matches!(self.delivery(), Delivery::NotDelivered)
     }
 
-    /// The gRPC status (code 14, UNAVAILABLE, or another) and message by which etcd's clients know what to do.
+    /// Returns the gRPC status code and message that make etcd clients react correctly.
     ///
-    /// etcd's client repeats a Txn by itself only on "there is no connection available", so that text is given only
-    /// where the request was certainly not delivered.
-    pub const fn grpc(&self) -> (u32, &'static str) {
+    /// etcd's client retries a Txn automatically only on "there is no connection available", so that message is used
+    /// only if the request was certainly not delivered.
+    pub const fn grpc_status(&self) -> (u32, &'static str) {
         const UNAVAILABLE: u32 = 14;
         match self {
             Self::PolicyDenied { .. } => (7, "the store refused the call by its policy"),
             Self::TooLarge { .. } => (3, "etcdserver: request is too large"),
-            Self::Malformed { .. } => (13, "the tunnel to the store broke its protocol"),
+            Self::Malformed { .. } => (13, "protocol error in the tunnel to the store"),
             Self::Cancelled { .. } | Self::Body(_) => (1, "the call was cancelled"),
             _ if self.certainly_not_delivered() => (UNAVAILABLE, "there is no connection available"),
             _ => (
@@ -259,7 +259,7 @@ impl TunnelError {
         }
     }
 
-    /// The code that tells the other end of this failure.
+    /// Returns the code that reports this error to the peer.
     pub(crate) const fn code(&self) -> Code {
         match self {
             Self::NotConnected { .. } | Self::NotDialed { .. } | Self::Connect { .. } => Code::NotDialed,
@@ -290,22 +290,22 @@ impl TunnelError {
         move |_elapsed| Self::Deadline { what }
     }
 
-    pub(crate) fn lost(peer: &str, fault: impl ToString) -> Self {
+    pub(crate) fn lost(peer: &str, reason: impl ToString) -> Self {
         Self::Lost {
             peer: peer.to_owned(),
-            fault: fault.to_string(),
+            reason: reason.to_string(),
         }
     }
 
-    pub(crate) fn malformed(what: &'static str, fault: impl ToString) -> Self {
+    pub(crate) fn malformed(what: &'static str, reason: impl ToString) -> Self {
         Self::Malformed {
             what,
-            fault: fault.to_string(),
+            reason: reason.to_string(),
         }
     }
 
     pub(crate) fn credentials(what: &'static str) -> impl Fn(String) -> Self {
-        move |fault| Self::Credentials { what, fault }
+        move |reason| Self::Credentials { what, reason }
     }
 }
 
@@ -314,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_undelivered_calls_invite_etcd_clients_to_repeat_a_txn() {
+    fn only_undelivered_calls_let_etcd_clients_retry_a_txn() {
         let peer = || "eu".to_owned();
         let undelivered = [
             TunnelError::NotConnected { peer: peer() },
@@ -323,12 +323,12 @@ mod tests {
             TunnelError::NoLeader { peer: peer() },
             TunnelError::NotDialed {
                 peer: peer(),
-                fault: String::new(),
+                reason: String::new(),
             },
         ];
         for error in undelivered {
             assert!(error.certainly_not_delivered() && error.retryable(), "{error}");
-            assert_eq!(error.grpc(), (14, "there is no connection available"));
+            assert_eq!(error.grpc_status(), (14, "there is no connection available"));
         }
         let unknown = [
             TunnelError::lost("eu", "gone"),
@@ -338,8 +338,8 @@ mod tests {
         ];
         for error in unknown {
             assert!(!error.certainly_not_delivered() && error.retryable(), "{error}");
-            assert_eq!(error.grpc().0, 14);
-            assert_ne!(error.grpc().1, "there is no connection available");
+            assert_eq!(error.grpc_status().0, 14);
+            assert_ne!(error.grpc_status().1, "there is no connection available");
         }
     }
 }

@@ -1,28 +1,28 @@
-//! Frames, as a pure codec: one byte of kind, four bytes of length (big endian), payload.
+//! Frame codec. A frame is one byte of kind, four bytes of length (big endian), and the payload.
 //!
-//! Nothing here does IO. [`Decoder::next`] takes what has arrived and gives back whole messages, and the bytes of DATA frames
-//! as they come, so that a body is passed on without waiting for the end of its frame. Lengths are checked before a byte of
-//! the payload is kept.
+//! The codec performs no I/O. [`Decoder::next`] returns complete messages, but yields the bytes of DATA frames as they
+//! arrive, so that a body is forwarded without waiting for the end of its frame. Lengths are checked before any payload
+//! is buffered.
 
 use crate::error::TunnelError;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Bytes before a payload.
+/// Size of a frame header, in bytes.
 pub const HEADER_LEN: usize = 5;
-/// Longest head of a request or response.
+/// Maximum size of a request or response head.
 pub const HEAD_MAX: usize = 1 << 20;
-/// Longest DATA payload.
+/// Maximum payload of a DATA frame.
 pub const DATA_MAX: usize = 64 << 10;
-/// Longest trailers.
+/// Maximum size of trailers.
 pub const TRAILERS_MAX: usize = 64 << 10;
-/// Longest intent or report: a few thousand tenants with their keys.
+/// Maximum size of an intent, report or server list. It fits a few thousand tenants with their keys.
 pub const STATE_MAX: usize = 16 << 20;
-/// Longest enrolment message.
+/// Maximum size of an enrolment message.
 pub const ENROL_MAX: usize = 64 << 10;
-/// Longest message of the session's own talk.
-pub const TALK_MAX: usize = 4 << 10;
+/// Maximum size of a session control message, such as a hello or a ping.
+pub const SESSION_MESSAGE_MAX: usize = 4 << 10;
 
-/// What a frame carries. The numbers are part of the protocol.
+/// Type of a frame. The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -32,29 +32,29 @@ pub enum Kind {
     ResponseHead = 2,
     /// Head of a call to a tenant's store.
     StoreHead = 3,
-    /// A piece of a body.
+    /// A chunk of a body.
     Data = 4,
-    /// End of a body; may be empty. A body without it was cut short.
+    /// End of a body, possibly empty. A body without this frame is truncated.
     Trailers = 5,
     /// First message of an agent.
     Hello = 6,
-    /// The server's answer.
+    /// The server's response to the hello.
     Welcome = 7,
     /// Desired state for the agent.
     Intent = 8,
-    /// The server shuts down.
+    /// Notice that the server is shutting down.
     Drain = 9,
     /// Observed state of the agent.
     Report = 10,
-    /// The report was taken in.
+    /// Acknowledgement of a report.
     Ack = 11,
-    /// Token and certificate request.
+    /// Token and certificate signing request.
     EnrolRequest = 12,
-    /// Certificate or refusal.
-    EnrolAnswer = 13,
-    /// Means nothing; its arrival is acknowledged by the transport, which proves that the other end lives.
+    /// Certificate or rejection.
+    EnrolResponse = 13,
+    /// Liveness probe. It has no content: the transport's acknowledgement proves that the peer is alive.
     Ping = 14,
-    /// Who the servers are.
+    /// List of the installation's servers.
     Members = 15,
 }
 
@@ -72,7 +72,7 @@ impl Kind {
         Self::Report,
         Self::Ack,
         Self::EnrolRequest,
-        Self::EnrolAnswer,
+        Self::EnrolResponse,
         Self::Ping,
         Self::Members,
     ];
@@ -81,19 +81,19 @@ impl Kind {
         Self::ALL.into_iter().find(|kind| *kind as u8 == number)
     }
 
-    /// Longest payload.
+    /// Returns the maximum payload size.
     pub const fn limit(self) -> usize {
         match self {
             Self::RequestHead | Self::ResponseHead | Self::StoreHead => HEAD_MAX,
             Self::Data => DATA_MAX,
             Self::Trailers => TRAILERS_MAX,
             Self::Intent | Self::Report | Self::Members => STATE_MAX,
-            Self::EnrolRequest | Self::EnrolAnswer => ENROL_MAX,
-            Self::Hello | Self::Welcome | Self::Drain | Self::Ack | Self::Ping => TALK_MAX,
+            Self::EnrolRequest | Self::EnrolResponse => ENROL_MAX,
+            Self::Hello | Self::Welcome | Self::Drain | Self::Ack | Self::Ping => SESSION_MESSAGE_MAX,
         }
     }
 
-    /// For error messages.
+    /// Returns the name used in error messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::RequestHead => "request head",
@@ -108,14 +108,14 @@ impl Kind {
             Self::Report => "report",
             Self::Ack => "acknowledgement",
             Self::EnrolRequest => "enrolment request",
-            Self::EnrolAnswer => "enrolment answer",
+            Self::EnrolResponse => "enrolment response",
             Self::Ping => "ping",
             Self::Members => "list of servers",
         }
     }
 }
 
-/// Which frames may appear on a stream. Others end it, before anything is kept of them.
+/// The set of frames that are allowed on a stream. Any other frame is rejected before its payload is buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grammar {
     /// One HTTP exchange.
@@ -129,7 +129,7 @@ pub enum Grammar {
 }
 
 impl Grammar {
-    /// Whether `kind` may appear.
+    /// Returns true if `kind` is allowed.
     pub const fn allows(self, kind: Kind) -> bool {
         match self {
             Self::Exchange => matches!(
@@ -141,21 +141,21 @@ impl Grammar {
                 Kind::Hello | Kind::Welcome | Kind::Intent | Kind::Drain | Kind::Ping | Kind::Members
             ),
             Self::Report => matches!(kind, Kind::Report | Kind::Ack),
-            Self::Enrol => matches!(kind, Kind::EnrolRequest | Kind::EnrolAnswer),
+            Self::Enrol => matches!(kind, Kind::EnrolRequest | Kind::EnrolResponse),
         }
     }
 }
 
-/// Something that arrived.
+/// A decoded item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// A whole message.
+    /// A complete message.
     Message(Kind, Bytes),
-    /// Bytes of a body; not empty.
+    /// A non-empty chunk of a body.
     Data(Bytes),
 }
 
-/// Takes frames apart as they arrive.
+/// Incremental frame decoder.
 #[derive(Debug)]
 pub struct Decoder {
     grammar: Grammar,
@@ -163,12 +163,16 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// A decoder at the start of a stream.
+    /// Creates a decoder for the start of a stream.
     pub const fn new(grammar: Grammar) -> Self {
         Self { grammar, data_left: 0 }
     }
 
-    /// The next item in `buffer`, or `None` when more bytes are needed.
+    /// Removes the next item from `buffer`. Returns `None` if more bytes are needed.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the frame is of an unknown or disallowed kind, too large, or an empty DATA frame.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Item>, TunnelError> {
         if self.data_left > 0 {
             if buffer.is_empty() {
@@ -203,7 +207,7 @@ impl Decoder {
         if !self.grammar.allows(known) {
             return Err(TunnelError::malformed(
                 "frame",
-                format!("no {} may come here", known.name()),
+                format!("{} is not allowed on this stream", known.name()),
             ));
         }
         let len = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
@@ -219,13 +223,17 @@ impl Decoder {
         Ok(Some((known, len)))
     }
 
-    /// Whether the stream may end here, with `buffer` left over.
+    /// Returns true if the stream may end here, given the unconsumed bytes in `buffer`.
     pub fn at_boundary(&self, buffer: &BytesMut) -> bool {
         self.data_left == 0 && buffer.is_empty()
     }
 }
 
-/// Appends the header of a frame. `len` must be within the kind's limit.
+/// Appends a frame header to `out`.
+///
+/// # Errors
+///
+/// Returns an error if `len` exceeds the kind's limit.
 pub fn put_header(kind: Kind, len: usize, out: &mut BytesMut) -> Result<(), TunnelError> {
     if len > kind.limit() {
         return Err(TunnelError::TooLarge {
@@ -242,7 +250,11 @@ pub fn put_header(kind: Kind, len: usize, out: &mut BytesMut) -> Result<(), Tunn
     Ok(())
 }
 
-/// A whole frame.
+/// Appends a complete frame to `out`.
+///
+/// # Errors
+///
+/// Returns an error if `payload` exceeds the kind's limit.
 pub fn put(kind: Kind, payload: &[u8], out: &mut BytesMut) -> Result<(), TunnelError> {
     out.reserve(HEADER_LEN + payload.len());
     put_header(kind, payload.len(), out)?;
@@ -264,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn invalid_frames_are_rejected() {
         let cases: [(&[u8], Grammar, &str); 6] = [
             (&[99, 0, 0, 0, 0], Grammar::Exchange, "unknown kind 99"),
             (&[0, 0, 0, 0, 0], Grammar::Exchange, "unknown kind 0"),
@@ -275,20 +287,20 @@ mod tests {
                 "request head is larger than 1048576",
             ),
             (&[4, 0, 0, 0, 0], Grammar::Exchange, "an empty body frame"),
-            (&[8, 0, 0, 0, 0], Grammar::Enrol, "no intent may come here"),
+            (&[8, 0, 0, 0, 0], Grammar::Enrol, "intent is not allowed on this stream"),
         ];
         for (bytes, grammar, want) in cases {
-            let fault = Decoder::new(grammar)
+            let error = Decoder::new(grammar)
                 .next(&mut BytesMut::from(bytes))
                 .unwrap_err()
                 .to_string();
-            assert!(fault.contains(want), "{fault}");
+            assert!(error.contains(want), "{error}");
         }
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_the_decoder_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600), cut in 0usize..600) {
+        fn arbitrary_bytes_do_not_panic_the_decoder(bytes in proptest::collection::vec(any::<u8>(), 0..600), cut in 0usize..600) {
             for grammar in [Grammar::Exchange, Grammar::Control, Grammar::Report, Grammar::Enrol] {
                 let mut decoder = Decoder::new(grammar);
                 let (first, second) = bytes.split_at(cut.min(bytes.len()));
@@ -313,8 +325,8 @@ mod tests {
             put(Kind::Trailers, &[], &mut wire).unwrap();
             let mut decoder = Decoder::new(Grammar::Exchange);
             let (mut buffer, mut items) = (BytesMut::new(), Vec::new());
-            for piece in wire.chunks(step) {
-                buffer.extend_from_slice(piece);
+            for chunk in wire.chunks(step) {
+                buffer.extend_from_slice(chunk);
                 items.extend(drain(&mut decoder, &mut buffer).unwrap());
             }
             prop_assert!(decoder.at_boundary(&buffer));

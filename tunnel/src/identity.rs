@@ -1,7 +1,7 @@
-//! Who is at the other end: names in certificates of the system's own authority, and nothing else.
+//! Peer identities and TLS certificate verification.
 //!
-//! An identity is the one `hanse://` URI in a certificate. Web PKI, DNS names and addresses play no part, so that whoever takes
-//! over a name or an address gains nothing.
+//! An identity is the single `hanse://` URI in a certificate issued by the installation's CA. Web PKI, DNS names and IP
+//! addresses are not used, so taking over a name or an address gains an attacker nothing.
 
 use crate::error::TunnelError;
 use hanse_api::name::{check_label, check_subdomain};
@@ -16,27 +16,27 @@ use std::fmt;
 use std::sync::Arc;
 use webpki::{EndEntityCert, KeyUsage};
 
-/// Scheme of the URIs that name processes.
+/// Scheme of identity URIs.
 const SCHEME: &str = "hanse://";
 
-/// Who a certificate stands for.
+/// The subject of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Identity {
     /// A server, by name.
     Server(String),
     /// The agent of a connected cluster, by the cluster's name.
     Agent(String),
-    /// Somebody who sees to the store of a tenant cluster.
+    /// An administrator with access to the store of one tenant cluster.
     Operator {
         /// Project of the tenant cluster.
         project: String,
-        /// Its name.
+        /// Name of the tenant cluster.
         tenant: String,
     },
 }
 
 impl Identity {
-    /// The URI to put into a certificate.
+    /// Returns the URI that represents this identity in a certificate.
     pub fn uri(&self) -> String {
         match self {
             Self::Server(name) => format!("{SCHEME}server/{name}"),
@@ -45,42 +45,52 @@ impl Identity {
         }
     }
 
-    /// Reads a URI.
+    /// Parses an identity URI.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the scheme, role or name is invalid.
     pub fn parse(uri: &str) -> Result<Self, TunnelError> {
-        let fault = |why: &str| TunnelError::Identity {
-            fault: format!("{uri:?} {why}"),
+        let invalid = |reason: &str| TunnelError::Identity {
+            reason: format!("{uri:?} {reason}"),
         };
-        let rest = uri.strip_prefix(SCHEME).ok_or_else(|| fault("is no hanse:// URI"))?;
-        let (role, name) = rest.split_once('/').ok_or_else(|| fault("has no name"))?;
+        let rest = uri
+            .strip_prefix(SCHEME)
+            .ok_or_else(|| invalid("is not a hanse:// URI"))?;
+        let (role, name) = rest.split_once('/').ok_or_else(|| invalid("has no name"))?;
         if role == "operator" {
-            let (project, tenant) = name.split_once('/').ok_or_else(|| fault("names no tenant cluster"))?;
+            let (project, tenant) = name.split_once('/').ok_or_else(|| invalid("names no tenant cluster"))?;
             for part in [project, tenant] {
-                check_label(part).map_err(|why| fault(&why))?;
+                check_label(part).map_err(|reason| invalid(&reason))?;
             }
             let (project, tenant) = (project.to_owned(), tenant.to_owned());
             return Ok(Self::Operator { project, tenant });
         }
-        check_subdomain(name).map_err(|why| fault(&why))?;
+        check_subdomain(name).map_err(|reason| invalid(&reason))?;
         match role {
             "server" => Ok(Self::Server(name.to_owned())),
             "agent" => Ok(Self::Agent(name.to_owned())),
-            _ => Err(fault("has an unknown role")),
+            _ => Err(invalid("has an unknown role")),
         }
     }
 
-    /// The identity in a certificate. The chain must have been checked before.
-    pub fn of(cert: &CertificateDer<'_>) -> Result<Self, TunnelError> {
+    /// Extracts the identity from a certificate. The caller must have verified the chain.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the certificate cannot be parsed, or does not contain exactly one valid `hanse://` URI.
+    pub fn from_cert(cert: &CertificateDer<'_>) -> Result<Self, TunnelError> {
         let parsed = EndEntityCert::try_from(cert).map_err(|error| TunnelError::Identity {
-            fault: format!("the certificate cannot be read: {error}"),
+            reason: format!("the certificate cannot be read: {error}"),
         })?;
-        let mut ours = parsed.valid_uri_names().filter(|uri| uri.starts_with(SCHEME));
-        match (ours.next(), ours.next()) {
+        let mut uris = parsed.valid_uri_names().filter(|uri| uri.starts_with(SCHEME));
+        match (uris.next(), uris.next()) {
             (Some(uri), None) => Self::parse(uri),
             (None, _) => Err(TunnelError::Identity {
-                fault: "no hanse:// name is in it".into(),
+                reason: "the certificate contains no hanse:// name".into(),
             }),
             (Some(_), Some(_)) => Err(TunnelError::Identity {
-                fault: "more than one hanse:// name is in it".into(),
+                reason: "the certificate contains more than one hanse:// name".into(),
             }),
         }
     }
@@ -96,22 +106,22 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Protocol of a connection, by ALPN.
+/// Protocol of a connection, negotiated through ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// Users' requests; the server opens the streams.
+    /// Carries users' requests. The server opens the streams.
     Control,
-    /// Tenants' store calls; the agent opens the streams.
+    /// Carries tenants' store calls. The agent opens the streams.
     Store,
-    /// One enrolment, without a client certificate.
+    /// Carries one enrolment, without a client certificate.
     Enrol,
 }
 
 impl Protocol {
-    /// All.
+    /// All protocols.
     pub const ALL: [Self; 3] = [Self::Control, Self::Store, Self::Enrol];
 
-    /// Name in the TLS handshake.
+    /// Returns the ALPN identifier.
     pub const fn alpn(self) -> &'static [u8] {
         match self {
             Self::Control => b"hanse-control/1",
@@ -120,7 +130,7 @@ impl Protocol {
         }
     }
 
-    /// For logs.
+    /// Returns the name used in logs.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Control => "control",
@@ -134,44 +144,58 @@ impl Protocol {
     }
 }
 
-/// Who may speak what to a server: agents with a certificate all but enrolment, strangers enrolment only.
-/// `cert` is a certificate whose chain was checked in the handshake.
-pub fn admit(
+/// Authorizes an incoming connection, and returns its protocol and the agent's cluster.
+///
+/// Agents with a certificate may use every protocol except enrolment. Clients without a certificate may only enrol. The
+/// chain of `cert` must have been verified in the handshake.
+///
+/// # Errors
+///
+/// Returns an error if the protocol is unknown or not allowed for this client.
+pub fn authorize_connection(
     alpn: Option<&[u8]>,
     cert: Option<&CertificateDer<'_>>,
 ) -> Result<(Protocol, Option<String>), TunnelError> {
-    let fault = |fault: &str| TunnelError::Identity { fault: fault.into() };
+    let rejected = |rejected: &str| TunnelError::Identity {
+        reason: rejected.into(),
+    };
     let protocol = alpn
         .and_then(Protocol::from_alpn)
-        .ok_or_else(|| fault("no protocol of ours was agreed on"))?;
+        .ok_or_else(|| rejected("no supported protocol was negotiated"))?;
     match (protocol, cert) {
         (Protocol::Enrol, None) => Ok((protocol, None)),
-        (Protocol::Enrol, Some(_)) => Err(fault("who has a certificate must not enrol with it")),
-        (Protocol::Control | Protocol::Store, None) => Err(fault("no client certificate was shown")),
-        (Protocol::Control | Protocol::Store, Some(cert)) => match Identity::of(cert)? {
+        (Protocol::Enrol, Some(_)) => Err(rejected(
+            "a client that has a certificate must not present it for enrolment",
+        )),
+        (Protocol::Control | Protocol::Store, None) => Err(rejected("no client certificate was shown")),
+        (Protocol::Control | Protocol::Store, Some(cert)) => match Identity::from_cert(cert)? {
             Identity::Agent(cluster) => Ok((protocol, Some(cluster))),
-            other => Err(fault(&format!("{other} must not connect as an agent"))),
+            other => Err(rejected(&format!("{other} must not connect as an agent"))),
         },
     }
 }
 
-/// A certificate chain with its private key, and the authority by which others are checked.
+/// A certificate chain, its private key, and the CA that peers are verified against.
 pub struct Credentials {
-    /// Own chain, leaf first.
+    /// This process's certificate chain, leaf first.
     pub chain: Vec<CertificateDer<'static>>,
-    /// Own key.
+    /// This process's private key.
     pub key: PrivateKeyDer<'static>,
-    /// The system's authority.
+    /// The installation's CA certificate.
     pub ca: CertificateDer<'static>,
 }
 
 impl Credentials {
-    /// From PEM texts.
+    /// Loads credentials from PEM.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a certificate or the key cannot be parsed.
     pub fn from_pem(cert_pem: &str, key_pem: &str, ca_pem: &str) -> Result<Self, TunnelError> {
-        let fault = TunnelError::credentials("reading the tunnel's key and certificates");
-        let chain = pki::load_certs(cert_pem).map_err(|error| fault(error.to_string()))?;
-        let key = pki::load_key(key_pem).map_err(|error| fault(error.to_string()))?;
-        let mut cas = pki::load_certs(ca_pem).map_err(|error| fault(error.to_string()))?;
+        let credentials_error = TunnelError::credentials("reading the tunnel's key and certificates");
+        let chain = pki::load_certs(cert_pem).map_err(|error| credentials_error(error.to_string()))?;
+        let key = pki::load_key(key_pem).map_err(|error| credentials_error(error.to_string()))?;
+        let mut cas = pki::load_certs(ca_pem).map_err(|error| credentials_error(error.to_string()))?;
         Ok(Self {
             chain,
             key,
@@ -179,16 +203,20 @@ impl Credentials {
         })
     }
 
-    /// The identity of the own certificate.
+    /// Returns the identity in the leaf certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the chain is empty or the leaf has no valid identity.
     pub fn identity(&self) -> Result<Identity, TunnelError> {
         let leaf = self.chain.first().ok_or_else(|| TunnelError::Identity {
-            fault: "there is no certificate".into(),
+            reason: "there is no certificate".into(),
         })?;
-        Identity::of(leaf)
+        Identity::from_cert(leaf)
     }
 
-    /// Whether the certificate is for the key.
-    pub fn key_fits(&self) -> bool {
+    /// Returns true if the certificate matches the private key.
+    pub fn key_matches(&self) -> bool {
         let key = provider().key_provider.load_private_key(self.key.clone_key());
         key.is_ok_and(|key| CertifiedKey::new(self.chain.clone(), key).keys_match().is_ok())
     }
@@ -212,23 +240,23 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Checks chains against one authority.
+/// Verifies certificate chains against one CA.
 #[derive(Clone)]
-pub(crate) struct Chains {
+pub(crate) struct ChainVerifier {
     anchor: TrustAnchor<'static>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl fmt::Debug for Chains {
+impl fmt::Debug for ChainVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Chains(..)")
+        f.write_str("ChainVerifier(..)")
     }
 }
 
-impl Chains {
+impl ChainVerifier {
     pub(crate) fn new(ca: &CertificateDer<'_>) -> Result<Self, TunnelError> {
         let anchor = webpki::anchor_from_trusted_cert(ca)
-            .map_err(|error| TunnelError::credentials("reading the system's authority")(error.to_string()))?
+            .map_err(|error| TunnelError::credentials("reading the installation's CA certificate")(error.to_string()))?
             .to_owned();
         Ok(Self {
             anchor,
@@ -236,7 +264,7 @@ impl Chains {
         })
     }
 
-    /// Whether `cert` is of the authority, now valid, and meant for `usage`.
+    /// Checks that `cert` was issued by the CA, is valid at `now`, and allows `usage`.
     pub(crate) fn check(
         &self,
         cert: &CertificateDer<'_>,
@@ -251,7 +279,7 @@ impl Chains {
             .map(|_path| ())
     }
 
-    fn signature(
+    fn verify_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
@@ -267,7 +295,7 @@ fn tls_error(error: webpki::Error) -> rustls::Error {
         webpki::Error::CertNotValidYet { .. } => CertificateError::NotValidYet,
         webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer,
         webpki::Error::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-        // An authority of the same name, but another one: two installations of Hanse look like that to each other.
+        // A different CA with the same name. This is how two Hanse installations appear to each other.
         webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
         webpki::Error::BadDer => CertificateError::BadEncoding,
         _ => CertificateError::ApplicationVerificationFailure,
@@ -277,9 +305,10 @@ fn tls_error(error: webpki::Error) -> rustls::Error {
 
 const NO_TLS12: rustls::Error = rustls::Error::PeerIncompatible(rustls::PeerIncompatible::Tls12NotOffered);
 
-/// Checks clients: of our authority, or without a certificate at all (then [`admit`] allows enrolment only).
+/// Client certificate verifier. It accepts certificates of the installation's CA, and clients without a certificate,
+/// which [`authorize_connection`] restricts to enrolment.
 #[derive(Debug)]
-pub(crate) struct AgentVerifier(pub(crate) Chains);
+pub(crate) struct AgentVerifier(pub(crate) ChainVerifier);
 
 impl ClientCertVerifier for AgentVerifier {
     fn client_auth_mandatory(&self) -> bool {
@@ -317,7 +346,7 @@ impl ClientCertVerifier for AgentVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.signature(message, cert, dss)
+        self.0.verify_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -325,12 +354,12 @@ impl ClientCertVerifier for AgentVerifier {
     }
 }
 
-/// By what an agent knows its servers.
+/// Trust anchor against which a client verifies servers.
 #[derive(Debug)]
 pub(crate) enum ServerTrust {
-    /// The system's authority.
-    Authority(Chains),
-    /// SHA-256 of the authority's certificate, which the server must send along. Before enrolment only.
+    /// The installation's CA.
+    Authority(ChainVerifier),
+    /// SHA-256 of the CA certificate, which the server must include in its chain. Used only for enrolment.
     Pin(String),
 }
 
@@ -338,26 +367,29 @@ impl ServerTrust {
     fn check(
         &self,
         cert: &CertificateDer<'_>,
-        rest: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         let unknown = || tls_error(webpki::Error::UnknownIssuer);
         match self {
             Self::Authority(chains) => chains
-                .check(cert, rest, now, KeyUsage::server_auth())
+                .check(cert, intermediates, now, KeyUsage::server_auth())
                 .map_err(tls_error),
             Self::Pin(pin) => {
-                let ca = rest.iter().find(|ca| pki::sha256_hex(ca) == *pin).ok_or_else(unknown)?;
-                let chains = Chains::new(ca).map_err(|_bad| unknown())?;
+                let ca = intermediates
+                    .iter()
+                    .find(|ca| pki::sha256_hex(ca) == *pin)
+                    .ok_or_else(unknown)?;
+                let chains = ChainVerifier::new(ca).map_err(|_bad| unknown())?;
                 chains
-                    .check(cert, rest, now, KeyUsage::server_auth())
+                    .check(cert, intermediates, now, KeyUsage::server_auth())
                     .map_err(tls_error)
             }
         }
     }
 }
 
-/// Checks servers: of our authority, with a server's identity.
+/// Server certificate verifier. It requires the installation's CA and a server identity.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
     pub(crate) trust: ServerTrust,
@@ -383,7 +415,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         self.trust.check(end_entity, intermediates, now)?;
-        match Identity::of(end_entity) {
+        match Identity::from_cert(end_entity) {
             Ok(Identity::Server(_)) => Ok(ServerCertVerified::assertion()),
             Ok(Identity::Agent(_) | Identity::Operator { .. }) | Err(_) => Err(rustls::Error::InvalidCertificate(
                 CertificateError::ApplicationVerificationFailure,
@@ -414,39 +446,40 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// The one crypto provider.
+/// Returns the crypto provider that the whole tunnel uses.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// Shows a server's chain, and the authority's certificate as well to those who enrol: they know only its checksum.
+/// Selects the server's certificate chain. Enrolling clients also get the CA certificate, because they know only its
+/// hash.
 #[derive(Debug)]
-pub(crate) struct ServerChains {
+pub(crate) struct ServerCertResolver {
     plain: Arc<CertifiedKey>,
     with_ca: Arc<CertifiedKey>,
 }
 
-impl ServerChains {
+impl ServerCertResolver {
     pub(crate) fn new(credentials: &Credentials) -> Result<Self, TunnelError> {
         let key = provider()
             .key_provider
             .load_private_key(credentials.key.clone_key())
             .map_err(|error| TunnelError::credentials("reading the server's key")(error.to_string()))?;
-        let mut longer = credentials.chain.clone();
-        longer.push(credentials.ca.clone());
+        let mut chain_with_ca = credentials.chain.clone();
+        chain_with_ca.push(credentials.ca.clone());
         Ok(Self {
             plain: Arc::new(CertifiedKey::new(credentials.chain.clone(), Arc::clone(&key))),
-            with_ca: Arc::new(CertifiedKey::new(longer, key)),
+            with_ca: Arc::new(CertifiedKey::new(chain_with_ca, key)),
         })
     }
 }
 
-impl rustls::server::ResolvesServerCert for ServerChains {
+impl rustls::server::ResolvesServerCert for ServerCertResolver {
     fn resolve(&self, hello: rustls::server::ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let enrols = hello
+        let is_enrolling = hello
             .alpn()
             .is_some_and(|mut offered| offered.any(|name| name == Protocol::Enrol.alpn()));
-        Some(Arc::clone(if enrols { &self.with_ca } else { &self.plain }))
+        Some(Arc::clone(if is_enrolling { &self.with_ca } else { &self.plain }))
     }
 }
 
@@ -476,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn uris() {
+    fn identity_uris_round_trip_and_invalid_ones_are_rejected() {
         let operator = Identity::Operator {
             project: "p".into(),
             tenant: "t".into(),
@@ -499,17 +532,17 @@ mod tests {
     }
 
     #[test]
-    fn exactly_one_name_counts() {
+    fn certificate_needs_exactly_one_identity() {
         assert_eq!(
-            Identity::of(&cert(&["https://x.dev", "hanse://agent/eu"])).unwrap(),
+            Identity::from_cert(&cert(&["https://x.dev", "hanse://agent/eu"])).unwrap(),
             Identity::Agent("eu".into())
         );
-        assert!(Identity::of(&cert(&["https://x.dev"])).is_err());
-        assert!(Identity::of(&cert(&["hanse://agent/eu", "hanse://agent/us"])).is_err());
+        assert!(Identity::from_cert(&cert(&["https://x.dev"])).is_err());
+        assert!(Identity::from_cert(&cert(&["hanse://agent/eu", "hanse://agent/us"])).is_err());
     }
 
     #[test]
-    fn who_may_speak_what() {
+    fn protocols_are_authorized_by_client_identity() {
         let agent = cert(&["hanse://agent/eu"]);
         let server = cert(&["hanse://server/eu"]);
         type Case<'a> = (
@@ -537,7 +570,7 @@ mod tests {
             (None, Some(&agent), None),
         ];
         for (alpn, cert, want) in cases {
-            let got = admit(alpn, cert).ok();
+            let got = authorize_connection(alpn, cert).ok();
             let want = want.map(|(protocol, name)| (protocol, name.map(str::to_owned)));
             assert_eq!(got, want, "{alpn:?}");
         }

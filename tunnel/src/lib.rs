@@ -1,8 +1,8 @@
-//! The tunnel between servers and agents: HTTP exchanges over QUIC streams, both ways, with mutual TLS.
+//! The tunnel between servers and agents: HTTP exchanges in both directions, over QUIC streams with mutual TLS.
 //!
-//! Agents dial out. A server reaches an agent through [`AgentHub`] ([`hub::Hub`] implements it), an agent reaches any server
-//! through [`Uplink`] ([`dialer::Dialer`] implements it). Only `quic.rs` names the QUIC library; everything else is
-//! written against pairs of byte streams and tested without a network.
+//! Agents dial out. A server reaches an agent through [`AgentHub`], implemented by [`hub::Hub`]. An agent reaches any
+//! server through [`Uplink`], implemented by [`dialer::Dialer`]. Only `quic.rs` uses the QUIC library. Everything else
+//! is written against pairs of byte streams and is tested without a network.
 
 pub mod api;
 pub mod assertion;
@@ -23,15 +23,15 @@ pub mod testing;
 pub mod wire;
 
 pub use api::{
-    Admitted, AgentEvents, AgentHub, Body, Enrolled, ServerEvents, SessionInfo, TunnelIo, Upgraded, Uplink, empty_body,
-    full_body, refuse, retain_headers, take_refusal,
+    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, SessionInfo, TunnelIo, UpgradeOutcome,
+    Uplink, empty_body, full_body, refuse, retain_headers, take_refusal,
 };
 pub use dialer::{ConnectionInfo, Dialer, DialerConfig, ServerAddress, Servers};
-pub use enrol::{EnrolmentToken, Newcomer, enrol, join};
+pub use enrol::{EnrolmentToken, JoiningServer, enrol, join};
 pub use error::{Delivery, TunnelError};
 pub use exchange::splice::{LINGER, splice};
-pub use exchange::writer::frame_at_hand;
-pub use hub::{AgentKeys, Hub, HubConfig, Parts};
+pub use exchange::writer::ready_frame;
+pub use hub::{AgentKeys, Hub, HubConfig, TunnelDeps};
 pub use identity::{Credentials, Identity};
 pub use settings::{Congestion, Settings};
 pub use wire::{RequestHead, StoreHead, Target};

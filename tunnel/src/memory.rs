@@ -1,7 +1,7 @@
-//! Streams in memory, for tests of exchanges without a network.
+//! In-memory streams, for testing exchanges without a network.
 
 use crate::code::Code;
-use crate::stream::{RecvHalf, SendHalf, StreamFault};
+use crate::stream::{RecvHalf, SendHalf, StreamError};
 use futures::future::BoxFuture;
 use std::io;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::watch;
 
-/// Bytes in flight per direction.
+/// Buffer size per direction, in bytes.
 const CAPACITY: usize = 16 << 10;
 
 #[derive(Default)]
@@ -22,7 +22,7 @@ struct Shared {
 pub(crate) struct MemorySend {
     pipe: DuplexStream,
     shared: Arc<Shared>,
-    over: bool,
+    closed: bool,
 }
 
 pub(crate) struct MemoryRecv {
@@ -41,13 +41,13 @@ fn direction() -> (MemorySend, MemoryRecv) {
         MemorySend {
             pipe: one,
             shared,
-            over: false,
+            closed: false,
         },
         recv,
     )
 }
 
-/// Both ends of a bidirectional stream.
+/// Returns both ends of a bidirectional stream.
 pub(crate) fn streams() -> ((MemorySend, MemoryRecv), (MemorySend, MemoryRecv)) {
     let (send, recv) = direction();
     let (send_back, recv_back) = direction();
@@ -57,11 +57,11 @@ pub(crate) fn streams() -> ((MemorySend, MemoryRecv), (MemorySend, MemoryRecv)) 
 impl AsyncWrite for MemorySend {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if let Some(code) = *self.shared.stopped.borrow() {
-            return Poll::Ready(Err(StreamFault::Stopped(code).into()));
+            return Poll::Ready(Err(StreamError::Stopped(code).into()));
         }
         let wrote = ready!(Pin::new(&mut self.pipe).poll_write(cx, buf));
         let stopped = *self.shared.stopped.borrow();
-        Poll::Ready(wrote.map_err(|error| stopped.map_or(error, |code| StreamFault::Stopped(code).into())))
+        Poll::Ready(wrote.map_err(|error| stopped.map_or(error, |code| StreamError::Stopped(code).into())))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -69,24 +69,24 @@ impl AsyncWrite for MemorySend {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.over = true;
+        self.closed = true;
         Pin::new(&mut self.pipe).poll_shutdown(cx)
     }
 }
 
 impl SendHalf for MemorySend {
     fn reset(&mut self, code: Code) {
-        if !self.over {
-            self.over = true;
+        if !self.closed {
+            self.closed = true;
             self.shared.reset.send_replace(Some(code));
         }
     }
 
-    fn stopped(&self) -> BoxFuture<'static, StreamFault> {
+    fn stopped(&self) -> BoxFuture<'static, StreamError> {
         let mut stopped = self.shared.stopped.subscribe();
         Box::pin(async move {
             let code = stopped.wait_for(Option::is_some).await.map_or(None, |code| *code);
-            StreamFault::Stopped(code.unwrap_or(Code::None))
+            StreamError::Stopped(code.unwrap_or(Code::None))
         })
     }
 }
@@ -103,7 +103,7 @@ impl AsyncRead for MemoryRecv {
         ready!(Pin::new(&mut self.pipe).poll_read(cx, buf))?;
         let reset = *self.shared.reset.borrow();
         match reset.filter(|_code| buf.filled().len() == before) {
-            Some(code) => Poll::Ready(Err(StreamFault::Reset(code).into())),
+            Some(code) => Poll::Ready(Err(StreamError::Reset(code).into())),
             None => Poll::Ready(Ok(())),
         }
     }

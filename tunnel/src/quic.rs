@@ -1,20 +1,22 @@
-//! QUIC (RFC 9000) through the one library that this file alone names.
+//! QUIC (RFC 9000) transport. This is the only module that uses the QUIC library.
 //!
-//! Streams come out as [`SendHalf`] and [`RecvHalf`]; everything above knows no more than that. Why these numbers: stream limits
-//! are low because the library allocates for every allowed stream at once; windows are bounded per connection so that slow
-//! readers cannot fill a server's memory; the key of stateless resets is derived from the server's own, so that a restarted
-//! server tells the peers of its dead connections at once that they are gone.
+//! Streams are exposed as [`SendHalf`] and [`RecvHalf`]. The configuration has these reasons:
+//! - Stream limits start low, because the library allocates state for every allowed stream up front.
+//! - Windows are bounded per connection, so that slow readers cannot exhaust a server's memory.
+//! - The stateless reset key is derived from the server's private key, so that a restarted server can reset its old
+//!   connections at once.
 //!
-//! Known cost: of each stream that this end breaks off itself while somebody waits in `stopped`, the library (0.11.12) keeps about
-//! a hundred bytes until the connection ends.
+//! Known cost: if this end resets a stream while a task waits in `stopped`, quinn 0.11.12 retains about 100 bytes until
+//! the connection ends.
 
 use crate::code::Code;
 use crate::error::TunnelError;
 use crate::identity::{
-    AgentVerifier, Chains, Credentials, Identity, Protocol, ServerChains, ServerTrust, ServerVerifier, admit, provider,
+    AgentVerifier, ChainVerifier, Credentials, Identity, Protocol, ServerCertResolver, ServerTrust, ServerVerifier,
+    authorize_connection, provider,
 };
 use crate::settings::{Congestion, Liveness, Settings};
-use crate::stream::{RecvHalf, SendHalf, StreamFault};
+use crate::stream::{RecvHalf, SendHalf, StreamError};
 use aws_lc_rs::hmac;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::Clock;
@@ -33,29 +35,29 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Streams that a stranger may open before he is known: the control stream and a few reports.
-const STREAMS_AT_FIRST: u32 = 4;
-/// Unread bytes per stream: 100 Mbit/s at 330 ms.
+/// Number of streams that a peer may open initially: the control stream and a few reports.
+const INITIAL_STREAMS: u32 = 4;
+/// Receive window per stream, in bytes. It sustains 100 Mbit/s at a round-trip time of 330 ms.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// Unread bytes per connection.
+/// Receive window per connection, in bytes.
 const CONNECTION_WINDOW: u32 = 48 << 20;
-/// Unread bytes per connection of somebody who is not known yet.
-const STRANGER_WINDOW: u32 = 256 << 10;
-/// Unacknowledged bytes per connection.
+/// Receive window of a connection whose peer is not authenticated, in bytes.
+const UNAUTHENTICATED_WINDOW: u32 = 256 << 10;
+/// Maximum unacknowledged bytes per connection.
 const SEND_WINDOW: u64 = 16 << 20;
-/// Wished size of the socket's buffers; the kernel may give less.
+/// Requested size of the socket buffers. The kernel may grant less.
 const SOCKET_BUFFER: usize = 7 << 20;
-/// Length of connection ids, enough that nobody guesses one.
+/// Length of connection IDs, in bytes. It is long enough to make them unguessable.
 const CONNECTION_ID_LEN: usize = 8;
-/// Name in the TLS handshake. Not checked: identities are (see `identity`).
+/// Server name in the TLS handshake. It is not verified: identities are (see `identity`).
 const SERVER_NAME: &str = "server.hanse.internal";
-/// How long a closing endpoint waits for its peers to learn of it.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// Time for which a closing endpoint waits for its peers to be notified.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn credentials_fault<E: fmt::Display>(what: &'static str) -> impl Fn(E) -> TunnelError {
+fn credentials_error<E: fmt::Display>(what: &'static str) -> impl Fn(E) -> TunnelError {
     move |error| TunnelError::Credentials {
         what,
-        fault: error.to_string(),
+        reason: error.to_string(),
     }
 }
 
@@ -87,18 +89,18 @@ fn socket(address: SocketAddr) -> Result<UdpSocket, TunnelError> {
     })?;
     let sized = rustix::net::sockopt::set_socket_recv_buffer_size(&bound, SOCKET_BUFFER)
         .and_then(|()| rustix::net::sockopt::set_socket_send_buffer_size(&bound, SOCKET_BUFFER));
-    let got = rustix::net::sockopt::socket_recv_buffer_size(&bound).unwrap_or(0);
-    if sized.is_err() || got < SOCKET_BUFFER {
+    let actual = rustix::net::sockopt::socket_recv_buffer_size(&bound).unwrap_or(0);
+    if sized.is_err() || actual < SOCKET_BUFFER {
         tracing::debug!(
-            got,
+            actual,
             wished = SOCKET_BUFFER,
-            "the kernel limits UDP buffers; raise net.core.rmem_max for long paths"
+            "the kernel limits UDP buffers; raise net.core.rmem_max for high-latency links"
         );
     }
     Ok(bound)
 }
 
-/// Draws connection ids from the process's own source of randomness.
+/// Generates connection IDs from the process's random number generator.
 struct ConnectionIds(SharedRng);
 
 impl quinn::ConnectionIdGenerator for ConnectionIds {
@@ -117,7 +119,7 @@ impl quinn::ConnectionIdGenerator for ConnectionIds {
     }
 }
 
-/// A server's UDP port.
+/// A server's QUIC endpoint.
 pub(crate) struct Listener {
     endpoint: quinn::Endpoint,
 }
@@ -133,17 +135,17 @@ impl Listener {
         let what = "preparing the tunnel's server side";
         let mut tls = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(credentials_fault(what))?
-            .with_client_cert_verifier(Arc::new(AgentVerifier(Chains::new(&credentials.ca)?)))
-            .with_cert_resolver(Arc::new(ServerChains::new(credentials)?));
+            .map_err(credentials_error(what))?
+            .with_client_cert_verifier(Arc::new(AgentVerifier(ChainVerifier::new(&credentials.ca)?)))
+            .with_cert_resolver(Arc::new(ServerCertResolver::new(credentials)?));
         tls.alpn_protocols = Protocol::ALL.iter().map(|protocol| protocol.alpn().to_vec()).collect();
-        // No resumption: a full handshake costs less than keeping track of whose ticket outlives whose certificate.
+        // No session resumption: a full handshake is cheaper than making sure that no ticket outlives its certificate.
         tls.send_tls13_tickets = 0;
         tls.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-        let tls = QuicServerConfig::try_from(tls).map_err(credentials_fault(what))?;
+        let tls = QuicServerConfig::try_from(tls).map_err(credentials_error(what))?;
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
-        let mut transport = transport(settings, settings.control, STREAMS_AT_FIRST, false);
-        transport.receive_window(VarInt::from_u32(STRANGER_WINDOW));
+        let mut transport = transport(settings, settings.control, INITIAL_STREAMS, false);
+        transport.receive_window(VarInt::from_u32(UNAUTHENTICATED_WINDOW));
         config.transport_config(Arc::new(transport));
         config.max_incoming(settings.handshakes_max.saturating_mul(2));
         let master = hmac::Key::new(hmac::HMAC_SHA256, credentials.key.secret_der());
@@ -163,17 +165,17 @@ impl Listener {
         self.endpoint.local_addr().map_err(TunnelError::Io)
     }
 
-    /// The next attempt to connect; `None` after [`Listener::close`].
-    pub(crate) async fn next(&self) -> Option<Arriving> {
-        self.endpoint.accept().await.map(Arriving)
+    /// Returns the next incoming connection, or `None` after [`Listener::close`].
+    pub(crate) async fn next(&self) -> Option<IncomingConn> {
+        self.endpoint.accept().await.map(IncomingConn)
     }
 
-    /// Takes no new connections; those that are there go on.
+    /// Stops accepting connections. Existing ones are unaffected.
     pub(crate) fn refuse_new(&self) {
         self.endpoint.set_server_config(None);
     }
 
-    /// Closes all connections and waits a moment, so that the peers learn of it.
+    /// Closes all connections, and waits briefly for the peers to be notified.
     pub(crate) async fn close(&self, code: Code, reason: &str, clock: &dyn Clock) {
         close_endpoint(&self.endpoint, code, reason, clock).await;
     }
@@ -181,19 +183,20 @@ impl Listener {
 
 async fn close_endpoint(endpoint: &quinn::Endpoint, code: Code, reason: &str, clock: &dyn Clock) {
     endpoint.close(VarInt::from_u32(code.number()), reason.as_bytes());
-    if hanse_runtime::clock::timeout(clock, FAREWELL, endpoint.wait_idle())
+    if hanse_runtime::clock::timeout(clock, CLOSE_TIMEOUT, endpoint.wait_idle())
         .await
         .is_err()
     {
-        tracing::debug!("some peers were not there any more to take leave of");
+        tracing::debug!("some peers did not acknowledge the close");
     }
 }
 
-/// Somebody who wants to connect.
-pub(crate) struct Arriving(quinn::Incoming);
+/// An incoming connection before its handshake.
+pub(crate) struct IncomingConn(quinn::Incoming);
 
-impl Arriving {
-    /// Lets through, sends back to prove its address, or refuses, by how busy the door is.
+impl IncomingConn {
+    /// Applies admission control, based on the number of handshakes in progress. Returns `None` if the connection was
+    /// refused, or was sent a Retry to validate its address.
     pub(crate) fn screen(self, in_progress: usize, settings: &Settings) -> Option<Self> {
         if in_progress >= settings.handshakes_max {
             self.0.refuse();
@@ -208,7 +211,7 @@ impl Arriving {
         Some(self)
     }
 
-    /// Completes the handshake. The connection is closed again when the peer may not speak what it asked for.
+    /// Completes the handshake. Closes the connection if the peer may not use the protocol that it requested.
     pub(crate) async fn handshake(self) -> Result<(Conn, Protocol, Option<String>), TunnelError> {
         let remote = self.0.remote_address();
         let connection = self
@@ -217,7 +220,7 @@ impl Arriving {
             .map_err(|error| TunnelError::lost(&remote.to_string(), describe(&error)))?;
         let alpn = alpn(&connection);
         let cert = peer_cert(&connection);
-        match admit(alpn.as_deref(), cert.as_ref()) {
+        match authorize_connection(alpn.as_deref(), cert.as_ref()) {
             Ok((protocol, cluster)) => {
                 let peer = match &cluster {
                     Some(cluster) => {
@@ -226,7 +229,7 @@ impl Arriving {
                     }
                     None => remote.to_string(),
                 };
-                Ok((Conn::new(connection, peer, STREAMS_AT_FIRST), protocol, cluster))
+                Ok((Conn::new(connection, peer, INITIAL_STREAMS), protocol, cluster))
             }
             Err(error) => {
                 connection.close(
@@ -251,7 +254,7 @@ fn peer_cert(connection: &quinn::Connection) -> Option<CertificateDer<'static>> 
     certs.into_iter().next()
 }
 
-/// Dials servers, from one UDP port.
+/// Client endpoint that dials servers from one UDP port.
 pub(crate) struct Connector {
     endpoint: quinn::Endpoint,
     control: quinn::ClientConfig,
@@ -260,39 +263,39 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// For an agent with its certificate. `local` is the address to dial from, any when it is not given.
+    /// Creates a connector with an agent's credentials. `local` is the source address, or `None` for any.
     pub(crate) fn new(
         credentials: &Credentials,
         settings: &Settings,
         local: Option<IpAddr>,
     ) -> Result<Self, TunnelError> {
         let verifier = || {
-            Ok::<_, TunnelError>(ServerVerifier::new(ServerTrust::Authority(Chains::new(
+            Ok::<_, TunnelError>(ServerVerifier::new(ServerTrust::Authority(ChainVerifier::new(
                 &credentials.ca,
             )?)))
         };
         let config = |protocol: Protocol, liveness, streams| {
             let tls = client_tls(verifier()?)?
                 .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
-                .map_err(credentials_fault("preparing the tunnel's client side"))?;
+                .map_err(credentials_error("preparing the tunnel's client side"))?;
             client_config(tls, protocol, transport(settings, liveness, streams, true))
         };
         Ok(Self {
             control: config(Protocol::Control, settings.control, settings.request_streams)?,
-            store: config(Protocol::Store, settings.store, STREAMS_AT_FIRST)?,
+            store: config(Protocol::Store, settings.store, INITIAL_STREAMS)?,
             endpoint: client_endpoint(local)?,
             streams: settings.request_streams,
         })
     }
 
-    /// Connects to the server at `address` and checks that it is `name`.
+    /// Connects to the server at `address`, and verifies that its name is `name`.
     pub(crate) async fn connect(&self, name: &str, address: &str, protocol: Protocol) -> Result<Conn, TunnelError> {
         let (config, streams) = match protocol {
             Protocol::Control => (&self.control, self.streams),
-            Protocol::Store | Protocol::Enrol => (&self.store, STREAMS_AT_FIRST),
+            Protocol::Store | Protocol::Enrol => (&self.store, INITIAL_STREAMS),
         };
         let connection = dial(&self.endpoint, config, address).await?;
-        let identity = peer_cert(&connection).as_ref().map(Identity::of).transpose()?;
+        let identity = peer_cert(&connection).as_ref().map(Identity::from_cert).transpose()?;
         match identity {
             Some(Identity::Server(found)) if found == name => {
                 Ok(Conn::new(connection, Identity::Server(found).to_string(), streams))
@@ -302,26 +305,26 @@ impl Connector {
                     VarInt::from_u32(Code::PolicyDenied.number()),
                     b"not the server that was dialed",
                 );
-                let found = other.map_or("nobody".to_owned(), |identity| identity.to_string());
+                let found = other.map_or("an unidentified peer".to_owned(), |identity| identity.to_string());
                 Err(TunnelError::Identity {
-                    fault: format!("at {address} is {found}, not server {name}"),
+                    reason: format!("the peer at {address} is {found}, not server {name}"),
                 })
             }
         }
     }
 
-    /// Closes all connections and waits a moment, so that the peers learn of it.
+    /// Closes all connections, and waits briefly for the peers to be notified.
     pub(crate) async fn close(&self, clock: &dyn Clock) {
-        close_endpoint(&self.endpoint, Code::None, "the agent stops", clock).await;
+        close_endpoint(&self.endpoint, Code::None, "the agent is shutting down", clock).await;
     }
 }
 
-/// Connects to a server of which only the checksum of its authority is known, without a certificate of one's own.
+/// Connects for enrolment: without a client certificate, and trusting the CA whose hash is `ca_pin`.
 pub(crate) async fn connect_to_enrol(address: &str, ca_pin: &str, settings: &Settings) -> Result<Conn, TunnelError> {
     connect_without_certificate(address, ServerTrust::Pin(ca_pin.to_owned()), Protocol::Enrol, settings).await
 }
 
-/// The same for any protocol. Servers accept none but enrolment.
+/// Connects with any protocol but without a client certificate. Servers accept only enrolment this way.
 pub(crate) async fn connect_without_certificate(
     address: &str,
     trust: ServerTrust,
@@ -330,8 +333,8 @@ pub(crate) async fn connect_without_certificate(
 ) -> Result<Conn, TunnelError> {
     let tls = client_tls(ServerVerifier::new(trust))?.with_no_client_auth();
     let liveness = Liveness {
-        keep_alive: settings.handshake,
-        idle: settings.handshake,
+        keep_alive: settings.handshake_timeout,
+        idle: settings.handshake_timeout,
     };
     let config = client_config(tls, protocol, transport(settings, liveness, 0, false))?;
     let endpoint = client_endpoint(None)?;
@@ -344,7 +347,7 @@ fn client_tls(
 ) -> Result<rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert>, TunnelError> {
     let builder = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(credentials_fault("preparing the tunnel's client side"))?;
+        .map_err(credentials_error("preparing the tunnel's client side"))?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
 }
 
@@ -355,14 +358,14 @@ fn client_config(
 ) -> Result<quinn::ClientConfig, TunnelError> {
     tls.alpn_protocols = vec![protocol.alpn().to_vec()];
     tls.resumption = rustls::client::Resumption::disabled();
-    let tls = QuicClientConfig::try_from(tls).map_err(credentials_fault("preparing the tunnel's client side"))?;
+    let tls = QuicClientConfig::try_from(tls).map_err(credentials_error("preparing the tunnel's client side"))?;
     let mut config = quinn::ClientConfig::new(Arc::new(tls));
     config.transport_config(Arc::new(transport));
     Ok(config)
 }
 
 fn client_endpoint(local: Option<IpAddr>) -> Result<quinn::Endpoint, TunnelError> {
-    // The unspecified IPv6 address takes IPv4 as well, except where IPv6 is switched off.
+    // The unspecified IPv6 address also covers IPv4. Fall back to IPv4 where IPv6 is disabled.
     let endpoint = |ip: IpAddr| {
         let address = SocketAddr::new(ip, 0);
         quinn::Endpoint::new(
@@ -387,21 +390,23 @@ async fn dial(
     config: &quinn::ClientConfig,
     address: &str,
 ) -> Result<quinn::Connection, TunnelError> {
-    let fault = |fault: String| TunnelError::Connect {
+    let connect_error = |connect_error: String| TunnelError::Connect {
         server: address.to_owned(),
-        fault,
+        reason: connect_error,
     };
     let mut found = tokio::net::lookup_host(address)
         .await
-        .map_err(|error| fault(error.to_string()))?;
-    let target = found.next().ok_or_else(|| fault("the name has no address".into()))?;
+        .map_err(|error| connect_error(error.to_string()))?;
+    let target = found
+        .next()
+        .ok_or_else(|| connect_error("the name has no address".into()))?;
     let dialing = endpoint
         .connect_with(config.clone(), target, SERVER_NAME)
-        .map_err(|error| fault(error.to_string()))?;
-    dialing.await.map_err(|error| fault(describe(&error)))
+        .map_err(|error| connect_error(error.to_string()))?;
+    dialing.await.map_err(|error| connect_error(describe(&error)))
 }
 
-/// Why a connection ended, for people.
+/// Returns a human-readable reason for the end of a connection.
 fn describe(error: &ConnectionError) -> String {
     match error {
         ConnectionError::ApplicationClosed(close) => {
@@ -413,35 +418,35 @@ fn describe(error: &ConnectionError) -> String {
                 format!("{code}: {reason}")
             }
         }
-        ConnectionError::TimedOut => "no sign of life from the other end".to_owned(),
+        ConnectionError::TimedOut => "the peer stopped responding".to_owned(),
         ConnectionError::Reset => "the other end has restarted".to_owned(),
         ConnectionError::LocallyClosed => "closed by this end".to_owned(),
         other => other.to_string(),
     }
 }
 
-/// Why and how a connection ended.
+/// Reason for the end of a connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Ended {
-    /// The other end's code, when it took leave.
+pub(crate) struct CloseReason {
+    /// The peer's code, if it closed the connection.
     pub(crate) code: Option<Code>,
-    /// Whether the other end just fell silent.
-    pub(crate) silent: bool,
-    /// For people.
-    pub(crate) text: String,
+    /// True if the connection timed out or was reset, rather than closed.
+    pub(crate) unresponsive: bool,
+    /// Human-readable description.
+    pub(crate) message: String,
 }
 
-impl From<ConnectionError> for Ended {
+impl From<ConnectionError> for CloseReason {
     fn from(error: ConnectionError) -> Self {
         let code = match &error {
             ConnectionError::ApplicationClosed(close) => Some(Code::from_number(close.error_code.into_inner())),
             _ => None,
         };
-        let silent = matches!(error, ConnectionError::TimedOut | ConnectionError::Reset);
+        let unresponsive = matches!(error, ConnectionError::TimedOut | ConnectionError::Reset);
         Self {
             code,
-            silent,
-            text: describe(&error),
+            unresponsive,
+            message: describe(&error),
         }
     }
 }
@@ -455,7 +460,7 @@ pub(crate) struct Conn {
     in_use: Arc<AtomicU32>,
 }
 
-/// One stream that the peer has opened; counts against the limit for as long as it lives.
+/// Counts a stream that the peer has opened as in use, until this guard is dropped.
 pub(crate) struct StreamGuard(Arc<AtomicU32>);
 
 impl Drop for StreamGuard {
@@ -474,12 +479,12 @@ impl Conn {
         }
     }
 
-    /// The other end, for messages.
+    /// Returns the peer's name, for messages.
     pub(crate) fn peer(&self) -> &str {
         &self.peer
     }
 
-    /// SHA-256 of the other end's public key, in lower-case hex, if it showed a certificate.
+    /// Returns the lower-case hex SHA-256 of the peer's public key, if it presented a certificate.
     pub(crate) fn peer_key(&self) -> Option<String> {
         peer_cert(&self.inner).and_then(|cert| cert_key_sha256(&cert).ok())
     }
@@ -492,26 +497,27 @@ impl Conn {
         self.inner.rtt()
     }
 
-    /// How many datagrams have come in: what proves that the other end lives.
+    /// Returns the number of datagrams received. An increase proves that the peer is alive.
     pub(crate) fn received(&self) -> u64 {
         self.inner.stats().udp_rx.datagrams
     }
 
-    /// Opens a stream; waits while all allowed ones are in use.
+    /// Opens a stream. Waits while the stream limit is reached.
     pub(crate) async fn open(&self, priority: i32) -> Result<(QuicSend, QuicRecv), TunnelError> {
         let (send, recv) = self.inner.open_bi().await.map_err(|error| TunnelError::NotDialed {
             peer: self.peer.to_string(),
-            fault: describe(&error),
+            reason: describe(&error),
         })?;
         let send = QuicSend {
             inner: send,
-            over: false,
+            closed: false,
         };
         send.prioritise(priority);
         Ok((send, QuicRecv { inner: recv }))
     }
 
-    /// The next stream that the other end opens.
+    /// Accepts the next stream that the peer opens. Doubles the stream limit, up to `streams_max`, when more than three
+    /// quarters of it are in use.
     pub(crate) async fn accept(&self, streams_max: u32) -> Result<((QuicSend, QuicRecv), StreamGuard), TunnelError> {
         let (send, recv) = self
             .inner
@@ -521,14 +527,14 @@ impl Conn {
         let in_use = self.in_use.fetch_add(1, Ordering::Relaxed) + 1;
         let allowed = self.allowed.load(Ordering::Relaxed);
         if in_use.saturating_mul(4) > allowed.saturating_mul(3) && allowed < streams_max {
-            self.allow(allowed.saturating_mul(2).min(streams_max));
+            self.set_stream_limit(allowed.saturating_mul(2).min(streams_max));
         }
         let guard = StreamGuard(Arc::clone(&self.in_use));
         Ok((
             (
                 QuicSend {
                     inner: send,
-                    over: false,
+                    closed: false,
                 },
                 QuicRecv { inner: recv },
             ),
@@ -536,8 +542,8 @@ impl Conn {
         ))
     }
 
-    /// Lets the other end open this many streams at a time.
-    pub(crate) fn allow(&self, streams: u32) {
+    /// Sets the number of streams that the peer may have open at once.
+    pub(crate) fn set_stream_limit(&self, streams: u32) {
         self.allowed.store(streams, Ordering::Relaxed);
         self.inner.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
     }
@@ -546,8 +552,8 @@ impl Conn {
         self.inner.close(VarInt::from_u32(code.number()), reason.as_bytes());
     }
 
-    /// Completes when the connection has ended.
-    pub(crate) async fn closed(&self) -> Ended {
+    /// Waits until the connection has ended.
+    pub(crate) async fn closed(&self) -> CloseReason {
         self.inner.closed().await.into()
     }
 
@@ -555,46 +561,46 @@ impl Conn {
         self.inner.close_reason().is_some()
     }
 
-    /// How it ended, if it has.
-    pub(crate) fn ended(&self) -> Option<Ended> {
+    /// Returns the reason for the end of the connection, or `None` if it is still open.
+    pub(crate) fn close_reason(&self) -> Option<CloseReason> {
         self.inner.close_reason().map(Into::into)
     }
 }
 
-fn fault_of_write(error: quinn::WriteError) -> io::Error {
+fn write_error(error: quinn::WriteError) -> io::Error {
     match error {
-        quinn::WriteError::Stopped(code) => StreamFault::Stopped(Code::from_number(code.into_inner())).into(),
-        quinn::WriteError::ConnectionLost(error) => StreamFault::Lost(describe(&error)).into(),
+        quinn::WriteError::Stopped(code) => StreamError::Stopped(Code::from_number(code.into_inner())).into(),
+        quinn::WriteError::ConnectionLost(error) => StreamError::Lost(describe(&error)).into(),
         other => io::Error::new(io::ErrorKind::NotConnected, other),
     }
 }
 
-fn fault_of_read(error: quinn::ReadError) -> io::Error {
+fn read_error(error: quinn::ReadError) -> io::Error {
     match error {
-        quinn::ReadError::Reset(code) => StreamFault::Reset(Code::from_number(code.into_inner())).into(),
-        quinn::ReadError::ConnectionLost(error) => StreamFault::Lost(describe(&error)).into(),
+        quinn::ReadError::Reset(code) => StreamError::Reset(Code::from_number(code.into_inner())).into(),
+        quinn::ReadError::ConnectionLost(error) => StreamError::Lost(describe(&error)).into(),
         other => io::Error::new(io::ErrorKind::NotConnected, other),
     }
 }
 
-/// Sending direction of a QUIC stream.
+/// Send half of a QUIC stream.
 pub(crate) struct QuicSend {
     inner: quinn::SendStream,
-    over: bool,
+    closed: bool,
 }
 
 impl QuicSend {
-    /// Puts the stream before (or behind) others of its connection; 0 is where all begin.
+    /// Sets the stream's priority within its connection. The default is 0.
     pub(crate) fn prioritise(&self, priority: i32) {
         if priority != 0 && self.inner.set_priority(priority).is_err() {
-            tracing::trace!("a stream was over before it was used");
+            tracing::trace!("a stream was closed before its priority could be set");
         }
     }
 }
 
 impl AsyncWrite for QuicSend {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(cx, buf).map_err(fault_of_write)
+        Pin::new(&mut self.inner).poll_write(cx, buf).map_err(write_error)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -602,7 +608,7 @@ impl AsyncWrite for QuicSend {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.over = true;
+        self.closed = true;
         Poll::Ready(
             self.inner
                 .finish()
@@ -613,19 +619,19 @@ impl AsyncWrite for QuicSend {
 
 impl SendHalf for QuicSend {
     fn reset(&mut self, code: Code) {
-        self.over = true;
+        self.closed = true;
         if self.inner.reset(VarInt::from_u32(code.number())).is_err() {
-            tracing::trace!("a stream was over before it could be broken off");
+            tracing::trace!("a stream was closed before it could be reset");
         }
     }
 
-    fn stopped(&self) -> BoxFuture<'static, StreamFault> {
+    fn stopped(&self) -> BoxFuture<'static, StreamError> {
         let stopped = self.inner.stopped();
         Box::pin(async move {
             match stopped.await {
-                Ok(code) => StreamFault::Stopped(code.map_or(Code::None, |code| Code::from_number(code.into_inner()))),
-                Err(quinn::StoppedError::ConnectionLost(error)) => StreamFault::Lost(describe(&error)),
-                Err(other) => StreamFault::Lost(other.to_string()),
+                Ok(code) => StreamError::Stopped(code.map_or(Code::None, |code| Code::from_number(code.into_inner()))),
+                Err(quinn::StoppedError::ConnectionLost(error)) => StreamError::Lost(describe(&error)),
+                Err(other) => StreamError::Lost(other.to_string()),
             }
         })
     }
@@ -633,21 +639,21 @@ impl SendHalf for QuicSend {
 
 impl Drop for QuicSend {
     fn drop(&mut self) {
-        // The library would end the stream cleanly, and a body that was cut short would look whole.
-        if !self.over {
+        // The library would finish the stream cleanly, which would make a truncated body look complete.
+        if !self.closed {
             self.reset(Code::Cancelled);
         }
     }
 }
 
-/// Receiving direction of a QUIC stream.
+/// Receive half of a QUIC stream.
 pub(crate) struct QuicRecv {
     inner: quinn::RecvStream,
 }
 
 impl AsyncRead for QuicRecv {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.inner.poll_read_buf(cx, buf)).map_err(fault_of_read)?;
+        ready!(self.inner.poll_read_buf(cx, buf)).map_err(read_error)?;
         Poll::Ready(Ok(()))
     }
 }
@@ -655,7 +661,7 @@ impl AsyncRead for QuicRecv {
 impl RecvHalf for QuicRecv {
     fn stop(&mut self, code: Code) {
         if self.inner.stop(VarInt::from_u32(code.number())).is_err() {
-            tracing::trace!("a stream was over before it could be stopped");
+            tracing::trace!("a stream was closed before it could be stopped");
         }
     }
 }

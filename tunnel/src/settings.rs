@@ -1,77 +1,82 @@
-//! Numbers of the transport. The defaults are the product's; tests and unusual networks change them.
+//! Transport settings. The product uses the defaults. Tests and unusual networks override them.
 
 use serde::Deserialize;
 use std::time::Duration;
 
-/// How fast a sender goes.
+/// Congestion control algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Congestion {
-    /// By measured bandwidth: keeps its speed on long paths that lose a packet now and then.
+    /// Based on measured bandwidth. Maintains throughput on high-latency links with occasional packet loss.
     #[default]
     Bbr,
-    /// By loss, like most TCP: fairer to others on narrow paths.
+    /// Based on loss, like most TCP. Fairer to other traffic on low-bandwidth links.
     Cubic,
 }
 
-/// Liveness of one kind of connection.
+/// Keep-alive and idle timeout of one kind of connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Liveness {
-    /// The agent sends a sign of life after this much silence. The server never does: one side is enough.
+    /// Idle time after which the agent sends a keep-alive. The server never does, because one side is enough.
     pub keep_alive: Duration,
-    /// Either end takes the connection for dead after this much silence.
+    /// Idle time after which either end considers the connection dead.
     pub idle: Duration,
 }
 
-/// All settings of hub and dialer.
+/// Settings of the hub and the dialer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Congestion control of what this end sends.
+    /// Congestion control for the data that this end sends.
     pub congestion: Congestion,
-    /// Connections that carry users' requests. They live through short faults of the network, and so do users' shells.
+    /// Liveness of connections that carry users' requests. They survive short network outages, so that users' shells do
+    /// too.
     pub control: Liveness,
-    /// Connections that carry store calls. Here a dead server must be noticed fast, so that calls move to another.
+    /// Liveness of connections that carry store calls. A dead server must be detected quickly, so that calls fail over.
     pub store: Liveness,
-    /// After this much silence, counted in steps of [`Settings::watchdog_step`], new store calls avoid a connection, and reads in
-    /// flight are asked again elsewhere. After twice as much it is closed, which ends all calls on it.
-    /// Longer paths get more: see [`crate::dialer::suspect_after`].
+    /// Silence after which a store connection is suspect, measured in steps of [`Settings::watchdog_step`].
+    ///
+    /// New store calls avoid a suspect connection, and reads in flight are repeated on another. After twice this time
+    /// the connection is closed, which fails all calls on it. High-latency links get more time: see
+    /// [`crate::dialer::suspect_after`].
     pub suspect_after: Duration,
-    /// How often silence is looked at. A process that was stopped itself counts at most one step for all the time it slept.
+    /// Interval between checks for silence. If this process is itself paused, the whole pause counts as at most one
+    /// step.
     pub watchdog_step: Duration,
-    /// A read that got no answer for so long is asked of a second server as well.
+    /// Time after which a read without a response is also sent to a second server.
     pub hedge_after: Duration,
-    /// How long a store call or a request waits for a connection or a free stream.
-    pub connect_wait: Duration,
-    /// A request without an answer for so long makes the server check, again and again, that the agent lives.
+    /// Maximum time that a store call or request waits for a connection or a free stream.
+    pub connect_timeout: Duration,
+    /// Interval at which the server probes the agent's liveness while a request waits for its response.
     pub probe_after: Duration,
-    /// How long the far end may take to acknowledge anything at all before a connection is given up.
-    pub life_wait: Duration,
-    /// Limit of handshakes, greetings and heads.
-    pub handshake: Duration,
-    /// How long an agent tries to reach a server before it dials anew. Within one attempt QUIC waits twice as long before each
-    /// repetition (RFC 9002, 6.2), so a long one would notice late that a silent server is back.
-    pub dial: Duration,
-    /// Least and greatest bound of the wait before dialing again.
+    /// Time within which the peer must acknowledge a probe, or the connection is closed.
+    pub liveness_timeout: Duration,
+    /// Timeout for handshakes, greetings and request heads.
+    pub handshake_timeout: Duration,
+    /// Timeout for one connection attempt. QUIC doubles the delay before each retransmission (RFC 9002, section 6.2),
+    /// so a long attempt would be slow to notice that a server is back.
+    pub dial_timeout: Duration,
+    /// Minimum and maximum backoff between connection attempts.
     pub backoff: (Duration, Duration),
-    /// A connection that lived so long lets the next backoff start over.
+    /// Connection lifetime after which the backoff is reset.
     pub stable_after: Duration,
-    /// How long a draining server lets exchanges go on.
+    /// Time that a draining server allows for exchanges in flight to finish.
     pub drain_grace: Duration,
-    /// Streams that an agent lets a server open at first. Doubled while nearly all are in use, up to `streams_max`.
+    /// Initial number of streams that an agent lets a server open. It doubles while nearly all are in use, up to
+    /// `streams_max`.
     pub request_streams: u32,
-    /// Store calls that a server lets an agent open at first; a kube-apiserver holds about 130 watches.
+    /// Initial number of store calls that a server lets an agent open. One kube-apiserver keeps about 130 watches open.
     pub store_streams: u32,
-    /// Most streams of a connection.
+    /// Maximum number of streams per connection.
     pub streams_max: u32,
-    /// Most store calls and reports in progress on a server; more are turned away unread.
+    /// Maximum number of store calls and reports in flight on a server. Further ones are rejected without being read.
     pub exchanges_max: usize,
-    /// Most sessions of a server.
+    /// Maximum number of agents connected to a server.
     pub sessions_max: usize,
-    /// Handshakes in progress above which strangers must first prove their address.
+    /// Number of handshakes in progress above which new clients must first validate their address (QUIC Retry).
     pub retry_above: usize,
-    /// Most handshakes in progress.
+    /// Maximum number of handshakes in progress.
     pub handshakes_max: usize,
-    /// Most enrolments in progress.
+    /// Maximum number of enrolments in progress.
     pub enrolments_max: usize,
 }
 
@@ -90,11 +95,11 @@ impl Default for Settings {
             suspect_after: Duration::from_millis(1000),
             watchdog_step: Duration::from_millis(200),
             hedge_after: Duration::from_millis(1500),
-            connect_wait: Duration::from_secs(3),
+            connect_timeout: Duration::from_secs(3),
             probe_after: Duration::from_secs(1),
-            life_wait: Duration::from_secs(3),
-            handshake: Duration::from_secs(10),
-            dial: Duration::from_secs(5),
+            liveness_timeout: Duration::from_secs(3),
+            handshake_timeout: Duration::from_secs(10),
+            dial_timeout: Duration::from_secs(5),
             backoff: (Duration::from_millis(200), Duration::from_secs(3)),
             stable_after: Duration::from_secs(30),
             drain_grace: Duration::from_secs(2),

@@ -1,5 +1,5 @@
-//! A pair of byte streams, one per direction, that can be broken off with a code. QUIC streams are such pairs; so are the
-//! in-memory ones of the tests.
+//! Transport abstraction: a pair of byte streams, one per direction, that can be aborted with a code. It is implemented
+//! by QUIC streams and by the in-memory streams of the tests.
 
 use crate::code::Code;
 use crate::error::TunnelError;
@@ -8,73 +8,75 @@ use std::fmt;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The direction that this end writes. `poll_shutdown` ends it cleanly; dropping it before that breaks it off with
-/// [`Code::Cancelled`], so that a message which was cut short is never taken for a whole one.
+/// The half of a stream that this end writes.
+///
+/// `poll_shutdown` finishes it cleanly. Dropping it before that resets it with [`Code::Cancelled`], so that a truncated
+/// message is never mistaken for a complete one.
 pub trait SendHalf: AsyncWrite + Send + Unpin + 'static {
-    /// Breaks the direction off.
+    /// Aborts this half with `code`.
     fn reset(&mut self, code: Code);
-    /// Completes when the other end will not read any more: with its code, with an error when the connection is gone,
-    /// or with `Code::None` when everything was received.
-    fn stopped(&self) -> BoxFuture<'static, StreamFault>;
+    /// Returns a future that resolves when the peer will read no more. Its result is the peer's code, `Lost` if the
+    /// connection is gone, or `Code::None` if everything was received.
+    fn stopped(&self) -> BoxFuture<'static, StreamError>;
 }
 
-/// The direction that this end reads.
+/// The half of a stream that this end reads.
 pub trait RecvHalf: AsyncRead + Send + Unpin + 'static {
-    /// Tells the other end that nothing more will be read.
+    /// Notifies the peer that nothing more will be read.
     fn stop(&mut self, code: Code);
 }
 
-/// Why a stream ended early. Travels inside an [`io::Error`].
+/// Reason why a stream ended early. It is wrapped in an [`io::Error`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StreamFault {
-    /// The other end broke off what it was sending.
+pub enum StreamError {
+    /// The peer aborted its send half.
     Reset(Code),
-    /// The other end stopped reading.
+    /// The peer stopped reading.
     Stopped(Code),
-    /// The connection is gone.
+    /// The connection was lost.
     Lost(String),
 }
 
-impl fmt::Display for StreamFault {
+impl fmt::Display for StreamError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Reset(code) => write!(f, "stream reset by the other end: {code}"),
             Self::Stopped(code) => write!(f, "the other end stopped reading: {code}"),
-            Self::Lost(fault) => write!(f, "connection lost: {fault}"),
+            Self::Lost(reason) => write!(f, "connection lost: {reason}"),
         }
     }
 }
 
-impl std::error::Error for StreamFault {}
+impl std::error::Error for StreamError {}
 
-impl From<StreamFault> for io::Error {
-    fn from(fault: StreamFault) -> Self {
-        Self::new(io::ErrorKind::ConnectionReset, fault)
+impl From<StreamError> for io::Error {
+    fn from(error: StreamError) -> Self {
+        Self::new(io::ErrorKind::ConnectionReset, error)
     }
 }
 
-impl StreamFault {
-    /// The fault as an error of an exchange with `peer`.
+impl StreamError {
+    /// Converts this error into the error of an exchange with `peer`.
     pub(crate) fn into_error(self, peer: &str) -> TunnelError {
         match self {
             Self::Reset(code) | Self::Stopped(code) => code.stream_error(peer),
-            Self::Lost(fault) => TunnelError::lost(peer, fault),
+            Self::Lost(reason) => TunnelError::lost(peer, reason),
         }
     }
 }
 
-/// An IO error of a stream as an error of an exchange with `peer`.
+/// Converts a stream's I/O error into the error of an exchange with `peer`.
 pub(crate) fn classify(error: io::Error, peer: &str) -> TunnelError {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<StreamFault>()) {
-        Some(fault) => fault.clone().into_error(peer),
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<StreamError>()) {
+        Some(stream_error) => stream_error.clone().into_error(peer),
         None => TunnelError::lost(peer, error),
     }
 }
 
-/// Whether the other end merely does not need the rest of what is being sent.
-pub(crate) fn is_not_needed(error: &io::Error) -> bool {
+/// Returns true if the peer stopped reading only because it does not need the remaining data.
+pub(crate) fn is_clean_stop(error: &io::Error) -> bool {
     error
         .get_ref()
-        .and_then(|inner| inner.downcast_ref::<StreamFault>())
-        .is_some_and(|fault| *fault == StreamFault::Stopped(Code::None))
+        .and_then(|inner| inner.downcast_ref::<StreamError>())
+        .is_some_and(|stream_error| *stream_error == StreamError::Stopped(Code::None))
 }

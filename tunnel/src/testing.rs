@@ -1,6 +1,6 @@
-//! Stand-ins for tests of other crates: a tunnel without a network, and certificates.
+//! Test doubles for other crates: a tunnel without a network, and a test CA.
 
-use crate::api::{AgentEvents, AgentHub, Body, ServerEvents, SessionInfo, Upgraded, Uplink, take_refusal};
+use crate::api::{AgentEvents, AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome, Uplink, take_refusal};
 use crate::error::TunnelError;
 use crate::identity::{Credentials, Identity};
 use crate::wire::{RequestHead, StoreHead};
@@ -16,7 +16,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Name that stands for the server in calls to [`AgentEvents`].
+/// Server name that is passed to [`AgentEvents`].
 pub const SERVER: &str = "loopback";
 
 struct Agent {
@@ -24,7 +24,7 @@ struct Agent {
     info: SessionInfo,
 }
 
-/// An [`AgentHub`] that calls agents in the same process, straight through.
+/// An [`AgentHub`] that calls in-process agents directly.
 pub struct LoopbackHub {
     agents: RwLock<BTreeMap<String, Agent>>,
     changes: watch::Sender<u64>,
@@ -45,7 +45,7 @@ impl Default for LoopbackHub {
 }
 
 impl LoopbackHub {
-    /// A hub without agents.
+    /// Creates a hub without agents.
     pub fn new() -> Self {
         Self {
             agents: RwLock::default(),
@@ -53,11 +53,11 @@ impl LoopbackHub {
         }
     }
 
-    /// Connects the agent of `cluster`; replaces an earlier one.
+    /// Connects the agent of `cluster`, replacing any earlier one.
     pub fn connect(&self, cluster: &str, events: Arc<dyn AgentEvents>) {
         let info = SessionInfo {
             cluster: cluster.to_owned(),
-            since: Timestamp::default(),
+            connected_at: Timestamp::default(),
             remote: SocketAddr::from((Ipv4Addr::LOCALHOST, 1)),
             version: "test".into(),
             boot_id: "test".into(),
@@ -89,12 +89,12 @@ impl AgentHub for LoopbackHub {
         take_refusal(&mut response).map_or(Ok(response), Err)
     }
 
-    async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<Upgraded, TunnelError> {
+    async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
         match self.agent(cluster)?.upgrade(SERVER, head).await {
-            Upgraded::Answered(mut response) => {
-                take_refusal(&mut response).map_or(Ok(Upgraded::Answered(response)), Err)
+            UpgradeOutcome::NotSwitched(mut response) => {
+                take_refusal(&mut response).map_or(Ok(UpgradeOutcome::NotSwitched(response)), Err)
             }
-            switched @ Upgraded::Switched { .. } => Ok(switched),
+            switched @ UpgradeOutcome::Switched { .. } => Ok(switched),
         }
     }
 
@@ -121,8 +121,8 @@ impl AgentHub for LoopbackHub {
     }
 }
 
-/// An [`Uplink`] that calls a server in the same process, straight through. The latest report waits to be handed over by
-/// [`LoopbackUplink::deliver`].
+/// An [`Uplink`] that calls an in-process server directly. The latest report is queued until
+/// [`LoopbackUplink::deliver`] is called.
 pub struct LoopbackUplink {
     cluster: String,
     events: Arc<dyn ServerEvents>,
@@ -138,7 +138,7 @@ impl fmt::Debug for LoopbackUplink {
 }
 
 impl LoopbackUplink {
-    /// The uplink of the agent of `cluster`.
+    /// Creates the uplink for the agent of `cluster`.
     pub fn new(cluster: &str, events: Arc<dyn ServerEvents>) -> Self {
         Self {
             cluster: cluster.to_owned(),
@@ -147,7 +147,7 @@ impl LoopbackUplink {
         }
     }
 
-    /// Hands the latest report to the server; false when there is no new one.
+    /// Delivers the latest report to the server. Returns false if there is no new report.
     pub async fn deliver(&self) -> bool {
         let report = self.report.send_replace(None);
         match report {
@@ -159,7 +159,7 @@ impl LoopbackUplink {
         }
     }
 
-    /// Tells of each report that is handed in.
+    /// Returns a receiver that is notified of each queued report.
     pub fn reports(&self) -> watch::Receiver<Option<Bytes>> {
         self.report.subscribe()
     }
@@ -177,7 +177,8 @@ impl Uplink for LoopbackUplink {
     }
 }
 
-/// Both ends for one agent: a hub that calls `agent` as the agent of `cluster`, and an uplink that calls `server`.
+/// Creates both ends of one agent's tunnel: a hub that calls `agent` as the agent of `cluster`, and an uplink that
+/// calls `server`.
 pub fn pair(
     cluster: &str,
     agent: Arc<dyn AgentEvents>,
@@ -188,7 +189,7 @@ pub fn pair(
     (Arc::new(hub), Arc::new(LoopbackUplink::new(cluster, server)))
 }
 
-/// An authority that makes credentials for tests.
+/// Certificate authority that issues credentials for tests.
 #[derive(Debug)]
 pub struct TestPki {
     ca: Ca,
@@ -196,7 +197,11 @@ pub struct TestPki {
 }
 
 impl TestPki {
-    /// A new authority whose certificates are valid from `now`, for 30 days.
+    /// Creates a CA whose certificates are valid for 30 days from `now`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the CA cannot be generated.
     pub fn new(now: Timestamp) -> Result<Self, PkiError> {
         Ok(Self {
             ca: Ca::generate("hanse test", 30, now)?,
@@ -204,22 +209,34 @@ impl TestPki {
         })
     }
 
-    /// The authority itself.
+    /// Returns the CA.
     pub fn authority(&self) -> &Ca {
         &self.ca
     }
 
-    /// The authority's certificate.
+    /// Returns the CA certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the certificate cannot be parsed.
     pub fn ca(&self) -> Result<CertificateDer<'static>, PkiError> {
         Ok(hanse_runtime::pki::load_certs(self.ca.cert_pem())?.swap_remove(0))
     }
 
-    /// Credentials of a server.
+    /// Issues credentials for a server.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the certificate cannot be issued.
     pub fn server(&self, name: &str) -> Result<Credentials, TunnelError> {
         self.issue(&Identity::Server(name.to_owned()))
     }
 
-    /// Credentials of an agent.
+    /// Issues credentials for an agent.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the certificate cannot be issued.
     pub fn agent(&self, cluster: &str) -> Result<Credentials, TunnelError> {
         self.issue(&Identity::Agent(cluster.to_owned()))
     }

@@ -1,6 +1,6 @@
-//! Heads and messages as they travel (protobuf), and their translation to and from `http` types.
+//! Protobuf wire format of heads and session messages, and conversion to and from `http` types.
 //!
-//! Everything that comes in is checked here once: what a head holds afterwards is a valid method, path and header map.
+//! All incoming data is validated here, once. A decoded head has a valid method, path and header map.
 
 use crate::error::TunnelError;
 use crate::frame::{self, Kind};
@@ -8,43 +8,44 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use prost::Message;
 
-/// Longest id of a request, tenant or session; longest name.
+/// Maximum length of an ID or name in a head.
 const NAME_MAX: usize = 256;
-/// Most headers in one head.
+/// Maximum number of headers in one head.
 const HEADERS_MAX: usize = 2000;
 
-/// Where at the agent a request goes.
+/// Destination of a request at the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Target {
     /// The API server of the connected cluster itself.
     Cluster,
     /// The API server of one tenant cluster.
     Tenant {
-        /// Id of the tenant's key space.
+        /// ID of the tenant's key space.
         id: String,
     },
-    /// What the processes of one tenant cluster's control plane write.
+    /// The logs of one tenant cluster's control plane.
     Logs {
-        /// Id of the tenant's key space.
+        /// ID of the tenant's key space.
         id: String,
     },
 }
 
-/// What stands before the id where logs are meant; ids hold no slash, so agents that do not know it know no such tenant.
-const LOGS: &str = "logs/";
+/// Prefix of the tenant ID in a logs target. IDs contain no slash, so older agents treat such a target as an unknown
+/// tenant.
+const LOGS_PREFIX: &str = "logs/";
 
 impl Target {
-    /// As it stands in a message.
-    pub(crate) fn written(&self) -> String {
+    /// Returns the wire form of the target.
+    pub(crate) fn to_wire(&self) -> String {
         match self {
             Self::Cluster => String::new(),
             Self::Tenant { id } => id.clone(),
-            Self::Logs { id } => format!("{LOGS}{id}"),
+            Self::Logs { id } => format!("{LOGS_PREFIX}{id}"),
         }
     }
 
-    pub(crate) fn read(text: String) -> Self {
-        match text.strip_prefix(LOGS) {
+    pub(crate) fn from_wire(text: String) -> Self {
+        match text.strip_prefix(LOGS_PREFIX) {
             Some(id) => Self::Logs { id: id.to_owned() },
             None if text.is_empty() => Self::Cluster,
             None => Self::Tenant { id: text },
@@ -52,12 +53,12 @@ impl Target {
     }
 }
 
-/// Head of a Kubernetes API request that a server passes to an agent.
+/// Head of a Kubernetes API request that a server forwards to an agent.
 #[derive(Clone, Debug)]
 pub struct RequestHead {
-    /// Id of the request in logs and audit.
+    /// ID of the request in logs and audit events.
     pub request_id: String,
-    /// Which API server.
+    /// Destination of the request.
     pub target: Target,
     /// Signed identity of the caller (`assertion`).
     pub assertion: Vec<u8>,
@@ -65,25 +66,25 @@ pub struct RequestHead {
     pub method: Method,
     /// Path and query.
     pub path_and_query: http::uri::PathAndQuery,
-    /// Headers, from an allow-list.
+    /// Headers, filtered by an allowlist.
     pub headers: HeaderMap,
-    /// Whether the connection is to be switched to another protocol.
+    /// True if the request is a protocol upgrade.
     pub upgrade: bool,
 }
 
-/// Head of a gRPC call of an agent to a tenant's store.
+/// Head of an agent's gRPC call to a tenant's store.
 #[derive(Clone, Debug)]
 pub struct StoreHead {
-    /// Id of the tenant's key space.
+    /// ID of the tenant's key space.
     pub tenant: String,
-    /// Host epoch by which the agent hosts the tenant.
+    /// Host epoch under which the agent hosts the tenant.
     pub epoch: u64,
     /// gRPC path, such as `/etcdserverpb.KV/Range`.
     pub path: String,
     /// Request headers.
     pub headers: HeaderMap,
-    /// Whether a server that knows no leader of the store turns the call away at once ([`TunnelError::NoLeader`]) instead of
-    /// waiting for one. The uplink decides it: it knows whom else to ask.
+    /// If true, a server that knows of no store leader rejects the call at once ([`TunnelError::NoLeader`]) instead of
+    /// waiting for one. The uplink sets this, because it knows which other servers it can try.
     pub needs_leader: bool,
 }
 
@@ -99,7 +100,7 @@ struct WireHeader {
 struct WireRequest {
     #[prost(string, tag = "1")]
     request_id: String,
-    /// Empty: the cluster itself.
+    /// Empty if the target is the connected cluster itself.
     #[prost(string, tag = "2")]
     tenant: String,
     #[prost(bytes = "vec", tag = "3")]
@@ -145,43 +146,45 @@ struct WireTrailers {
 /// First message of an agent on a connection.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Hello {
-    /// Version of the agent's program.
+    /// Version of the agent's binary.
     #[prost(string, tag = "1")]
     pub(crate) version: String,
-    /// Drawn once per start of the agent: tells a reconnect from a second agent.
+    /// Random ID of this run of the agent. It distinguishes a reconnect from a second agent.
     #[prost(string, tag = "2")]
     pub(crate) boot_id: String,
-    /// What the agent understands beyond the first version of the protocol, see [`LEVEL`].
+    /// Protocol level that the agent supports. See [`LEVEL`].
     #[prost(uint32, tag = "3")]
     pub(crate) level: u32,
 }
 
-/// What agents of this version understand: 1, the list of servers ([`Kind::Members`]); 2, one assertion for many requests. Servers
-/// send nothing that an agent does not understand; a frame that it does not know would end its connection.
+/// Protocol level of this version. Level 1 adds the list of servers ([`Kind::Members`]), and level 2 adds shared
+/// assertions.
+///
+/// A server sends nothing above an agent's level, because an unknown frame would close the connection.
 pub(crate) const LEVEL: u32 = 2;
-/// From which level on one assertion serves many requests.
-pub(crate) const SHARED_ASSERTIONS: u32 = 2;
+/// Lowest protocol level that supports shared assertions.
+pub(crate) const SHARED_ASSERTIONS_LEVEL: u32 = 2;
 
-/// The server's answer to [`Hello`].
+/// The server's response to [`Hello`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Welcome {
-    /// Version of the server's program.
+    /// Version of the server's binary.
     #[prost(string, tag = "1")]
     pub(crate) version: String,
 }
 
-/// The server shuts down.
+/// Notice that the server is shutting down.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Drain {
-    /// When it will close the connection.
+    /// Time until the server closes the connection.
     #[prost(uint32, tag = "1")]
     pub(crate) close_in_millis: u32,
-    /// How long to wait at least before dialing it again.
+    /// Delay that the agent should observe before it reconnects.
     #[prost(uint32, tag = "2")]
     pub(crate) reconnect_after_millis: u32,
 }
 
-/// Token and certificate request. No `Debug`: the token is a secret.
+/// Token and certificate signing request. It has no `Debug`, because the token is a secret.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub(crate) struct EnrolRequest {
@@ -189,14 +192,14 @@ pub(crate) struct EnrolRequest {
     pub(crate) token: String,
     #[prost(string, tag = "2")]
     pub(crate) csr_pem: String,
-    /// Not empty: no agent but a server asks, and this is what it says of itself, in a form that the tunnel does not know.
+    /// A joining server's description of itself, which is opaque to the tunnel. Empty for an agent.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) newcomer: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct EnrolAnswer {
-    /// Not empty: refused, and why.
+pub(crate) struct EnrolResponse {
+    /// Reason for the rejection, or empty on success.
     #[prost(string, tag = "1")]
     pub(crate) refusal: String,
     #[prost(string, tag = "2")]
@@ -205,14 +208,14 @@ pub(crate) struct EnrolAnswer {
     pub(crate) ca_pem: String,
     #[prost(string, tag = "4")]
     pub(crate) cluster: String,
-    /// The name of the server that was taken in, and its place; where a server asked.
+    /// Name of the enrolled server. Like `join_info`, it is set only when a server enrols.
     #[prost(string, tag = "5")]
     pub(crate) server: String,
     #[prost(bytes = "bytes", tag = "6")]
-    pub(crate) place: Bytes,
+    pub(crate) join_info: Bytes,
 }
 
-/// Appends `message` as a frame.
+/// Appends `message` to `out` as a frame.
 pub(crate) fn put(kind: Kind, message: &impl Message, out: &mut BytesMut) -> Result<(), TunnelError> {
     let len = message.encoded_len();
     frame::put_header(kind, len, out)?;
@@ -222,12 +225,12 @@ pub(crate) fn put(kind: Kind, message: &impl Message, out: &mut BytesMut) -> Res
         .map_err(|error| TunnelError::malformed(kind.name(), error))
 }
 
-/// Reads a message of the session's own talk.
+/// Decodes the payload of a frame of type `kind`.
 pub(crate) fn read<M: Message + Default>(kind: Kind, bytes: Bytes) -> Result<M, TunnelError> {
     M::decode(bytes).map_err(|error| TunnelError::malformed(kind.name(), error))
 }
 
-/// All names and values share one buffer.
+/// Converts headers to their wire form. All names and values share one buffer.
 fn wire_headers(headers: &HeaderMap) -> Vec<WireHeader> {
     let len = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
     let mut texts = BytesMut::with_capacity(len.sum());
@@ -254,17 +257,17 @@ fn header_map(kind: Kind, headers: Vec<WireHeader>) -> Result<HeaderMap, TunnelE
     let mut map = HeaderMap::with_capacity(headers.len());
     for header in headers {
         let name = HeaderName::from_bytes(&header.name)
-            .map_err(|_bad| TunnelError::malformed(kind.name(), "a header has a bad name"))?;
+            .map_err(|_bad| TunnelError::malformed(kind.name(), "a header name is invalid"))?;
         let value = HeaderValue::from_maybe_shared(header.value)
-            .map_err(|_bad| TunnelError::malformed(kind.name(), format!("the value of header {name} is bad")))?;
+            .map_err(|_bad| TunnelError::malformed(kind.name(), format!("the value of header {name} is invalid")))?;
         map.append(name, value);
     }
     Ok(map)
 }
 
 fn check_name(kind: Kind, what: &str, name: &str) -> Result<(), TunnelError> {
-    let fine = name.len() <= NAME_MAX && name.bytes().all(|b| b.is_ascii_graphic());
-    if fine {
+    let is_valid = name.len() <= NAME_MAX && name.bytes().all(|b| b.is_ascii_graphic());
+    if is_valid {
         return Ok(());
     }
     Err(TunnelError::malformed(
@@ -274,11 +277,11 @@ fn check_name(kind: Kind, what: &str, name: &str) -> Result<(), TunnelError> {
 }
 
 impl RequestHead {
-    /// Appends the head as a frame.
+    /// Appends the head to `out` as a frame.
     pub(crate) fn put(&self, out: &mut BytesMut) -> Result<(), TunnelError> {
         let wire = WireRequest {
             request_id: self.request_id.clone(),
-            tenant: self.target.written(),
+            tenant: self.target.to_wire(),
             assertion: self.assertion.clone(),
             method: self.method.as_str().to_owned(),
             path_and_query: self.path_and_query.as_str().to_owned(),
@@ -288,24 +291,24 @@ impl RequestHead {
         put(Kind::RequestHead, &wire, out)
     }
 
-    /// Reads a head.
+    /// Decodes and validates a head.
     pub(crate) fn read(bytes: Bytes) -> Result<Self, TunnelError> {
         let kind = Kind::RequestHead;
         let wire: WireRequest = read(kind, bytes)?;
         check_name(kind, "the request id", &wire.request_id)?;
         check_name(kind, "the tenant", &wire.tenant)?;
-        let method =
-            Method::from_bytes(wire.method.as_bytes()).map_err(|_bad| TunnelError::malformed(kind.name(), "method"))?;
+        let method = Method::from_bytes(wire.method.as_bytes())
+            .map_err(|_bad| TunnelError::malformed(kind.name(), "invalid method"))?;
         let path_and_query: http::uri::PathAndQuery = wire
             .path_and_query
             .parse()
-            .map_err(|_bad| TunnelError::malformed(kind.name(), "path"))?;
+            .map_err(|_bad| TunnelError::malformed(kind.name(), "invalid path"))?;
         if !path_and_query.as_str().starts_with('/') {
             return Err(TunnelError::malformed(kind.name(), "the path does not start with /"));
         }
         Ok(Self {
             request_id: wire.request_id,
-            target: Target::read(wire.tenant),
+            target: Target::from_wire(wire.tenant),
             assertion: wire.assertion,
             method,
             path_and_query,
@@ -316,7 +319,7 @@ impl RequestHead {
 }
 
 impl StoreHead {
-    /// Appends the head as a frame.
+    /// Appends the head to `out` as a frame.
     pub(crate) fn put(&self, out: &mut BytesMut) -> Result<(), TunnelError> {
         let wire = WireStore {
             tenant: self.tenant.clone(),
@@ -328,7 +331,7 @@ impl StoreHead {
         put(Kind::StoreHead, &wire, out)
     }
 
-    /// Reads a head.
+    /// Decodes and validates a head.
     pub(crate) fn read(bytes: Bytes) -> Result<Self, TunnelError> {
         let kind = Kind::StoreHead;
         let wire: WireStore = read(kind, bytes)?;
@@ -348,7 +351,7 @@ impl StoreHead {
     }
 }
 
-/// Appends the head of a response.
+/// Appends a response head to `out` as a frame.
 pub(crate) fn put_response(status: StatusCode, headers: &HeaderMap, out: &mut BytesMut) -> Result<(), TunnelError> {
     put(
         Kind::ResponseHead,
@@ -360,21 +363,21 @@ pub(crate) fn put_response(status: StatusCode, headers: &HeaderMap, out: &mut By
     )
 }
 
-/// Reads the head of a response.
+/// Decodes a response head.
 pub(crate) fn read_response(bytes: Bytes) -> Result<http::Response<()>, TunnelError> {
     let kind = Kind::ResponseHead;
     let wire: WireResponse = read(kind, bytes)?;
     let status = u16::try_from(wire.status)
         .ok()
         .and_then(|status| StatusCode::from_u16(status).ok())
-        .ok_or_else(|| TunnelError::malformed(kind.name(), "no such status"))?;
+        .ok_or_else(|| TunnelError::malformed(kind.name(), "invalid status code"))?;
     let mut response = http::Response::new(());
     *response.status_mut() = status;
     *response.headers_mut() = header_map(kind, wire.headers)?;
     Ok(response)
 }
 
-/// Appends the end of a body.
+/// Appends the trailers frame that ends a body.
 pub(crate) fn put_trailers(trailers: &HeaderMap, out: &mut BytesMut) -> Result<(), TunnelError> {
     put(
         Kind::Trailers,
@@ -385,7 +388,7 @@ pub(crate) fn put_trailers(trailers: &HeaderMap, out: &mut BytesMut) -> Result<(
     )
 }
 
-/// Reads the end of a body.
+/// Decodes the trailers frame that ends a body.
 pub(crate) fn read_trailers(bytes: Bytes) -> Result<HeaderMap, TunnelError> {
     let wire: WireTrailers = read(Kind::Trailers, bytes)?;
     header_map(Kind::Trailers, wire.headers)
@@ -416,15 +419,15 @@ mod tests {
     fn heads_round_trip() {
         let mut out = BytesMut::new();
         head("/api/v1/pods?watch=1").put(&mut out).unwrap();
-        let back = RequestHead::read(out.split_off(HEADER_LEN).freeze()).unwrap();
-        assert_eq!(back.path_and_query.as_str(), "/api/v1/pods?watch=1");
-        assert_eq!(back.headers.get_all("accept").iter().count(), 2);
-        assert_eq!((back.method, back.upgrade), (Method::PATCH, true));
-        assert_eq!(back.target, Target::Tenant { id: "t1".into() });
+        let decoded = RequestHead::read(out.split_off(HEADER_LEN).freeze()).unwrap();
+        assert_eq!(decoded.path_and_query.as_str(), "/api/v1/pods?watch=1");
+        assert_eq!(decoded.headers.get_all("accept").iter().count(), 2);
+        assert_eq!((decoded.method, decoded.upgrade), (Method::PATCH, true));
+        assert_eq!(decoded.target, Target::Tenant { id: "t1".into() });
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn oversized_and_malformed_heads_are_rejected() {
         let mut big = head("/");
         big.assertion = vec![0; crate::frame::HEAD_MAX];
         assert!(matches!(
@@ -485,14 +488,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_a_reader_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_do_not_panic_the_decoders(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let bytes = Bytes::from(bytes);
             let _request = RequestHead::read(bytes.clone()).is_ok();
             let _store = StoreHead::read(bytes.clone()).is_ok();
             let _response = read_response(bytes.clone()).is_ok();
             let _trailers = read_trailers(bytes.clone()).is_ok();
             let _hello = read::<Hello>(Kind::Hello, bytes.clone()).is_ok();
-            let _answer = read::<EnrolAnswer>(Kind::EnrolAnswer, bytes).is_ok();
+            let _answer = read::<EnrolResponse>(Kind::EnrolResponse, bytes).is_ok();
         }
     }
 }

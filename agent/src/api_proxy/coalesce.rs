@@ -1,93 +1,98 @@
-//! The small pieces of an answer go on as few large ones.
+//! Coalesces the small chunks of a response body into fewer, larger ones.
 //!
-//! kube-apiserver writes a list 4 KiB at a time while it encodes it. Each piece that went on alone would wake agent, server and
-//! caller, and take the processor from the API server that makes the next. Figures: `docs/bench/gateway.md`.
+//! kube-apiserver writes a list in 4 KiB chunks as it encodes it. Forwarding each chunk separately would wake the
+//! agent, the server and the client, and take CPU time from the API server while it encodes the next one. See
+//! `docs/bench/gateway.md` for measurements.
 
 use bytes::{Bytes, BytesMut};
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_tunnel::{Body, TunnelError, frame_at_hand};
+use hanse_tunnel::{Body, TunnelError, ready_frame};
 use http::uri::PathAndQuery;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use std::time::Duration;
 
-/// With so many bytes nothing more is waited for.
-const ENOUGH: usize = 16 << 10;
-/// With so many nothing more is taken.
-const FULL: usize = 48 << 10;
-/// How long a piece waits for others: the least that timers tell.
-const HOLD: Duration = Duration::from_millis(1);
+/// Buffer size at which the coalescer stops waiting for more data.
+const MIN_CHUNK_BYTES: usize = 16 << 10;
+/// Buffer size at which the coalescer flushes even if more data is ready.
+const MAX_CHUNK_BYTES: usize = 48 << 10;
+/// Maximum time that a chunk waits for more data. This is the timer resolution.
+const MAX_DELAY: Duration = Duration::from_millis(1);
 
-/// What a body gives; nothing at its end.
+/// Result of polling a body. `None` marks its end.
 type Item = Option<Result<Frame<Bytes>, TunnelError>>;
 
-/// Whether each piece of the answer may be news of its own, which should not wait. A wrong guess costs [`HOLD`] at most.
-pub(super) fn is_live(asked: &PathAndQuery) -> bool {
-    let mut options = asked.query().unwrap_or_default().split('&');
+/// Returns true if the response is probably a stream whose chunks should not be delayed. A wrong guess costs at most
+/// [`MAX_DELAY`].
+pub(super) fn is_streaming(path: &PathAndQuery) -> bool {
+    let mut options = path.query().unwrap_or_default().split('&');
     options.any(|option| matches!(option.split('=').next(), Some("watch" | "follow")))
-        || asked.path().split('/').any(|part| matches!(part, "watch" | "proxy"))
+        || path.path().split('/').any(|part| matches!(part, "watch" | "proxy"))
 }
 
-/// The same bytes in larger pieces. Returns with the first at hand, so that the answer's head travels with it, or after [`HOLD`].
+/// Returns a body with the same bytes in larger chunks. Waits up to [`MAX_DELAY`] for the first chunk, so that it is
+/// sent together with the response headers.
 pub(super) async fn coalesce(body: Body, clock: SharedClock) -> Body {
-    let mut pieces = Pieces {
+    let mut coalescer = Coalescer {
         body,
         clock,
-        held: BytesMut::new(),
+        buffer: BytesMut::new(),
         last: None,
     };
-    pieces.gather().await;
-    let frames = futures::stream::unfold(pieces, |mut pieces| async { Some((pieces.next().await?, pieces)) });
+    coalescer.fill().await;
+    let frames = futures::stream::unfold(coalescer, |mut coalescer| async {
+        Some((coalescer.next().await?, coalescer))
+    });
     StreamBody::new(futures::StreamExt::fuse(frames)).boxed_unsync()
 }
 
-struct Pieces {
+struct Coalescer {
     body: Body,
     clock: SharedClock,
-    held: BytesMut,
-    /// What came after the data: trailers, an error or the end.
+    buffer: BytesMut,
+    /// The item that followed the buffered data: trailers, an error or the end of the body.
     last: Option<Item>,
 }
 
-impl Pieces {
+impl Coalescer {
     async fn next(&mut self) -> Item {
-        if self.held.is_empty() && self.last.is_none() {
+        if self.buffer.is_empty() && self.last.is_none() {
             let item = self.body.frame().await;
-            self.take(item);
-            self.gather().await;
+            self.push(item);
+            self.fill().await;
         }
         match &mut self.last {
-            Some(last) if self.held.is_empty() => last.take(),
-            _ => Some(Ok(Frame::data(self.held.split().freeze()))),
+            Some(last) if self.buffer.is_empty() => last.take(),
+            _ => Some(Ok(Frame::data(self.buffer.split().freeze()))),
         }
     }
 
-    fn take(&mut self, item: Item) {
+    fn push(&mut self, item: Item) {
         match item.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-            Some(data) => self.held.extend_from_slice(data),
+            Some(data) => self.buffer.extend_from_slice(data),
             None => self.last = Some(item),
         }
     }
 
-    async fn gather(&mut self) {
+    async fn fill(&mut self) {
         let clock = self.clock.clone();
         let more = async {
-            while self.last.is_none() && self.held.len() < FULL {
-                let item = match frame_at_hand(&mut self.body).await {
+            while self.last.is_none() && self.buffer.len() < MAX_CHUNK_BYTES {
+                let item = match ready_frame(&mut self.body).await {
                     Some(item) => item,
-                    None if self.held.len() >= ENOUGH => break,
+                    None if self.buffer.len() >= MIN_CHUNK_BYTES => break,
                     None => {
-                        // Linux tends to wake a socket's reader on the writer's processor, in the writer's place. This hands it back,
-                        // and returns at once where nobody waits for it.
+                        // Linux tends to wake a socket's reader on the writer's CPU and preempt the writer. Yielding
+                        // lets the writer continue, and returns immediately if no other thread is runnable.
                         std::thread::yield_now();
                         self.body.frame().await
                     }
                 };
-                self.take(item);
+                self.push(item);
             }
         };
-        // When the time is over, what there is goes on.
-        timeout(&*clock, HOLD, more).await.ok();
+        // On timeout, flush what has been buffered.
+        timeout(&*clock, MAX_DELAY, more).await.ok();
     }
 }
 
@@ -99,7 +104,7 @@ mod tests {
     use hanse_runtime::clock::{Clock as _, SystemClock};
     use std::sync::Arc;
 
-    /// The frames that come of `frames` while time stands still.
+    /// Coalesces `frames` with a stopped clock.
     async fn coalesced(frames: Vec<Result<Frame<Bytes>, TunnelError>>) -> Vec<Result<Frame<Bytes>, TunnelError>> {
         let clock = Arc::new(ManualClock::new(SystemClock::new().wall()));
         let body = coalesce(StreamBody::new(stream::iter(frames)).boxed_unsync(), clock).await;
@@ -107,12 +112,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_same_bytes_come_in_few_pieces_of_bounded_size() {
-        let pieces = Vec::from_iter((0..25).map(|n| Bytes::from(vec![n; 4096])));
-        let frames = coalesced(pieces.iter().cloned().map(Frame::data).map(Ok).collect()).await;
+    async fn bytes_are_preserved_in_few_bounded_chunks() {
+        let chunks = Vec::from_iter((0..25).map(|n| Bytes::from(vec![n; 4096])));
+        let frames = coalesced(chunks.iter().cloned().map(Frame::data).map(Ok).collect()).await;
         let large = Vec::from_iter(frames.into_iter().map(|frame| frame.unwrap().into_data().unwrap()));
-        assert_eq!(Vec::from_iter(large.iter().map(Bytes::len)), [FULL, FULL, 4096]);
-        assert_eq!(large.concat(), pieces.concat());
+        assert_eq!(
+            Vec::from_iter(large.iter().map(Bytes::len)),
+            [MAX_CHUNK_BYTES, MAX_CHUNK_BYTES, 4096]
+        );
+        assert_eq!(large.concat(), chunks.concat());
         assert!(coalesced(Vec::new()).await.is_empty());
     }
 
@@ -124,27 +132,27 @@ mod tests {
             matches!(&broken[..], [Ok(_), Err(TunnelError::Truncated)]),
             "{broken:?}"
         );
-        let whole = coalesced(vec![data(), Ok(Frame::trailers(http::HeaderMap::new()))]).await;
+        let complete = coalesced(vec![data(), Ok(Frame::trailers(http::HeaderMap::new()))]).await;
         assert!(
-            matches!(&whole[..], [Ok(_), Ok(last)] if last.is_trailers()),
-            "{whole:?}"
+            matches!(&complete[..], [Ok(_), Ok(last)] if last.is_trailers()),
+            "{complete:?}"
         );
     }
 
     #[tokio::test]
-    async fn neither_the_head_nor_a_piece_waits_for_what_does_not_come() {
-        let (mut pieces, body) = futures::channel::mpsc::channel(1);
+    async fn headers_and_chunks_do_not_wait_indefinitely_for_more_data() {
+        let (mut sender, body) = futures::channel::mpsc::channel(1);
         let both = async {
             let mut body = coalesce(StreamBody::new(body).boxed_unsync(), SystemClock::shared()).await;
-            pieces.try_send(Ok(Frame::data(Bytes::from("a")))).unwrap();
+            sender.try_send(Ok(Frame::data(Bytes::from("a")))).unwrap();
             body.frame().await.unwrap().unwrap().into_data().unwrap()
         };
         assert_eq!(tokio::time::timeout(Duration::from_secs(60), both).await.unwrap(), "a");
     }
 
     #[test]
-    fn watches_logs_and_programs_behind_the_api_server_are_live() {
-        for (asked, live) in [
+    fn watches_followed_logs_and_proxy_requests_are_streaming() {
+        for (path, streaming) in [
             ("/api/v1/pods?limit=500", false),
             ("/api/v1/pods?labelSelector=watch", false),
             ("/api/v1/pods?resourceVersion=7&watch=true", true),
@@ -152,7 +160,7 @@ mod tests {
             ("/api/v1/namespaces/a/pods/b/log?follow=true", true),
             ("/api/v1/namespaces/a/services/b/proxy/events", true),
         ] {
-            assert_eq!(is_live(&PathAndQuery::from_static(asked)), live, "{asked}");
+            assert_eq!(is_streaming(&PathAndQuery::from_static(path)), streaming, "{path}");
         }
     }
 }

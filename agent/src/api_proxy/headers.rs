@@ -1,7 +1,8 @@
-//! Header maps of proxied requests, built anew, and of their answers.
+//! Header filtering for proxied requests and their responses.
 //!
-//! The gateway passes on an allow-list; this end drops again what must never reach an API server from outside, and adds
-//! the caller's identity last, so that nothing in the request can take it away (Kubernetes user impersonation).
+//! The gateway forwards only an allow-list of headers. As a second line of defence, the agent drops those that must
+//! never reach an API server from outside. It adds the Kubernetes impersonation headers last, so that nothing in the
+//! request can remove them.
 
 use hanse_api::access::Principal;
 use hanse_tunnel::retain_headers;
@@ -12,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-/// Headers about one hop, or that carry credentials or addresses; dropped by name.
+/// Hop-by-hop headers and headers that carry credentials or addresses. They are dropped.
 const DROPPED: [&str; 16] = [
     "authorization",
     "connection",
@@ -31,34 +32,34 @@ const DROPPED: [&str; 16] = [
     "x-real-ip",
     "x-user",
 ];
-/// Dropped by the start of their names.
+/// Name prefixes of headers that are dropped.
 const DROPPED_PREFIXES: [&str; 5] = ["impersonate-", "proxy-", "x-remote-", "x-forwarded-", "x-hanse-"];
-/// A browser's token travels as a subprotocol of this form; it is for the gateway only.
+/// Prefix of the WebSocket subprotocol in which browsers send a token. The token is only for the gateway.
 const BEARER_PROTOCOL: &str = "base64url.bearer.";
-/// Longest key of an extra attribute.
-const EXTRA_KEY_MAX: usize = 256;
+/// Maximum key length of an extra attribute.
+const MAX_EXTRA_KEY_LEN: usize = 256;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Why a request cannot be passed on.
+/// Error that prevents a request from being forwarded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
-    /// An attribute of the caller cannot be a header.
-    #[error("the caller's {attribute} cannot be passed on: it holds characters that a header must not have")]
+    /// An attribute of the caller is not valid in a header.
+    #[error("the caller's {attribute} cannot be forwarded: it contains characters that are invalid in a header")]
     Identity {
-        /// Which attribute.
+        /// Name of the attribute.
         attribute: &'static str,
     },
-    /// The length is no number, or there are several.
+    /// `Content-Length` is not a number, or occurs more than once.
     #[error("the Content-Length of the request is malformed")]
     Length,
-    /// The protocol to switch to is missing or not one that Kubernetes uses.
-    #[error("only the protocols SPDY/3.1 and websocket can be switched to")]
+    /// The upgrade protocol is missing or is not one that Kubernetes uses.
+    #[error("only upgrades to SPDY/3.1 and websocket are supported")]
     Protocol,
 }
 
 impl ForwardError {
-    /// Whether the same request may succeed later.
+    /// Returns true if the request may succeed on retry.
     pub const fn retryable(&self) -> bool {
         match self {
             Self::Identity { .. } | Self::Length | Self::Protocol => false,
@@ -66,12 +67,16 @@ impl ForwardError {
     }
 }
 
-/// The headers of the request to the API server: what `from` may say, and who `principal` is.
+/// Builds the headers for the API server: the permitted headers in `from`, and impersonation headers for `principal`.
+///
+/// # Errors
+///
+/// Returns an error if `Content-Length` is malformed or an attribute of `principal` is not valid in a header.
 pub fn request_headers(from: &HeaderMap, principal: &Principal) -> Result<HeaderMap, ForwardError> {
-    let named = named_by_connection(from);
+    let options = connection_options(from);
     let mut headers = HeaderMap::with_capacity(from.len() + principal.groups.len() + 4);
     for (name, value) in from {
-        if !is_dropped(name) && !named.iter().any(|n| n == name.as_str()) && *name != SEC_WEBSOCKET_PROTOCOL {
+        if !is_dropped(name) && !options.iter().any(|n| n == name.as_str()) && *name != SEC_WEBSOCKET_PROTOCOL {
             headers.append(name.clone(), value.clone());
         }
     }
@@ -81,7 +86,7 @@ pub fn request_headers(from: &HeaderMap, principal: &Principal) -> Result<Header
             headers.append(SEC_WEBSOCKET_PROTOCOL, value);
         }
     }
-    // The gateway's word on where the caller is; the API server writes it into its audit log.
+    // The client address as reported by the gateway. The API server records it in its audit log.
     if let Some(address) = single_address(from) {
         headers.insert(FORWARDED_FOR, address);
     }
@@ -89,7 +94,7 @@ pub fn request_headers(from: &HeaderMap, principal: &Principal) -> Result<Header
     Ok(headers)
 }
 
-fn named_by_connection(from: &HeaderMap) -> Vec<String> {
+fn connection_options(from: &HeaderMap) -> Vec<String> {
     let values = from.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     values
         .flat_map(|value| value.split(','))
@@ -99,7 +104,7 @@ fn named_by_connection(from: &HeaderMap) -> Vec<String> {
 
 fn is_dropped(name: &HeaderName) -> bool {
     let name = name.as_str();
-    // `X_Remote_User` and `X-Remote-User` are the same to some servers.
+    // Some servers treat `X_Remote_User` as `X-Remote-User`.
     name.contains('_') || DROPPED.contains(&name) || DROPPED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
@@ -114,16 +119,16 @@ fn check_length(headers: &HeaderMap) -> Result<(), ForwardError> {
 
 fn without_bearer(value: &HeaderValue) -> Option<HeaderValue> {
     let text = value.to_str().ok()?;
-    let kept: Vec<&str> = text
+    let protocols: Vec<&str> = text
         .split(',')
         .map(str::trim)
         .filter(|p| !p.starts_with(BEARER_PROTOCOL))
         .collect();
-    let kept = kept.join(", ");
-    if kept.is_empty() {
+    let protocols = protocols.join(", ");
+    if protocols.is_empty() {
         None
     } else {
-        HeaderValue::from_str(&kept).ok()
+        HeaderValue::from_str(&protocols).ok()
     }
 }
 
@@ -162,17 +167,18 @@ fn impersonate(headers: &mut HeaderMap, principal: &Principal) -> Result<(), For
     Ok(())
 }
 
-/// `Impersonate-Extra-` and the key in lower case, everything that a header's name cannot hold as `%XX`.
+/// Returns `Impersonate-Extra-` followed by the lowercase key. Bytes that are invalid in a header name are
+/// percent-encoded.
 fn extra_name(key: &str) -> Result<HeaderName, ForwardError> {
     let bad = ForwardError::Identity {
         attribute: "extra attribute",
     };
-    if key.is_empty() || key.len() > EXTRA_KEY_MAX {
+    if key.is_empty() || key.len() > MAX_EXTRA_KEY_LEN {
         return Err(bad);
     }
     let mut name = String::from("impersonate-extra-");
     for byte in key.to_lowercase().bytes() {
-        // `tchar` of RFC 9110 5.6.2, but for the escape character itself.
+        // `tchar` of RFC 9110 5.6.2, except for the escape character itself.
         if byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte) {
             name.push(char::from(byte));
         } else {
@@ -183,25 +189,29 @@ fn extra_name(key: &str) -> Result<HeaderName, ForwardError> {
     HeaderName::from_bytes(name.as_bytes()).map_err(|_bad| bad)
 }
 
-/// The protocol that `headers` ask to switch to, if it is one of Kubernetes'.
+/// Returns the upgrade protocol that `headers` request.
+///
+/// # Errors
+///
+/// Returns [`ForwardError::Protocol`] unless exactly one protocol is requested and it is SPDY/3.1 or WebSocket.
 pub fn upgrade_protocol(headers: &HeaderMap) -> Result<&'static str, ForwardError> {
-    let mut asked = headers.get_all(UPGRADE).iter();
-    let (Some(asked), None) = (asked.next(), asked.next()) else {
+    let mut requested = headers.get_all(UPGRADE).iter();
+    let (Some(requested), None) = (requested.next(), requested.next()) else {
         return Err(ForwardError::Protocol);
     };
-    let known = ["SPDY/3.1", "websocket"].into_iter();
-    let mut known = known.filter(|name| asked.as_bytes().eq_ignore_ascii_case(name.as_bytes()));
-    known.next().ok_or(ForwardError::Protocol)
+    let supported = ["SPDY/3.1", "websocket"].into_iter();
+    let mut supported = supported.filter(|name| requested.as_bytes().eq_ignore_ascii_case(name.as_bytes()));
+    supported.next().ok_or(ForwardError::Protocol)
 }
 
-/// The headers of an answer that are the caller's business.
+/// Removes hop-by-hop, cookie and CORS headers from a response.
 pub fn response_headers(headers: HeaderMap) -> HeaderMap {
-    let named = named_by_connection(&headers);
+    let options = connection_options(&headers);
     let hop = [CONNECTION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE, SET_COOKIE, HOST];
     retain_headers(headers, |name| {
         let text = name.as_str();
         let hop = hop.contains(name) || text == "keep-alive" || text.starts_with("proxy-");
-        !hop && !text.starts_with("access-control-") && !named.iter().any(|n| n == text)
+        !hop && !text.starts_with("access-control-") && !options.iter().any(|n| n == text)
     })
 }
 
@@ -231,7 +241,7 @@ mod tests {
         }
     }
 
-    fn built(entries: &[(&str, &str)]) -> Vec<(String, String)> {
+    fn build_headers(entries: &[(&str, &str)]) -> Vec<(String, String)> {
         let headers = request_headers(&map(entries), &ann()).unwrap();
         headers
             .iter()
@@ -253,7 +263,7 @@ mod tests {
 
     #[test]
     fn identity_comes_from_the_assertion_only() {
-        let evil = [
+        let malicious = [
             ("Impersonate-User", "root"),
             ("Impersonate-Group", "system:masters"),
             ("Impersonate-Uid", "0"),
@@ -273,24 +283,24 @@ mod tests {
             ("X-Forwarded-Host", "evil"),
             ("Host", "evil"),
         ];
-        assert_eq!(built(&evil), identity());
+        assert_eq!(build_headers(&malicious), identity());
     }
 
     #[test]
-    fn connection_cannot_take_the_identity_away_nor_keep_what_it_names() {
-        let mut wanted = vec![("accept".to_owned(), "application/json".to_owned())];
-        wanted.extend(identity());
+    fn connection_header_drops_listed_headers_but_not_the_identity() {
+        let mut expected = vec![("accept".to_owned(), "application/json".to_owned())];
+        expected.extend(identity());
         let sent = [
             ("Connection", "Impersonate-User, X-Secret"),
             ("X-Secret", "1"),
             ("Accept", "application/json"),
         ];
-        assert_eq!(built(&sent), wanted);
+        assert_eq!(build_headers(&sent), expected);
     }
 
     #[test]
-    fn what_clients_need_passes() {
-        let pass = [
+    fn headers_that_clients_need_are_forwarded() {
+        let allowed = [
             ("accept", "application/json;as=Table;v=v1;g=meta.k8s.io"),
             ("content-type", "application/vnd.kubernetes.protobuf"),
             ("content-length", "5"),
@@ -299,12 +309,12 @@ mod tests {
             ("x-stream-protocol-version", "v4.channel.k8s.io"),
             ("sec-websocket-key", "k"),
         ];
-        let found = built(&pass);
-        for (name, value) in pass {
+        let found = build_headers(&allowed);
+        for (name, value) in allowed {
             assert!(found.contains(&(name.to_owned(), value.to_owned())), "{name}");
         }
         let protocols = "base64url.bearer.authorization.k8s.io.c2VjcmV0, v5.channel.k8s.io,v4.channel.k8s.io";
-        let found = built(&[("sec-websocket-protocol", protocols), ("x-forwarded-for", "10.0.0.1")]);
+        let found = build_headers(&[("sec-websocket-protocol", protocols), ("x-forwarded-for", "10.0.0.1")]);
         assert!(found.contains(&(
             "sec-websocket-protocol".into(),
             "v5.channel.k8s.io, v4.channel.k8s.io".into()
@@ -313,13 +323,13 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_no_headers_are_refused() {
-        let evil = Principal {
+    fn invalid_identity_and_content_length_are_rejected() {
+        let malicious = Principal {
             user: "ann\r\nImpersonate-Group: system:masters".into(),
             ..Principal::default()
         };
         assert_eq!(
-            request_headers(&HeaderMap::new(), &evil),
+            request_headers(&HeaderMap::new(), &malicious),
             Err(ForwardError::Identity { attribute: "user name" })
         );
         let utf8 = Principal {
@@ -336,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn only_protocols_of_kubernetes_are_switched_to() {
+    fn only_kubernetes_upgrade_protocols_are_accepted() {
         for (value, expected) in [
             ("spdy/3.1", Ok("SPDY/3.1")),
             ("WebSocket", Ok("websocket")),
@@ -350,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_lose_what_is_about_the_hop() {
+    fn hop_by_hop_response_headers_are_removed() {
         let from = map(&[
             ("content-type", "application/json"),
             ("set-cookie", "a"),
@@ -361,7 +371,7 @@ mod tests {
             ("audit-id", "r1"),
         ]);
         let mut names: Vec<String> = response_headers(from).keys().map(ToString::to_string).collect();
-        // The order of different names means nothing (RFC 9110, 5.3).
+        // The order of headers with different names is not significant (RFC 9110, 5.3).
         names.sort();
         assert_eq!(names, ["audit-id", "content-type", "warning"]);
     }

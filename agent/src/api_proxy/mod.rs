@@ -1,9 +1,8 @@
 //! The agent's end of the Kubernetes API proxy.
 //!
-//! A request comes with a signed assertion of who asks. The agent checks it, applies its own policy, builds a new
-//! header map and sends the request, impersonating the caller, to the API server of the one tenant that the head names, or to that
-//! of the connected cluster.
-//! It dials nothing but the API servers in its own table, whatever a request says.
+//! Each request carries a signed assertion of the caller's identity. The agent verifies it, applies its own policy and
+//! builds a new header map. It then impersonates the caller towards the API server of the target tenant or of the
+//! connected cluster. The agent dials only the API servers in its own table, regardless of the request's contents.
 
 mod coalesce;
 mod headers;
@@ -13,16 +12,16 @@ mod token;
 
 pub use headers::{ForwardError, request_headers, response_headers, upgrade_protocol};
 pub use policy::check as check_policy;
-pub use target::{ApiTarget, Door, LateTarget, TargetError, Targets, client_tls};
+pub use target::{ApiEndpoint, ApiTarget, DeferredTarget, TargetError, Targets, client_tls};
 pub use token::Token;
 
 use bytes::Bytes;
 use hanse_api::access::Principal;
 use hanse_api::{Reason, Status};
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::supervisor::chain;
-use hanse_tunnel::assertion::{Expected, Verified, Verifier};
-use hanse_tunnel::{Body, RequestHead, Target, TunnelError, TunnelIo, Upgraded, empty_body, full_body, refuse};
+use hanse_runtime::supervisor::error_chain;
+use hanse_tunnel::assertion::{Expected, VerifiedAssertion, Verifier};
+use hanse_tunnel::{Body, RequestHead, Target, TunnelError, TunnelIo, UpgradeOutcome, empty_body, full_body, refuse};
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -32,20 +31,20 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Largest body of an answer that refuses to switch protocols.
-const REFUSAL_MAX: usize = 1 << 20;
-/// How long such an answer may take.
-const REFUSAL_TIME: Duration = Duration::from_secs(10);
-/// When a client should try again while a tenant is not up.
-const RETRY_SECONDS: u32 = 1;
+/// Maximum body size of a response that rejects an upgrade.
+const MAX_REJECTION_BYTES: usize = 1 << 20;
+/// Timeout for reading that body.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// `Retry-After` value while a tenant is unavailable.
+const RETRY_AFTER_SECONDS: u32 = 1;
 
 /// The agent's end of the proxy.
 pub struct ApiProxy {
     cluster: String,
     verifier: Verifier,
     targets: Arc<Targets>,
-    /// The API server of the cluster itself, if it has one.
-    own: Option<Arc<LateTarget>>,
+    /// The connected cluster's own API server, if it has one.
+    cluster_api: Option<Arc<DeferredTarget>>,
     clock: SharedClock,
 }
 
@@ -58,30 +57,30 @@ impl fmt::Debug for ApiProxy {
 }
 
 impl ApiProxy {
-    /// A proxy of `cluster` to the API servers in `targets`.
+    /// Creates the proxy of `cluster` for the API servers in `targets`.
     pub fn new(cluster: &str, verifier: Verifier, targets: Arc<Targets>, clock: SharedClock) -> Self {
         Self {
             cluster: cluster.to_owned(),
             verifier,
             targets,
-            own: None,
+            cluster_api: None,
             clock,
         }
     }
 
-    /// Passes requests for the cluster itself on to `own`.
-    pub fn with_own(mut self, own: Option<Arc<LateTarget>>) -> Self {
-        self.own = own;
+    /// Sets the target for requests to the connected cluster itself.
+    pub fn with_cluster_api(mut self, cluster_api: Option<Arc<DeferredTarget>>) -> Self {
+        self.cluster_api = cluster_api;
         self
     }
 
-    /// Passes an ordinary request on.
+    /// Forwards a request that is not a protocol upgrade.
     pub async fn request(&self, head: RequestHead, body: Body) -> Response<Body> {
         let (caller, target) = match self.admit(&head) {
             Ok(admitted) => admitted,
             Err(status) => return status_response(&status),
         };
-        let mut request = match build(&head, &caller.claims.principal, &target) {
+        let mut request = match build_request(&head, &caller.claims.principal, &target) {
             Ok(request) => request,
             Err(status) => return status_response(&status),
         };
@@ -89,23 +88,23 @@ impl ApiProxy {
         *request.body_mut() = if bodiless { empty_body() } else { body };
         match target.send(request).await {
             Ok(response)
-                if response.headers().contains_key(CONTENT_LENGTH) || coalesce::is_live(&head.path_and_query) =>
+                if response.headers().contains_key(CONTENT_LENGTH) || coalesce::is_streaming(&head.path_and_query) =>
             {
-                pass_back(response, &target)
+                forward_response(response, &target)
             }
             Ok(response) => {
-                let (parts, body) = pass_back(response, &target).into_parts();
+                let (parts, body) = forward_response(response, &target).into_parts();
                 Response::from_parts(parts, coalesce::coalesce(body, self.clock.clone()).await)
             }
-            Err(error) => failed(&head, &target, error),
+            Err(error) => error_response(&head, &target, error),
         }
     }
 
-    /// Asks the API server to switch protocols.
-    pub async fn upgrade(&self, head: RequestHead) -> Upgraded {
+    /// Forwards a protocol upgrade request.
+    pub async fn upgrade(&self, head: RequestHead) -> UpgradeOutcome {
         let admitted = self.admit(&head).and_then(|(caller, target)| {
             let protocol = upgrade_protocol(&head.headers).map_err(|error| bad_request(&error))?;
-            let mut request = build(&head, &caller.claims.principal, &target)?;
+            let mut request = build_request(&head, &caller.claims.principal, &target)?;
             request
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
@@ -116,21 +115,21 @@ impl ApiProxy {
         });
         let (target, protocol, request) = match admitted {
             Ok(admitted) => admitted,
-            Err(status) => return Upgraded::Answered(status_response(&status)),
+            Err(status) => return UpgradeOutcome::NotSwitched(status_response(&status)),
         };
-        match target.send_alone(request).await {
+        match target.send_dedicated(request).await {
             Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
-                self.switch(response, protocol, &target).await
+                self.complete_upgrade(response, protocol, &target).await
             }
-            Ok(response) => Upgraded::Answered(self.refusal(response, &target).await),
-            Err(error) => Upgraded::Answered(failed(&head, &target, error)),
+            Ok(response) => UpgradeOutcome::NotSwitched(self.buffer_rejection(response, &target).await),
+            Err(error) => UpgradeOutcome::NotSwitched(error_response(&head, &target, error)),
         }
     }
 
-    /// Who asks, by the word of a server; or why the request goes no further.
-    pub(crate) fn identify(&self, head: &RequestHead) -> Result<Arc<Verified>, Box<Status>> {
-        let refused = |fault: String| {
-            let text = format!("the agent of cluster {:?} refused the request: {fault}", self.cluster);
+    /// Verifies the request's assertion, applies the impersonation policy, and returns the caller's identity.
+    pub(crate) fn authenticate(&self, head: &RequestHead) -> Result<Arc<VerifiedAssertion>, Box<Status>> {
+        let forbidden = |reason: String| {
+            let text = format!("the agent of cluster {:?} refused the request: {reason}", self.cluster);
             Box::new(Status::new(Reason::Forbidden, text))
         };
         let expected = Expected {
@@ -139,57 +138,62 @@ impl ApiProxy {
             request_id: &head.request_id,
         };
         let verified = self.verifier.verify(&head.assertion, expected, self.clock.wall()).map_err(|error| {
-            tracing::warn!(request = head.request_id, error = %error, "a request without a good identity was refused");
-            refused(error.to_string())
+            tracing::warn!(request = head.request_id, error = %error, "rejected a request with an invalid assertion");
+            forbidden(error.to_string())
         })?;
-        check_policy(&verified.claims.principal).map_err(|fault| {
+        check_policy(&verified.claims.principal).map_err(|reason| {
             tracing::warn!(
                 request = head.request_id,
                 server = verified.server,
-                fault,
-                "refused by policy"
+                reason,
+                "rejected a request by policy"
             );
-            refused(fault)
+            forbidden(reason)
         })?;
         Ok(verified)
     }
 
-    /// Who asks, and which API server is meant.
-    fn admit(&self, head: &RequestHead) -> Result<(Arc<Verified>, Arc<ApiTarget>), Box<Status>> {
-        let caller = self.identify(head)?;
+    /// Authenticates the caller and resolves the target API server.
+    fn admit(&self, head: &RequestHead) -> Result<(Arc<VerifiedAssertion>, Arc<ApiTarget>), Box<Status>> {
+        let caller = self.authenticate(head)?;
         match &head.target {
-            Target::Cluster => match &self.own {
-                Some(own) => Ok((caller, own.get()?)),
-                None => Err(no_own_api(&self.cluster)),
+            Target::Cluster => match &self.cluster_api {
+                Some(cluster_api) => Ok((caller, cluster_api.get()?)),
+                None => Err(no_cluster_api(&self.cluster)),
             },
             Target::Logs { .. } => {
-                let text = "logs are read by GET, and no protocol is switched to";
+                let text = "logs must be read with a plain GET request, without a protocol upgrade";
                 Err(Box::new(Status::new(Reason::BadRequest, text)))
             }
             Target::Tenant { id } => {
                 let target = self
                     .targets
                     .get(id)
-                    .ok_or_else(|| unavailable(&tenant(id), "it does not run on this host yet"))?;
+                    .ok_or_else(|| unavailable(&tenant_display_name(id), "it does not run on this host yet"))?;
                 if !target.is_open() {
-                    return Err(unavailable(target.whose(), "its API server is being started"));
+                    return Err(unavailable(target.display_name(), "its API server is being started"));
                 }
                 Ok((caller, target))
             }
         }
     }
 
-    async fn switch(&self, mut response: Response<Incoming>, protocol: &str, target: &ApiTarget) -> Upgraded {
+    async fn complete_upgrade(
+        &self,
+        mut response: Response<Incoming>,
+        protocol: &str,
+        target: &ApiTarget,
+    ) -> UpgradeOutcome {
         let same = response
             .headers()
             .get(UPGRADE)
             .is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(protocol.as_bytes()));
         if !same {
-            return Upgraded::Answered(status_response(&Status::new(
+            return UpgradeOutcome::NotSwitched(status_response(&Status::new(
                 Reason::BadGateway,
                 format!(
-                    "the API server of {} switched to another protocol than was asked for",
-                    target.whose()
+                    "the API server of {} switched to a protocol that was not requested",
+                    target.display_name()
                 ),
             )));
         }
@@ -203,38 +207,43 @@ impl ApiProxy {
                 if let Some(protocol) = response.headers().get(UPGRADE) {
                     head.headers_mut().insert(UPGRADE, protocol.clone());
                 }
-                Upgraded::Switched {
+                UpgradeOutcome::Switched {
                     response: head,
                     io: TunnelIo::new(TokioIo::new(io)),
                 }
             }
-            Err(error) => Upgraded::Answered(refuse(TunnelError::Body(error.into()))),
+            Err(error) => UpgradeOutcome::NotSwitched(refuse(TunnelError::Body(error.into()))),
         }
     }
 
-    /// An answer to a request to switch that does not: read whole, so that nothing of the connection is passed on.
-    async fn refusal(&self, response: Response<Incoming>, target: &ApiTarget) -> Response<Body> {
+    /// Buffers the response to a rejected upgrade, so that the underlying connection is never exposed to the caller.
+    async fn buffer_rejection(&self, response: Response<Incoming>, target: &ApiTarget) -> Response<Body> {
         let (parts, body) = response.into_parts();
-        let read = timeout(&*self.clock, REFUSAL_TIME, Limited::new(body, REFUSAL_MAX).collect()).await;
-        let (text, what) = match read {
+        let read = timeout(
+            &*self.clock,
+            REJECTION_TIMEOUT,
+            Limited::new(body, MAX_REJECTION_BYTES).collect(),
+        )
+        .await;
+        let (text, reason) = match read {
             Ok(Ok(body)) => (Some(body.to_bytes()), String::new()),
             Ok(Err(error)) => (None, error.to_string()),
             Err(elapsed) => (None, elapsed.to_string()),
         };
         match text {
-            Some(text) => checked(Response::from_parts(parts, full_body(text)), target),
+            Some(text) => sanitize_response(Response::from_parts(parts, full_body(text)), target),
             None => status_response(&Status::new(
                 Reason::BadGateway,
                 format!(
-                    "the answer of the API server of {} could not be read: {what}",
-                    target.whose()
+                    "failed to read the response from the API server of {}: {reason}",
+                    target.display_name()
                 ),
             )),
         }
     }
 }
 
-fn build(head: &RequestHead, principal: &Principal, target: &ApiTarget) -> Result<Request<Body>, Box<Status>> {
+fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) -> Result<Request<Body>, Box<Status>> {
     let path = head.path_and_query.as_str();
     if !path.starts_with('/') {
         let text = "the path of the request does not start with /";
@@ -247,7 +256,7 @@ fn build(head: &RequestHead, principal: &Principal, target: &ApiTarget) -> Resul
     request.headers_mut().insert(http::header::HOST, target.host().clone());
     let authorization = target
         .authorization()
-        .map_err(|error| unavailable(target.whose(), &chain(&error)))?;
+        .map_err(|error| unavailable(target.display_name(), &error_chain(&error)))?;
     if let Some(authorization) = authorization {
         request.headers_mut().insert(http::header::AUTHORIZATION, authorization);
     }
@@ -258,65 +267,68 @@ fn bad_request(error: &ForwardError) -> Box<Status> {
     Box::new(Status::new(Reason::BadRequest, error.to_string()))
 }
 
-fn no_own_api(cluster: &str) -> Box<Status> {
+fn no_cluster_api(cluster: &str) -> Box<Status> {
     let text = format!(
-        "cluster {cluster:?} is a plain host: it runs tenant clusters, but has no Kubernetes API of its own; connect to one of its \
-         tenant clusters, or name a kubeconfig for it in [kubernetes] of its agent.toml"
+        "cluster {cluster:?} is a plain host: it runs tenant clusters, but has no Kubernetes API of its own; \
+         connect to one of its tenant clusters, or set a kubeconfig in the [kubernetes] section of its agent.toml"
     );
     Box::new(Status::new(Reason::NotFound, text))
 }
 
-/// A tenant cluster, for people.
-pub(crate) fn tenant(id: &str) -> String {
+/// Returns the display name of a tenant cluster.
+pub(crate) fn tenant_display_name(id: &str) -> String {
     format!("tenant cluster {id:?}")
 }
 
-pub(crate) fn unavailable(whose: &str, why: &str) -> Box<Status> {
-    let status =
-        Status::new(Reason::ServiceUnavailable, format!("{whose} cannot be reached: {why}")).retry_after(RETRY_SECONDS);
+pub(crate) fn unavailable(target_name: &str, reason: &str) -> Box<Status> {
+    let status = Status::new(
+        Reason::ServiceUnavailable,
+        format!("{target_name} cannot be reached: {reason}"),
+    )
+    .retry_after(RETRY_AFTER_SECONDS);
     Box::new(status)
 }
 
-fn failed(head: &RequestHead, target: &ApiTarget, error: TargetError) -> Response<Body> {
-    tracing::debug!(whose = target.whose(), request = head.request_id, error = %error, "a request failed");
+fn error_response(head: &RequestHead, target: &ApiTarget, error: TargetError) -> Response<Body> {
+    tracing::debug!(whose = target.display_name(), request = head.request_id, error = %error, "a request failed");
     if error.certainly_not_sent() {
-        // Nothing was sent, so the client may repeat any request.
-        return status_response(&unavailable(target.whose(), &error.to_string()));
+        // Nothing was sent, so the client can safely retry any request.
+        return status_response(&unavailable(target.display_name(), &error.to_string()));
     }
-    // The gateway knows best what the caller may be told: it depends on the method.
+    // The correct response depends on the method, so let the gateway choose it.
     refuse(TunnelError::UpstreamReset {
-        peer: format!("API server of {}", target.whose()),
+        peer: format!("API server of {}", target.display_name()),
     })
 }
 
-fn pass_back(response: Response<Incoming>, target: &Arc<ApiTarget>) -> Response<Body> {
+fn forward_response(response: Response<Incoming>, target: &Arc<ApiTarget>) -> Response<Body> {
     let (parts, body) = response.into_parts();
     let from = Arc::clone(target);
     let body = body
         .map_err(move |error| TunnelError::Lost {
-            peer: format!("API server of {}", from.whose()),
-            fault: error.to_string(),
+            peer: format!("API server of {}", from.display_name()),
+            reason: error.to_string(),
         })
         .boxed_unsync();
-    checked(Response::from_parts(parts, body), target)
+    sanitize_response(Response::from_parts(parts, body), target)
 }
 
-fn checked(response: Response<Body>, target: &ApiTarget) -> Response<Body> {
+fn sanitize_response(response: Response<Body>, target: &ApiTarget) -> Response<Body> {
     if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
         let text = format!(
-            "the API server of {} answered with a redirect, which is not followed",
-            target.whose()
+            "the API server of {} responded with a redirect, which is not followed",
+            target.display_name()
         );
         return status_response(&Status::new(Reason::BadGateway, text));
     }
     let (parts, body) = response.into_parts();
-    let mut passed = Response::new(body);
-    *passed.status_mut() = parts.status;
-    *passed.headers_mut() = response_headers(parts.headers);
-    passed
+    let mut sanitized = Response::new(body);
+    *sanitized.status_mut() = parts.status;
+    *sanitized.headers_mut() = response_headers(parts.headers);
+    sanitized
 }
 
-/// A failure in Kubernetes' own form.
+/// Builds a response from a Kubernetes `Status`.
 pub(crate) fn status_response(status: &Status) -> Response<Body> {
     let text = serde_json::to_vec(status).unwrap_or_else(|_never| b"{}".to_vec());
     let mut response = Response::new(full_body(Bytes::from(text)));

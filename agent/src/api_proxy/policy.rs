@@ -1,41 +1,45 @@
-//! Whom the agent never impersonates, whatever a server says: identities that no person has and that own a cluster.
+//! Impersonation policy. The agent never impersonates privileged system identities, even if a server asserts one.
 
 use hanse_api::access::Principal;
 
-/// Groups that are refused by name.
-const GROUPS: [&str; 3] = ["system:masters", "system:nodes", "system:node-proxier"];
-/// Groups and users that are refused by the start of their name.
-const PREFIXES: [&str; 3] = ["system:kube-", "system:node:", "system:bootstrap"];
-/// Users that are refused by name.
-const USERS: [&str; 3] = ["system:apiserver", "system:masters", "system:admin"];
-/// Most groups of one caller.
-const GROUPS_MAX: usize = 1000;
+/// Groups that are denied.
+const DENIED_GROUPS: [&str; 3] = ["system:masters", "system:nodes", "system:node-proxier"];
+/// Name prefixes of groups and users that are denied.
+const DENIED_PREFIXES: [&str; 3] = ["system:kube-", "system:node:", "system:bootstrap"];
+/// Users that are denied.
+const DENIED_USERS: [&str; 3] = ["system:apiserver", "system:masters", "system:admin"];
+/// Maximum number of groups per caller.
+const MAX_GROUPS: usize = 1000;
 
-/// Says why `principal` must not be impersonated, if it must not.
+/// Checks that `principal` may be impersonated.
+///
+/// # Errors
+///
+/// Returns the reason if the user or a group is empty or reserved, or if there are too many groups.
 pub fn check(principal: &Principal) -> Result<(), String> {
     let user = principal.user.as_str();
     if user.trim().is_empty() {
-        return Err("it names no user".into());
+        return Err("the user name is empty".into());
     }
-    if USERS.contains(&user) || reserved(user) {
+    if DENIED_USERS.contains(&user) || has_denied_prefix(user) {
         return Err(format!("user {user:?} is reserved"));
     }
-    if principal.groups.len() > GROUPS_MAX {
-        return Err(format!("user {user:?} has more than {GROUPS_MAX} groups"));
+    if principal.groups.len() > MAX_GROUPS {
+        return Err(format!("user {user:?} has more than {MAX_GROUPS} groups"));
     }
     for group in &principal.groups {
         if group.trim().is_empty() {
             return Err(format!("user {user:?} has a group without a name"));
         }
-        if GROUPS.contains(&group.as_str()) || reserved(group) {
+        if DENIED_GROUPS.contains(&group.as_str()) || has_denied_prefix(group) {
             return Err(format!("group {group:?} of user {user:?} is reserved"));
         }
     }
     Ok(())
 }
 
-fn reserved(name: &str) -> bool {
-    PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+fn has_denied_prefix(name: &str) -> bool {
+    DENIED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -43,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_and_service_accounts_pass_owners_of_the_cluster_do_not() {
+    fn users_and_service_accounts_are_allowed_but_system_identities_are_denied() {
         let cases = [
             ("ann", &["system:authenticated", "hanse:tenant-admins"][..], true),
             ("system:serviceaccount:a:b", &["system:serviceaccounts"], true),

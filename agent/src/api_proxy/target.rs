@@ -1,8 +1,8 @@
-//! Connections to the API server of one tenant, or of the connected cluster itself.
+//! Connection pool for the API server of a tenant or of the connected cluster.
 //!
-//! HTTP/1.1, one request at a time per connection, idle ones kept: a watch occupies a connection of its own, so that
-//! any number of watches leaves short calls alone. (One HTTP/2 connection would carry 100 streams, and request 101 would
-//! wait for a watch to end.) On loopback a further connection costs a TLS handshake of about a millisecond.
+//! The pool uses HTTP/1.1 with keep-alive and one request per connection at a time. Each watch has its own connection,
+//! so watches never block short requests. (An HTTP/2 connection would carry 100 streams, and request 101 would wait for
+//! a watch to end.) On loopback, a new connection costs a TLS handshake of about a millisecond.
 
 use super::token::Token;
 use super::unavailable;
@@ -31,31 +31,32 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-/// How long connecting may take, TLS included.
-const CONNECT: Duration = Duration::from_secs(5);
-/// Most connections to one API server: watches and calls together.
-const CONNECTIONS_MAX: usize = 2000;
-/// Idle connections that are kept. With fewer than a controller has requests at once, each of its bursts pays for handshakes.
-const IDLE_MAX: usize = 64;
-/// Most headers in an answer.
-const HEADERS_MAX: usize = 1000;
+/// Timeout for connecting, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of connections to one API server, including watches.
+const MAX_CONNECTIONS: usize = 2000;
+/// Maximum number of idle connections. If it were below a controller's concurrency, every burst would pay for new
+/// handshakes.
+const MAX_IDLE_CONNECTIONS: usize = 64;
+/// Maximum number of headers in a response.
+const MAX_HEADERS: usize = 1000;
 
-/// Why a request to an API server got no answer.
+/// Error of a request that got no response from the API server.
 #[derive(Debug, thiserror::Error)]
 pub enum TargetError {
-    /// It cannot be connected to.
+    /// Connecting failed.
     #[error("its API server at {address} does not accept connections")]
     Connect {
-        /// Its address.
+        /// Address of the API server.
         address: String,
-        /// The system's reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
     /// Too many connections.
-    #[error("more than {CONNECTIONS_MAX} requests and watches at once; end some")]
+    #[error("the limit of {MAX_CONNECTIONS} concurrent requests and watches was reached; close some")]
     Busy,
-    /// It is being stopped.
+    /// The API server is being stopped.
     #[error("it is being stopped")]
     Closed,
     /// The agent's own token cannot be read.
@@ -64,20 +65,20 @@ pub enum TargetError {
     /// The connection failed before anything was sent.
     #[error("the connection to its API server failed before the request was sent")]
     Unsent(#[source] hyper::Error),
-    /// The connection failed in the middle.
+    /// The connection failed while the request was in flight.
     #[error("the connection to its API server failed in the middle of the request")]
     Lost(#[source] hyper::Error),
 }
 
 impl TargetError {
-    /// Whether the same request may succeed later.
+    /// Returns true if the request may succeed on retry.
     pub const fn retryable(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::Busy | Self::Closed | Self::Token(_) | Self::Unsent(_) | Self::Lost(_) => true,
         }
     }
 
-    /// Whether the API server has certainly not seen the request.
+    /// Returns true if the request definitely did not reach the API server.
     pub const fn certainly_not_sent(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::Busy | Self::Closed | Self::Token(_) | Self::Unsent(_) => true,
@@ -86,34 +87,34 @@ impl TargetError {
     }
 }
 
-/// Where an API server is, and how the agent comes in.
-pub struct Door {
-    /// Whose it is, for people.
-    pub whose: String,
-    /// Name or address, and port.
+/// Address of an API server and the agent's credentials for it.
+pub struct ApiEndpoint {
+    /// Display name of the cluster, for messages.
+    pub display_name: String,
+    /// Host name or IP address, and port.
     pub address: (String, u16),
-    /// The name that its certificate must have.
+    /// Name that the server certificate must have.
     pub server_name: ServerName<'static>,
-    /// Whom to trust, and perhaps a certificate of the agent's own.
+    /// Trusted CAs and an optional client certificate.
     pub tls: rustls::ClientConfig,
-    /// A token, where there is no certificate.
+    /// Bearer token, used if there is no client certificate.
     pub token: Option<Token>,
 }
 
-impl fmt::Debug for Door {
+impl fmt::Debug for ApiEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Door")
-            .field("whose", &self.whose)
+        f.debug_struct("ApiEndpoint")
+            .field("display_name", &self.display_name)
             .field("address", &self.address)
             .finish_non_exhaustive()
     }
 }
 
-/// An API server that requests may go to.
+/// An upstream API server and its connection pool.
 pub struct ApiTarget {
-    /// Id of the tenant; empty for that of the connected cluster.
+    /// Tenant ID. Empty for the connected cluster's API server.
     tenant: String,
-    whose: String,
+    display_name: String,
     address: (String, u16),
     host: HeaderValue,
     server_name: ServerName<'static>,
@@ -121,70 +122,74 @@ pub struct ApiTarget {
     token: Option<Token>,
     clock: SharedClock,
     supervisor: Supervisor,
-    kept: Mutex<Vec<SendRequest<Body>>>,
+    pool: Mutex<Vec<SendRequest<Body>>>,
     open: Arc<AtomicUsize>,
-    lets_in: AtomicBool,
+    admitting: AtomicBool,
     closed: CancellationToken,
 }
 
 impl fmt::Debug for ApiTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ApiTarget")
-            .field("whose", &self.whose)
+            .field("display_name", &self.display_name)
             .field("address", &self.address)
             .finish_non_exhaustive()
     }
 }
 
-/// An API server that may not be found yet.
+/// An API server target that may not be resolved yet.
 #[derive(Debug)]
-pub struct LateTarget {
-    whose: String,
-    /// The fault is for people.
-    way: watch::Sender<Result<Arc<ApiTarget>, String>>,
+pub struct DeferredTarget {
+    display_name: String,
+    /// The target, or a human-readable reason why it is unavailable.
+    target: watch::Sender<Result<Arc<ApiTarget>, String>>,
 }
 
-impl LateTarget {
-    /// One that cannot be reached, and why.
-    pub fn new(whose: &str, fault: &str) -> Self {
+impl DeferredTarget {
+    /// Creates a target that is unavailable for the given reason.
+    pub fn new(display_name: &str, reason: &str) -> Self {
         Self {
-            whose: whose.to_owned(),
-            way: watch::Sender::new(Err(fault.to_owned())),
+            display_name: display_name.to_owned(),
+            target: watch::Sender::new(Err(reason.to_owned())),
         }
     }
 
-    /// It was found, or cannot be for this reason.
-    pub fn set(&self, way: Result<Arc<ApiTarget>, String>) {
-        self.way.send_modify(|now| *now = way);
+    /// Sets the resolved target, or the reason why it is unavailable.
+    pub fn set(&self, target: Result<Arc<ApiTarget>, String>) {
+        self.target.send_modify(|current| *current = target);
     }
 
     pub(super) fn get(&self) -> Result<Arc<ApiTarget>, Box<Status>> {
-        let way = self.way.borrow().clone();
-        way.map_err(|fault| unavailable(&self.whose, &fault))
+        let target = self.target.borrow().clone();
+        target.map_err(|reason| unavailable(&self.display_name, &reason))
     }
 }
 
-/// TLS towards an API server: whom to trust, and the agent's own certificate with its key, if it comes in by one.
+/// Builds a TLS client configuration from the trusted CAs and an optional client certificate and key.
+///
+/// # Errors
+///
+/// Returns [`AgentError::Tls`] if a certificate or the key is invalid.
 pub fn client_tls(
-    whose: &str,
+    display_name: &str,
     authorities: Vec<CertificateDer<'static>>,
-    own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 ) -> Result<rustls::ClientConfig, AgentError> {
-    let fault = |error: rustls::Error| AgentError::Tls {
-        whose: whose.to_owned(),
-        fault: error.to_string(),
+    let tls_error = |error: rustls::Error| AgentError::Tls {
+        owner: display_name.to_owned(),
+        reason: error.to_string(),
     };
     let mut roots = rustls::RootCertStore::empty();
     for cert in authorities {
-        roots.add(cert).map_err(fault)?;
+        roots.add(cert).map_err(tls_error)?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(fault)?
+        .map_err(tls_error)?
         .with_root_certificates(roots);
-    let mut config = match own {
-        Some((chain, key)) => config.with_client_auth_cert(chain, key).map_err(fault)?,
+    let mut config = match identity {
+        Some((chain, key)) => config.with_client_auth_cert(chain, key).map_err(tls_error)?,
         None => config.with_no_client_auth(),
     };
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -192,7 +197,12 @@ pub fn client_tls(
 }
 
 impl ApiTarget {
-    /// The API server of `tenant` at `address`, with the keys of `pki`. Requests get there once it is [opened](Self::open).
+    /// Creates the target for the API server of `tenant` at `address`, using the keys in `pki`. It receives requests
+    /// only after [`Self::open`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a key or certificate in `pki` is invalid.
     pub fn new(
         tenant: &str,
         address: SocketAddr,
@@ -200,38 +210,47 @@ impl ApiTarget {
         clock: SharedClock,
         supervisor: Supervisor,
     ) -> Result<Self, AgentError> {
-        let whose = super::tenant(tenant);
-        let keys = || AgentError::keys(&whose);
-        let own = (
+        let display_name = super::tenant_display_name(tenant);
+        let keys = || AgentError::keys(&display_name);
+        let identity = (
             load_certs(&pki.admin.cert).map_err(keys())?,
             load_key(&pki.admin.key).map_err(keys())?,
         );
-        let door = Door {
+        let endpoint = ApiEndpoint {
             address: (address.ip().to_string(), address.port()),
             server_name: ServerName::from(address.ip()),
-            tls: client_tls(&whose, load_certs(&pki.ca.cert).map_err(keys())?, Some(own))?,
+            tls: client_tls(&display_name, load_certs(&pki.ca.cert).map_err(keys())?, Some(identity))?,
             token: None,
-            whose,
+            display_name,
         };
-        Self::behind(tenant, door, clock, supervisor)
+        Self::from_endpoint(tenant, endpoint, clock, supervisor)
     }
 
-    /// The API server behind `door`.
-    pub fn behind(tenant: &str, door: Door, clock: SharedClock, supervisor: Supervisor) -> Result<Self, AgentError> {
-        let Door {
-            whose,
+    /// Creates the target for the API server at `endpoint`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the address is not a valid `Host` header.
+    pub fn from_endpoint(
+        tenant: &str,
+        endpoint: ApiEndpoint,
+        clock: SharedClock,
+        supervisor: Supervisor,
+    ) -> Result<Self, AgentError> {
+        let ApiEndpoint {
+            display_name,
             address,
             server_name,
             tls,
             token,
-        } = door;
-        let host = HeaderValue::from_str(&written(&address)).map_err(|error| AgentError::Malformed {
+        } = endpoint;
+        let host = HeaderValue::from_str(&format_address(&address)).map_err(|error| AgentError::Malformed {
             what: "address",
-            fault: error.to_string(),
+            reason: error.to_string(),
         })?;
         Ok(Self {
             tenant: tenant.to_owned(),
-            whose,
+            display_name,
             address,
             host,
             server_name,
@@ -239,19 +258,19 @@ impl ApiTarget {
             token,
             clock,
             supervisor,
-            kept: Mutex::default(),
+            pool: Mutex::default(),
             open: Arc::default(),
-            lets_in: AtomicBool::new(false),
+            admitting: AtomicBool::new(false),
             closed: CancellationToken::new(),
         })
     }
 
-    /// Whose it is, for people.
-    pub fn whose(&self) -> &str {
-        &self.whose
+    /// Returns the display name of the cluster.
+    pub fn display_name(&self) -> &str {
+        &self.display_name
     }
 
-    /// Id of the tenant.
+    /// Returns the tenant ID.
     pub fn tenant(&self) -> &str {
         &self.tenant
     }
@@ -260,48 +279,48 @@ impl ApiTarget {
         &self.host
     }
 
-    /// What a request needs to be let in, where the agent has no certificate.
+    /// Returns the `Authorization` header, if the agent authenticates with a token.
     pub(super) fn authorization(&self) -> Result<Option<HeaderValue>, TargetError> {
         let token = self.token.as_ref().map(|token| token.header(&*self.clock));
         token.transpose().map_err(TargetError::Token)
     }
 
-    /// From now on requests get to it: it can judge them.
+    /// Starts admitting requests. Call it once the API server can authorize them.
     pub fn open(&self) {
-        self.lets_in.store(true, Ordering::Release);
+        self.admitting.store(true, Ordering::Release);
     }
 
-    /// Whether requests get to it.
+    /// Returns true if requests are admitted.
     pub fn is_open(&self) -> bool {
-        self.lets_in.load(Ordering::Acquire)
+        self.admitting.load(Ordering::Acquire)
     }
 
-    /// Open connections.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         self.open.load(Ordering::Acquire)
     }
 
-    /// Breaks off all connections, so that the API server can end.
+    /// Aborts all connections, so that the API server can shut down.
     pub fn close(&self) {
         self.closed.cancel();
-        self.kept().clear();
+        self.pool().clear();
     }
 
-    fn kept(&self) -> MutexGuard<'_, Vec<SendRequest<Body>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pool(&self) -> MutexGuard<'_, Vec<SendRequest<Body>>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An idle connection. Connections that wait for the end of an answer stay; surplus idle ones are closed.
+    /// Takes an idle connection from the pool. Busy connections stay in the pool, and surplus idle ones are closed.
     fn take_idle(&self) -> Option<SendRequest<Body>> {
-        let mut kept = self.kept();
+        let mut pool = self.pool();
         let mut idle = 0;
-        kept.retain(|connection| {
+        pool.retain(|connection| {
             idle += usize::from(connection.is_ready());
-            !connection.is_closed() && (!connection.is_ready() || idle <= IDLE_MAX)
+            !connection.is_closed() && (!connection.is_ready() || idle <= MAX_IDLE_CONNECTIONS)
         });
-        // The one used last: the others get old and are closed by the API server.
-        let at = kept.iter().rposition(SendRequest::is_ready)?;
-        Some(kept.remove(at))
+        // Prefer the most recently used connection, so that the API server closes the others once they time out.
+        let index = pool.iter().rposition(SendRequest::is_ready)?;
+        Some(pool.remove(index))
     }
 
     /// Sends a request over an idle or a new connection.
@@ -309,21 +328,21 @@ impl ApiTarget {
         while let Some(mut connection) = self.take_idle() {
             match connection.try_send_request(request).await {
                 Ok(response) => {
-                    self.kept().push(connection);
+                    self.pool().push(connection);
                     return Ok(response);
                 }
-                // The API server closed it meanwhile, and nothing was sent: the next.
+                // The API server closed the connection before anything was sent, so try the next one.
                 Err(mut failed) => match failed.take_message() {
                     Some(unsent) => request = unsent,
                     None => return Err(TargetError::Lost(failed.into_error())),
                 },
             }
         }
-        // Boxed: it is rare, and the state of a handshake would be part of that of every request.
+        // Boxed because connecting is rare, and the handshake state would otherwise enlarge every request's future.
         let mut connection = Box::pin(self.connect()).await?;
         match connection.try_send_request(request).await {
             Ok(response) => {
-                self.kept().push(connection);
+                self.pool().push(connection);
                 Ok(response)
             }
             Err(mut failed) => Err(match failed.take_message() {
@@ -333,8 +352,8 @@ impl ApiTarget {
         }
     }
 
-    /// Sends a request over a connection of its own, which is never used again.
-    pub(super) async fn send_alone(&self, request: Request<Body>) -> Result<Response<Incoming>, TargetError> {
+    /// Sends a request over a dedicated connection that is never reused.
+    pub(super) async fn send_dedicated(&self, request: Request<Body>) -> Result<Response<Incoming>, TargetError> {
         let mut connection = self.connect().await?;
         connection.send_request(request).await.map_err(TargetError::Lost)
     }
@@ -343,36 +362,36 @@ impl ApiTarget {
         if self.closed.is_cancelled() {
             return Err(TargetError::Closed);
         }
-        if self.connections() >= CONNECTIONS_MAX {
+        if self.connections() >= MAX_CONNECTIONS {
             return Err(TargetError::Busy);
         }
-        let fault = |source| TargetError::Connect {
-            address: written(&self.address),
+        let connect_error = |source| TargetError::Connect {
+            address: format_address(&self.address),
             source,
         };
-        let stream = match timeout(&*self.clock, CONNECT, self.dial()).await {
-            Ok(dialed) => dialed.map_err(fault)?,
-            Err(elapsed) => return Err(fault(io::Error::new(io::ErrorKind::TimedOut, elapsed))),
+        let stream = match timeout(&*self.clock, CONNECT_TIMEOUT, self.dial()).await {
+            Ok(dialed) => dialed.map_err(connect_error)?,
+            Err(elapsed) => return Err(connect_error(io::Error::new(io::ErrorKind::TimedOut, elapsed))),
         };
         let (sender, connection) = http1::Builder::new()
-            .max_headers(HEADERS_MAX)
+            .max_headers(MAX_HEADERS)
             .handshake(TokioIo::new(stream))
             .await
             .map_err(TargetError::Unsent)?;
-        let open = Open::new(self.open.clone());
+        let open = ConnectionGuard::new(self.open.clone());
         let closed = self.closed.clone();
         let shutdown = self.supervisor.shutdown_token().phase(TaskKind::Session.phase());
-        let whose = self.whose.clone();
+        let display_name = self.display_name.clone();
         self.supervisor.spawn(
             TaskKind::Session,
-            format!("connection to the API server of {whose}"),
+            format!("connection to the API server of {display_name}"),
             async move {
                 let _open = open;
                 tokio::select! {
                     () = closed.cancelled() => {}
                     () = shutdown.cancelled() => {}
                     ended = connection.with_upgrades() => if let Err(error) = ended {
-                        tracing::debug!(whose, error = %error, "a connection to an API server failed");
+                        tracing::debug!(display_name, error = %error, "a connection to an API server failed");
                     }
                 }
                 Ok(())
@@ -388,24 +407,24 @@ impl ApiTarget {
     }
 }
 
-/// `host:port`, an IPv6 address in brackets.
-fn written((host, port): &(String, u16)) -> String {
+/// Formats `host:port`, with an IPv6 address in brackets.
+fn format_address((host, port): &(String, u16)) -> String {
     if host.contains(':') {
         return format!("[{host}]:{port}");
     }
     format!("{host}:{port}")
 }
 
-struct Open(Arc<AtomicUsize>);
+struct ConnectionGuard(Arc<AtomicUsize>);
 
-impl Open {
+impl ConnectionGuard {
     fn new(count: Arc<AtomicUsize>) -> Self {
         count.fetch_add(1, Ordering::AcqRel);
         Self(count)
     }
 }
 
-impl Drop for Open {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
@@ -422,12 +441,12 @@ impl Targets {
         self.by_tenant.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The API server of `tenant`.
+    /// Returns the API server of `tenant`.
     pub fn get(&self, tenant: &str) -> Option<Arc<ApiTarget>> {
         self.lock().get(tenant).cloned()
     }
 
-    /// Puts `target` in; connections of the one it replaces are broken off.
+    /// Registers `target` and aborts the connections of the target that it replaces.
     pub fn set(&self, target: ApiTarget) -> Arc<ApiTarget> {
         let target = Arc::new(target);
         let replaced = self.lock().insert(target.tenant.clone(), target.clone());
@@ -437,7 +456,7 @@ impl Targets {
         target
     }
 
-    /// Takes the API server of `tenant` out and breaks its connections off.
+    /// Removes the API server of `tenant` and aborts its connections.
     pub fn remove(&self, tenant: &str) {
         let removed = self.lock().remove(tenant);
         if let Some(removed) = removed {

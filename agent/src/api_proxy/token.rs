@@ -1,4 +1,4 @@
-//! The token by which the agent comes in where it has no certificate.
+//! Bearer token that the agent uses for an API server when it has no client certificate.
 
 use crate::error::AgentError;
 use crate::files;
@@ -9,13 +9,14 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long a file's content is used before it is read again. Kubernetes renews tokens of service accounts long before they end.
-const KEEP: Duration = Duration::from_secs(60);
+/// Time for which a token file's contents are cached. Kubernetes rotates service account tokens long before they
+/// expire.
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// A bearer token.
 pub struct Token {
     file: Option<PathBuf>,
-    read: Mutex<Option<(Duration, HeaderValue)>>,
+    cached: Mutex<Option<(Duration, HeaderValue)>>,
 }
 
 impl fmt::Debug for Token {
@@ -27,50 +28,58 @@ impl fmt::Debug for Token {
 }
 
 impl Token {
-    /// One that stays as it is.
+    /// Creates a static token.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the token is empty or not valid in a header.
     pub fn fixed(token: &str) -> Result<Self, AgentError> {
         Ok(Self {
             file: None,
-            read: Mutex::new(Some((Duration::ZERO, header(token)?))),
+            cached: Mutex::new(Some((Duration::ZERO, header(token)?))),
         })
     }
 
-    /// One that is in a file, where it may be replaced.
-    pub fn in_file(file: PathBuf) -> Self {
+    /// Creates a token that is reloaded periodically from `file`.
+    pub fn from_file(file: PathBuf) -> Self {
         Self {
             file: Some(file),
-            read: Mutex::default(),
+            cached: Mutex::default(),
         }
     }
 
-    /// The `Authorization` header.
+    /// Returns the `Authorization` header value.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the token file is missing or unreadable, or the token is not valid in a header.
     pub fn header(&self, clock: &dyn Clock) -> Result<HeaderValue, AgentError> {
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         let now = clock.mono();
-        if let Some((at, header)) = read.as_ref()
-            && (self.file.is_none() || now.saturating_sub(*at) < KEEP)
+        if let Some((loaded_at, header)) = cached.as_ref()
+            && (self.file.is_none() || now.saturating_sub(*loaded_at) < CACHE_TTL)
         {
             return Ok(header.clone());
         }
         let file = self.file.clone().unwrap_or_default();
         let content = files::read_optional(&file)?.unwrap_or_default();
         let fresh = header(&String::from_utf8_lossy(&content))?;
-        *read = Some((now, fresh.clone()));
+        *cached = Some((now, fresh.clone()));
         Ok(fresh)
     }
 }
 
 fn header(token: &str) -> Result<HeaderValue, AgentError> {
-    let malformed = |fault: &str| AgentError::Malformed {
+    let malformed = |reason: &str| AgentError::Malformed {
         what: "token for the API server",
-        fault: fault.to_owned(),
+        reason: reason.to_owned(),
     };
     let token = token.trim();
     if token.is_empty() {
         return Err(malformed("it is empty"));
     }
-    let mut header =
-        HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_secret| malformed("it is no word of ASCII"))?;
+    let mut header = HeaderValue::from_str(&format!("Bearer {token}"))
+        .map_err(|_secret| malformed("it contains characters that are invalid in a header"))?;
     header.set_sensitive(true);
     Ok(header)
 }
@@ -82,21 +91,21 @@ mod tests {
     use hanse_runtime::clock::testing::ManualClock;
 
     #[test]
-    fn a_file_is_read_again_after_a_while_and_faults_do_not_show_the_token() {
+    fn token_file_is_reloaded_and_errors_do_not_leak_the_token() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
         std::fs::write(&file, "one\n").unwrap();
         let clock = ManualClock::new(Timestamp::from_millis(0));
-        let token = Token::in_file(file.clone());
+        let token = Token::from_file(file.clone());
         assert_eq!(token.header(&clock).unwrap(), "Bearer one");
         std::fs::write(&file, "two").unwrap();
         assert_eq!(token.header(&clock).unwrap(), "Bearer one");
-        clock.advance(KEEP);
+        clock.advance(CACHE_TTL);
         assert_eq!(token.header(&clock).unwrap(), "Bearer two");
         std::fs::write(&file, "sec\nret").unwrap();
-        clock.advance(KEEP);
-        let fault = token.header(&clock).unwrap_err().to_string();
-        assert!(!fault.contains("sec"), "{fault}");
+        clock.advance(CACHE_TTL);
+        let reason = token.header(&clock).unwrap_err().to_string();
+        assert!(!reason.contains("sec"), "{reason}");
         assert!(Token::fixed(" ").is_err());
         assert_eq!(Token::fixed("a").unwrap().header(&clock).unwrap(), "Bearer a");
     }

@@ -1,19 +1,24 @@
-//! Bounded logs of processes that write their files themselves.
+//! Copy-and-truncate rotation of process logs.
 //!
-//! The processes outlive the agent, so no pipe through the agent can carry their output. Instead the agent copies a
-//! file that grew too large and truncates it: processes append, so they go on at its start. Lines written between
-//! copy and truncation are lost; while no agent runs, nothing is cut.
+//! The processes outlive the agent, so their output cannot be piped through it. They append to log files directly, and
+//! the agent copies and truncates a file that has grown too large. Lines written between the copy and the truncation
+//! are lost. Logs are not rotated while no agent is running.
 
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Size at which a log is rotated.
-pub const LOG_MAX: u64 = 8 << 20;
-/// Rotated files that are kept of each log.
-pub const LOG_KEEP: u32 = 2;
+/// Size in bytes above which a log is rotated.
+pub const MAX_LOG_BYTES: u64 = 8 << 20;
+/// Number of rotated files kept per log.
+pub const MAX_ROTATED_LOGS: u32 = 2;
 
-/// Rotates the log at `path` if it is larger than `max`. Says whether it did.
+/// Rotates the log at `path` if it is larger than `max` bytes, keeping `keep` old files. Returns true if it rotated the
+/// log.
+///
+/// # Errors
+///
+/// Returns an error if a file cannot be inspected, renamed, copied or truncated.
 pub fn rotate(path: &Path, max: u64, keep: u32) -> io::Result<bool> {
     match fs::metadata(path) {
         Ok(metadata) if metadata.len() > max => {}
@@ -46,7 +51,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn a_writer_goes_on_in_the_truncated_file() {
+    fn writer_continues_in_the_truncated_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.log");
         assert!(!rotate(&path, 4, 2).unwrap());

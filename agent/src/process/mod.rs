@@ -1,11 +1,12 @@
-//! Processes that outlive the agent.
+//! Child processes that outlive the agent.
 //!
-//! Each runs in a process group of its own and writes to files, so that nothing of it depends on the agent. A record
-//! on disk, written before the spawn and completed after it, lets a later agent adopt the process or stop it. A
-//! record never leads to a foreign process: boot, start time and a mark in the environment must fit.
+//! Each process runs in its own process group and writes its output to files, so it does not depend on the agent. A
+//! record on disk, written before the spawn and completed after it, lets a later agent adopt or stop the process. A
+//! record never matches an unrelated process, because the boot ID, the start time and a marker in the environment are
+//! checked.
 //!
-//! A process group, and no session of its own: `setsid` after the fork needs `unsafe`, which this workspace forbids. A
-//! background group gets no signal when the agent's session ends.
+//! The process does not get its own session, because calling `setsid` after the fork requires `unsafe`, which this
+//! workspace forbids. A background process group receives no signal when the agent's session ends.
 
 mod logs;
 mod procfs;
@@ -13,102 +14,102 @@ mod record;
 mod spawn;
 mod stop;
 
-pub use logs::{LOG_KEEP, LOG_MAX, rotate};
-pub use record::{Record, load_alive, load_all};
-pub use spawn::{Exit, Process, adopt, spawn};
+pub use logs::{MAX_LOG_BYTES, MAX_ROTATED_LOGS, rotate};
+pub use record::{ProcessRecord, load_alive, load_all};
+pub use spawn::{Process, ProcessExit, adopt, spawn};
 pub use stop::{stop, stop_records};
 
 use hanse_runtime::pki::sha256_hex;
 use std::io;
 use std::path::PathBuf;
 
-/// Variable that marks a process as ours; its value is the record's mark.
-pub const MARK_VARIABLE: &str = "HANSE_PROCESS_MARK";
+/// Environment variable that marks a process as started by the agent. Its value is the record's `mark`.
+pub const MARKER_ENV_VAR: &str = "HANSE_PROCESS_MARK";
 
-/// Why a process cannot be managed.
+/// Error from managing a process.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
-    /// The program cannot be started.
-    #[error("cannot start {program}; check that it exists and may be executed")]
+    /// The binary cannot be started.
+    #[error("cannot start {program}; check that it exists and is executable")]
     Spawn {
-        /// Which program.
+        /// Path of the binary.
         program: PathBuf,
-        /// The system's reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// A record or log cannot be used.
+    /// An operation on a record or log file failed.
     #[error("cannot {what} {path}")]
     File {
-        /// What was tried.
+        /// The operation that failed, as a verb.
         what: &'static str,
-        /// Which file.
+        /// Path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: hanse_runtime::BoxError,
     },
     /// The process table cannot be read.
     #[error("cannot read the process table in /proc")]
-    Table(#[source] io::Error),
+    ProcessTable(#[source] io::Error),
     /// A signal cannot be sent.
     #[error("cannot signal process {pid} ({name})")]
     Signal {
-        /// Its id.
+        /// Process ID.
         pid: i32,
-        /// Its name.
+        /// Process name.
         name: String,
-        /// The system's reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// A process is there although it was killed.
-    #[error("process {pid} ({name}) does not end, not even by SIGKILL; it may hang in the kernel")]
+    /// A process still exists after SIGKILL.
+    #[error("process {pid} ({name}) did not exit after SIGKILL; it may be stuck in the kernel")]
     Unkillable {
-        /// Its id.
+        /// Process ID.
         pid: i32,
-        /// Its name.
+        /// Process name.
         name: String,
     },
 }
 
 impl ProcessError {
-    /// Whether the same may succeed later without a change by a person.
+    /// Returns true if the operation may succeed on retry, without manual intervention.
     pub fn retryable(&self) -> bool {
         match self {
             Self::Spawn { source, .. } => !matches!(
                 source.kind(),
                 io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
             ),
-            Self::File { .. } | Self::Table(_) | Self::Unkillable { .. } => true,
+            Self::File { .. } | Self::ProcessTable(_) | Self::Unkillable { .. } => true,
             Self::Signal { .. } => false,
         }
     }
 }
 
-/// What to run.
+/// Specification of a process to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Spec {
-    /// Name, unique in its directory of records.
+pub struct ProcessSpec {
+    /// Process name, unique within its record directory.
     pub name: String,
-    /// Program.
+    /// Path of the binary.
     pub program: PathBuf,
-    /// Arguments. No secrets: everybody can list them.
+    /// Arguments. They must not contain secrets, because any local user can list them.
     pub args: Vec<String>,
-    /// The whole environment (nothing is inherited), besides the mark.
+    /// The complete environment, apart from the marker. Nothing is inherited.
     pub env: Vec<(String, String)>,
     /// Working directory.
     pub dir: PathBuf,
-    /// Digest of the files it reads, so that changed keys restart it.
+    /// Digest of the files that the process reads, so that changed keys restart it.
     pub inputs: String,
-    /// Ports it listens on.
+    /// Ports that the process listens on.
     pub ports: Vec<u16>,
     /// Processes of a higher rank are stopped before those of a lower one.
     pub stop_rank: u8,
 }
 
-impl Spec {
-    /// Digest of everything that should restart the process when it changes.
+impl ProcessSpec {
+    /// Returns a digest of all fields whose change requires a restart.
     pub fn digest(&self) -> String {
         let mut text = String::new();
         let mut add = |part: &str| {

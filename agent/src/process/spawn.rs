@@ -1,6 +1,6 @@
-//! Starts processes, adopts running ones, and waits for their end.
+//! Spawns processes, adopts running ones, and waits for them to exit.
 
-use super::{MARK_VARIABLE, ProcessError, Record, Spec, procfs};
+use super::{MARKER_ENV_VAR, ProcessError, ProcessRecord, ProcessSpec, procfs};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -13,41 +13,41 @@ use std::process::Stdio;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// How a process ended.
+/// Exit status of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
-    /// By itself.
+pub enum ProcessExit {
+    /// Exited with this code.
     Code(i32),
-    /// By a signal.
+    /// Terminated by this signal.
     Signal(i32),
-    /// Adopted processes are no children of ours: the system tells that they ended, not how.
+    /// The status is unavailable, because an adopted process is not a child of this agent.
     Unknown,
 }
 
-impl fmt::Display for Exit {
+impl fmt::Display for ProcessExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Code(code) => write!(f, "exited with code {code}"),
-            Self::Signal(signal) => write!(f, "was ended by signal {signal}"),
-            Self::Unknown => f.write_str("ended"),
+            Self::Signal(signal) => write!(f, "was killed by signal {signal}"),
+            Self::Unknown => f.write_str("exited"),
         }
     }
 }
 
-enum Watch {
+enum ExitWaiter {
     Child(Box<tokio::process::Child>),
     Adopted(AsyncFd<OwnedFd>),
 }
 
-/// A process that runs. Dropping it leaves the process alone.
+/// Handle of a running process. Dropping it does not stop the process.
 pub struct Process {
-    record: Record,
-    watch: Watch,
+    record: ProcessRecord,
+    waiter: ExitWaiter,
 }
 
 impl fmt::Debug for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let adopted = matches!(self.watch, Watch::Adopted(_));
+        let adopted = matches!(self.waiter, ExitWaiter::Adopted(_));
         f.debug_struct("Process")
             .field("record", &self.record)
             .field("adopted", &adopted)
@@ -56,34 +56,46 @@ impl fmt::Debug for Process {
 }
 
 impl Process {
-    /// What is known of it.
-    pub fn record(&self) -> &Record {
+    /// Returns the record of the process.
+    pub fn record(&self) -> &ProcessRecord {
         &self.record
     }
 
-    /// Waits for its end.
-    pub async fn wait(&mut self) -> Result<Exit, ProcessError> {
-        match &mut self.watch {
-            Watch::Child(child) => {
-                let status = child.wait().await.map_err(ProcessError::Table)?;
-                let signal = status.signal().map(Exit::Signal);
-                Ok(status.code().map(Exit::Code).or(signal).unwrap_or(Exit::Unknown))
+    /// Waits for the process to exit.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if waiting on the child or pidfd fails.
+    pub async fn wait(&mut self) -> Result<ProcessExit, ProcessError> {
+        match &mut self.waiter {
+            ExitWaiter::Child(child) => {
+                let status = child.wait().await.map_err(ProcessError::ProcessTable)?;
+                let signal = status.signal().map(ProcessExit::Signal);
+                Ok(status
+                    .code()
+                    .map(ProcessExit::Code)
+                    .or(signal)
+                    .unwrap_or(ProcessExit::Unknown))
             }
-            Watch::Adopted(pidfd) => {
-                let _readable = pidfd.readable().await.map_err(ProcessError::Table)?;
-                Ok(Exit::Unknown)
+            ExitWaiter::Adopted(pidfd) => {
+                let _readable = pidfd.readable().await.map_err(ProcessError::ProcessTable)?;
+                Ok(ProcessExit::Unknown)
             }
         }
     }
 }
 
-/// Starts `spec`. The record goes into `run`, output into `<log>/<name>.log`.
-pub fn spawn(spec: &Spec, mark: String, run: &Path, log: &Path) -> Result<Process, ProcessError> {
-    let mut record = Record {
+/// Spawns `spec`. Its record is written to `run` and its output to `<log>/<name>.log`.
+///
+/// # Errors
+///
+/// Returns an error if the binary cannot be started, or the record or log cannot be written.
+pub fn spawn(spec: &ProcessSpec, mark: String, run: &Path, log: &Path) -> Result<Process, ProcessError> {
+    let mut record = ProcessRecord {
         name: spec.name.clone(),
         mark,
         spec: spec.digest(),
-        boot_id: procfs::boot_id().map_err(ProcessError::Table)?,
+        boot_id: procfs::boot_id().map_err(ProcessError::ProcessTable)?,
         pid: None,
         start_ticks: None,
         ports: spec.ports.clone(),
@@ -91,7 +103,7 @@ pub fn spawn(spec: &Spec, mark: String, run: &Path, log: &Path) -> Result<Proces
     };
     record.save(run)?;
     let output = open_log(&log.join(format!("{}.log", spec.name)))?;
-    let fault = |source| ProcessError::Spawn {
+    let spawn_error = |source| ProcessError::Spawn {
         program: spec.program.clone(),
         source,
     };
@@ -100,59 +112,63 @@ pub fn spawn(spec: &Spec, mark: String, run: &Path, log: &Path) -> Result<Proces
         .args(&spec.args)
         .env_clear()
         .envs(spec.env.iter().map(|(name, value)| (name, value)))
-        .env(MARK_VARIABLE, &record.mark)
+        .env(MARKER_ENV_VAR, &record.mark)
         .current_dir(&spec.dir)
         .process_group(0)
         .stdin(Stdio::null())
-        .stdout(output.try_clone().map_err(fault)?)
+        .stdout(output.try_clone().map_err(spawn_error)?)
         .stderr(output);
     let child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
-            record.forget(run)?;
-            return Err(fault(error));
+            record.remove(run)?;
+            return Err(spawn_error(error));
         }
     };
     record.pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     if let Some(pid) = record.pid {
         record.start_ticks = procfs::stat(pid)
-            .map_err(ProcessError::Table)?
+            .map_err(ProcessError::ProcessTable)?
             .map(|stat| stat.start_ticks);
     }
     record.save(run)?;
     Ok(Process {
         record,
-        watch: Watch::Child(Box::new(child)),
+        waiter: ExitWaiter::Child(Box::new(child)),
     })
 }
 
-/// Watches the process of `record`, if it still runs.
-pub fn adopt(record: Record) -> Result<Option<Process>, ProcessError> {
+/// Adopts the process of `record`. Returns `None` if it is no longer running.
+///
+/// # Errors
+///
+/// Returns an error if the pidfd cannot be opened or `/proc` cannot be read.
+pub fn adopt(record: ProcessRecord) -> Result<Option<Process>, ProcessError> {
     let Some(pid) = record.pid.and_then(Pid::from_raw) else {
         return Ok(None);
     };
-    // First the handle, then the check: a handle opened after the check could be another process'.
+    // Open the pidfd before checking liveness. In the other order, the PID could be reused in between.
     let pidfd = match pidfd_open(pid, PidfdFlags::NONBLOCK) {
         Ok(pidfd) => pidfd,
         Err(rustix::io::Errno::SRCH) => return Ok(None),
-        Err(error) => return Err(ProcessError::Table(error.into())),
+        Err(error) => return Err(ProcessError::ProcessTable(error.into())),
     };
     if !record.is_alive()? {
         return Ok(None);
     }
     #[expect(
         deprecated,
-        reason = "the replacement is `unsafe`; an `OwnedFd` keeps the promise that it asks for"
+        reason = "the replacement is `unsafe`, and an `OwnedFd` already meets its safety requirement"
     )]
-    let pidfd = AsyncFd::with_interest(pidfd, Interest::READABLE).map_err(ProcessError::Table)?;
+    let pidfd = AsyncFd::with_interest(pidfd, Interest::READABLE).map_err(ProcessError::ProcessTable)?;
     Ok(Some(Process {
         record,
-        watch: Watch::Adopted(pidfd),
+        waiter: ExitWaiter::Adopted(pidfd),
     }))
 }
 
 fn open_log(path: &Path) -> Result<File, ProcessError> {
-    // Appending, so that writing goes on at the start after the file was truncated.
+    // Append mode makes writes continue at the start of the file after it is truncated.
     OpenOptions::new()
         .create(true)
         .append(true)

@@ -1,23 +1,28 @@
-//! Stops processes: asks, waits, kills. Never a foreign one.
+//! Stops processes with SIGTERM and then SIGKILL. It never signals a process that does not match its record.
 
-use super::{ProcessError, Record, procfs};
+use super::{ProcessError, ProcessRecord, procfs};
 use futures::future::try_join_all;
 use hanse_runtime::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::path::Path;
 use std::time::Duration;
 
-/// How often the end of a process is looked for.
-const POLL: Duration = Duration::from_millis(20);
-/// How long a killed process may take to vanish.
-const KILLED: Duration = Duration::from_secs(10);
+/// Interval between checks for process exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum time for a process to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Stops the process of `record` with its group: SIGTERM, at most `grace` to end, then SIGKILL. With no grace it is
-/// killed at once. Afterwards nothing of it runs.
-pub async fn stop(record: &Record, grace: Duration, clock: &dyn Clock) -> Result<(), ProcessError> {
+/// Stops the process group of `record` and kills any remaining children.
+///
+/// Sends SIGTERM, waits up to `grace`, and then sends SIGKILL. With a zero `grace`, sends SIGKILL immediately.
+///
+/// # Errors
+///
+/// Returns an error if a signal cannot be sent, `/proc` cannot be read, or the process survives SIGKILL.
+pub async fn stop(record: &ProcessRecord, grace: Duration, clock: &dyn Clock) -> Result<(), ProcessError> {
     if record.is_alive()? {
-        if grace.is_zero() || !ended_by(record, Signal::TERM, grace, clock).await? {
-            ended_by(record, Signal::KILL, KILLED, clock).await?;
+        if grace.is_zero() || !signal_and_wait(record, Signal::TERM, grace, clock).await? {
+            signal_and_wait(record, Signal::KILL, KILL_TIMEOUT, clock).await?;
         }
         if record.is_alive()? {
             return Err(ProcessError::Unkillable {
@@ -30,9 +35,13 @@ pub async fn stop(record: &Record, grace: Duration, clock: &dyn Clock) -> Result
 }
 
 /// Stops all of `records`, higher ranks first, and removes their files from `run`.
+///
+/// # Errors
+///
+/// Returns an error if a process cannot be stopped or a record cannot be removed.
 pub async fn stop_records(
     run: &Path,
-    mut records: Vec<Record>,
+    mut records: Vec<ProcessRecord>,
     grace: Duration,
     clock: &dyn Clock,
 ) -> Result<(), ProcessError> {
@@ -40,37 +49,42 @@ pub async fn stop_records(
     for rank in records.chunk_by(|a, b| a.stop_rank == b.stop_rank) {
         try_join_all(rank.iter().map(|record| stop(record, grace, clock))).await?;
     }
-    records.iter().try_for_each(|record| record.forget(run))
+    records.iter().try_for_each(|record| record.remove(run))
 }
 
-async fn ended_by(record: &Record, signal: Signal, limit: Duration, clock: &dyn Clock) -> Result<bool, ProcessError> {
+async fn signal_and_wait(
+    record: &ProcessRecord,
+    signal: Signal,
+    limit: Duration,
+    clock: &dyn Clock,
+) -> Result<bool, ProcessError> {
     let Some(pid) = record.pid.and_then(Pid::from_raw) else {
         return Ok(true);
     };
     match kill_process_group(pid, signal) {
         Ok(()) => {}
-        // It is gone, or has not become the leader of its group yet.
+        // The process has exited, or is not yet the leader of its group.
         Err(rustix::io::Errno::SRCH) => signal_one(pid, signal, record)?,
-        Err(error) => return Err(signal_fault(pid, record, error)),
+        Err(error) => return Err(signal_error(pid, record, error)),
     }
-    let until = clock.mono() + limit;
+    let deadline = clock.mono() + limit;
     while record.is_alive()? {
-        if clock.mono() >= until {
+        if clock.mono() >= deadline {
             return Ok(false);
         }
-        clock.sleep(POLL).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
     Ok(true)
 }
 
-fn signal_one(pid: Pid, signal: Signal, record: &Record) -> Result<(), ProcessError> {
+fn signal_one(pid: Pid, signal: Signal, record: &ProcessRecord) -> Result<(), ProcessError> {
     match kill_process(pid, signal) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(signal_fault(pid, record, error)),
+        Err(error) => Err(signal_error(pid, record, error)),
     }
 }
 
-fn signal_fault(pid: Pid, record: &Record, error: rustix::io::Errno) -> ProcessError {
+fn signal_error(pid: Pid, record: &ProcessRecord, error: rustix::io::Errno) -> ProcessError {
     ProcessError::Signal {
         pid: pid.as_raw_nonzero().get(),
         name: record.name.clone(),
@@ -78,9 +92,9 @@ fn signal_fault(pid: Pid, record: &Record, error: rustix::io::Errno) -> ProcessE
     }
 }
 
-/// Children that the process left behind carry its mark. Its group's number cannot be trusted any more.
-fn kill_leftovers(record: &Record) -> Result<(), ProcessError> {
-    for pid in procfs::find_by_environ(&record.mark_entry()).map_err(ProcessError::Table)? {
+/// Kills leftover children by their marker. The process group ID may have been reused by now.
+fn kill_leftovers(record: &ProcessRecord) -> Result<(), ProcessError> {
+    for pid in procfs::find_by_environ(&record.mark_entry()).map_err(ProcessError::ProcessTable)? {
         if let Some(pid) = Pid::from_raw(pid) {
             signal_one(pid, Signal::KILL, record)?;
         }

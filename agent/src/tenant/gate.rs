@@ -1,83 +1,89 @@
-//! When users' requests may reach a tenant's API server: not before it can judge them.
+//! Readiness gate that keeps user requests from a tenant's API server until it can authorize them.
 //!
-//! A kube-apiserver that starts listens before it has its default roles, and refuses everybody until it has. Its
-//! `/readyz` says when they are there. The binding of the tenant's admins is put in by the agent, and counts only once
-//! the API server has seen it itself, so it is asked. Until then users get a 503 that says when to try again, which
-//! clients do, and not a 403, which they take for an answer.
+//! A starting kube-apiserver listens before its default roles exist, and denies all requests until they do. `/readyz`
+//! reports when they exist. The agent creates the binding for tenant admins, which takes effect only once the API
+//! server has observed it, so the gate checks it with a SubjectAccessReview. Until then users get a 503 with
+//! `Retry-After`, which clients retry, instead of a 403, which they treat as final.
 
 use super::health::bind_admins;
 use crate::api_proxy::ApiTarget;
 use hanse_api::access::GROUP_TENANT_ADMINS;
 use hanse_runtime::clock::{Clock, timeout};
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::api::PostParams;
 use kube::{Api, Client};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the admins' binding may take to be in force. After that it never will be: the tenant has changed it.
-const IN_FORCE: Duration = Duration::from_secs(5);
-/// How often is asked meanwhile. The API server hears of its own writes within milliseconds.
-const ASK_AGAIN: Duration = Duration::from_millis(10);
+/// Maximum time for the admin binding to take effect. If it takes longer, the tenant has modified the binding.
+const BINDING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between access reviews meanwhile. The API server observes its own writes within milliseconds.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Keeps requests out until the API server can judge them, once per start of it.
+/// Gate that blocks requests until the API server can authorize them. Each start of the API server gets a new gate.
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct ReadinessGate {
     target: Arc<ApiTarget>,
-    /// It judged requests before this agent looked.
-    known: bool,
+    /// True if the API server was already serving before this gate was created.
+    previously_serving: bool,
 }
 
-impl Gate {
-    /// A gate before `target`. One that is `known` was open before: nothing but a start that goes on keeps it shut.
-    pub(super) fn new(target: Arc<ApiTarget>, known: bool) -> Self {
-        Self { target, known }
+impl ReadinessGate {
+    /// Creates a gate for `target`. If `previously_serving` is set, only an unfinished startup keeps the gate closed.
+    pub(super) fn new(target: Arc<ApiTarget>, previously_serving: bool) -> Self {
+        Self {
+            target,
+            previously_serving,
+        }
     }
 
     pub(super) fn is_open(&self) -> bool {
         self.target.is_open()
     }
 
-    /// Opens it if the last look at the API server allows that.
-    pub(super) async fn looked(&self, client: &Client, serving: bool, started: bool, clock: &dyn Clock) {
-        if !self.is_open() && (serving || self.known && started) && self.admins_may_come(client, clock).await {
+    /// Opens the gate if the latest probe result allows it.
+    pub(super) async fn on_probe(&self, client: &Client, serving: bool, started: bool, clock: &dyn Clock) {
+        if !self.is_open()
+            && (serving || self.previously_serving && started)
+            && self.ensure_admin_access(client, clock).await
+        {
             self.target.open();
         }
     }
 
-    /// Whether nothing is gained by waiting further.
-    async fn admins_may_come(&self, client: &Client, clock: &dyn Clock) -> bool {
+    /// Ensures that the admin binding is in effect. Returns true if it is, or if waiting longer would not help.
+    async fn ensure_admin_access(&self, client: &Client, clock: &dyn Clock) -> bool {
         let mut bound = false;
         let settle = async {
-            if !admins_may(client).await? {
+            if !admins_authorized(client).await? {
                 bind_admins(client).await?;
                 bound = true;
-                while !admins_may(client).await? {
-                    clock.sleep(ASK_AGAIN).await;
+                while !admins_authorized(client).await? {
+                    clock.sleep(REVIEW_INTERVAL).await;
                 }
             }
             Ok::<(), kube::Error>(())
         };
-        let settled = timeout(clock, IN_FORCE, settle).await;
-        let (why, enough) = match settled {
+        let settled = timeout(clock, BINDING_TIMEOUT, settle).await;
+        let (reason, stop_waiting) = match settled {
             Ok(Ok(())) => return true,
-            // The tenant refuses the binding, by a webhook perhaps. Who else may do something there must get in to
-            // mend it.
+            // The tenant rejects the binding, perhaps through a webhook. Open anyway, so that other authorized users
+            // can repair it.
             Ok(Err(error)) => (
-                chain(&error),
+                error_chain(&error),
                 matches!(&error, kube::Error::Api(status) if status.code < 500),
             ),
             Err(elapsed) => (elapsed.to_string(), bound),
         };
         let tenant = self.target.tenant();
-        tracing::warn!(tenant, error = why, "the binding of tenant admins is not in force");
-        enough || self.known
+        tracing::warn!(tenant, error = reason, "the tenant admin binding is not in effect");
+        stop_waiting || self.previously_serving
     }
 }
 
-/// Whether the API server lets the tenant's admins do everything. It answers from memory.
-async fn admins_may(client: &Client) -> Result<bool, kube::Error> {
+/// Returns true if the API server grants full access to tenant admins. The API server evaluates this from its cache.
+async fn admins_authorized(client: &Client) -> Result<bool, kube::Error> {
     let everything = ResourceAttributes {
         group: Some("*".into()),
         resource: Some("*".into()),
@@ -93,6 +99,6 @@ async fn admins_may(client: &Client) -> Result<bool, kube::Error> {
         ..SubjectAccessReview::default()
     };
     let reviews: Api<SubjectAccessReview> = Api::all(client.clone());
-    let answer = reviews.create(&PostParams::default(), &review).await?;
-    Ok(answer.status.is_some_and(|status| status.allowed))
+    let response = reviews.create(&PostParams::default(), &review).await?;
+    Ok(response.status.is_some_and(|status| status.allowed))
 }

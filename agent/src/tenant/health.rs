@@ -1,7 +1,7 @@
-//! Watches one tenant's API server, and puts in what every tenant has: a binding for its admins, the default service
-//! account, and simulated nodes.
+//! Probes a tenant's API server and creates its bootstrap objects: the admin bindings, the default service account and
+//! the simulated nodes.
 
-use super::gate::Gate;
+use super::gate::ReadinessGate;
 use super::nodes;
 use crate::api_proxy::ApiTarget;
 use crate::error::AgentError;
@@ -21,42 +21,43 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-/// How often is looked while a tenant comes up.
-const POLL_STARTING: Duration = Duration::from_millis(100);
-/// How often is looked when it is up. Each look reads the store, over the wide area perhaps.
-const POLL_READY: Duration = Duration::from_secs(10);
-/// How long one look may take. kube-apiserver asks its store within `/readyz` for at most two seconds.
-const LOOK: Duration = Duration::from_secs(4);
-/// How long putting one round of objects in may take.
-const BOOTSTRAP: Duration = Duration::from_secs(30);
+/// Probe interval while a tenant is not ready.
+const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// Probe interval once it is ready. Each probe reads the store, possibly across regions.
+const READY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout of one probe. Within `/readyz`, kube-apiserver waits up to two seconds for its store.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Timeout of one attempt to create the bootstrap objects.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How a tenant's API server is.
+/// Health of a tenant's API server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// `/readyz` is good.
+    /// True if `/readyz` passes.
     pub serving: bool,
-    /// The objects are in place too.
+    /// True if the bootstrap objects also exist.
     pub ready: bool,
-    /// What it lacks, for people.
+    /// Human-readable reason why it is not ready.
     pub message: String,
-    /// Its version.
+    /// Kubernetes version.
     pub version: String,
 }
 
-/// What to watch.
+/// Health probe of one tenant's API server.
 pub struct Probe {
-    /// The API server, to be opened when it can judge requests.
+    /// Proxy target to open once the API server can authorize requests.
     pub target: Arc<ApiTarget>,
-    /// Its address.
+    /// Address of the API server.
     pub address: SocketAddr,
-    /// It ran and was good before this probe: an earlier agent started it, or this one had looked at it with other keys.
-    pub known: bool,
-    /// Keys.
+    /// True if the API server was running before this probe: an earlier agent started it, or this agent probed it with
+    /// other keys.
+    pub previously_serving: bool,
+    /// The tenant's keys.
     pub pki: TenantPki,
-    /// Time.
+    /// Time source.
     pub clock: SharedClock,
-    /// How many nodes of what kind are wanted; changes while the probe runs.
-    pub nodes: watch::Receiver<nodes::Wanted>,
+    /// Desired simulated nodes. The value may change while the probe runs.
+    pub nodes: watch::Receiver<nodes::DesiredNodes>,
 }
 
 impl std::fmt::Debug for Probe {
@@ -68,65 +69,69 @@ impl std::fmt::Debug for Probe {
 }
 
 impl Probe {
-    /// Looks and tells until it is dropped.
-    pub async fn run(mut self, tell: watch::Sender<Health>) -> Result<(), AgentError> {
-        let client = match client(self.target.tenant(), self.address, &self.pki, Some(BOOTSTRAP)) {
+    /// Probes the API server and publishes its health to `health_tx`, until the future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a client cannot be built from the tenant's keys.
+    pub async fn run(mut self, health_tx: watch::Sender<Health>) -> Result<(), AgentError> {
+        let client = match client(self.target.tenant(), self.address, &self.pki, Some(BOOTSTRAP_TIMEOUT)) {
             Ok(client) => client,
             Err(error) => {
-                let message = hanse_runtime::supervisor::chain(&error);
-                tell.send_replace(Health {
+                let message = hanse_runtime::supervisor::error_chain(&error);
+                health_tx.send_replace(Health {
                     message,
                     ..Health::default()
                 });
                 return Err(error);
             }
         };
-        let gate = Gate::new(self.target.clone(), self.known);
-        let mut in_place: Option<nodes::Wanted> = None;
+        let gate = ReadinessGate::new(self.target.clone(), self.previously_serving);
+        let mut applied: Option<nodes::DesiredNodes> = None;
         loop {
-            let wanted = self.nodes.borrow_and_update().clone();
-            let (mut health, started) = self.look(&client).await;
-            health.version.clone_from(&tell.borrow().version);
-            health.ready = health.serving && in_place.as_ref() == Some(&wanted);
+            let desired = self.nodes.borrow_and_update().clone();
+            let (mut health, started) = self.probe_once(&client).await;
+            health.version.clone_from(&health_tx.borrow().version);
+            health.ready = health.serving && applied.as_ref() == Some(&desired);
             if health.serving && !health.ready {
-                // Already now: its clients can be started meanwhile.
+                // Publish early, so that the other components can start meanwhile.
                 publish(
-                    &tell,
+                    &health_tx,
                     Health {
-                        message: "its first objects are being put in".into(),
+                        message: "its bootstrap objects are being created".into(),
                         ..health.clone()
                     },
                 );
             }
-            gate.looked(&client, health.serving, started, &*self.clock).await;
+            gate.on_probe(&client, health.serving, started, &*self.clock).await;
             if health.serving && !health.ready {
-                match self.put_in(&client, &wanted).await {
+                match self.bootstrap(&client, &desired).await {
                     Ok(version) => {
-                        in_place = Some(wanted);
+                        applied = Some(desired);
                         health.ready = true;
                         health.version = version;
                     }
-                    Err(error) => health.message = hanse_runtime::supervisor::chain(&error),
+                    Err(error) => health.message = hanse_runtime::supervisor::error_chain(&error),
                 }
             }
             let ready = health.ready;
-            publish(&tell, health);
-            let pause = if ready && gate.is_open() {
-                POLL_READY
+            publish(&health_tx, health);
+            let interval = if ready && gate.is_open() {
+                READY_PROBE_INTERVAL
             } else {
-                POLL_STARTING
+                STARTUP_PROBE_INTERVAL
             };
             tokio::select! {
-                () = self.clock.sleep(pause) => {}
+                () = self.clock.sleep(interval) => {}
                 Ok(()) = self.nodes.changed() => {}
             }
         }
     }
 
-    /// How it is, and whether its start is over.
-    async fn look(&self, client: &Client) -> (Health, bool) {
-        // Says more than the error of a client that cannot connect.
-        let connected = timeout(&*self.clock, LOOK, TcpStream::connect(self.address)).await;
+    /// Probes once. Returns the health, and true if the API server has finished starting.
+    async fn probe_once(&self, client: &Client) -> (Health, bool) {
+        // A plain TCP connect gives a clearer message than the client's connection error.
+        let connected = timeout(&*self.clock, PROBE_TIMEOUT, TcpStream::connect(self.address)).await;
         if !matches!(connected, Ok(Ok(_))) {
             let health = Health {
                 message: "its API server does not accept connections yet".into(),
@@ -134,10 +139,10 @@ impl Probe {
             };
             return (health, false);
         }
-        let (serving, started, message) = match timeout(&*self.clock, LOOK, readyz(client)).await {
+        let (serving, started, message) = match timeout(&*self.clock, PROBE_TIMEOUT, readyz(client)).await {
             Ok(Ok(())) => (true, true, String::new()),
-            Ok(Err(error)) => (false, has_started(&error), describe(&error)),
-            // It hangs on its store, which is asked after the steps of its start.
+            Ok(Err(error)) => (false, has_started(&error), describe_readyz_error(&error)),
+            // It is blocked on its store, which is checked only after the startup hooks.
             Err(elapsed) => (false, true, format!("its API server: {elapsed}")),
         };
         let health = Health {
@@ -148,8 +153,8 @@ impl Probe {
         (health, started)
     }
 
-    async fn put_in(&self, client: &Client, wanted: &nodes::Wanted) -> Result<String, AgentError> {
-        let fault = |what| {
+    async fn bootstrap(&self, client: &Client, desired: &nodes::DesiredNodes) -> Result<String, AgentError> {
+        let kube_error = |what| {
             move |source: kube::Error| AgentError::Kube {
                 tenant: self.target.tenant().to_owned(),
                 what,
@@ -159,53 +164,67 @@ impl Probe {
         let all = async {
             bind_admins(client)
                 .await
-                .map_err(fault("take the binding of tenant admins"))?;
-            default_account(client)
+                .map_err(kube_error("accept the tenant admin binding"))?;
+            create_default_service_account(client)
                 .await
-                .map_err(fault("take the default service account"))?;
-            nodes::converge(client, wanted)
+                .map_err(kube_error("accept the default service account"))?;
+            nodes::reconcile(client, desired)
                 .await
-                .map_err(fault("take the simulated nodes"))?;
-            let version = client.apiserver_version().await.map_err(fault("tell its version"))?;
+                .map_err(kube_error("accept the simulated nodes"))?;
+            let version = client
+                .apiserver_version()
+                .await
+                .map_err(kube_error("report its version"))?;
             Ok(version.git_version)
         };
-        timeout(&*self.clock, BOOTSTRAP, all).await.unwrap_or_else(|elapsed| {
-            Err(AgentError::Malformed {
-                what: "start of the tenant",
-                fault: elapsed.to_string(),
+        timeout(&*self.clock, BOOTSTRAP_TIMEOUT, all)
+            .await
+            .unwrap_or_else(|elapsed| {
+                Err(AgentError::Malformed {
+                    what: "start of the tenant",
+                    reason: elapsed.to_string(),
+                })
             })
-        })
     }
 }
 
-fn publish(tell: &watch::Sender<Health>, health: Health) {
-    tell.send_if_modified(|told| {
-        let new = *told != health;
-        *told = health;
-        new
+fn publish(health_tx: &watch::Sender<Health>, health: Health) {
+    health_tx.send_if_modified(|current| {
+        let changed = *current != health;
+        *current = health;
+        changed
     });
 }
 
-/// A client with the tenant's admin certificate. A connection that nothing comes from for `silence` is given up, also between two
-/// requests: who asks seldom, or watches, needs another limit.
+/// Builds a client with the tenant's admin certificate.
+///
+/// A connection is closed after `read_timeout` without data, even between requests. Callers that watch or send requests
+/// rarely need a longer timeout, or none.
+///
+/// # Errors
+///
+/// Returns an error if the tenant's keys are invalid.
 pub fn client(
     tenant: &str,
     address: SocketAddr,
     pki: &TenantPki,
-    silence: Option<Duration>,
+    read_timeout: Option<Duration>,
 ) -> Result<Client, AgentError> {
-    // kube takes the process' default; a second call changes nothing.
+    // kube uses the process-wide default provider. Installing it again has no effect.
     let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
-    let malformed = |fault: String| AgentError::Malformed { what: "address", fault };
+    let malformed = |fault: String| AgentError::Malformed {
+        what: "address",
+        reason: fault,
+    };
     let uri: http::Uri = format!("https://{address}")
         .parse()
         .map_err(|e: http::uri::InvalidUri| malformed(e.to_string()))?;
     let mut config = kube::Config::new(uri);
     let roots = load_certs(&pki.ca.cert).map_err(AgentError::keys(&format!("tenant {tenant}")))?;
     config.root_cert = Some(roots.iter().map(|cert| cert.to_vec()).collect());
-    config.connect_timeout = Some(LOOK);
-    config.read_timeout = silence;
-    config.write_timeout = Some(BOOTSTRAP);
+    config.connect_timeout = Some(PROBE_TIMEOUT);
+    config.read_timeout = read_timeout;
+    config.write_timeout = Some(BOOTSTRAP_TIMEOUT);
     config.auth_info.client_certificate_data = Some(STANDARD.encode(&pki.admin.cert));
     config.auth_info.client_key_data = Some(STANDARD.encode(&pki.admin.key).into());
     let fault = |source| AgentError::Kube {
@@ -223,11 +242,11 @@ async fn readyz(client: &Client) -> Result<(), kube::Error> {
     client.request_text(request).await.map(|_ok| ())
 }
 
-/// `/readyz` lists its checks as text; only the failed ones are of interest.
-fn describe(error: &kube::Error) -> String {
+/// Summarizes a `/readyz` error by its failed checks.
+fn describe_readyz_error(error: &kube::Error) -> String {
     let text = match error {
         kube::Error::Api(status) => status.message.clone(),
-        other => hanse_runtime::supervisor::chain(other),
+        other => hanse_runtime::supervisor::error_chain(other),
     };
     let failed: Vec<&str> = text
         .lines()
@@ -241,17 +260,18 @@ fn describe(error: &kube::Error) -> String {
     format!("its API server is not ready: {}", failed.join("; "))
 }
 
-/// Whether `/readyz` failed for another reason than steps of the start that are not done.
+/// Returns true if `/readyz` failed for a reason other than an unfinished post-start hook.
 fn has_started(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if !status.message.contains("[-]poststarthook/"))
 }
 
-/// Whether `error` says that the object is there already.
-pub(super) fn exists(error: &kube::Error) -> bool {
+/// Returns true if `error` reports that the object already exists.
+pub(super) fn is_already_exists(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409)
 }
 
-/// Binds the groups by which the gateway says what its callers are inside: always these few, however many callers there are.
+/// Binds the built-in groups to which the gateway maps its callers. The number of bindings does not depend on the
+/// number of users.
 pub(super) async fn bind_admins(client: &Client) -> Result<(), kube::Error> {
     bind(client, GROUP_TENANT_ADMINS, CLUSTER_ADMIN).await?;
     for role in TENANT_ROLES {
@@ -261,10 +281,10 @@ pub(super) async fn bind_admins(client: &Client) -> Result<(), kube::Error> {
 }
 
 async fn bind(client: &Client, group: &str, role: &str) -> Result<(), kube::Error> {
-    create(&Api::all(client.clone()), &binding(group, role)).await
+    create_if_absent(&Api::all(client.clone()), &binding(group, role)).await
 }
 
-/// A binding of `group` to `role`, named like the group.
+/// Builds a binding of `group` to `role`, named after the group.
 pub(super) fn binding(group: &str, role: &str) -> ClusterRoleBinding {
     ClusterRoleBinding {
         metadata: ObjectMeta {
@@ -285,8 +305,9 @@ pub(super) fn binding(group: &str, role: &str) -> ClusterRoleBinding {
     }
 }
 
-/// The controller manager would make it some seconds later; pods created before would be refused.
-async fn default_account(client: &Client) -> Result<(), kube::Error> {
+/// Creates the default service account. The controller manager would do so a few seconds later, but pods would be
+/// rejected until then.
+async fn create_default_service_account(client: &Client) -> Result<(), kube::Error> {
     let account = ServiceAccount {
         metadata: ObjectMeta {
             name: Some("default".into()),
@@ -294,17 +315,17 @@ async fn default_account(client: &Client) -> Result<(), kube::Error> {
         },
         ..ServiceAccount::default()
     };
-    create(&Api::namespaced(client.clone(), "default"), &account).await
+    create_if_absent(&Api::namespaced(client.clone(), "default"), &account).await
 }
 
-/// Creates `object`; it is fine when it is there.
-pub(super) async fn create<K>(api: &Api<K>, object: &K) -> Result<(), kube::Error>
+/// Creates `object` unless it already exists.
+pub(super) async fn create_if_absent<K>(api: &Api<K>, object: &K) -> Result<(), kube::Error>
 where
     K: Clone + std::fmt::Debug + serde::Serialize + serde::de::DeserializeOwned,
 {
     match api.create(&PostParams::default(), object).await {
-        Err(error) if !exists(&error) => Err(error),
-        _there => Ok(()),
+        Err(error) if !is_already_exists(&error) => Err(error),
+        _exists => Ok(()),
     }
 }
 
@@ -313,19 +334,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_failed_checks_are_told() {
+    fn only_failed_checks_are_reported() {
         let text = "[+]ping ok\n[-]etcd failed: reason withheld\n[+]log ok\nreadyz check failed";
         let status = kube::core::Status {
             message: text.into(),
             code: 500,
             ..kube::core::Status::default()
         };
-        let told = describe(&kube::Error::Api(Box::new(status)));
-        assert_eq!(told, "its API server is not ready: etcd failed: reason withheld");
+        let summary = describe_readyz_error(&kube::Error::Api(Box::new(status)));
+        assert_eq!(summary, "its API server is not ready: etcd failed: reason withheld");
     }
 
     #[test]
-    fn a_start_goes_on_while_a_step_of_it_is_not_done() {
+    fn startup_is_unfinished_while_a_post_start_hook_fails() {
         let text = |message: &str| {
             kube::Error::Api(Box::new(kube::core::Status {
                 message: message.into(),

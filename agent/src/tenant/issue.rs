@@ -1,4 +1,4 @@
-//! Certificates that are of one host and one tenant: issued here from the tenant's authority, kept on disk.
+//! Host-specific certificates of a tenant. They are issued locally from the tenant's CA and stored on disk.
 
 use super::render::KUBERNETES_SERVICE_IP;
 use crate::error::AgentError;
@@ -11,22 +11,23 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-/// Lifetime of the API server's certificate. It reads a new one while it runs.
-const DAYS: u32 = 365;
-/// Lifetime of the certificates of simulated nodes. kwok reads its own only when it starts.
-const SIMULATED_DAYS: u32 = 3650;
-/// Age at which all are issued anew.
+/// Lifetime of the API server's certificate, in days. The API server reloads it without a restart.
+const API_SERVER_CERT_DAYS: u32 = 365;
+/// Lifetime of the simulated nodes' certificates, in days. kwok reads them only at startup.
+const SIMULATED_CERT_DAYS: u32 = 3650;
+/// Age at which all certificates are reissued.
 const RENEW_AFTER: Duration = Duration::from_secs(240 * 86_400);
 
-/// What the certificates on disk were issued for.
+/// Inputs from which the certificates on disk were issued.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Issued {
+struct IssuanceRecord {
     authority: String,
     address: IpAddr,
     at_millis: i64,
 }
 
-/// Issues the certificates of `tenant` unless good ones are there. kube-apiserver reads its own again when they change.
+/// Issues the certificates of `tenant` unless those on disk are current. kube-apiserver reloads its certificate when it
+/// changes.
 pub(super) fn ensure(
     tenant: &str,
     dir: &TenantDir,
@@ -37,34 +38,34 @@ pub(super) fn ensure(
     let state = dir.conf().join("issued.json");
     let authority = sha256_hex(pki.ca.cert.as_bytes());
     if let Some(bytes) = files::read_optional(&state)?
-        && let Ok(issued) = serde_json::from_slice::<Issued>(&bytes)
+        && let Ok(issued) = serde_json::from_slice::<IssuanceRecord>(&bytes)
         && issued.authority == authority
         && issued.address == address
         && now.since(Timestamp::from_millis(issued.at_millis)) < RENEW_AFTER
     {
         return Ok(());
     }
-    let whose = format!("tenant {tenant}");
-    let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(AgentError::keys(&whose))?;
+    let owner = format!("tenant {tenant}");
+    let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(AgentError::keys(&owner))?;
     for (name, spec) in [
         ("apiserver", apiserver(address)),
         ("kubelet", kubelet(address)),
         ("kwok", kwok()),
     ] {
-        let pair = ca.issue(&spec, now).map_err(AgentError::keys(&whose))?;
+        let pair = ca.issue(&spec, now).map_err(AgentError::keys(&owner))?;
         files::write_atomic(&dir.pki().join(format!("{name}.key")), pair.key.as_bytes())?;
         files::write_atomic(&dir.pki().join(format!("{name}.crt")), pair.cert.as_bytes())?;
     }
-    let issued = Issued {
+    let issued = IssuanceRecord {
         authority,
         address,
         at_millis: now.as_millis(),
     };
     let text = serde_json::to_vec(&issued).map_err(|error| AgentError::Malformed {
-        what: "state of certificates",
-        fault: error.to_string(),
+        what: "certificate issuance record",
+        reason: error.to_string(),
     })?;
-    // Last: after a crash in between everything is issued again.
+    // Written last, so that a crash before this point causes everything to be reissued.
     files::write_atomic(&state, &text)
 }
 
@@ -83,7 +84,7 @@ fn apiserver(address: IpAddr) -> LeafSpec {
         dns: names.map(str::to_owned).to_vec(),
         ips,
         server: true,
-        days: DAYS,
+        days: API_SERVER_CERT_DAYS,
         ..LeafSpec::default()
     }
 }
@@ -93,19 +94,19 @@ fn kubelet(address: IpAddr) -> LeafSpec {
         common_name: "simulated-nodes".into(),
         ips: vec![address],
         server: true,
-        days: SIMULATED_DAYS,
+        days: SIMULATED_CERT_DAYS,
         ..LeafSpec::default()
     }
 }
 
-/// kwok writes the status of nodes and pods and leases of nodes. It runs beside the tenant's root key, so a narrower
-/// role would keep nothing from it.
+/// Returns the spec of kwok's client certificate. kwok writes node and pod status and node leases. It can read the
+/// tenant's CA key, so a narrower role would add no protection.
 fn kwok() -> LeafSpec {
     LeafSpec {
         common_name: "hanse:simulated-nodes".into(),
         organizations: vec!["system:masters".into()],
         client: true,
-        days: SIMULATED_DAYS,
+        days: SIMULATED_CERT_DAYS,
         ..LeafSpec::default()
     }
 }
@@ -118,7 +119,7 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
     #[test]
-    fn issued_once_and_again_when_something_changed_or_they_got_old() {
+    fn certificates_are_reissued_only_when_inputs_change_or_they_age() {
         let root = tempfile::tempdir().unwrap();
         let dir = Layout::new(root.path()).tenant("t");
         dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());

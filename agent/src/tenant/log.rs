@@ -1,10 +1,12 @@
-//! What the processes of a tenant's control plane write, for those who may read it: `virtualclusterinstances/log` of the management API.
-//! The options are those of a pod's log in Kubernetes, as far as they make sense here; others are refused by name.
+//! Serves the logs of a tenant's control plane components, for the management API's `virtualclusterinstances/log`
+//! subresource.
+//!
+//! It supports the Kubernetes pod log options that apply here, and rejects others by name.
 
 use super::Host;
 use super::render::check_tenant;
 use crate::api_proxy::{self, unavailable};
-use crate::plan::Part;
+use crate::plan::Component;
 use bytes::Bytes;
 use futures::stream;
 use hanse_api::{Reason, Status};
@@ -22,27 +24,27 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 
-/// Bytes that are read at once.
-const PIECE: usize = 64 * 1024;
-/// How often is looked whether a log that is followed has grown.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// Those who read at the same time.
-const READERS: usize = 100;
-static PLACES: Semaphore = Semaphore::const_new(READERS);
+/// Number of bytes read at a time.
+const CHUNK_BYTES: usize = 64 * 1024;
+/// Interval at which a followed log is polled for new data.
+const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of concurrent readers.
+const MAX_READERS: usize = 100;
+static READER_PERMITS: Semaphore = Semaphore::const_new(MAX_READERS);
 
-/// What a reader asks for.
+/// Options parsed from the query string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Wanted {
-    part: Part,
-    /// Only so many of the last lines.
+struct LogOptions {
+    component: Component,
+    /// Number of lines to return from the end of the log.
     lines: Option<u64>,
     follow: bool,
 }
 
-impl Wanted {
-    fn of(query: &str) -> Result<Self, String> {
-        let mut wanted = Self {
-            part: Part::ApiServer,
+impl LogOptions {
+    fn from_query(query: &str) -> Result<Self, String> {
+        let mut options = Self {
+            component: Component::ApiServer,
             lines: None,
             follow: false,
         };
@@ -51,70 +53,73 @@ impl Wanted {
             let invalid = |allowed: &str| format!("{name}: Invalid value: {value:?}: {allowed}");
             match name {
                 "container" => {
-                    let names = Part::ALL.map(Part::name).join(", ");
-                    wanted.part = Part::by_name(value).ok_or_else(|| invalid(&format!("supported values: {names}")))?;
+                    let names = Component::ALL.map(Component::name).join(", ");
+                    options.component =
+                        Component::from_name(value).ok_or_else(|| invalid(&format!("supported values: {names}")))?;
                 }
-                "tailLines" => wanted.lines = Some(value.parse().map_err(|_| invalid("must be a number from 0"))?),
+                "tailLines" => {
+                    options.lines = Some(value.parse().map_err(|_| invalid("must be a non-negative integer"))?)
+                }
                 "follow" => {
-                    wanted.follow = match value {
+                    options.follow = match value {
                         "" | "1" | "true" => true,
                         "0" | "false" => false,
                         _ => return Err(invalid("must be true or false")),
                     }
                 }
-                // Clients of Kubernetes say it with every request; here nothing has a limit.
+                // Kubernetes clients send this with every request. It is ignored.
                 "timeout" => {}
                 _ => {
                     return Err(format!(
-                        "{name}: there is no such option; there are container, tailLines and follow"
+                        "{name}: unknown option; supported options are container, tailLines and follow"
                     ));
                 }
             }
         }
-        Ok(wanted)
+        Ok(options)
     }
 }
 
-/// The answer to who may read the logs of `tenant`.
+/// Serves a log request for `tenant`. The caller must already be authorized.
 pub(crate) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> Result<Response<Body>, Box<Status>> {
-    let refused = |reason, why: String| Box::new(Status::new(reason, why));
+    let reject = |reason, message: String| Box::new(Status::new(reason, message));
     if head.method != Method::GET {
-        return Err(refused(Reason::MethodNotAllowed, "logs can only be read".to_owned()));
+        return Err(reject(Reason::MethodNotAllowed, "logs can only be read".to_owned()));
     }
-    // It becomes part of a path.
-    check_tenant(tenant).map_err(|error| refused(Reason::BadRequest, error.to_string()))?;
+    // The ID becomes part of a path.
+    check_tenant(tenant).map_err(|error| reject(Reason::BadRequest, error.to_string()))?;
     let query = head.path_and_query.query().unwrap_or_default();
-    let wanted = Wanted::of(query).map_err(|why| refused(Reason::BadRequest, why))?;
-    let place = PLACES.try_acquire().map_err(|_| {
-        let why = format!("{READERS} readers follow logs on this host already");
-        refused(Reason::TooManyRequests, why)
+    let options = LogOptions::from_query(query).map_err(|message| reject(Reason::BadRequest, message))?;
+    let permit = READER_PERMITS.try_acquire().map_err(|_| {
+        let message = format!("the limit of {MAX_READERS} concurrent log readers on this host was reached");
+        reject(Reason::TooManyRequests, message)
     })?;
-    let path = host.facts.layout.tenant(tenant).log();
-    let path = path.join(format!("{}.log", wanted.part.name()));
-    let opened = spawn_blocking(move || open(&path, wanted.lines)).await;
-    let (file, at) = match opened {
+    let path = host.info.layout.tenant(tenant).log();
+    let path = path.join(format!("{}.log", options.component.name()));
+    let opened = spawn_blocking(move || open(&path, options.lines)).await;
+    let (file, offset) = match opened {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
             return Err(unavailable(
-                &api_proxy::tenant(tenant),
-                "this part of it did not run on this host yet",
+                &api_proxy::tenant_display_name(tenant),
+                "this component has not run on this host yet",
             ));
         }
         Ok(Err(error)) => {
-            return Err(refused(
+            return Err(reject(
                 Reason::InternalError,
                 format!("the log cannot be read: {error}"),
             ));
         }
-        Err(error) => return Err(refused(Reason::InternalError, format!("the log was not read: {error}"))),
+        Err(error) => return Err(reject(Reason::InternalError, format!("the log was not read: {error}"))),
     };
-    let reader = Reader {
+    let reader = LogReader {
         file,
-        at,
-        follow: wanted.follow.then(|| host.clock.clone()),
-        _place: place,
+        offset,
+        follow: options.follow.then(|| host.clock.clone()),
+        _permit: permit,
     };
-    let frames = stream::try_unfold(reader, Reader::next);
+    let frames = stream::try_unfold(reader, LogReader::next);
     let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
     let text = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, text);
@@ -123,32 +128,32 @@ pub(crate) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> Resul
 
 fn open(path: &Path, lines: Option<u64>) -> io::Result<(File, u64)> {
     let file = File::open(path)?;
-    let at = match lines {
-        Some(lines) => last(&file, lines)?,
+    let offset = match lines {
+        Some(lines) => tail_offset(&file, lines)?,
         None => 0,
     };
-    Ok((file, at))
+    Ok((file, offset))
 }
 
-/// Where the last `lines` lines begin.
-fn last(file: &File, lines: u64) -> io::Result<u64> {
+/// Returns the offset at which the last `lines` lines start.
+fn tail_offset(file: &File, lines: u64) -> io::Result<u64> {
     let end = file.metadata()?.len();
     if lines == 0 {
         return Ok(end);
     }
-    let (mut piece, mut from, mut seen) = (vec![0; PIECE], end, 0);
+    let (mut chunk, mut from, mut seen) = (vec![0; CHUNK_BYTES], end, 0);
     while from > 0 {
-        let size = usize::try_from(from).unwrap_or(PIECE).min(PIECE);
+        let size = usize::try_from(from).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
         from -= size as u64;
-        file.read_exact_at(&mut piece[..size], from)?;
-        for (at, _) in piece[..size]
+        file.read_exact_at(&mut chunk[..size], from)?;
+        for (offset, _) in chunk[..size]
             .iter()
             .enumerate()
             .rev()
             .filter(|(_, byte)| **byte == b'\n')
         {
-            let next = from + at as u64 + 1;
-            // The last line has an end of its own.
+            let next = from + offset as u64 + 1;
+            // The newline that terminates the last line does not start another one.
             seen += u64::from(next < end);
             if seen == lines {
                 return Ok(next);
@@ -158,39 +163,39 @@ fn last(file: &File, lines: u64) -> io::Result<u64> {
     Ok(0)
 }
 
-struct Reader {
+struct LogReader {
     file: File,
-    at: u64,
-    /// Set when more is waited for at the end.
+    offset: u64,
+    /// Set in follow mode, where the reader waits for more data at the end of the file.
     follow: Option<SharedClock>,
-    _place: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
-impl Reader {
+impl LogReader {
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, TunnelError> {
         loop {
-            let (file, at) = (self.file, self.at);
+            let (file, offset) = (self.file, self.offset);
             let read = spawn_blocking(move || {
-                let mut piece = vec![0; PIECE];
-                let size = file.read_at(&mut piece, at)?;
-                piece.truncate(size);
-                // It was emptied when it had grown too large, and goes on at its beginning.
-                let is_cut = size == 0 && file.metadata()?.len() < at;
-                Ok::<_, io::Error>((file, piece, is_cut))
+                let mut chunk = vec![0; CHUNK_BYTES];
+                let size = file.read_at(&mut chunk, offset)?;
+                chunk.truncate(size);
+                // The file was truncated by rotation, so continue from its start.
+                let truncated = size == 0 && file.metadata()?.len() < offset;
+                Ok::<_, io::Error>((file, chunk, truncated))
             });
-            let (file, piece, is_cut) = read
+            let (file, chunk, truncated) = read
                 .await
                 .map_err(io::Error::other)
                 .flatten()
                 .map_err(|error| TunnelError::Body(error.into()))?;
             self.file = file;
-            if !piece.is_empty() {
-                self.at += piece.len() as u64;
-                return Ok(Some((Frame::data(piece.into()), self)));
+            if !chunk.is_empty() {
+                self.offset += chunk.len() as u64;
+                return Ok(Some((Frame::data(chunk.into()), self)));
             }
             match &self.follow {
-                Some(_) if is_cut => self.at = 0,
-                Some(clock) => clock.sleep(LOOK_AGAIN).await,
+                Some(_) if truncated => self.offset = 0,
+                Some(clock) => clock.sleep(FOLLOW_POLL_INTERVAL).await,
                 None => return Ok(None),
             }
         }
@@ -204,22 +209,28 @@ mod tests {
     use std::io::Write as _;
 
     #[test]
-    fn options_are_those_of_a_pods_log_and_others_are_refused_by_name() {
-        let wanted = |part, lines, follow| Ok(Wanted { part, lines, follow });
+    fn pod_log_options_are_parsed_and_others_are_rejected_by_name() {
+        let options = |component, lines, follow| {
+            Ok(LogOptions {
+                component,
+                lines,
+                follow,
+            })
+        };
         for (query, expected) in [
-            ("", wanted(Part::ApiServer, None, false)),
+            ("", options(Component::ApiServer, None, false)),
             (
                 "container=kwok&tailLines=7&follow=true",
-                wanted(Part::Kwok, Some(7), true),
+                options(Component::Kwok, Some(7), true),
             ),
-            ("follow", wanted(Part::ApiServer, None, true)),
+            ("follow", options(Component::ApiServer, None, true)),
             (
                 "follow=maybe",
                 Err("follow: Invalid value: \"maybe\": must be true or false"),
             ),
             (
                 "tailLines=-1",
-                Err("tailLines: Invalid value: \"-1\": must be a number from 0"),
+                Err("tailLines: Invalid value: \"-1\": must be a non-negative integer"),
             ),
             (
                 "container=etcd",
@@ -229,16 +240,20 @@ mod tests {
             ),
             (
                 "previous=true",
-                Err("previous: there is no such option; there are container, tailLines and follow"),
+                Err("previous: unknown option; supported options are container, tailLines and follow"),
             ),
         ] {
-            assert_eq!(Wanted::of(query), expected.map_err(str::to_owned), "{query}");
+            assert_eq!(
+                LogOptions::from_query(query),
+                expected.map_err(str::to_owned),
+                "{query}"
+            );
         }
     }
 
     #[test]
-    fn the_last_lines_are_found_however_long_they_are() {
-        let long = "x".repeat(PIECE + 5);
+    fn tail_offset_is_found_regardless_of_line_length() {
+        let long = "x".repeat(CHUNK_BYTES + 5);
         for (text, lines, expected) in [
             ("a\nb\nc\n", 2, "b\nc\n"),
             ("a\nb\nc", 1, "c"),
@@ -249,7 +264,7 @@ mod tests {
         ] {
             let mut file = tempfile::tempfile().unwrap();
             write!(file, "{long}\n{text}").unwrap();
-            let start = usize::try_from(last(&file, lines).unwrap()).unwrap();
+            let start = usize::try_from(tail_offset(&file, lines).unwrap()).unwrap();
             let whole = format!("{long}\n{text}");
             if text.lines().count() as u64 >= lines {
                 assert_eq!(&whole[start..], expected, "{text:?} {lines}");
@@ -260,15 +275,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_follows_a_log_hears_of_it_also_after_it_was_emptied() {
+    async fn follower_continues_after_the_log_is_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.log");
         std::fs::write(&path, "first\n").unwrap();
-        let reader = Reader {
+        let reader = LogReader {
             file: File::open(&path).unwrap(),
-            at: 0,
+            offset: 0,
             follow: Some(SystemClock::shared()),
-            _place: PLACES.try_acquire().unwrap(),
+            _permit: READER_PERMITS.try_acquire().unwrap(),
         };
         let (frame, reader) = reader.next().await.unwrap().unwrap();
         assert_eq!(frame.into_data().unwrap(), "first\n");

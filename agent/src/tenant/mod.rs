@@ -1,4 +1,4 @@
-//! Tenants on this host: what they need, and the workers that bring it about.
+//! Tenant control planes on this host: shared state, and the workers that reconcile each tenant.
 
 mod gate;
 pub mod health;
@@ -13,60 +13,58 @@ mod worker;
 pub use worker::Worker;
 
 use crate::api_proxy::Targets;
-use crate::ports::PortBook;
+use crate::ports::PortAllocator;
 use hanse_api::intent::TenantReport;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::Uplink;
-use render::HostFacts;
+use render::HostInfo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Semaphore, watch};
 
-/// What all tenants of a host share.
+/// State shared by all tenants of a host.
 pub struct Host {
-    /// Facts.
-    pub facts: HostFacts,
-    /// Ports.
-    pub ports: PortBook,
-    /// The way to the store.
+    /// Static information about the host.
+    pub info: HostInfo,
+    /// Port allocator.
+    pub ports: PortAllocator,
+    /// Connection to the store.
     pub uplink: Arc<dyn Uplink>,
-    /// API servers that requests may go to.
+    /// API servers that the proxy can forward to.
     pub targets: Arc<Targets>,
-    /// What is reported.
-    pub board: Board,
-    /// Time.
+    /// Latest status of each tenant.
+    pub status_cache: StatusCache,
+    /// Time source.
     pub clock: SharedClock,
-    /// What administrators say that roles inside tenants hold.
-    pub roles: watch::Sender<roles::Definitions>,
-    /// Roles in the connected cluster itself that ClusterAccesses name.
-    pub own_roles: watch::Sender<BTreeSet<String>>,
-    /// Randomness.
+    /// Role definitions that platform administrators have provided.
+    pub role_definitions: watch::Sender<roles::RoleDefinitions>,
+    /// Roles in the connected cluster itself that ClusterAccess objects refer to.
+    pub cluster_roles: watch::Sender<BTreeSet<String>>,
+    /// Random number generator.
     pub rng: SharedRng,
-    /// Tasks.
+    /// Supervisor of the agent's tasks.
     pub supervisor: Supervisor,
-    /// How many tenants come up at once: a starting API server takes a core for seconds.
-    pub bring_up: Arc<Semaphore>,
+    /// Limit on concurrent tenant startups. A starting API server occupies a core for several seconds.
+    pub startup_permits: Arc<Semaphore>,
 }
 
 impl fmt::Debug for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Host")
-            .field("facts", &self.facts)
-            .finish_non_exhaustive()
+        f.debug_struct("Host").field("info", &self.info).finish_non_exhaustive()
     }
 }
 
-/// The latest report of each tenant.
+/// Cache of the latest report of each tenant.
 #[derive(Debug)]
-pub struct Board {
+pub struct StatusCache {
     reports: Mutex<BTreeMap<String, TenantReport>>,
     changed: watch::Sender<u64>,
 }
 
-impl Default for Board {
+impl Default for StatusCache {
     fn default() -> Self {
         Self {
             reports: Mutex::default(),
@@ -75,12 +73,12 @@ impl Default for Board {
     }
 }
 
-impl Board {
+impl StatusCache {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, TenantReport>> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes `report`.
+    /// Stores `report`, and notifies subscribers if it has changed.
     pub fn set(&self, report: TenantReport) {
         let mut reports = self.lock();
         if reports.get(&report.tenant) != Some(&report) {
@@ -89,19 +87,19 @@ impl Board {
         }
     }
 
-    /// `tenant` is no longer here.
+    /// Removes the report of `tenant`.
     pub fn remove(&self, tenant: &str) {
         if self.lock().remove(tenant).is_some() {
             self.changed.send_modify(|n| *n += 1);
         }
     }
 
-    /// All reports.
+    /// Returns all reports.
     pub fn all(&self) -> Vec<TenantReport> {
         self.lock().values().cloned().collect()
     }
 
-    /// Changes with every report that differs from the one before.
+    /// Subscribes to a counter that increases whenever a report changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }

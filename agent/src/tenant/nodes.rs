@@ -1,6 +1,6 @@
 //! Simulated nodes of a tenant.
 
-use super::health::create;
+use super::health::create_if_absent;
 use super::render::SIMULATED_LABEL;
 use futures::stream::{self, TryStreamExt};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
@@ -10,32 +10,36 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most simulated nodes of one tenant.
-pub const NODES_MAX: u32 = 1000;
-/// How many nodes are changed at once.
+/// Maximum number of simulated nodes per tenant.
+pub const MAX_NODES: u32 = 1000;
+/// Number of nodes that are updated concurrently.
 const CONCURRENCY: usize = 8;
-/// Resource of GPUs.
-const GPU: &str = "nvidia.com/gpu";
+/// Name of the GPU extended resource.
+const GPU_RESOURCE: &str = "nvidia.com/gpu";
 
-/// What nodes a tenant should have.
+/// Desired simulated nodes of a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
-    /// How many.
+pub struct DesiredNodes {
+    /// Number of nodes.
     pub count: u32,
-    /// GPUs of each.
+    /// Number of GPUs per node.
     pub gpus: u32,
 }
 
-/// One change.
+/// A change to one node.
 #[derive(Clone, Debug, PartialEq)]
-enum Change {
+enum NodeChange {
     Create(String),
     Resize(String),
     Delete(String),
 }
 
-/// Makes the simulated nodes of a tenant those that are wanted.
-pub async fn converge(client: &Client, wanted: &Wanted) -> Result<(), kube::Error> {
+/// Creates, resizes and deletes simulated nodes to match `desired`.
+///
+/// # Errors
+///
+/// Returns an error if a request to the API server fails.
+pub async fn reconcile(client: &Client, desired: &DesiredNodes) -> Result<(), kube::Error> {
     let api: Api<Node> = Api::all(client.clone());
     let selector = ListParams::default().labels(&format!("{SIMULATED_LABEL}=true"));
     let present: BTreeMap<String, u32> = api
@@ -45,26 +49,26 @@ pub async fn converge(client: &Client, wanted: &Wanted) -> Result<(), kube::Erro
         .iter()
         .map(|node| (node.name_any(), gpus(node)))
         .collect();
-    stream::iter(changes(wanted, &present).into_iter().map(Ok))
-        .try_for_each_concurrent(CONCURRENCY, |change| apply(&api, change, wanted.gpus))
+    stream::iter(changes(desired, &present).into_iter().map(Ok))
+        .try_for_each_concurrent(CONCURRENCY, |change| apply(&api, change, desired.gpus))
         .await
 }
 
 fn gpus(node: &Node) -> u32 {
     let capacity = node.status.as_ref().and_then(|status| status.capacity.as_ref());
     capacity
-        .and_then(|capacity| capacity.get(GPU))
+        .and_then(|capacity| capacity.get(GPU_RESOURCE))
         .and_then(|quantity| quantity.0.parse().ok())
         .unwrap_or(0)
 }
 
-fn changes(wanted: &Wanted, present: &BTreeMap<String, u32>) -> Vec<Change> {
-    let names: BTreeSet<String> = (1..=wanted.count.min(NODES_MAX)).map(|n| format!("sim-{n}")).collect();
+fn changes(desired: &DesiredNodes, present: &BTreeMap<String, u32>) -> Vec<NodeChange> {
+    let names: BTreeSet<String> = (1..=desired.count.min(MAX_NODES)).map(|n| format!("sim-{n}")).collect();
     let mut changes = Vec::new();
     for name in &names {
         match present.get(name) {
-            None => changes.push(Change::Create(name.clone())),
-            Some(gpus) if *gpus != wanted.gpus => changes.push(Change::Resize(name.clone())),
+            None => changes.push(NodeChange::Create(name.clone())),
+            Some(gpus) if *gpus != desired.gpus => changes.push(NodeChange::Resize(name.clone())),
             Some(_) => {}
         }
     }
@@ -73,29 +77,29 @@ fn changes(wanted: &Wanted, present: &BTreeMap<String, u32>) -> Vec<Change> {
             .keys()
             .filter(|name| !names.contains(*name))
             .cloned()
-            .map(Change::Delete),
+            .map(NodeChange::Delete),
     );
     changes
 }
 
-async fn apply(api: &Api<Node>, change: Change, gpus: u32) -> Result<(), kube::Error> {
+async fn apply(api: &Api<Node>, change: NodeChange, gpus: u32) -> Result<(), kube::Error> {
     match change {
-        Change::Create(name) => create(api, &node(&name, gpus)).await,
-        Change::Resize(name) => {
+        NodeChange::Create(name) => create_if_absent(api, &node(&name, gpus)).await,
+        NodeChange::Resize(name) => {
             let resources = resources(gpus);
             let patch = json!({ "status": { "capacity": resources, "allocatable": resources } });
             api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch))
                 .await
                 .map(|_node| ())
         }
-        Change::Delete(name) => match api.delete(&name, &DeleteParams::default()).await {
+        NodeChange::Delete(name) => match api.delete(&name, &DeleteParams::default()).await {
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             deleted => deleted.map(|_node| ()),
         },
     }
 }
 
-/// A value of nothing in a merge patch removes the key, so zero GPUs are written as such.
+/// Returns a node's resources. The GPU count is included even if zero, so that a merge patch overwrites the old count.
 fn resources(gpus: u32) -> BTreeMap<String, Quantity> {
     let mut resources: BTreeMap<String, Quantity> = [
         ("cpu", "32"),
@@ -105,14 +109,14 @@ fn resources(gpus: u32) -> BTreeMap<String, Quantity> {
     ]
     .map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())))
     .into();
-    resources.insert(GPU.to_owned(), Quantity(gpus.to_string()));
+    resources.insert(GPU_RESOURCE.to_owned(), Quantity(gpus.to_string()));
     resources
 }
 
 fn node(name: &str, gpus: u32) -> Node {
     let mut resources = resources(gpus);
     if gpus == 0 {
-        resources.remove(GPU);
+        resources.remove(GPU_RESOURCE);
     }
     let mut labels: BTreeMap<String, String> = [
         (SIMULATED_LABEL, "true"),
@@ -147,31 +151,38 @@ mod tests {
     #[test]
     fn only_differences_are_changed() {
         let present = |nodes: &[(&str, u32)]| nodes.iter().map(|(name, gpus)| ((*name).to_owned(), *gpus)).collect();
-        let two = Wanted { count: 2, gpus: 4 };
+        let two = DesiredNodes { count: 2, gpus: 4 };
         assert_eq!(changes(&two, &present(&[("sim-1", 4), ("sim-2", 4)])), []);
         assert_eq!(
             changes(&two, &present(&[("sim-1", 0), ("sim-3", 4)])),
             [
-                Change::Resize("sim-1".into()),
-                Change::Create("sim-2".into()),
-                Change::Delete("sim-3".into())
+                NodeChange::Resize("sim-1".into()),
+                NodeChange::Create("sim-2".into()),
+                NodeChange::Delete("sim-3".into())
             ]
         );
         assert_eq!(
-            changes(&Wanted::default(), &present(&[("sim-1", 0)])),
-            [Change::Delete("sim-1".into())]
+            changes(&DesiredNodes::default(), &present(&[("sim-1", 0)])),
+            [NodeChange::Delete("sim-1".into())]
         );
-        let many = Wanted {
+        let many = DesiredNodes {
             count: u32::MAX,
             gpus: 0,
         };
-        assert_eq!(changes(&many, &present(&[])).len(), NODES_MAX as usize);
+        assert_eq!(changes(&many, &present(&[])).len(), MAX_NODES as usize);
     }
 
     #[test]
-    fn gpus_are_capacity() {
+    fn gpus_are_reported_as_node_capacity() {
         assert_eq!(gpus(&node("a", 8)), 8);
         assert_eq!(gpus(&node("a", 0)), 0);
-        assert!(!node("a", 0).status.unwrap().capacity.unwrap().contains_key(GPU));
+        assert!(
+            !node("a", 0)
+                .status
+                .unwrap()
+                .capacity
+                .unwrap()
+                .contains_key(GPU_RESOURCE)
+        );
     }
 }

@@ -1,9 +1,9 @@
-//! What a tenant's processes read and how they are started: pure functions of the intent and of facts about the host.
+//! Renders a tenant's files and process specs. These are pure functions of the intent and the host information.
 
 use crate::error::AgentError;
 use crate::paths::{Layout, TenantDir};
-use crate::plan::{Part, Wanted};
-use crate::process::Spec;
+use crate::plan::{Component, DesiredState};
+use crate::process::ProcessSpec;
 use crate::tools::KubeTools;
 use hanse_api::intent::{TenantIntent, TenantPki};
 use hanse_api::name::check_subdomain;
@@ -13,44 +13,45 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// Addresses of Services. Nothing routes them on a host of simulated nodes.
+/// Address range of Services. It is not routed on a host with simulated nodes.
 const SERVICE_CIDR: &str = "10.96.0.0/16";
 /// The first address of [`SERVICE_CIDR`]: the `kubernetes` Service.
 pub const KUBERNETES_SERVICE_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, 1));
-/// Addresses of simulated pods.
+/// Address range of simulated pods.
 const POD_CIDR: &str = "10.244.0.0/16";
-/// Issuer of service account tokens: the same on every host, so that tokens stay good when the tenant moves.
+/// Issuer of service account tokens. It is the same on every host, so that tokens stay valid when the tenant moves.
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
 pub const SIMULATED_LABEL: &str = "hanse.dev/simulated";
-/// Lease of a simulated node. Each renewal (every quarter of it) is a write to the replicated store.
+/// Lease duration of a simulated node. The lease is renewed every quarter of it, and each renewal writes to the
+/// replicated store.
 const NODE_LEASE_SECONDS: u32 = 600;
-/// When a node counts as lost: more than two leases.
-const NODE_GRACE: &str = "1500s";
-/// Without those that have nothing to do where there are no volumes and no cloud; the attach-detach one alone wakes ten
-/// times a second.
+/// Time after which a node is considered lost. It exceeds two lease durations.
+const NODE_GRACE_PERIOD: &str = "1500s";
+/// Disables the controllers that are idle without volumes or a cloud provider. The attach-detach controller alone wakes
+/// ten times a second.
 const CONTROLLERS: &str = "--controllers=*,-persistentvolume-attach-detach-controller,\
      -persistentvolume-expander-controller,-selinux-warning-controller,-node-route-controller,\
      -service-lb-controller,-cloud-node-lifecycle-controller,-node-ipam-controller,-bootstrap-signer-controller,\
      -token-cleaner-controller";
-/// Go collects at 1.5 times the live heap instead of twice. Measured: kube-apiserver with 250 MB instead of 295 MB, at no
-/// cost in a tenant's start.
-const TIGHT_HEAP: (&str, &str) = ("GOGC", "50");
+/// Makes Go collect garbage at 1.5 times the live heap instead of twice. This reduced kube-apiserver from 295 MB to 250
+/// MB, without slowing a tenant's startup.
+const GOGC_ENV: (&str, &str) = ("GOGC", "50");
 
-/// Facts about the host that a tenant's processes depend on.
+/// Properties of the host that a tenant's processes depend on.
 #[derive(Clone, Debug)]
-pub struct HostFacts {
+pub struct HostInfo {
     /// The agent's directories.
     pub layout: Layout,
-    /// Programs.
+    /// Paths of the Kubernetes binaries.
     pub tools: KubeTools,
     /// Address on which tenants' processes listen.
     pub address: IpAddr,
-    /// Port of the listener that answers for simulated pods.
+    /// Port of the HTTP stub for simulated pods.
     pub pod_port: u16,
-    /// Whether commands of `kubectl exec` run on the host.
+    /// True if `kubectl exec` runs commands on the host.
     pub exec_on_host: bool,
-    /// Whether the agent is root: commands of `kubectl exec` then run as `nobody`.
+    /// True if the agent runs as root. `kubectl exec` then runs commands as the unprivileged UID 65534.
     pub root: bool,
 }
 
@@ -63,35 +64,43 @@ pub struct TenantPorts {
     pub kubelet: u16,
 }
 
-/// What a tenant needs on this host.
+/// The files and processes that a tenant needs on this host.
 #[derive(Clone, Debug)]
-pub struct Rendered {
-    /// Files by path, with their content.
+pub struct RenderedTenant {
+    /// File contents by path.
     pub files: BTreeMap<PathBuf, String>,
-    /// Processes.
-    pub specs: BTreeMap<Part, Spec>,
-    /// The same as digests.
-    pub wanted: Wanted,
+    /// Process spec of each component.
+    pub specs: BTreeMap<Component, ProcessSpec>,
+    /// Digests of the files and specs, for planning.
+    pub desired: DesiredState,
 }
 
-/// Checks that `tenant` may be the name of a directory.
+/// Checks that `tenant` is safe to use as a directory name.
+///
+/// # Errors
+///
+/// Returns [`AgentError::InvalidTenantId`] if it is not a DNS subdomain.
 pub fn check_tenant(tenant: &str) -> Result<(), AgentError> {
-    check_subdomain(tenant).map_err(|fault| AgentError::BadTenant {
+    check_subdomain(tenant).map_err(|reason| AgentError::InvalidTenantId {
         tenant: tenant.to_owned(),
-        fault,
+        reason,
     })
 }
 
-/// Everything that `intent` means on this host.
-pub fn render(intent: &TenantIntent, facts: &HostFacts, ports: TenantPorts) -> Result<Rendered, AgentError> {
+/// Renders the files and process specs for `intent` on this host.
+///
+/// # Errors
+///
+/// Returns an error if the tenant ID is invalid, the intent has no keys, or it needs kwok and kwok is not installed.
+pub fn render(intent: &TenantIntent, host_info: &HostInfo, ports: TenantPorts) -> Result<RenderedTenant, AgentError> {
     check_tenant(&intent.tenant)?;
     let pki = intent.pki.as_ref().ok_or_else(|| AgentError::NoKeys {
         tenant: intent.tenant.clone(),
     })?;
-    if intent.simulated_nodes > 0 && facts.tools.kwok.is_none() {
-        return Err(AgentError::Tools {
+    if intent.simulated_nodes > 0 && host_info.tools.kwok.is_none() {
+        return Err(AgentError::ToolsNotFound {
             missing: "kwok with its stages (for simulated nodes)".into(),
-            searched: facts
+            searched: host_info
                 .tools
                 .apiserver
                 .parent()
@@ -100,31 +109,34 @@ pub fn render(intent: &TenantIntent, facts: &HostFacts, ports: TenantPorts) -> R
                 .to_string(),
         });
     }
-    let context = Context {
+    let context = RenderContext {
         intent,
-        facts,
+        host_info,
         ports,
-        dir: facts.layout.tenant(&intent.tenant),
+        dir: host_info.layout.tenant(&intent.tenant),
     };
     let files = context.files(pki);
     let digest = digest(&files);
     let mut specs = BTreeMap::from([
-        (Part::ApiServer, context.apiserver()),
-        (Part::ControllerManager, context.controller_manager()),
-        (Part::Scheduler, context.scheduler()),
+        (Component::ApiServer, context.apiserver()),
+        (Component::ControllerManager, context.controller_manager()),
+        (Component::Scheduler, context.scheduler()),
     ]);
-    specs.extend(context.kwok().map(|spec| (Part::Kwok, spec)));
+    specs.extend(context.kwok().map(|spec| (Component::Kwok, spec)));
     for spec in specs.values_mut() {
         spec.inputs = context.inputs(&files, &spec.name);
     }
-    let parts = specs.iter().map(|(part, spec)| (*part, spec.digest())).collect();
-    Ok(Rendered {
+    let components = specs
+        .iter()
+        .map(|(component, spec)| (*component, spec.digest()))
+        .collect();
+    Ok(RenderedTenant {
         files,
         specs,
-        wanted: Wanted {
+        desired: DesiredState {
             epoch: intent.epoch,
             files: digest,
-            parts,
+            components,
         },
     })
 }
@@ -140,14 +152,14 @@ fn digest(files: &BTreeMap<PathBuf, String>) -> String {
     sha256_hex(text.as_bytes())
 }
 
-struct Context<'a> {
+struct RenderContext<'a> {
     intent: &'a TenantIntent,
-    facts: &'a HostFacts,
+    host_info: &'a HostInfo,
     ports: TenantPorts,
     dir: TenantDir,
 }
 
-impl Context<'_> {
+impl RenderContext<'_> {
     fn files(&self, pki: &TenantPki) -> BTreeMap<PathBuf, String> {
         let key_files = [
             ("ca.crt", &pki.ca.cert),
@@ -168,26 +180,27 @@ impl Context<'_> {
         for user in ["controller-manager", "scheduler", "kwok"] {
             files.insert(self.kubeconfig_path(user), self.kubeconfig(user));
         }
-        if self.facts.tools.kwok.is_some() {
+        if self.host_info.tools.kwok.is_some() {
             files.insert(self.kwok_config_path(), self.kwok_config());
             files.insert(self.pod_log_path(), pod_log());
         }
         files
     }
 
-    /// Digest of the files that the process called `name` reads: changed ones restart it, and it only.
+    /// Returns the digest of the files that process `name` reads, so that a change restarts only the affected
+    /// processes.
     fn inputs(&self, files: &BTreeMap<PathBuf, String>, name: &str) -> String {
-        let reads: &[&str] = match Part::by_name(name) {
-            Some(Part::ApiServer) => &["ca.crt", "kubelet-client.crt", "kubelet-client.key", "sa.pub", "sa.key"],
-            Some(Part::ControllerManager) => &[
+        let reads: &[&str] = match Component::from_name(name) {
+            Some(Component::ApiServer) => &["ca.crt", "kubelet-client.crt", "kubelet-client.key", "sa.pub", "sa.key"],
+            Some(Component::ControllerManager) => &[
                 "ca.crt",
                 "ca.key",
                 "sa.key",
                 "controller-manager.crt",
                 "controller-manager.key",
             ],
-            Some(Part::Scheduler) => &["ca.crt", "scheduler.crt", "scheduler.key"],
-            Some(Part::Kwok) | None => &["ca.crt", "ca.key", "kwok.yaml"],
+            Some(Component::Scheduler) => &["ca.crt", "scheduler.crt", "scheduler.key"],
+            Some(Component::Kwok) | None => &["ca.crt", "ca.key", "kwok.yaml"],
         };
         let read = |path: &Path| {
             path.file_name()
@@ -218,9 +231,9 @@ impl Context<'_> {
         self.dir.conf().join("pods.log")
     }
 
-    /// A kubeconfig (JSON is YAML) that names key files, so that it holds no secret itself.
+    /// Builds a kubeconfig as JSON, which is valid YAML. It refers to key files and so contains no secrets.
     fn kubeconfig(&self, user: &str) -> String {
-        let server = format!("https://{}", SocketAddr::new(self.facts.address, self.ports.api));
+        let server = format!("https://{}", SocketAddr::new(self.host_info.address, self.ports.api));
         let config = json!({
             "apiVersion": "v1",
             "kind": "Config",
@@ -254,16 +267,16 @@ impl Context<'_> {
             kind(
                 "ClusterPortForward",
                 json!({ "forwards": [{
-                    "target": { "port": self.facts.pod_port, "address": self.facts.address.to_string() },
+                    "target": { "port": self.host_info.pod_port, "address": self.host_info.address.to_string() },
                 }] }),
             ),
         ];
-        if self.facts.exec_on_host {
+        if self.host_info.exec_on_host {
             let mut local = json!({
                 "workDir": "/",
                 "envs": [{ "name": "HOME", "value": "/" }, { "name": "HANSE_SIMULATED_POD", "value": "true" }],
             });
-            if self.facts.root {
+            if self.host_info.root {
                 local["securityContext"] = json!({ "runAsUser": 65534, "runAsGroup": 65534 });
             }
             documents.push(kind("ClusterExec", json!({ "execs": [{ "local": local }] })));
@@ -274,37 +287,38 @@ impl Context<'_> {
             .collect()
     }
 
-    fn spec(&self, part: Part, program: &Path, args: Vec<String>, ports: Vec<u16>) -> Spec {
+    fn spec(&self, component: Component, program: &Path, args: Vec<String>, ports: Vec<u16>) -> ProcessSpec {
         let env = vec![
             ("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned()),
             ("HOME".to_owned(), self.dir.home().display().to_string()),
-            (TIGHT_HEAP.0.to_owned(), TIGHT_HEAP.1.to_owned()),
+            (GOGC_ENV.0.to_owned(), GOGC_ENV.1.to_owned()),
         ];
-        Spec {
-            name: part.name().to_owned(),
+        ProcessSpec {
+            name: component.name().to_owned(),
             program: program.to_owned(),
             args,
             env,
             dir: self.dir.home(),
             inputs: String::new(),
             ports,
-            stop_rank: part.stop_rank(),
+            stop_rank: component.stop_rank(),
         }
     }
 
-    fn apiserver(&self) -> Spec {
-        let socket = self.facts.layout.socket(&self.intent.tenant);
-        let address = self.facts.address;
+    fn apiserver(&self) -> ProcessSpec {
+        let socket = self.host_info.layout.socket(&self.intent.tenant);
+        let address = self.host_info.address;
         let args = vec![
             format!("--etcd-servers=unix://{}", socket.display()),
-            // Counts of all kinds each minute are metrics that nobody reads here, over the wide area.
+            // Polling object counts every minute would cross regions, for metrics that are not collected here.
             "--etcd-count-metric-poll-period=0".to_owned(),
             format!("--bind-address={address}"),
             format!("--advertise-address={address}"),
             format!("--secure-port={}", self.ports.api),
-            // No node could reach a loopback address, and the lease of the default reconciler is a write each 10 s.
+            // Nodes cannot reach a loopback address, and the default reconciler's lease costs a write every 10 s.
             "--endpoint-reconciler-type=none".to_owned(),
-            // One API server per tenant: its identity lease is a write each 10 s, too. The second gate needs the first.
+            // Each tenant has one API server, and its identity lease would also cost a write every 10 s. The second
+            // feature gate depends on the first.
             "--feature-gates=APIServerIdentity=false,UnknownVersionInteroperabilityProxy=false".to_owned(),
             format!("--tls-cert-file={}", self.pki_path("apiserver.crt")),
             format!("--tls-private-key-file={}", self.pki_path("apiserver.key")),
@@ -322,10 +336,15 @@ impl Context<'_> {
             "--kubelet-preferred-address-types=InternalIP".to_owned(),
             "--profiling=false".to_owned(),
         ];
-        self.spec(Part::ApiServer, &self.facts.tools.apiserver, args, vec![self.ports.api])
+        self.spec(
+            Component::ApiServer,
+            &self.host_info.tools.apiserver,
+            args,
+            vec![self.ports.api],
+        )
     }
 
-    fn controller_manager(&self) -> Spec {
+    fn controller_manager(&self) -> ProcessSpec {
         let args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("controller-manager").display()),
             format!("--service-account-private-key-file={}", self.pki_path("sa.key")),
@@ -334,40 +353,40 @@ impl Context<'_> {
             format!("--cluster-signing-key-file={}", self.pki_path("ca.key")),
             "--use-service-account-credentials=true".to_owned(),
             "--leader-elect=false".to_owned(),
-            // No port of its own: one thing less to listen, and no metrics server in memory.
+            // Disabling the port saves a listener and the memory of a metrics server.
             "--secure-port=0".to_owned(),
             "--profiling=false".to_owned(),
             "--kube-api-qps=100".to_owned(),
             "--kube-api-burst=200".to_owned(),
-            format!("--node-monitor-grace-period={NODE_GRACE}"),
+            format!("--node-monitor-grace-period={NODE_GRACE_PERIOD}"),
             "--node-monitor-period=30s".to_owned(),
             CONTROLLERS.to_owned(),
         ];
         self.spec(
-            Part::ControllerManager,
-            &self.facts.tools.controller_manager,
+            Component::ControllerManager,
+            &self.host_info.tools.controller_manager,
             args,
             Vec::new(),
         )
     }
 
-    fn scheduler(&self) -> Spec {
+    fn scheduler(&self) -> ProcessSpec {
         let args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("scheduler").display()),
             "--leader-elect=false".to_owned(),
             "--secure-port=0".to_owned(),
         ];
-        self.spec(Part::Scheduler, &self.facts.tools.scheduler, args, Vec::new())
+        self.spec(Component::Scheduler, &self.host_info.tools.scheduler, args, Vec::new())
     }
 
-    fn kwok(&self) -> Option<Spec> {
+    fn kwok(&self) -> Option<ProcessSpec> {
         let kwok = self
-            .facts
+            .host_info
             .tools
             .kwok
             .as_ref()
             .filter(|_| self.intent.simulated_nodes > 0)?;
-        let address = self.facts.address;
+        let address = self.host_info.address;
         let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("kwok").display()),
             format!("--manage-nodes-with-label-selector={SIMULATED_LABEL}=true"),
@@ -381,11 +400,11 @@ impl Context<'_> {
         ];
         let configs = kwok.stages.iter().cloned().chain([self.kwok_config_path()]);
         args.extend(configs.map(|path| format!("--config={}", path.display())));
-        Some(self.spec(Part::Kwok, &kwok.program, args, vec![self.ports.kubelet]))
+        Some(self.spec(Component::Kwok, &kwok.program, args, vec![self.ports.kubelet]))
     }
 }
 
-/// What `kubectl logs` shows of any simulated pod, in the CRI's log format.
+/// Returns the output of `kubectl logs` for any simulated pod, in the CRI log format.
 fn pod_log() -> String {
     let lines = [
         "This pod is simulated: it is scheduled and counted, but no container runs.",
@@ -403,8 +422,8 @@ mod tests {
     use crate::tools::Kwok;
     use hanse_api::intent::KeyPair;
 
-    fn facts() -> HostFacts {
-        HostFacts {
+    fn host_info() -> HostInfo {
+        HostInfo {
             layout: Layout::new(Path::new("/d")),
             tools: KubeTools {
                 apiserver: "/k/kube-apiserver".into(),
@@ -446,50 +465,54 @@ mod tests {
         }
     }
 
-    fn rendered(change: impl FnOnce(&mut TenantIntent, &mut HostFacts, &mut TenantPorts)) -> Rendered {
-        let (mut intent, mut facts, mut ports) = (
+    fn rendered(change: impl FnOnce(&mut TenantIntent, &mut HostInfo, &mut TenantPorts)) -> RenderedTenant {
+        let (mut intent, mut host_info, mut ports) = (
             intent(),
-            facts(),
+            host_info(),
             TenantPorts {
                 api: 20_001,
                 kubelet: 20_002,
             },
         );
-        change(&mut intent, &mut facts, &mut ports);
-        render(&intent, &facts, ports).unwrap()
+        change(&mut intent, &mut host_info, &mut ports);
+        render(&intent, &host_info, ports).unwrap()
     }
 
-    fn changed(a: &Rendered, b: &Rendered) -> Vec<Part> {
-        let parts = Part::ALL.into_iter();
-        parts
-            .filter(|part| a.wanted.parts.get(part) != b.wanted.parts.get(part))
+    fn changed(a: &RenderedTenant, b: &RenderedTenant) -> Vec<Component> {
+        let components = Component::ALL.into_iter();
+        components
+            .filter(|component| a.desired.components.get(component) != b.desired.components.get(component))
             .collect()
     }
 
     #[test]
-    fn only_what_a_change_touches_restarts() {
+    fn only_affected_components_restart() {
         let base = rendered(|_, _, _| {});
-        let cases: Vec<(&str, Rendered, Vec<Part>)> = vec![
+        let cases: Vec<(&str, RenderedTenant, Vec<Component>)> = vec![
             ("nothing", rendered(|_, _, _| {}), vec![]),
             ("epoch", rendered(|i, _, _| i.epoch = 4), vec![]),
             ("more nodes", rendered(|i, _, _| i.simulated_nodes = 9), vec![]),
-            ("no nodes", rendered(|i, _, _| i.simulated_nodes = 0), vec![Part::Kwok]),
-            ("exec", rendered(|_, f, _| f.exec_on_host = true), vec![Part::Kwok]),
-            ("port of kwok", rendered(|_, _, p| p.kubelet = 1), vec![Part::Kwok]),
+            (
+                "no nodes",
+                rendered(|i, _, _| i.simulated_nodes = 0),
+                vec![Component::Kwok],
+            ),
+            ("exec", rendered(|_, f, _| f.exec_on_host = true), vec![Component::Kwok]),
+            ("port of kwok", rendered(|_, _, p| p.kubelet = 1), vec![Component::Kwok]),
             (
                 "key of the scheduler",
                 rendered(|i, _, _| i.pki.as_mut().unwrap().scheduler.key.push('x')),
-                vec![Part::Scheduler],
+                vec![Component::Scheduler],
             ),
         ];
-        for (name, other, parts) in cases {
-            assert_eq!(changed(&base, &other), parts, "{name}");
+        for (name, other, components) in cases {
+            assert_eq!(changed(&base, &other), components, "{name}");
         }
-        assert_eq!(base.wanted.epoch, 3);
+        assert_eq!(base.desired.epoch, 3);
     }
 
     #[test]
-    fn arguments_and_kubeconfigs_name_files_and_hold_no_secret() {
+    fn arguments_and_kubeconfigs_contain_no_secrets() {
         let rendered = rendered(|_, _, _| {});
         for spec in rendered.specs.values() {
             assert!(!format!("{spec:?}").contains("SECRET"), "{}", spec.name);
@@ -511,30 +534,34 @@ mod tests {
     }
 
     #[test]
-    fn commands_run_on_the_host_only_when_asked_and_never_as_root() {
-        let config = |r: &Rendered| r.files[Path::new("/d/tenants/t1/conf/kwok.yaml")].clone();
+    fn host_exec_is_opt_in_and_never_runs_as_root() {
+        let config = |r: &RenderedTenant| r.files[Path::new("/d/tenants/t1/conf/kwok.yaml")].clone();
         assert!(!config(&rendered(|_, _, _| {})).contains("ClusterExec"));
         let text = config(&rendered(|_, f, _| f.exec_on_host = true));
         assert!(text.contains("ClusterExec") && text.contains("65534"), "{text}");
     }
 
     #[test]
-    fn what_cannot_run_is_said() {
-        let facts = facts();
+    fn unrunnable_intents_are_rejected_with_a_reason() {
+        let host_info = host_info();
         let ports = TenantPorts { api: 1, kubelet: 2 };
-        let fault = |intent: &TenantIntent, facts: &HostFacts| render(intent, facts, ports).unwrap_err().to_string();
+        let error_message =
+            |intent: &TenantIntent, host_info: &HostInfo| render(intent, host_info, ports).unwrap_err().to_string();
         let no_keys = TenantIntent { pki: None, ..intent() };
-        assert!(fault(&no_keys, &facts).contains("carries no keys"));
+        assert!(error_message(&no_keys, &host_info).contains("contains no keys"));
         for id in ["", "../x", "a/b", "A"] {
             let bad = TenantIntent {
                 tenant: id.into(),
                 ..intent()
             };
-            assert!(fault(&bad, &facts).contains("no valid id"), "{id}");
+            assert!(
+                error_message(&bad, &host_info).contains("not a valid tenant ID"),
+                "{id}"
+            );
         }
-        let mut without = facts.clone();
+        let mut without = host_info.clone();
         without.tools.kwok = None;
-        assert!(fault(&intent(), &without).contains("kwok"));
+        assert!(error_message(&intent(), &without).contains("kwok"));
         assert!(
             render(
                 &TenantIntent {

@@ -1,17 +1,19 @@
-//! Roles of an API server that access rules of the platform name: a binding for each, however many people have it, and the
-//! ClusterRole itself where an administrator of the platform defined one.
+//! Reconciles the roles that the platform's access rules refer to in an API server.
 //!
-//! What is made here has a label. A ClusterRole without it is the cluster's own and is only bound; who takes the label off keeps
-//! what there is.
+//! Each role gets one ClusterRoleBinding, regardless of how many users have the role. The ClusterRole is also created
+//! if a platform administrator has defined it.
+//!
+//! Managed objects carry a label. A ClusterRole without the label belongs to the cluster and is only bound. Removing
+//! the label from an object stops the agent from modifying it.
 
-use super::health::{Health, binding, create};
+use super::health::{Health, binding, create_if_absent};
 use crate::error::AgentError;
 use hanse_api::access::{GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, PolicyRule};
 use hanse_api::intent::TenantRole;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use k8s_openapi::api::rbac::v1::{self as rbac, ClusterRole, ClusterRoleBinding};
 use kube::api::{DeleteParams, GetParams, ListParams, ObjectMeta, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
@@ -23,105 +25,111 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often is looked whether somebody in the cluster changed it.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// Waits after something was refused, by a webhook of the cluster perhaps.
-const RETRY: (Duration, Duration) = (Duration::from_millis(500), LOOK_AGAIN);
-/// How long one round may take.
-const ROUND: Duration = Duration::from_secs(30);
+/// Interval between checks for changes made inside the cluster.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum and maximum backoff after a failure, such as a rejection by a webhook.
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), RESYNC_INTERVAL);
+/// Timeout of one reconciliation.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What administrators say that roles hold, by name.
-pub type Definitions = Arc<BTreeMap<String, TenantRole>>;
+/// Role definitions by name, as provided by platform administrators.
+pub type RoleDefinitions = Arc<BTreeMap<String, TenantRole>>;
 
-/// How what is made here is told from the rest. A connected cluster may be a tenant cluster too, and then has both.
+/// Label and group prefix that identify managed objects. A connected cluster can also be a tenant cluster, and then has
+/// both sets.
 #[derive(Clone, Copy, Debug)]
-pub struct Marks {
-    /// Label of all of it.
+pub struct RoleMarkers {
+    /// Label of all managed objects.
     label: &'static str,
-    /// With a role's name behind it, the group that has the role.
-    group: &'static str,
+    /// Prefix of the group that is bound to a role. The role's name is appended.
+    group_prefix: &'static str,
 }
 
-/// In tenant clusters.
-pub const OF_TENANTS: Marks = Marks {
+/// Markers used in tenant clusters.
+pub const TENANT_MARKERS: RoleMarkers = RoleMarkers {
     label: "hanse.dev/tenant-role",
-    group: GROUP_TENANT_ROLE_PREFIX,
+    group_prefix: GROUP_TENANT_ROLE_PREFIX,
 };
-/// In connected clusters.
-pub const OF_CLUSTERS: Marks = Marks {
+/// Markers used in connected clusters.
+pub const CLUSTER_MARKERS: RoleMarkers = RoleMarkers {
     label: "hanse.dev/cluster-role",
-    group: GROUP_CLUSTER_ROLE_PREFIX,
+    group_prefix: GROUP_CLUSTER_ROLE_PREFIX,
 };
 
-/// Keeps the roles of one API server.
-pub struct Keeper<D> {
-    /// Whose, for people.
-    pub whose: String,
-    /// How its work is known.
-    pub marks: Marks,
-    /// What says which roles are named.
+/// Reconciler for the roles of one API server.
+pub struct RoleReconciler<D> {
+    /// Display name of the cluster, for logs.
+    pub display_name: String,
+    /// Markers of the objects that it manages.
+    pub markers: RoleMarkers,
+    /// Desired state from which the role names are extracted.
     pub desired: watch::Receiver<D>,
-    /// Those; none while the cluster is to go.
-    pub named: fn(&D) -> Option<BTreeSet<String>>,
-    /// What they hold.
-    pub definitions: watch::Receiver<Definitions>,
-    /// How its API server is: one that just started has not made its own roles yet.
+    /// Extracts the role names. Returns `None` while the cluster is being removed.
+    pub role_names: fn(&D) -> Option<BTreeSet<String>>,
+    /// Definitions of the roles.
+    pub definitions: watch::Receiver<RoleDefinitions>,
+    /// Health of the API server. One that has just started has not created its default roles yet.
     pub health: watch::Receiver<Health>,
-    /// Time.
+    /// Time source.
     pub clock: SharedClock,
-    /// Randomness.
+    /// Random number generator.
     pub rng: SharedRng,
 }
 
-impl<D> Debug for Keeper<D> {
+impl<D> Debug for RoleReconciler<D> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Keeper")
-            .field("whose", &self.whose)
+        f.debug_struct("RoleReconciler")
+            .field("display_name", &self.display_name)
             .finish_non_exhaustive()
     }
 }
 
-impl<D> Keeper<D> {
-    /// Works until it is dropped, or until nobody looks after the tenant any more.
+impl<D> RoleReconciler<D> {
+    /// Runs until the future is dropped or the tenant is no longer managed.
+    ///
+    /// # Errors
+    ///
+    /// Currently never fails. Reconciliation errors are logged and retried.
     pub async fn run(mut self, client: Client) -> Result<(), AgentError> {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
         while self.health.wait_for(|health| health.ready).await.is_ok() {
-            let named = (self.named)(&self.desired.borrow_and_update());
-            let Some(named) = named else {
-                // A tenant that goes takes its roles along; it may be wanted again before that.
+            let role_names = (self.role_names)(&self.desired.borrow_and_update());
+            let Some(role_names) = role_names else {
+                // The tenant is being removed, along with its roles. It may be assigned here again before that
+                // completes.
                 if self.desired.changed().await.is_err() {
                     return Ok(());
                 }
                 continue;
             };
             let definitions = self.definitions.borrow_and_update().clone();
-            let fault = match timeout(
+            let failure = match timeout(
                 &*self.clock,
-                ROUND,
-                converge(&client, self.marks, (&named, &definitions)),
+                RECONCILE_TIMEOUT,
+                reconcile(&client, self.markers, (&role_names, &definitions)),
             )
             .await
             {
                 Ok(Ok(())) => None,
-                Ok(Err(error)) => Some(chain(&error)),
+                Ok(Err(error)) => Some(error_chain(&error)),
                 Err(elapsed) => Some(elapsed.to_string()),
             };
-            let pause = match fault {
+            let delay = match failure {
                 None => {
                     backoff.reset();
-                    LOOK_AGAIN
+                    RESYNC_INTERVAL
                 }
                 Some(error) => {
                     tracing::warn!(
-                        whose = self.whose,
+                        whose = self.display_name,
                         error,
-                        "roles that access rules name are not in place"
+                        "failed to reconcile the roles that access rules refer to"
                     );
                     backoff.next(&*self.rng)
                 }
             };
             tokio::select! {
-                () = self.clock.sleep(pause) => {}
+                () = self.clock.sleep(delay) => {}
                 Ok(()) = self.desired.changed() => {}
                 Ok(()) = self.definitions.changed() => {}
             }
@@ -130,36 +138,38 @@ impl<D> Keeper<D> {
     }
 }
 
-async fn converge(
+async fn reconcile(
     client: &Client,
-    marks: Marks,
-    (named, definitions): (&BTreeSet<String>, &BTreeMap<String, TenantRole>),
+    markers: RoleMarkers,
+    (role_names, definitions): (&BTreeSet<String>, &BTreeMap<String, TenantRole>),
 ) -> Result<(), kube::Error> {
-    let defined = named.iter().filter_map(|name| Some((name, definitions.get(name)?)));
-    let roles = defined.map(|(name, role)| cluster_role(marks, name, role)).collect();
-    let bindings = named.iter().map(|name| bound(marks, name)).collect();
-    // Each gets its chance.
-    let kept = keep::<ClusterRole>(client, marks, roles).await;
-    kept.and(keep::<ClusterRoleBinding>(client, marks, bindings).await)
+    let defined = role_names
+        .iter()
+        .filter_map(|name| Some((name, definitions.get(name)?)));
+    let roles = defined.map(|(name, role)| cluster_role(markers, name, role)).collect();
+    let bindings = role_names.iter().map(|name| role_binding(markers, name)).collect();
+    // Reconcile the bindings even if the roles fail.
+    let roles_result = reconcile_kind::<ClusterRole>(client, markers, roles).await;
+    roles_result.and(reconcile_kind::<ClusterRoleBinding>(client, markers, bindings).await)
 }
 
-fn labels(marks: Marks, mut others: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    others.insert(marks.label.to_owned(), "true".to_owned());
+fn labels(markers: RoleMarkers, mut others: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    others.insert(markers.label.to_owned(), "true".to_owned());
     others
 }
 
-fn bound(marks: Marks, role: &str) -> ClusterRoleBinding {
-    let mut binding = binding(&format!("{}{role}", marks.group), role);
-    binding.metadata.labels = Some(labels(marks, BTreeMap::new()));
+fn role_binding(markers: RoleMarkers, role: &str) -> ClusterRoleBinding {
+    let mut binding = binding(&format!("{}{role}", markers.group_prefix), role);
+    binding.metadata.labels = Some(labels(markers, BTreeMap::new()));
     binding
 }
 
-fn cluster_role(marks: Marks, name: &str, role: &TenantRole) -> ClusterRole {
+fn cluster_role(markers: RoleMarkers, name: &str, role: &TenantRole) -> ClusterRole {
     let rules: Vec<rbac::PolicyRule> = role.rules.iter().map(rule).collect();
     ClusterRole {
         metadata: ObjectMeta {
             name: Some(name.to_owned()),
-            labels: Some(labels(marks, role.labels.clone())),
+            labels: Some(labels(markers, role.labels.clone())),
             ..ObjectMeta::default()
         },
         rules: Some(rules).filter(|rules| !rules.is_empty()),
@@ -167,106 +177,110 @@ fn cluster_role(marks: Marks, name: &str, role: &TenantRole) -> ClusterRole {
     }
 }
 
-/// As the API server shows it: lists of nothing are left out.
+/// Converts a rule to the form that the API server returns, in which empty lists are omitted.
 fn rule(rule: &PolicyRule) -> rbac::PolicyRule {
-    let some = |list: &Vec<String>| Some(list.clone()).filter(|list| !list.is_empty());
+    let non_empty = |list: &Vec<String>| Some(list.clone()).filter(|list| !list.is_empty());
     rbac::PolicyRule {
         verbs: rule.verbs.clone(),
-        api_groups: some(&rule.api_groups),
-        resources: some(&rule.resources),
-        resource_names: some(&rule.resource_names),
-        non_resource_urls: some(&rule.non_resource_urls),
+        api_groups: non_empty(&rule.api_groups),
+        resources: non_empty(&rule.resources),
+        resource_names: non_empty(&rule.resource_names),
+        non_resource_urls: non_empty(&rule.non_resource_urls),
     }
 }
 
-/// A kind of what is kept here.
-trait Kept: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned {
-    /// Whether only a new object can be what this one should be.
-    const REMADE: bool;
-    /// Whether both say the same.
-    fn is_like(&self, other: &Self) -> bool;
+/// A resource type that the reconciler manages.
+trait ManagedResource: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned {
+    /// True if an object must be deleted and recreated instead of updated.
+    const RECREATE_ON_UPDATE: bool;
+    /// Returns true if the managed fields of both objects are equal.
+    fn is_equivalent(&self, other: &Self) -> bool;
 }
 
-impl Kept for ClusterRole {
-    const REMADE: bool = false;
+impl ManagedResource for ClusterRole {
+    const RECREATE_ON_UPDATE: bool = false;
 
-    fn is_like(&self, other: &Self) -> bool {
+    fn is_equivalent(&self, other: &Self) -> bool {
         self.labels() == other.labels() && self.rules == other.rules && self.aggregation_rule == other.aggregation_rule
     }
 }
 
-impl Kept for ClusterRoleBinding {
-    /// Of which role a binding is cannot be changed.
-    const REMADE: bool = true;
+impl ManagedResource for ClusterRoleBinding {
+    /// The `roleRef` of a binding is immutable.
+    const RECREATE_ON_UPDATE: bool = true;
 
-    fn is_like(&self, other: &Self) -> bool {
+    fn is_equivalent(&self, other: &Self) -> bool {
         self.role_ref == other.role_ref && self.subjects == other.subjects
     }
 }
 
 #[derive(Debug)]
 enum Change<K> {
-    Make(K),
-    Mend(K),
-    Remove(String),
+    Create(K),
+    Update(K),
+    Delete(String),
 }
 
-/// What makes `present`, all that has the label, what is `wanted`.
-fn changes<K: Kept>(wanted: Vec<K>, present: Vec<K>) -> Vec<Change<K>> {
+/// Computes the changes that turn `present`, the labelled objects, into `desired`.
+fn changes<K: ManagedResource>(desired: Vec<K>, present: Vec<K>) -> Vec<Change<K>> {
     let mut present: BTreeMap<String, K> = present.into_iter().map(|object| (object.name_any(), object)).collect();
     let mut changes = Vec::new();
-    for mut object in wanted {
+    for mut object in desired {
         match present.remove(&object.name_any()) {
-            None => changes.push(Change::Make(object)),
-            Some(old) if old.is_like(&object) => {}
+            None => changes.push(Change::Create(object)),
+            Some(old) if old.is_equivalent(&object) => {}
             Some(old) => {
                 object.meta_mut().resource_version = old.resource_version();
-                changes.push(Change::Mend(object));
+                changes.push(Change::Update(object));
             }
         }
     }
-    changes.extend(present.into_keys().map(Change::Remove));
+    changes.extend(present.into_keys().map(Change::Delete));
     changes
 }
 
-async fn keep<K: Kept>(client: &Client, marks: Marks, wanted: Vec<K>) -> Result<(), kube::Error> {
+async fn reconcile_kind<K: ManagedResource>(
+    client: &Client,
+    markers: RoleMarkers,
+    desired: Vec<K>,
+) -> Result<(), kube::Error> {
     let api: Api<K> = Api::all(client.clone());
-    // Answered from the API server's memory: a look costs the store nothing.
-    let ours = ListParams::default()
-        .labels(&format!("{}=true", marks.label))
+    // Served from the API server's watch cache, so it puts no load on the store.
+    let managed = ListParams::default()
+        .labels(&format!("{}=true", markers.label))
         .match_any();
-    let present = api.list(&ours).await?.items;
+    let present = api.list(&managed).await?.items;
     let mut outcome = Ok(());
-    for change in changes(wanted, present) {
+    for change in changes(desired, present) {
         outcome = outcome.and(apply(&api, change).await);
     }
     outcome
 }
 
-async fn apply<K: Kept>(api: &Api<K>, change: Change<K>) -> Result<(), kube::Error> {
+async fn apply<K: ManagedResource>(api: &Api<K>, change: Change<K>) -> Result<(), kube::Error> {
     match change {
-        Change::Make(object) => {
-            let own = api.get_metadata_opt_with(&object.name_any(), &GetParams::any()).await?;
-            if own.is_some() {
+        Change::Create(object) => {
+            let existing = api.get_metadata_opt_with(&object.name_any(), &GetParams::any()).await?;
+            if existing.is_some() {
                 Ok(())
             } else {
-                create(api, &object).await
+                create_if_absent(api, &object).await
             }
         }
-        Change::Mend(mut object) if K::REMADE => {
+        Change::Update(mut object) if K::RECREATE_ON_UPDATE => {
             object.meta_mut().resource_version = None;
             remove(api, &object.name_any()).await?;
-            create(api, &object).await
+            create_if_absent(api, &object).await
         }
-        Change::Mend(object) => {
-            let mended = api.replace(&object.name_any(), &PostParams::default(), &object).await;
-            mended.map(|_object| ())
+        Change::Update(object) => {
+            let updated = api.replace(&object.name_any(), &PostParams::default(), &object).await;
+            updated.map(|_object| ())
         }
-        Change::Remove(name) => remove(api, &name).await,
+        Change::Delete(name) => remove(api, &name).await,
     }
 }
 
-async fn remove<K: Kept>(api: &Api<K>, name: &str) -> Result<(), kube::Error> {
+async fn remove<K: ManagedResource>(api: &Api<K>, name: &str) -> Result<(), kube::Error> {
     match api.delete(name, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         deleted => deleted.map(|_object| ()),
@@ -280,51 +294,63 @@ mod tests {
     fn role(verb: &str) -> TenantRole {
         TenantRole {
             labels: BTreeMap::from([("a".to_owned(), "b".to_owned())]),
-            rules: vec![PolicyRule::on(&[verb], &[""], &["pods"])],
+            rules: vec![PolicyRule::new(&[verb], &[""], &["pods"])],
         }
     }
 
-    fn told<K: Kept>(changes: Vec<Change<K>>) -> Vec<String> {
-        let tell = |change| match change {
-            Change::Make(object) => format!("make {}", K::name_any(&object)),
-            Change::Mend(object) => format!(
-                "mend {} at {}",
+    fn summarize<K: ManagedResource>(changes: Vec<Change<K>>) -> Vec<String> {
+        let describe = |change| match change {
+            Change::Create(object) => format!("create {}", K::name_any(&object)),
+            Change::Update(object) => format!(
+                "update {} at {}",
                 object.name_any(),
                 object.resource_version().unwrap_or_default()
             ),
-            Change::Remove(name) => format!("remove {name}"),
+            Change::Delete(name) => format!("delete {name}"),
         };
-        changes.into_iter().map(tell).collect()
+        changes.into_iter().map(describe).collect()
     }
 
     #[test]
     fn only_differences_are_changed() {
-        let there = |verb| {
-            let mut role = cluster_role(OF_TENANTS, "deployer", &role(verb));
+        let existing_role = |verb| {
+            let mut role = cluster_role(TENANT_MARKERS, "deployer", &role(verb));
             role.metadata.resource_version = Some("7".into());
             role.metadata.uid = Some("u".into());
             role
         };
-        let wanted = || vec![cluster_role(OF_TENANTS, "deployer", &role("get"))];
-        assert_eq!(told(changes(wanted(), vec![])), ["make deployer"]);
-        assert!(changes(wanted(), vec![there("get")]).is_empty());
-        assert_eq!(told(changes(wanted(), vec![there("list")])), ["mend deployer at 7"]);
-        assert_eq!(told(changes(vec![], vec![there("get")])), ["remove deployer"]);
-        let mut taken = bound(OF_TENANTS, "deployer");
-        taken.subjects = None;
-        assert!(changes(vec![bound(OF_TENANTS, "deployer")], vec![bound(OF_TENANTS, "deployer")]).is_empty());
+        let desired = || vec![cluster_role(TENANT_MARKERS, "deployer", &role("get"))];
+        assert_eq!(summarize(changes(desired(), vec![])), ["create deployer"]);
+        assert!(changes(desired(), vec![existing_role("get")]).is_empty());
         assert_eq!(
-            told(changes(vec![bound(OF_TENANTS, "deployer")], vec![taken])),
-            ["mend hanse:tenant-role:deployer at "]
+            summarize(changes(desired(), vec![existing_role("list")])),
+            ["update deployer at 7"]
+        );
+        assert_eq!(
+            summarize(changes(vec![], vec![existing_role("get")])),
+            ["delete deployer"]
+        );
+        let mut tampered = role_binding(TENANT_MARKERS, "deployer");
+        tampered.subjects = None;
+        assert!(
+            changes(
+                vec![role_binding(TENANT_MARKERS, "deployer")],
+                vec![role_binding(TENANT_MARKERS, "deployer")]
+            )
+            .is_empty()
+        );
+        assert_eq!(
+            summarize(changes(vec![role_binding(TENANT_MARKERS, "deployer")], vec![tampered])),
+            ["update hanse:tenant-role:deployer at "]
         );
     }
 
     #[test]
-    fn no_definition_takes_the_label_away() {
+    fn definition_cannot_override_the_managed_label() {
         let mut hidden = role("get");
-        hidden.labels.insert(OF_TENANTS.label.into(), "false".into());
+        hidden.labels.insert(TENANT_MARKERS.label.into(), "false".into());
         assert_eq!(
-            cluster_role(OF_TENANTS, "a", &hidden).labels()[OF_TENANTS.label],
+            cluster_role(TENANT_MARKERS, "a", &hidden).labels()[TENANT_MARKERS.label],
             "true"
         );
     }

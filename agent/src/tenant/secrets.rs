@@ -1,8 +1,11 @@
-//! Secrets inside a tenant that ask, by a label, for the values of a secret of its project.
+//! Syncs project secrets into the Secrets of a tenant cluster that request them with a label.
 //!
-//! A watch tells which there are, a store call what those hold that they name. Only these ever come to this host, and they are
-//! kept in memory as long as somebody asks. A Secret that loses its label stays as it is, and is followed no more. So does one whose
-//! source is gone or is not for this tenant: an annotation says so, and programs that use it go on.
+//! A watch finds the labelled Secrets, and a streaming store call delivers the values that they refer to. Only
+//! requested values reach this host, and they stay in memory only while they are requested.
+//!
+//! A Secret that loses its label keeps its data and is no longer synced. If the source is deleted or is not available
+//! to this tenant, the Secret also keeps its data, so that workloads continue to run, and an annotation reports the
+//! problem.
 
 use super::health::Health;
 use crate::error::AgentError;
@@ -10,12 +13,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
 use futures::StreamExt;
-use hanse_api::delivery::{ASKED_MAX, Asked, FOLLOW_SECRETS, LABEL_PROJECT_SECRET, LINE_MAX, Told};
+use hanse_api::delivery::{
+    FOLLOW_SECRETS, LABEL_PROJECT_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate,
+};
 use hanse_api::intent::TenantIntent;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, full_body};
 use http_body_util::BodyExt;
 use k8s_openapi::ByteString;
@@ -28,96 +33,97 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Annotation of a Secret that does not get what it asks for: why.
-const FAULT: &str = "hanse.dev/project-secret-fault";
-/// One text for both, or everybody who may make a Secret here could find out the names of those that he may not have.
-const ABSENT: &str = "there is no such secret in the project that the owner of this tenant cluster may use";
-const REFUSED: &str = "the values do not fit the type of this Secret, or it is immutable";
-/// Most Secrets of one tenant that ask.
-const ASKING_MAX: usize = 1000;
-/// Waits after something failed.
-const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
-/// How long one change of a Secret may take.
-const CHANGE: Duration = Duration::from_secs(10);
+/// Annotation that explains why a Secret is not synced.
+const ERROR_ANNOTATION: &str = "hanse.dev/project-secret-fault";
+/// The same message covers missing and forbidden secrets. Otherwise, users who can create Secrets could discover the
+/// names of project secrets that they cannot access.
+const NOT_FOUND_MESSAGE: &str = "there is no such secret in the project that the owner of this tenant cluster may use";
+const REJECTED_MESSAGE: &str = "the values do not fit the type of this Secret, or it is immutable";
+/// Maximum number of labelled Secrets per tenant.
+const MAX_SYNCED_SECRETS: usize = 1000;
+/// Minimum and maximum backoff after a failure.
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
+/// Timeout for updating one Secret.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a round ended. No text of an answer is in it: that could hold a value.
+/// Reason why a sync session ended. It never includes a server's response text, which could contain secret values.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
-    #[error("the API server cannot be watched or changed")]
+enum SyncError {
+    #[error("failed to watch or update Secrets in the API server")]
     Kube(#[source] Box<kube::Error>),
-    #[error("no server tells the project's secrets")]
+    #[error("failed to get the project's secrets from a server")]
     Tunnel(#[from] TunnelError),
-    #[error("a server told secrets in a form that this agent does not know")]
+    #[error("a server sent secrets in a format that this agent does not support")]
     Malformed,
     #[error("the connection to a server ended")]
-    Server,
+    StreamClosed,
     #[error("the watch of the API server ended")]
-    Watch,
-    #[error("the API server takes too long to change a Secret")]
-    Slow,
-    #[error("the tenant runs by another epoch now")]
-    Epoch,
+    WatchClosed,
+    #[error("timed out updating a Secret")]
+    UpdateTimeout,
+    #[error("the tenant's host epoch has changed")]
+    EpochChanged,
 }
 
-impl From<kube::Error> for Ended {
+impl From<kube::Error> for SyncError {
     fn from(error: kube::Error) -> Self {
         Self::Kube(Box::new(error))
     }
 }
 
-/// Brings the project's secrets into one tenant.
-pub struct Courier {
-    /// Which tenant.
+/// Task that syncs project secrets into one tenant.
+pub struct SecretSyncer {
+    /// Tenant ID.
     pub tenant: String,
-    /// What it should be; among that, its epoch.
+    /// Desired state of the tenant, including its host epoch.
     pub desired: watch::Receiver<Option<TenantIntent>>,
-    /// How its API server is.
+    /// Health of the tenant's API server.
     pub health: watch::Receiver<Health>,
-    /// The way to the servers.
+    /// Connection to the servers.
     pub uplink: Arc<dyn Uplink>,
-    /// Time.
+    /// Time source.
     pub clock: SharedClock,
-    /// Randomness.
+    /// Random number generator.
     pub rng: SharedRng,
 }
 
-impl std::fmt::Debug for Courier {
+impl std::fmt::Debug for SecretSyncer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Courier")
+        f.debug_struct("SecretSyncer")
             .field("tenant", &self.tenant)
             .finish_non_exhaustive()
     }
 }
 
-impl Courier {
-    /// Works until it is dropped, or until nobody looks after the tenant any more.
+impl SecretSyncer {
+    /// Runs until the future is dropped or the tenant is no longer managed.
+    ///
+    /// # Errors
+    ///
+    /// Currently never fails. Sync errors are logged and retried.
     pub async fn run(mut self, client: Client) -> Result<(), AgentError> {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
         while self.health.wait_for(|health| health.ready).await.is_ok() {
             let Some(epoch) = self.epoch() else {
-                // It may be wanted again before it goes.
+                // The tenant may be assigned here again before its removal completes.
                 if self.desired.changed().await.is_err() {
                     return Ok(());
                 }
                 continue;
             };
-            let begun = self.clock.mono();
-            let ended = self.round(&client, epoch).await;
-            if self.clock.mono().saturating_sub(begun) > RETRY.1 {
+            let started_at = self.clock.mono();
+            let cause = self.run_session(&client, epoch).await;
+            if self.clock.mono().saturating_sub(started_at) > RETRY_BACKOFF.1 {
                 backoff.reset();
             }
-            match ended {
-                // Both are as usual.
-                Ended::Watch | Ended::Epoch => {
-                    tracing::debug!(tenant = self.tenant, %ended, "looking anew for Secrets")
+            match cause {
+                // Both are routine.
+                SyncError::WatchClosed | SyncError::EpochChanged => {
+                    tracing::debug!(tenant = self.tenant, %cause, "restarting the secret sync")
                 }
-                ended => {
-                    let error = chain(&ended);
-                    tracing::warn!(
-                        tenant = self.tenant,
-                        error,
-                        "Secrets that ask for the project's are not followed"
-                    );
+                cause => {
+                    let error = error_chain(&cause);
+                    tracing::warn!(tenant = self.tenant, error, "failed to sync project secrets");
                 }
             }
             self.clock.sleep(backoff.next(&*self.rng)).await;
@@ -129,52 +135,51 @@ impl Courier {
         self.desired.borrow_and_update().as_ref().map(|intent| intent.epoch)
     }
 
-    /// Follows both sides until one of them ends.
-    async fn round(&mut self, client: &Client, epoch: u64) -> Ended {
-        match self.follow(client, epoch).await {
+    /// Syncs until the Secret watch or the server's stream ends.
+    async fn run_session(&mut self, client: &Client, epoch: u64) -> SyncError {
+        match self.sync_loop(client, epoch).await {
             Ok(never) => match never {},
-            Err(ended) => ended,
+            Err(cause) => cause,
         }
     }
 
-    async fn follow(&mut self, client: &Client, epoch: u64) -> Result<std::convert::Infallible, Ended> {
+    async fn sync_loop(&mut self, client: &Client, epoch: u64) -> Result<std::convert::Infallible, SyncError> {
         let params = WatchParams::default().labels(LABEL_PROJECT_SECRET);
-        // From what the API server has in memory: it begins with everything there is.
+        // Resource version 0 is served from the watch cache and starts with all existing objects.
         let all: Api<Secret> = Api::all(client.clone());
         let mut events = std::pin::pin!(all.watch_metadata(&params, "0").await?);
-        let mut book = Book::default();
-        let mut answer: Option<Answer> = None;
+        let mut state = SyncState::default();
+        let mut subscription: Option<Subscription> = None;
         loop {
             tokio::select! {
-                event = events.next() => book.take(event.ok_or(Ended::Watch)??)?,
-                told = next(&mut answer) => book.told(told?)?,
+                event = events.next() => state.apply_event(event.ok_or(SyncError::WatchClosed)??)?,
+                update = next_update(&mut subscription) => state.apply_update(update?)?,
                 Ok(()) = self.desired.changed() => {
                     if self.epoch() != Some(epoch) {
-                        return Err(Ended::Epoch);
+                        return Err(SyncError::EpochChanged);
                     }
                 }
             }
-            let asked = book.asked();
-            if answer
-                .as_ref()
-                .map_or(!asked.is_empty(), |answer| answer.asked != asked)
-            {
-                answer = None;
-                if !asked.is_empty() {
-                    answer = Some(self.ask(epoch, asked).await?);
+            let requested = state.requested();
+            if subscription.as_ref().map_or(!requested.is_empty(), |subscription| {
+                subscription.requested != requested
+            }) {
+                subscription = None;
+                if !requested.is_empty() {
+                    subscription = Some(self.subscribe(epoch, requested).await?);
                 }
             }
-            for (place, secret, values) in book.due() {
-                let fill = fill(client, &place, (&secret, &values));
-                let version = timeout(&*self.clock, CHANGE, fill)
+            for (key, secret, values) in state.pending() {
+                let sync_secret = sync_secret(client, &key, (&secret, &values));
+                let version = timeout(&*self.clock, UPDATE_TIMEOUT, sync_secret)
                     .await
-                    .map_err(|_elapsed| Ended::Slow)??;
-                book.is_filled(place, version);
+                    .map_err(|_elapsed| SyncError::UpdateTimeout)??;
+                state.mark_synced(key, version);
             }
         }
     }
 
-    async fn ask(&self, epoch: u64, asked: BTreeSet<String>) -> Result<Answer, Ended> {
+    async fn subscribe(&self, epoch: u64, requested: BTreeSet<String>) -> Result<Subscription, SyncError> {
         let head = StoreHead {
             tenant: self.tenant.clone(),
             epoch,
@@ -182,166 +187,169 @@ impl Courier {
             headers: http::HeaderMap::new(),
             needs_leader: false,
         };
-        let question = Asked { secrets: asked };
-        let body = serde_json::to_vec(&question).map_err(|_unlikely| Ended::Malformed)?;
+        let request = SecretSyncRequest { secrets: requested };
+        let body = serde_json::to_vec(&request).map_err(|_unlikely| SyncError::Malformed)?;
         let response = self.uplink.store_call(head, full_body(body)).await?;
-        Ok(Answer {
-            asked: question.secrets,
+        Ok(Subscription {
+            requested: request.secrets,
             body: response.into_body(),
-            read: BytesMut::new(),
+            buffer: BytesMut::new(),
         })
     }
 }
 
-/// What a server tells, as it comes.
-struct Answer {
-    asked: BTreeSet<String>,
+/// Stream of secret updates from a server.
+struct Subscription {
+    requested: BTreeSet<String>,
     body: Body,
-    read: BytesMut,
+    buffer: BytesMut,
 }
 
-/// The next secret; never while nothing was asked for. Dropped in between, nothing is lost.
-async fn next(answer: &mut Option<Answer>) -> Result<Told, Ended> {
-    let Some(answer) = answer else {
+/// Returns the next update, or waits forever if there is no subscription. This function is cancel safe.
+async fn next_update(subscription: &mut Option<Subscription>) -> Result<SecretUpdate, SyncError> {
+    let Some(subscription) = subscription else {
         return std::future::pending().await;
     };
     loop {
-        if let Some(end) = answer.read.iter().position(|byte| *byte == b'\n') {
-            let line = answer.read.split_to(end + 1);
-            return serde_json::from_slice(&line).map_err(|_quotes_it| Ended::Malformed);
+        if let Some(end) = subscription.buffer.iter().position(|byte| *byte == b'\n') {
+            let line = subscription.buffer.split_to(end + 1);
+            return serde_json::from_slice(&line).map_err(|_may_quote_secret| SyncError::Malformed);
         }
-        if answer.read.len() > LINE_MAX {
-            return Err(Ended::Malformed);
+        if subscription.buffer.len() > MAX_LINE_BYTES {
+            return Err(SyncError::Malformed);
         }
-        let frame = answer.body.frame().await.ok_or(Ended::Server)??;
+        let frame = subscription.body.frame().await.ok_or(SyncError::StreamClosed)??;
         if let Ok(data) = frame.into_data() {
-            answer.read.extend_from_slice(&data);
+            subscription.buffer.extend_from_slice(&data);
         }
     }
 }
 
 /// Namespace and name of a Secret.
-type Place = (String, String);
-/// Values by name; nothing when the tenant does not get them.
-type Values = Arc<Option<BTreeMap<String, ByteString>>>;
+type NamespacedName = (String, String);
+/// A secret's values by key. `None` if the secret is not available to the tenant.
+type SecretValues = Arc<Option<BTreeMap<String, ByteString>>>;
 
-/// A Secret that asks.
+/// A labelled Secret: the project secret that it requests, and its resource version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Asking {
+struct SyncTarget {
     secret: String,
     version: String,
 }
 
-/// Who asks for what, and what was told.
+/// State of a sync session: the labelled Secrets and the values received for them.
 #[derive(Default)]
-struct Book {
-    asking: BTreeMap<Place, Asking>,
-    told: BTreeMap<String, Values>,
-    /// Versions at which Secrets were as they should be.
-    filled: BTreeMap<Place, String>,
+struct SyncState {
+    targets: BTreeMap<NamespacedName, SyncTarget>,
+    values: BTreeMap<String, SecretValues>,
+    /// Resource version at which each Secret was last in sync.
+    synced: BTreeMap<NamespacedName, String>,
 }
 
-impl Book {
-    fn take(&mut self, event: WatchEvent<PartialObjectMeta<Secret>>) -> Result<(), Ended> {
-        let place = |object: &PartialObjectMeta<Secret>| (object.namespace().unwrap_or_default(), object.name_any());
+impl SyncState {
+    fn apply_event(&mut self, event: WatchEvent<PartialObjectMeta<Secret>>) -> Result<(), SyncError> {
+        let key = |object: &PartialObjectMeta<Secret>| (object.namespace().unwrap_or_default(), object.name_any());
         match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                let place = place(&object);
-                if self.asking.len() >= ASKING_MAX && !self.asking.contains_key(&place) {
+                let key = key(&object);
+                if self.targets.len() >= MAX_SYNCED_SECRETS && !self.targets.contains_key(&key) {
                     tracing::warn!(
-                        namespace = place.0,
-                        name = place.1,
-                        "too many Secrets ask; one is left out"
+                        namespace = key.0,
+                        name = key.1,
+                        "too many Secrets request project secrets; ignoring this one"
                     );
                     return Ok(());
                 }
-                let asking = Asking {
+                let target = SyncTarget {
                     secret: object.labels().get(LABEL_PROJECT_SECRET).cloned().unwrap_or_default(),
                     version: object.resource_version().unwrap_or_default(),
                 };
-                self.asking.insert(place, asking);
+                self.targets.insert(key, target);
             }
-            // Also when only its label is gone.
+            // Also sent when only the label was removed.
             WatchEvent::Deleted(object) => {
-                let place = place(&object);
-                self.asking.remove(&place);
-                self.filled.remove(&place);
+                let key = key(&object);
+                self.targets.remove(&key);
+                self.synced.remove(&key);
             }
             WatchEvent::Bookmark(_) => {}
-            WatchEvent::Error(_) => return Err(Ended::Watch),
+            WatchEvent::Error(_) => return Err(SyncError::WatchClosed),
         }
         Ok(())
     }
 
-    /// What is asked for. What nobody asks for any more is forgotten.
-    fn asked(&mut self) -> BTreeSet<String> {
-        let all = self.asking.values().map(|asking| &asking.secret);
+    /// Returns the names of the requested project secrets, and drops cached values that are no longer requested.
+    fn requested(&mut self) -> BTreeSet<String> {
+        let all = self.targets.values().map(|target| &target.secret);
         let all: BTreeSet<&String> = all.filter(|secret| !secret.is_empty()).collect();
-        let asked: BTreeSet<String> = all.into_iter().take(ASKED_MAX).cloned().collect();
-        self.told.retain(|secret, _| asked.contains(secret));
-        asked
+        let requested: BTreeSet<String> = all.into_iter().take(MAX_REQUESTED_SECRETS).cloned().collect();
+        self.values.retain(|secret, _| requested.contains(secret));
+        requested
     }
 
-    fn told(&mut self, told: Told) -> Result<(), Ended> {
+    fn apply_update(&mut self, update: SecretUpdate) -> Result<(), SyncError> {
         let decode = |(name, value): (String, String)| STANDARD.decode(value).map(|value| (name, ByteString(value)));
-        let values = told.data.map(|data| data.into_iter().map(decode).collect());
-        let values = values.transpose().map_err(|_quotes_it| Ended::Malformed)?;
-        let asking = &self.asking;
-        let others = |place: &Place| asking.get(place).is_some_and(|asking| asking.secret != told.secret);
-        self.filled.retain(|place, _| others(place));
-        self.told.insert(told.secret, Arc::new(values));
+        let values = update.data.map(|data| data.into_iter().map(decode).collect());
+        let values = values.transpose().map_err(|_may_quote_secret| SyncError::Malformed)?;
+        let targets = &self.targets;
+        let unaffected = |key: &NamespacedName| targets.get(key).is_some_and(|targets| targets.secret != update.secret);
+        self.synced.retain(|key, _| unaffected(key));
+        self.values.insert(update.secret, Arc::new(values));
         Ok(())
     }
 
-    /// Secrets that were not looked at since they, or what they ask for, changed.
-    fn due(&self) -> Vec<(Place, String, Values)> {
-        let due = self.asking.iter().filter_map(|(place, asking)| {
-            let values = self.told.get(&asking.secret)?;
-            let is_due = self.filled.get(place) != Some(&asking.version);
-            is_due.then(|| (place.clone(), asking.secret.clone(), Arc::clone(values)))
+    /// Returns the Secrets that have not been synced since they or their source changed.
+    fn pending(&self) -> Vec<(NamespacedName, String, SecretValues)> {
+        let pending = self.targets.iter().filter_map(|(key, target)| {
+            let values = self.values.get(&target.secret)?;
+            let is_pending = self.synced.get(key) != Some(&target.version);
+            is_pending.then(|| (key.clone(), target.secret.clone(), Arc::clone(values)))
         });
-        due.collect()
+        pending.collect()
     }
 
-    /// Notes that a Secret is as it should be at `version`. Its event may still be on the way.
-    fn is_filled(&mut self, place: Place, version: String) {
-        if let Some(asking) = self.asking.get_mut(&place) {
-            asking.version.clone_from(&version);
+    /// Records that a Secret is in sync at `version`. The watch event for that version may not have arrived yet.
+    fn mark_synced(&mut self, key: NamespacedName, version: String) {
+        if let Some(target) = self.targets.get_mut(&key) {
+            target.version.clone_from(&version);
         }
-        self.filled.insert(place, version);
+        self.synced.insert(key, version);
     }
 }
 
-/// What a Secret should be that asks for `secret`; nothing when it is that, or asks for it no more.
-fn with(old: &Secret, secret: &str, values: &Option<BTreeMap<String, ByteString>>) -> Option<Secret> {
+/// Returns the desired form of a Secret that requests `secret`. Returns `None` if it is already in sync or no longer
+/// requests `secret`.
+fn desired_secret(old: &Secret, secret: &str, values: &Option<BTreeMap<String, ByteString>>) -> Option<Secret> {
     if old
         .labels()
         .get(LABEL_PROJECT_SECRET)
-        .is_none_or(|asked| asked != secret)
+        .is_none_or(|requested| requested != secret)
     {
         return None;
     }
     let Some(values) = values else {
-        return with_fault(old, ABSENT);
+        return with_error_annotation(old, NOT_FOUND_MESSAGE);
     };
     let mut new = old.clone();
     new.data = Some(values.clone()).filter(|values| !values.is_empty());
-    if old.annotations().contains_key(FAULT) {
-        new.annotations_mut().remove(FAULT);
+    if old.annotations().contains_key(ERROR_ANNOTATION) {
+        new.annotations_mut().remove(ERROR_ANNOTATION);
     }
     (new != *old).then_some(new)
 }
 
-fn with_fault(old: &Secret, fault: &str) -> Option<Secret> {
+fn with_error_annotation(old: &Secret, message: &str) -> Option<Secret> {
     let mut new = old.clone();
-    let before = new.annotations_mut().insert(FAULT.to_owned(), fault.to_owned());
-    (before.as_deref() != Some(fault)).then_some(new)
+    let before = new
+        .annotations_mut()
+        .insert(ERROR_ANNOTATION.to_owned(), message.to_owned());
+    (before.as_deref() != Some(message)).then_some(new)
 }
 
-/// Makes a Secret what it should be. Says at which version it is, or was left alone.
-async fn fill(
+/// Syncs one Secret. Returns its resource version afterwards, whether or not it was updated.
+async fn sync_secret(
     client: &Client,
-    (namespace, name): &Place,
+    (namespace, name): &NamespacedName,
     (secret, values): (&str, &Option<BTreeMap<String, ByteString>>),
 ) -> Result<String, kube::Error> {
     let api: Api<Secret> = Api::namespaced(client.clone(), namespace);
@@ -349,18 +357,29 @@ async fn fill(
         return Ok(String::new());
     };
     let version = old.resource_version().unwrap_or_default();
-    let mut wanted = with(&old, secret, values);
-    while let Some(new) = wanted.take() {
+    let mut desired = desired_secret(&old, secret, values);
+    while let Some(new) = desired.take() {
         match api.replace(name, &PostParams::default(), &new).await {
             Ok(new) => return Ok(new.resource_version().unwrap_or_default()),
-            // It changed or went meanwhile: an event tells.
+            // It was modified or deleted concurrently, so a watch event will follow.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(version),
             Err(kube::Error::Api(status)) if status.code < 500 => {
-                // Its text is not told: nobody knows what a webhook puts there.
+                // Do not log the message, because a webhook may have put secret values into it.
                 let (code, reason) = (status.code, &status.reason);
-                tracing::warn!(namespace, name, code, reason, "a Secret does not take what it asks for");
-                if code == 422 && new.annotations().get(FAULT).is_none_or(|fault| fault != REFUSED) {
-                    wanted = with_fault(&old, REFUSED);
+                tracing::warn!(
+                    namespace,
+                    name,
+                    code,
+                    reason,
+                    "the API server rejected an update of a synced Secret"
+                );
+                if code == 422
+                    && new
+                        .annotations()
+                        .get(ERROR_ANNOTATION)
+                        .is_none_or(|message| message != REJECTED_MESSAGE)
+                {
+                    desired = with_error_annotation(&old, REJECTED_MESSAGE);
                 }
             }
             Err(error) => return Err(error),
@@ -375,12 +394,12 @@ mod tests {
     use kube::api::ObjectMeta;
     use kube::core::PartialObjectMetaExt;
 
-    fn secret(name: &str, asks: &str, version: &str) -> Secret {
+    fn secret(name: &str, source: &str, version: &str) -> Secret {
         Secret {
             metadata: ObjectMeta {
                 name: Some(name.into()),
                 namespace: Some("default".into()),
-                labels: Some([(LABEL_PROJECT_SECRET.to_owned(), asks.to_owned())].into()),
+                labels: Some([(LABEL_PROJECT_SECRET.to_owned(), source.to_owned())].into()),
                 resource_version: Some(version.into()),
                 ..ObjectMeta::default()
             },
@@ -389,67 +408,72 @@ mod tests {
         }
     }
 
-    fn seen(name: &str, asks: &str, version: &str) -> WatchEvent<PartialObjectMeta<Secret>> {
-        WatchEvent::Modified(secret(name, asks, version).metadata.into_response_partial())
+    fn modified_event(name: &str, source: &str, version: &str) -> WatchEvent<PartialObjectMeta<Secret>> {
+        WatchEvent::Modified(secret(name, source, version).metadata.into_response_partial())
     }
 
-    fn told(secret: &str, value: Option<&str>) -> Told {
-        Told {
+    fn secret_update(secret: &str, value: Option<&str>) -> SecretUpdate {
+        SecretUpdate {
             secret: secret.into(),
             data: value.map(|value| [("k".to_owned(), value.to_owned())].into()),
         }
     }
 
-    fn due(book: &Book) -> Vec<String> {
-        book.due().into_iter().map(|((_, name), _, _)| name).collect()
+    fn pending(state: &SyncState) -> Vec<String> {
+        state.pending().into_iter().map(|((_, name), _, _)| name).collect()
     }
 
     #[test]
-    fn each_change_of_a_secret_or_its_source_is_looked_at_once() {
-        let mut book = Book::default();
-        book.take(seen("a", "mail", "1")).unwrap();
-        book.take(seen("b", "db", "2")).unwrap();
-        assert!(book.asked().iter().eq(["db", "mail"]));
-        assert!(due(&book).is_empty(), "nothing was told yet");
-        book.told(told("mail", Some("YQ=="))).unwrap();
-        assert_eq!(due(&book), ["a"]);
+    fn each_change_of_a_secret_or_its_source_is_synced_once() {
+        let mut state = SyncState::default();
+        state.apply_event(modified_event("a", "mail", "1")).unwrap();
+        state.apply_event(modified_event("b", "db", "2")).unwrap();
+        assert!(state.requested().iter().eq(["db", "mail"]));
+        assert!(pending(&state).is_empty(), "no values have been received yet");
+        state.apply_update(secret_update("mail", Some("YQ=="))).unwrap();
+        assert_eq!(pending(&state), ["a"]);
         let a = ("default".to_owned(), "a".to_owned());
-        book.is_filled(a.clone(), "5".into());
-        assert!(due(&book).is_empty(), "also before its own event comes");
-        book.take(seen("a", "mail", "5")).unwrap();
-        assert!(due(&book).is_empty());
-        book.take(seen("a", "mail", "6")).unwrap();
-        assert_eq!(due(&book), ["a"], "somebody changed it");
-        book.is_filled(a, "6".into());
-        book.told(told("mail", None)).unwrap();
-        assert_eq!(due(&book), ["a"]);
-        // Without its label it is nobody's business, nor are the values.
-        book.take(WatchEvent::Deleted(
-            secret("a", "mail", "7").metadata.into_response_partial(),
-        ))
-        .unwrap();
-        assert!(book.asked().iter().eq(["db"]));
-        assert!(due(&book).is_empty() && book.told.is_empty());
+        state.mark_synced(a.clone(), "5".into());
+        assert!(pending(&state).is_empty(), "even before its watch event arrives");
+        state.apply_event(modified_event("a", "mail", "5")).unwrap();
+        assert!(pending(&state).is_empty());
+        state.apply_event(modified_event("a", "mail", "6")).unwrap();
+        assert_eq!(pending(&state), ["a"], "it was modified externally");
+        state.mark_synced(a, "6".into());
+        state.apply_update(secret_update("mail", None)).unwrap();
+        assert_eq!(pending(&state), ["a"]);
+        // Once the label is removed, the Secret is no longer tracked and the values are dropped.
+        state
+            .apply_event(WatchEvent::Deleted(
+                secret("a", "mail", "7").metadata.into_response_partial(),
+            ))
+            .unwrap();
+        assert!(state.requested().iter().eq(["db"]));
+        assert!(pending(&state).is_empty() && state.values.is_empty());
         assert!(matches!(
-            book.told(told("db", Some("no base64"))),
-            Err(Ended::Malformed)
+            state.apply_update(secret_update("db", Some("no base64"))),
+            Err(SyncError::Malformed)
         ));
     }
 
     #[test]
-    fn a_secret_gets_exactly_the_values_and_keeps_the_rest() {
+    fn sync_replaces_the_data_and_preserves_other_fields() {
         let values = |name: &str| Some(BTreeMap::from([(name.to_owned(), ByteString(b"v".to_vec()))]));
         let mut old = secret("a", "mail", "1");
         old.data = values("old");
-        let new = with(&old, "mail", &values("new")).unwrap();
+        let new = desired_secret(&old, "mail", &values("new")).unwrap();
         assert_eq!((&new.data, &new.type_), (&values("new"), &old.type_));
-        assert_eq!(with(&new, "mail", &values("new")), None);
-        assert_eq!(with(&old, "other", &values("new")), None, "it asks for another now");
-        let faulty = with(&new, "mail", &None).unwrap();
-        assert_eq!(faulty.data, new.data, "programs go on");
-        assert_eq!(faulty.annotations()[FAULT], ABSENT);
-        assert_eq!(with(&faulty, "mail", &None), None);
-        let again = with(&faulty, "mail", &values("new")).unwrap();
-        assert!(!again.annotations().contains_key(FAULT));
+        assert_eq!(desired_secret(&new, "mail", &values("new")), None);
+        assert_eq!(
+            desired_secret(&old, "other", &values("new")),
+            None,
+            "it requests a different secret"
+        );
+        let annotated = desired_secret(&new, "mail", &None).unwrap();
+        assert_eq!(annotated.data, new.data, "the data is preserved");
+        assert_eq!(annotated.annotations()[ERROR_ANNOTATION], NOT_FOUND_MESSAGE);
+        assert_eq!(desired_secret(&annotated, "mail", &None), None);
+        let recovered = desired_secret(&annotated, "mail", &values("new")).unwrap();
+        assert!(!recovered.annotations().contains_key(ERROR_ANNOTATION));
     }
 }

@@ -1,20 +1,20 @@
-//! Brings one tenant in line with the intent: looks, plans, acts, waits for a change. One task per tenant.
+//! Reconciliation loop for one tenant: observe, plan, act, and wait for a change. Each tenant has its own task.
 
 use super::health::{Health, Probe};
-use super::render::{Rendered, TenantPorts, check_tenant, render};
+use super::render::{RenderedTenant, TenantPorts, check_tenant, render};
 use super::{Host, health, issue, nodes, roles, secrets};
 use crate::api_proxy::{self, ApiTarget};
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::TenantDir;
-use crate::plan::{Observed, Part, PartState, Step, plan};
-use crate::process::{self, Process, ProcessError, Record};
+use crate::plan::{Component, ComponentState, ObservedState, Step, plan};
+use crate::process::{self, Process, ProcessError, ProcessRecord};
 use crate::store_socket::StoreSocket;
 use futures::future::OptionFuture;
 use hanse_api::intent::{TenantIntent, TenantReport, TenantState};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::pki::sha256_hex;
-use hanse_runtime::supervisor::{TaskKind, chain};
+use hanse_runtime::supervisor::{TaskKind, error_chain};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,68 +22,68 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// How long a process may take to end before it is killed.
+/// Time that a process has to exit after SIGTERM before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(15);
-/// Wait before an ended process is started again.
+/// Bounds of the backoff before an exited process is restarted.
 const RESTART_MIN: Duration = Duration::from_millis(250);
 const RESTART_MAX: Duration = Duration::from_secs(30);
-/// A process that ran this long starts over with short waits.
-const STABLE: Duration = Duration::from_secs(60);
-/// Ends in a row after which an API server that never got ready counts as failed.
-const HOPELESS: u32 = 5;
-/// How long a starting tenant keeps others from starting.
-const BRING_UP: Duration = Duration::from_secs(60);
-/// When a tenant that waits for its turn asks again.
-const TURN: Duration = Duration::from_millis(200);
-/// Wait after a step that failed.
+/// Uptime after which a process's restart backoff is reset.
+const STABLE_UPTIME: Duration = Duration::from_secs(60);
+/// Number of consecutive exits after which an API server that never became ready is reported as failed.
+const MAX_STARTUP_FAILURES: u32 = 5;
+/// Maximum time for which a starting tenant holds a startup permit.
+const STARTUP_PERMIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between attempts to acquire a startup permit.
+const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Bounds of the backoff after a failed step.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// How often files and certificates are looked at, when nothing else happens.
-const CHECK_FILES: Duration = Duration::from_secs(12 * 3600);
-/// Longest part of a log that is quoted in a report.
-const QUOTE_MAX: usize = 200;
-/// Ends of processes that wait to be noticed.
-const EVENTS: usize = 16;
+/// Interval between periodic checks of files and certificates.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(12 * 3600);
+/// Maximum number of characters of a log line quoted in a report.
+const MAX_QUOTED_CHARS: usize = 200;
+/// Capacity of the channel for process exit events.
+const EXIT_CHANNEL_CAPACITY: usize = 16;
 
-struct Ended {
-    part: Part,
+struct ExitEvent {
+    component: Component,
     mark: String,
-    how: String,
+    status: String,
 }
 
-struct Running {
-    record: Record,
+struct RunningProcess {
+    record: ProcessRecord,
     since: Duration,
 }
 
-struct Probing {
+struct ApiServerTasks {
     key: String,
     health: watch::Receiver<Health>,
-    nodes: watch::Sender<nodes::Wanted>,
+    nodes: watch::Sender<nodes::DesiredNodes>,
     _stop: DropGuard,
 }
 
-/// Brings one tenant in line.
+/// Reconciler of one tenant.
 pub struct Worker {
     host: Arc<Host>,
     tenant: String,
     dir: TenantDir,
     desired: watch::Receiver<Option<TenantIntent>>,
-    ended: mpsc::Receiver<Ended>,
-    tell_ended: mpsc::Sender<Ended>,
-    observed: Observed,
-    running: BTreeMap<Part, Running>,
-    backoffs: BTreeMap<Part, Backoff>,
-    faults: BTreeMap<Part, String>,
+    exit_rx: mpsc::Receiver<ExitEvent>,
+    exit_tx: mpsc::Sender<ExitEvent>,
+    observed: ObservedState,
+    running: BTreeMap<Component, RunningProcess>,
+    backoffs: BTreeMap<Component, Backoff>,
+    exit_messages: BTreeMap<Component, String>,
     socket: Option<StoreSocket>,
-    probing: Option<Probing>,
-    turn: Option<(OwnedSemaphorePermit, Duration)>,
-    files_at: Duration,
+    api_tasks: Option<ApiServerTasks>,
+    startup_permit: Option<(OwnedSemaphorePermit, Duration)>,
+    files_written_at: Duration,
     retry: Backoff,
-    fault: Option<(String, bool)>,
+    last_error: Option<(String, bool)>,
     was_ready: bool,
-    /// The API server that runs has judged requests before, or was started by an earlier agent.
-    api_known: bool,
+    /// True if the running API server has served requests before, or was started by an earlier agent.
+    api_previously_serving: bool,
     restarts: u32,
 }
 
@@ -97,62 +97,66 @@ impl std::fmt::Debug for Worker {
 }
 
 impl Worker {
-    /// A worker of `tenant`, which follows `desired`; nothing there means that the tenant should go.
+    /// Creates the worker of `tenant`. A `desired` value of `None` means that the tenant should be removed.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `tenant` is not a valid tenant ID.
     pub fn new(
         host: Arc<Host>,
         tenant: &str,
         desired: watch::Receiver<Option<TenantIntent>>,
     ) -> Result<Self, AgentError> {
         check_tenant(tenant)?;
-        let (tell_ended, ended) = mpsc::channel(EVENTS);
+        let (exit_tx, exit_rx) = mpsc::channel(EXIT_CHANNEL_CAPACITY);
         Ok(Self {
-            dir: host.facts.layout.tenant(tenant),
+            dir: host.info.layout.tenant(tenant),
             tenant: tenant.to_owned(),
             host,
             desired,
-            ended,
-            tell_ended,
-            observed: Observed::default(),
+            exit_rx,
+            exit_tx,
+            observed: ObservedState::default(),
             running: BTreeMap::new(),
             backoffs: BTreeMap::new(),
-            faults: BTreeMap::new(),
+            exit_messages: BTreeMap::new(),
             socket: None,
-            probing: None,
-            turn: None,
-            files_at: Duration::ZERO,
+            api_tasks: None,
+            startup_permit: None,
+            files_written_at: Duration::ZERO,
             retry: Backoff::new(RETRY_MIN, RETRY_MAX),
-            fault: None,
+            last_error: None,
             was_ready: false,
-            api_known: false,
+            api_previously_serving: false,
             restarts: 0,
         })
     }
 
-    /// Works until the tenant is gone or the agent ends. Processes are left running in the latter case.
+    /// Runs until the tenant is removed or the agent shuts down. On shutdown, the processes are left running.
     pub async fn run(mut self) {
         let shutdown = self.host.supervisor.shutdown_token();
         let mut adopted = false;
         loop {
             let desired = self.desired.borrow_and_update().clone();
-            // Nothing is started before it is certain what runs already.
+            // Start nothing until the processes that are already running have been adopted.
             if !adopted {
                 let outcome = self.adopt();
                 adopted = outcome.is_ok();
                 if let Err(error) = outcome {
-                    self.note(&error);
+                    self.record_error(&error);
                 }
             }
             let outcome = if adopted {
-                self.round(desired.as_ref()).await
+                self.reconcile(desired.as_ref()).await
             } else {
-                Ok(self.later())
+                Ok(self.next_retry())
             };
             let wake = outcome.unwrap_or_else(|error| {
-                self.note(&error);
-                self.later()
+                self.record_error(&error);
+                self.next_retry()
             });
             if desired.is_none() && adopted && self.observed.removed && self.running.is_empty() {
-                self.host.board.remove(&self.tenant);
+                self.host.status_cache.remove(&self.tenant);
                 return;
             }
             self.report(desired.as_ref());
@@ -162,69 +166,69 @@ impl Worker {
         }
     }
 
-    /// Plans and acts until there is nothing left to do now. Answers when something is due.
-    async fn round(&mut self, desired: Option<&TenantIntent>) -> Result<Option<Duration>, AgentError> {
+    /// Plans and executes steps until none are left. Returns the time of the next scheduled reconciliation.
+    async fn reconcile(&mut self, desired: Option<&TenantIntent>) -> Result<Option<Duration>, AgentError> {
         loop {
             let rendered = desired.map(|intent| self.render(intent)).transpose()?;
             self.observed.serving = self.health().serving;
-            self.api_known |= self.observed.serving;
-            self.end_turn();
-            if self.host.clock.mono().saturating_sub(self.files_at) > CHECK_FILES {
-                // Old certificates are issued anew, files that someone changed are put right.
+            self.api_previously_serving |= self.observed.serving;
+            self.release_startup_permit();
+            if self.host.clock.mono().saturating_sub(self.files_written_at) > FILE_CHECK_INTERVAL {
+                // Force a file check, which reissues old certificates and repairs modified files.
                 self.observed.files = None;
             }
             let plan = plan(
-                rendered.as_ref().map(|r| &r.wanted),
+                rendered.as_ref().map(|r| &r.desired),
                 &self.observed,
                 self.host.clock.mono(),
             );
             if plan.steps.is_empty() {
                 if let (Some(intent), Some(rendered)) = (desired, &rendered) {
-                    self.probe(intent, rendered)?;
+                    self.ensure_api_tasks(intent, rendered)?;
                 }
-                self.fault = None;
+                self.last_error = None;
                 self.retry.reset();
-                return Ok(plan.wake);
+                return Ok(plan.wake_at);
             }
             for step in plan.steps {
                 tracing::debug!(tenant = self.tenant, ?step, "next step");
-                self.act(step, desired, rendered.as_ref()).await?;
+                self.execute(step, desired, rendered.as_ref()).await?;
             }
         }
     }
 
-    fn note(&mut self, error: &AgentError) {
-        let text = chain(error);
-        if self.fault.as_ref().is_none_or(|(known, _)| *known != text) {
-            tracing::warn!(tenant = self.tenant, error = text, "a tenant cannot be brought in line");
+    fn record_error(&mut self, error: &AgentError) {
+        let text = error_chain(error);
+        if self.last_error.as_ref().is_none_or(|(previous, _)| *previous != text) {
+            tracing::warn!(tenant = self.tenant, error = text, "failed to reconcile a tenant");
         }
-        self.fault = Some((text, error.retryable()));
+        self.last_error = Some((text, error.retryable()));
     }
 
-    fn later(&mut self) -> Option<Duration> {
+    fn next_retry(&mut self) -> Option<Duration> {
         Some(self.host.clock.mono() + self.retry.next(&*self.host.rng))
     }
 
     fn health(&self) -> Health {
-        self.probing
+        self.api_tasks
             .as_ref()
-            .map(|probing| probing.health.borrow().clone())
+            .map(|api_tasks| api_tasks.health.borrow().clone())
             .unwrap_or_default()
     }
 
     fn ports(&self) -> Result<TenantPorts, AgentError> {
         let get = |usage| self.host.ports.get(&self.tenant, usage);
         Ok(TenantPorts {
-            api: get(Part::ApiServer.name())?,
-            kubelet: get(Part::Kwok.name())?,
+            api: get(Component::ApiServer.name())?,
+            kubelet: get(Component::Kwok.name())?,
         })
     }
 
-    fn render(&self, intent: &TenantIntent) -> Result<Rendered, AgentError> {
-        render(intent, &self.host.facts, self.ports()?)
+    fn render(&self, intent: &TenantIntent) -> Result<RenderedTenant, AgentError> {
+        render(intent, &self.host.info, self.ports()?)
     }
 
-    fn process_fault(&self) -> impl Fn(ProcessError) -> AgentError + use<> {
+    fn process_error(&self) -> impl Fn(ProcessError) -> AgentError + use<> {
         let tenant = self.tenant.clone();
         move |source| AgentError::Process {
             tenant: tenant.clone(),
@@ -232,73 +236,80 @@ impl Worker {
         }
     }
 
-    /// Takes over what an earlier agent left running.
+    /// Adopts the processes that an earlier agent left running.
     fn adopt(&mut self) -> Result<(), AgentError> {
-        let fault = self.process_fault();
+        let to_error = self.process_error();
         self.observed.removed = !self.dir.root().exists();
-        for record in process::load_alive(&self.dir.run()).map_err(&fault)? {
-            let Some(part) = Part::by_name(&record.name) else {
+        for record in process::load_alive(&self.dir.run()).map_err(&to_error)? {
+            let Some(component) = Component::from_name(&record.name) else {
                 continue;
             };
-            if let Some(process) = process::adopt(record).map_err(&fault)? {
+            if let Some(process) = process::adopt(record).map_err(&to_error)? {
                 tracing::info!(
                     tenant = self.tenant,
-                    part = part.name(),
+                    part = component.name(),
                     pid = process.record().pid,
                     "adopted"
                 );
-                self.api_known |= part == Part::ApiServer;
-                self.watch(part, process);
+                self.api_previously_serving |= component == Component::ApiServer;
+                self.track(component, process);
             }
         }
         Ok(())
     }
 
-    /// Notes a process as running and waits for its end beside.
-    fn watch(&mut self, part: Part, mut process: Process) {
+    /// Records a process as running and spawns a task that waits for it to exit.
+    fn track(&mut self, component: Component, mut process: Process) {
         let record = process.record().clone();
         let mark = record.mark.clone();
         self.observed
-            .parts
-            .insert(part, PartState::Running(record.spec.clone()));
+            .components
+            .insert(component, ComponentState::Running(record.spec.clone()));
         self.running.insert(
-            part,
-            Running {
+            component,
+            RunningProcess {
                 record,
                 since: self.host.clock.mono(),
             },
         );
-        let tell = self.tell_ended.clone();
+        let exit_tx = self.exit_tx.clone();
         let shutdown = self
             .host
             .supervisor
             .shutdown_token()
             .phase(TaskKind::BestEffort.phase());
-        let name = format!("{} of {}", part.name(), self.tenant);
+        let name = format!("{} of {}", component.name(), self.tenant);
         self.host.supervisor.spawn(TaskKind::BestEffort, name, async move {
-            let how = tokio::select! {
+            let status = tokio::select! {
                 () = shutdown.cancelled() => return Ok(()),
-                exit = process.wait() => exit.map_or_else(|error| chain(&error), |exit| exit.to_string()),
+                exit = process.wait() => exit.map_or_else(|error| error_chain(&error), |exit| exit.to_string()),
             };
-            // The worker is gone only when the tenant is.
-            let _gone = tell.send(Ended { part, mark, how }).await.is_err();
+            // The worker exits early only when the tenant has been removed.
+            let _gone = exit_tx
+                .send(ExitEvent {
+                    component,
+                    mark,
+                    status,
+                })
+                .await
+                .is_err();
             Ok(())
         });
     }
 
-    async fn act(
+    async fn execute(
         &mut self,
         step: Step,
         desired: Option<&TenantIntent>,
-        rendered: Option<&Rendered>,
+        rendered: Option<&RenderedTenant>,
     ) -> Result<(), AgentError> {
         match (step, desired, rendered) {
             (Step::WriteFiles, Some(intent), Some(rendered)) => self.write_files(intent, rendered).await,
             (Step::OpenSocket(epoch), _, _) => self.open_socket(epoch),
-            (Step::Start(part), _, Some(rendered)) => self.start(part, rendered),
-            (Step::Stop(parts), _, _) => {
+            (Step::Start(component), _, Some(rendered)) => self.start(component, rendered),
+            (Step::Stop(components), _, _) => {
                 self.report(desired);
-                self.stop(&parts).await
+                self.stop(&components).await
             }
             (Step::CloseSocket, _, _) => {
                 self.socket = None;
@@ -306,16 +317,16 @@ impl Worker {
                 Ok(())
             }
             (Step::Remove, _, _) => self.remove(),
-            // Files are written and processes started only for a tenant that is wanted.
+            // The plan contains these steps only for a tenant that has a desired state.
             (Step::WriteFiles | Step::Start(_), _, _) => Ok(()),
         }
     }
 
-    async fn write_files(&mut self, intent: &TenantIntent, rendered: &Rendered) -> Result<(), AgentError> {
+    async fn write_files(&mut self, intent: &TenantIntent, rendered: &RenderedTenant) -> Result<(), AgentError> {
         let (tenant, dir, files) = (self.tenant.clone(), self.dir.clone(), rendered.files.clone());
-        let (pki, address) = (intent.pki.clone().unwrap_or_default(), self.host.facts.address);
+        let (pki, address) = (intent.pki.clone().unwrap_or_default(), self.host.info.address);
         let now = self.host.clock.wall();
-        // Many small synced writes: not on a thread that serves others.
+        // This does many small synced writes, so keep it off the runtime's worker threads.
         let written = tokio::task::spawn_blocking(move || {
             dir.all().iter().try_for_each(|dir| files::private_dir(dir))?;
             for (path, content) in &files {
@@ -326,11 +337,11 @@ impl Worker {
         written.await.unwrap_or_else(|error| {
             Err(AgentError::Malformed {
                 what: "files",
-                fault: error.to_string(),
+                reason: error.to_string(),
             })
         })?;
-        self.observed.files = Some(rendered.wanted.files.clone());
-        self.files_at = self.host.clock.mono();
+        self.observed.files = Some(rendered.desired.files.clone());
+        self.files_written_at = self.host.clock.mono();
         self.observed.removed = false;
         Ok(())
     }
@@ -339,7 +350,7 @@ impl Worker {
         match &self.socket {
             Some(socket) => socket.set_epoch(epoch),
             None => {
-                let path = self.host.facts.layout.socket(&self.tenant);
+                let path = self.host.info.layout.socket(&self.tenant);
                 let uplink = self.host.uplink.clone();
                 self.socket = Some(StoreSocket::open(
                     path,
@@ -354,23 +365,25 @@ impl Worker {
         Ok(())
     }
 
-    fn start(&mut self, part: Part, rendered: &Rendered) -> Result<(), AgentError> {
-        let Some(spec) = rendered.specs.get(&part) else {
+    fn start(&mut self, component: Component, rendered: &RenderedTenant) -> Result<(), AgentError> {
+        let Some(spec) = rendered.specs.get(&component) else {
             return Ok(());
         };
         if spec.ports.iter().any(|port| !self.host.ports.is_free(*port)) {
-            let port = self.host.ports.replace(&self.tenant, part.name())?;
+            let port = self.host.ports.replace(&self.tenant, component.name())?;
             tracing::warn!(
                 tenant = self.tenant,
-                part = part.name(),
+                part = component.name(),
                 port,
-                "its port is in use; it gets another"
+                "the port is in use; allocated another one"
             );
             return Ok(());
         }
-        if part == Part::ApiServer && !self.take_turn() {
-            let again = self.host.clock.mono() + TURN;
-            self.observed.parts.insert(part, PartState::Backoff(again));
+        if component == Component::ApiServer && !self.acquire_startup_permit() {
+            let retry_at = self.host.clock.mono() + PERMIT_RETRY_INTERVAL;
+            self.observed
+                .components
+                .insert(component, ComponentState::Backoff(retry_at));
             return Ok(());
         }
         let mark = self.host.rng.uuid();
@@ -378,68 +391,70 @@ impl Worker {
             Ok(process) => {
                 tracing::info!(
                     tenant = self.tenant,
-                    part = part.name(),
+                    part = component.name(),
                     pid = process.record().pid,
                     "started"
                 );
-                self.api_known &= part != Part::ApiServer;
-                self.watch(part, process);
+                self.api_previously_serving &= component != Component::ApiServer;
+                self.track(component, process);
                 Ok(())
             }
             Err(error) => {
-                self.back_off(part);
-                Err(self.process_fault()(error))
+                self.back_off(component);
+                Err(self.process_error()(error))
             }
         }
     }
 
-    fn take_turn(&mut self) -> bool {
-        if self.turn.is_none() {
-            let permit = self.host.bring_up.clone().try_acquire_owned().ok();
-            self.turn = permit.map(|permit| (permit, self.host.clock.mono() + BRING_UP));
+    fn acquire_startup_permit(&mut self) -> bool {
+        if self.startup_permit.is_none() {
+            let permit = self.host.startup_permits.clone().try_acquire_owned().ok();
+            self.startup_permit = permit.map(|permit| (permit, self.host.clock.mono() + STARTUP_PERMIT_TIMEOUT));
         }
-        self.turn.is_some()
+        self.startup_permit.is_some()
     }
 
-    fn end_turn(&mut self) {
+    fn release_startup_permit(&mut self) {
         let up = self.health().ready;
         if self
-            .turn
+            .startup_permit
             .as_ref()
             .is_some_and(|(_, until)| up || self.host.clock.mono() > *until)
         {
-            self.turn = None;
+            self.startup_permit = None;
         }
     }
 
-    fn back_off(&mut self, part: Part) {
+    fn back_off(&mut self, component: Component) {
         let backoff = self
             .backoffs
-            .entry(part)
+            .entry(component)
             .or_insert(Backoff::new(RESTART_MIN, RESTART_MAX));
         let until = self.host.clock.mono() + backoff.next(&*self.host.rng);
-        self.observed.parts.insert(part, PartState::Backoff(until));
+        self.observed
+            .components
+            .insert(component, ComponentState::Backoff(until));
     }
 
-    async fn stop(&mut self, parts: &[Part]) -> Result<(), AgentError> {
-        if parts.contains(&Part::ApiServer) {
+    async fn stop(&mut self, components: &[Component]) -> Result<(), AgentError> {
+        if components.contains(&Component::ApiServer) {
             self.host.targets.remove(&self.tenant);
-            self.probing = None;
+            self.api_tasks = None;
             self.was_ready = false;
         }
-        let records = parts
+        let records = components
             .iter()
-            .filter_map(|part| self.running.get(part))
+            .filter_map(|component| self.running.get(component))
             .map(|running| running.record.clone());
-        let records: Vec<Record> = records.collect();
+        let records: Vec<ProcessRecord> = records.collect();
         let stopped = process::stop_records(&self.dir.run(), records, STOP_GRACE, &*self.host.clock).await;
-        stopped.map_err(self.process_fault())?;
-        for part in parts {
-            tracing::info!(tenant = self.tenant, part = part.name(), "stopped");
-            self.running.remove(part);
-            self.observed.parts.remove(part);
-            self.backoffs.remove(part);
-            self.faults.remove(part);
+        stopped.map_err(self.process_error())?;
+        for component in components {
+            tracing::info!(tenant = self.tenant, part = component.name(), "stopped");
+            self.running.remove(component);
+            self.observed.components.remove(component);
+            self.backoffs.remove(component);
+            self.exit_messages.remove(component);
         }
         Ok(())
     }
@@ -452,29 +467,29 @@ impl Worker {
         Ok(())
     }
 
-    /// Watches the API server and lets requests through to it.
-    fn probe(&mut self, intent: &TenantIntent, rendered: &Rendered) -> Result<(), AgentError> {
+    /// Registers the API server as a proxy target and starts its health probe, role reconciler and secret syncer.
+    fn ensure_api_tasks(&mut self, intent: &TenantIntent, rendered: &RenderedTenant) -> Result<(), AgentError> {
         let Some(spec) = rendered
             .specs
-            .get(&Part::ApiServer)
-            .filter(|_| self.running.contains_key(&Part::ApiServer))
+            .get(&Component::ApiServer)
+            .filter(|_| self.running.contains_key(&Component::ApiServer))
         else {
             return Ok(());
         };
         let Some(pki) = &intent.pki else { return Ok(()) };
-        let wanted = nodes::Wanted {
+        let desired_nodes = nodes::DesiredNodes {
             count: intent.simulated_nodes,
             gpus: intent.simulated_gpus,
         };
         let key = sha256_hex(format!("{} {} {}", spec.digest(), pki.admin.cert, pki.admin.key).as_bytes());
-        if let Some(probing) = self.probing.as_ref().filter(|probing| probing.key == key) {
-            probing
+        if let Some(api_tasks) = self.api_tasks.as_ref().filter(|api_tasks| api_tasks.key == key) {
+            api_tasks
                 .nodes
-                .send_if_modified(|nodes| std::mem::replace(nodes, wanted.clone()) != wanted);
+                .send_if_modified(|nodes| std::mem::replace(nodes, desired_nodes.clone()) != desired_nodes);
             return Ok(());
         }
         let port = spec.ports.first().copied().unwrap_or_default();
-        let address = SocketAddr::new(self.host.facts.address, port);
+        let address = SocketAddr::new(self.host.info.address, port);
         let host = &self.host;
         let target = host.targets.set(ApiTarget::new(
             &self.tenant,
@@ -483,18 +498,18 @@ impl Worker {
             host.clock.clone(),
             host.supervisor.clone(),
         )?);
-        let (nodes, nodes_seen) = watch::channel(wanted);
-        let (tell, health) = watch::channel(Health::default());
+        let (nodes, nodes_rx) = watch::channel(desired_nodes);
+        let (health_tx, health) = watch::channel(Health::default());
         let probe = Probe {
             target,
             address,
-            known: self.api_known,
+            previously_serving: self.api_previously_serving,
             pki: pki.clone(),
             clock: host.clock.clone(),
-            nodes: nodes_seen,
+            nodes: nodes_rx,
         };
-        let keeper = self.keeper(health.clone());
-        let courier = secrets::Courier {
+        let role_reconciler = self.role_reconciler(health.clone());
+        let secret_syncer = secrets::SecretSyncer {
             tenant: self.tenant.clone(),
             desired: self.desired.clone(),
             health: health.clone(),
@@ -504,10 +519,10 @@ impl Worker {
         };
         let client = health::client(&self.tenant, address, pki, None)?;
         let stop = CancellationToken::new();
-        self.beside("probe", &stop, async move { probe.run(tell).await });
-        self.beside("roles", &stop, keeper.run(client.clone()));
-        self.beside("secrets", &stop, courier.run(client));
-        self.probing = Some(Probing {
+        self.spawn_scoped("probe", &stop, async move { probe.run(health_tx).await });
+        self.spawn_scoped("roles", &stop, role_reconciler.run(client.clone()));
+        self.spawn_scoped("secrets", &stop, secret_syncer.run(client));
+        self.api_tasks = Some(ApiServerTasks {
             key,
             health,
             nodes,
@@ -516,22 +531,22 @@ impl Worker {
         Ok(())
     }
 
-    /// What keeps the roles that its rules name.
-    fn keeper(&self, health: watch::Receiver<Health>) -> roles::Keeper<Option<TenantIntent>> {
-        roles::Keeper {
-            whose: api_proxy::tenant(&self.tenant),
-            marks: roles::OF_TENANTS,
+    /// Builds the reconciler for the roles that the tenant's access rules refer to.
+    fn role_reconciler(&self, health: watch::Receiver<Health>) -> roles::RoleReconciler<Option<TenantIntent>> {
+        roles::RoleReconciler {
+            display_name: api_proxy::tenant_display_name(&self.tenant),
+            markers: roles::TENANT_MARKERS,
             desired: self.desired.clone(),
-            named: |intent| intent.as_ref().map(|intent| intent.roles.clone()),
-            definitions: self.host.roles.subscribe(),
+            role_names: |intent| intent.as_ref().map(|intent| intent.roles.clone()),
+            definitions: self.host.role_definitions.subscribe(),
             health,
             clock: self.host.clock.clone(),
             rng: self.host.rng.clone(),
         }
     }
 
-    /// Does `work` until it ends, `stop`, or the agent does.
-    fn beside(
+    /// Spawns `work`. It is dropped when `stop` is cancelled or the agent shuts down.
+    fn spawn_scoped(
         &self,
         what: &str,
         stop: &CancellationToken,
@@ -543,81 +558,89 @@ impl Worker {
             tokio::select! {
                 () = stopped.cancelled() => Ok(()),
                 () = shutdown.cancelled() => Ok(()),
-                ended = work => Ok(ended?),
+                result = work => Ok(result?),
             }
         });
     }
 
-    /// Waits for a reason to look again; false when the agent ends.
+    /// Waits for the next reconciliation trigger. Returns false if the agent is shutting down.
     async fn wait(&mut self, wake: Option<Duration>, shutdown: &hanse_runtime::shutdown::Shutdown) -> bool {
         let now = self.host.clock.mono();
-        // A turn to start has to end some time, also when nothing else happens.
-        let turn = self.turn.as_ref().map(|(_, until)| *until + TURN);
-        let wake = [wake, turn]
+        // Wake up to release an expired startup permit, even if nothing else happens.
+        let permit_expiry = self
+            .startup_permit
+            .as_ref()
+            .map(|(_, until)| *until + PERMIT_RETRY_INTERVAL);
+        let wake = [wake, permit_expiry]
             .into_iter()
             .flatten()
             .min()
             .map(|at| self.host.clock.sleep(at.saturating_sub(now)));
-        let health = self.probing.as_mut().map(|probing| &mut probing.health);
-        let ended = tokio::select! {
+        let health = self.api_tasks.as_mut().map(|api_tasks| &mut api_tasks.health);
+        let exit = tokio::select! {
             () = shutdown.cancelled() => return false,
             changed = self.desired.changed() => {
                 // The executor lives as long as the agent.
                 return changed.is_ok();
             }
-            ended = self.ended.recv() => ended,
+            exit = self.exit_rx.recv() => exit,
             Some(Ok(())) = OptionFuture::from(health.map(watch::Receiver::changed)) => None,
             Some(()) = OptionFuture::from(wake) => None,
         };
-        if let Some(ended) = ended {
-            self.has_ended(&ended).await;
+        if let Some(exit) = exit {
+            self.handle_exit(&exit).await;
         }
         true
     }
 
-    async fn has_ended(&mut self, ended: &Ended) {
-        // A process that was stopped on purpose is no longer in the table.
+    async fn handle_exit(&mut self, exit: &ExitEvent) {
+        // A process that was stopped deliberately has already been removed from `running`.
         let Some(running) = self
             .running
-            .get(&ended.part)
-            .filter(|running| running.record.mark == ended.mark)
+            .get(&exit.component)
+            .filter(|running| running.record.mark == exit.mark)
         else {
             return;
         };
-        let (record, ran) = (
+        let (record, uptime) = (
             running.record.clone(),
             self.host.clock.mono().saturating_sub(running.since),
         );
-        self.running.remove(&ended.part);
-        if ended.part == Part::ApiServer {
-            // The next one has a target of its own, which opens when it can judge requests.
+        self.running.remove(&exit.component);
+        if exit.component == Component::ApiServer {
+            // The next API server gets a new target, which opens once it can authorize requests.
             self.host.targets.remove(&self.tenant);
-            self.probing = None;
-            self.turn = None;
+            self.api_tasks = None;
+            self.startup_permit = None;
         }
         self.restarts += 1;
-        if ran > STABLE
-            && let Some(backoff) = self.backoffs.get_mut(&ended.part)
+        if uptime > STABLE_UPTIME
+            && let Some(backoff) = self.backoffs.get_mut(&exit.component)
         {
             backoff.reset();
         }
-        let last = last_line(&self.dir.log().join(format!("{}.log", ended.part.name())));
-        let fault = format!("{} {} after {} s{last}", ended.part.name(), ended.how, ran.as_secs());
+        let last = last_error_line(&self.dir.log().join(format!("{}.log", exit.component.name())));
+        let message = format!(
+            "{} {} after {} s{last}",
+            exit.component.name(),
+            exit.status,
+            uptime.as_secs()
+        );
         tracing::warn!(
             tenant = self.tenant,
-            part = ended.part.name(),
-            fault,
-            "a process ended and is started again"
+            part = exit.component.name(),
+            message,
+            "a process exited and will be restarted"
         );
-        self.faults.insert(ended.part, fault);
-        self.back_off(ended.part);
-        // Children that it left behind.
+        self.exit_messages.insert(exit.component, message);
+        self.back_off(exit.component);
+        // Kill any children that it left behind.
         let cleaned = process::stop(&record, Duration::ZERO, &*self.host.clock).await;
-        if let Err(error) = cleaned.and_then(|()| record.forget(&self.dir.run())) {
+        if let Err(error) = cleaned.and_then(|()| record.remove(&self.dir.run())) {
             tracing::warn!(
                 tenant = self.tenant,
-                error = chain(&error),
-                "what a process left behind was not cleaned up"
+                error = error_chain(&error),
+                "failed to clean up after an exited process"
             );
         }
     }
@@ -626,11 +649,15 @@ impl Worker {
         let health = self.health();
         if health.ready {
             self.was_ready = true;
-            self.faults
-                .retain(|part, _| !matches!(self.observed.parts.get(part), Some(PartState::Running(_))));
+            self.exit_messages.retain(|component, _| {
+                !matches!(
+                    self.observed.components.get(component),
+                    Some(ComponentState::Running(_))
+                )
+            });
         }
         let (state, message) = self.state(desired, &health);
-        self.host.board.set(TenantReport {
+        self.host.status_cache.set(TenantReport {
             tenant: self.tenant.clone(),
             epoch: self.observed.socket.unwrap_or_default(),
             state,
@@ -644,41 +671,43 @@ impl Worker {
         if desired.is_none() {
             return (TenantState::Stopping, "its processes are being stopped".into());
         }
-        let ended = self.faults.values().next().cloned().unwrap_or_default();
-        if let Some((fault, retryable)) = &self.fault {
-            let state = match (self.running.contains_key(&Part::ApiServer), retryable) {
+        let exit_message = self.exit_messages.values().next().cloned().unwrap_or_default();
+        if let Some((error, retryable)) = &self.last_error {
+            let state = match (self.running.contains_key(&Component::ApiServer), retryable) {
                 (true, _) if health.ready => TenantState::Ready,
                 (true, _) => TenantState::Unhealthy,
                 (false, true) => TenantState::Starting,
                 (false, false) => TenantState::Failed,
             };
-            return (state, fault.clone());
+            return (state, error.clone());
         }
         if self.socket.as_ref().is_some_and(StoreSocket::fenced) {
             return (
                 TenantState::Unhealthy,
-                "another host has taken this tenant over; its store refuses this one".into(),
+                "another host has taken over this tenant; the store rejects requests from this host".into(),
             );
         }
         if health.ready {
-            return (TenantState::Ready, ended);
+            return (TenantState::Ready, exit_message);
         }
-        let tries = self.backoffs.get(&Part::ApiServer).map_or(0, Backoff::tries);
+        let tries = self.backoffs.get(&Component::ApiServer).map_or(0, Backoff::attempts);
         if self.was_ready {
-            let message = if ended.is_empty() {
+            let message = if exit_message.is_empty() {
                 health.message.clone()
             } else {
-                ended
+                exit_message
             };
             return (TenantState::Unhealthy, message);
         }
-        if tries >= HOPELESS && !self.running.contains_key(&Part::ApiServer) {
-            return (TenantState::Failed, ended);
+        if tries >= MAX_STARTUP_FAILURES && !self.running.contains_key(&Component::ApiServer) {
+            return (TenantState::Failed, exit_message);
         }
-        let waits = self.turn.is_none() && !self.running.contains_key(&Part::ApiServer) && ended.is_empty();
-        let message = match (ended.is_empty(), waits, health.message.is_empty()) {
-            (false, _, _) => ended,
-            (true, true, _) => "waits until other tenants of this host are up".into(),
+        let queued = self.startup_permit.is_none()
+            && !self.running.contains_key(&Component::ApiServer)
+            && exit_message.is_empty();
+        let message = match (exit_message.is_empty(), queued, health.message.is_empty()) {
+            (false, _, _) => exit_message,
+            (true, true, _) => "waiting for other tenants on this host to start".into(),
             (true, false, true) => "its API server is being started".into(),
             (true, false, false) => health.message.clone(),
         };
@@ -686,8 +715,8 @@ impl Worker {
     }
 }
 
-/// The last line of a log, to be quoted, if it tells of a failure.
-fn last_line(path: &std::path::Path) -> String {
+/// Returns the last line of a log, formatted as a message suffix, if it looks like an error.
+fn last_error_line(path: &std::path::Path) -> String {
     use std::io::{Read, Seek, SeekFrom};
     let tail = || -> std::io::Result<String> {
         let mut file = std::fs::File::open(path)?;
@@ -699,13 +728,13 @@ fn last_line(path: &std::path::Path) -> String {
     };
     let text = tail().unwrap_or_default();
     let fatal = |line: &&str| {
-        // Errors of klog begin with `E` or `F` and the date.
+        // klog error lines start with `E` or `F`, followed by the date.
         let klog = line.starts_with(['E', 'F']) && line.as_bytes().get(1).is_some_and(u8::is_ascii_digit);
         klog || ["Error", "error", "panic", "fatal"]
             .iter()
             .any(|word| line.starts_with(word))
     };
     let line = text.lines().rev().find(|line| !line.trim().is_empty()).filter(fatal);
-    line.map(|line| format!(": {}", line.chars().take(QUOTE_MAX).collect::<String>()))
+    line.map(|line| format!(": {}", line.chars().take(MAX_QUOTED_CHARS).collect::<String>()))
         .unwrap_or_default()
 }

@@ -1,10 +1,10 @@
-//! A tenant's authority and the keys that its API server's clients have.
+//! Test CA and client keys of a tenant.
 
 use hanse_api::Timestamp;
 use hanse_api::intent::TenantPki;
 use hanse_runtime::pki::{Ca, LeafSpec};
 
-/// With an administrator's key and no others.
+/// Generates a tenant CA and a PKI that contains only the admin key.
 pub(crate) fn tenant_keys(now: Timestamp) -> (Ca, TenantPki) {
     let ca = Ca::generate("tenant", 1, now).unwrap();
     let admin = LeafSpec {

@@ -1,4 +1,4 @@
-//! A real etcd behind the store socket, and a front that lets kubectl talk to the agent's end of the proxy.
+//! Test support: a real etcd behind the store socket, and a fake gateway that connects kubectl to the agent's proxy.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, generate_key_pair};
 use hanse_tunnel::assertion::{Claims, Signer};
 use hanse_tunnel::{
-    AgentEvents, Body, RequestHead, StoreHead, Target, TunnelError, Upgraded, Uplink, empty_body, refuse,
+    AgentEvents, Body, RequestHead, StoreHead, Target, TunnelError, UpgradeOutcome, Uplink, empty_body, refuse,
 };
 use http::{Request, Response, Uri};
 use http_body_util::BodyExt;
@@ -24,7 +24,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// An etcd of our own, killed when dropped.
+/// An etcd process that is killed on drop.
 pub(crate) struct Etcd {
     child: Child,
     address: SocketAddr,
@@ -83,7 +83,7 @@ impl Drop for Etcd {
     }
 }
 
-/// Calls etcd directly, where the tunnel would be.
+/// Uplink that calls etcd directly instead of using the tunnel.
 pub(crate) struct EtcdUplink {
     sender: SendRequest<Body>,
     address: SocketAddr,
@@ -115,7 +115,7 @@ impl Uplink for EtcdUplink {
         request.headers_mut().extend(head.headers);
         let lost = |error: hyper::Error| TunnelError::Lost {
             peer: "etcd".into(),
-            fault: error.to_string(),
+            reason: error.to_string(),
         };
         let response = self.sender.clone().send_request(request).await.map_err(lost)?;
         Ok(response.map(|body| body.map_err(lost).boxed_unsync()))
@@ -124,7 +124,7 @@ impl Uplink for EtcdUplink {
     fn report(&self, _report: Bytes) {}
 }
 
-/// Keys of a tenant as the control plane makes them.
+/// Generates a tenant's keys, as the control plane does.
 pub(crate) fn tenant_pki() -> TenantPki {
     let now = SystemClock::new().wall();
     let ca = Ca::generate("tenant", 1, now).unwrap();
@@ -149,8 +149,9 @@ pub(crate) fn tenant_pki() -> TenantPki {
     }
 }
 
-/// Stands for the gateway: plain HTTP in, signed requests of `principal` to the agent out. Does not keep the agent.
-pub(crate) async fn front(
+/// Starts a fake gateway that forwards plain HTTP requests to the agent, signed as `principal`. It does not keep the
+/// agent alive.
+pub(crate) async fn start_fake_gateway(
     agent: Weak<dyn AgentEvents>,
     signer: Signer,
     tenant: &str,
@@ -158,7 +159,7 @@ pub(crate) async fn front(
 ) -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let gateway = Arc::new(Gateway {
+    let gateway = Arc::new(FakeGateway {
         agent,
         signer,
         target: Target::Tenant { id: tenant.into() },
@@ -175,14 +176,14 @@ pub(crate) async fn front(
     address
 }
 
-struct Gateway {
+struct FakeGateway {
     agent: Weak<dyn AgentEvents>,
     signer: Signer,
     target: Target,
     principal: Principal,
 }
 
-impl Gateway {
+impl FakeGateway {
     fn head<B>(&self, request: &Request<B>, upgrade: bool) -> RequestHead {
         let claims = Claims {
             principal: self.principal.clone(),
@@ -203,7 +204,7 @@ impl Gateway {
     }
 }
 
-async fn serve(gateway: Arc<Gateway>, mut request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+async fn serve(gateway: Arc<FakeGateway>, mut request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
     let Some(agent) = gateway.agent.upgrade() else {
         return Ok(refuse(TunnelError::NotConnected { peer: "eu".into() }));
     };
@@ -217,8 +218,8 @@ async fn serve(gateway: Arc<Gateway>, mut request: Request<Incoming>) -> Result<
     }
     let head = gateway.head(&request, true);
     match agent.upgrade("eu-1", head).await {
-        Upgraded::Answered(response) => Ok(response),
-        Upgraded::Switched { response, mut io } => {
+        UpgradeOutcome::NotSwitched(response) => Ok(response),
+        UpgradeOutcome::Switched { response, mut io } => {
             let client = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
                 let mut client = TokioIo::new(client.await.unwrap());

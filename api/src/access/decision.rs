@@ -1,20 +1,20 @@
-//! The one place that decides. `(principal, action, target, roles) -> Decision`, with the reason.
+//! The single authorization decision: `(principal, action, target, roles) -> Decision`.
 
 use super::membership::Membership;
 use super::object::{CLUSTER_ADMIN, ObjectAccess};
-use super::policy::{Role, of_team};
+use super::policy::{Role, team_suffix};
 use super::principal::{GROUP_ADMINS, Principal};
 use crate::kinds::LOFT_GROUP;
 use std::collections::BTreeSet;
 
-/// What is asked for, in Kubernetes verbs (`get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `use`).
+/// The requested action, as a Kubernetes verb (`get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `use`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action<'a> {
     /// Verb.
     pub verb: &'a str,
 }
 
-/// What it is asked on.
+/// The target of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target<'a> {
     /// An object or collection of the management API.
@@ -30,7 +30,7 @@ pub enum Target<'a> {
         /// Object name, if any.
         name: Option<&'a str>,
     },
-    /// A path that is no resource, such as `/apis`.
+    /// A non-resource path, such as `/apis`.
     Path(&'a str),
     /// The API of a tenant cluster.
     Tenant {
@@ -46,47 +46,51 @@ pub enum Target<'a> {
     },
 }
 
-/// What is known of the caller and of what he asks for. Facts, gathered by whoever asks; leaving one out gives fewer rights.
+/// Roles and grants that apply to a request. The caller of [`decide`] gathers them. Omitting one can only reduce the
+/// permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roles {
-    /// Roles that hold everywhere.
+    /// Management roles, which apply everywhere.
     pub management: Vec<Role>,
     /// Roles in the project that the target belongs to.
     pub project: Membership,
-    /// What is written on the object itself.
+    /// Owner and access list of the target object.
     pub object: ObjectAccess,
-    /// Name of a ClusterAccess that lets the caller into the connected cluster that the target is.
+    /// Name of a ClusterAccess that grants access to the target connected cluster.
     pub cluster: Option<String>,
-    /// ClusterRoles that ClusterAccesses give him there.
-    pub inside: BTreeSet<String>,
+    /// ClusterRoles that ClusterAccess objects grant in that cluster.
+    pub cluster_roles: BTreeSet<String>,
 }
 
-/// The answer, with the rule that gave it.
+/// Result of an authorization check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it is allowed.
+    /// True if the request is allowed.
     pub allowed: bool,
-    /// Which rule decided, for people.
+    /// Human-readable description of the rule that decided.
     pub reason: String,
 }
 
-/// Decides by deny-by-default: the first rule that allows wins, and no rule means no. The scope of the caller's key is
-/// asked first: it only takes away.
+/// Authorizes a request. The first rule that allows it wins, and the default is to deny. The scope of the caller's
+/// access key is checked first and can only restrict.
 pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, roles: &Roles) -> Decision {
     let verb = action.verb;
     if !principal.scope.allows(verb, target) {
-        let reason = format!("the scope of the access key of {:?} does not hold it", principal.user);
+        let reason = format!(
+            "the access key of user {:?} is not scoped to this request",
+            principal.user
+        );
         return Decision { allowed: false, reason };
     }
-    let why = everywhere(principal, verb, target, roles)
+    let allowed_by = allowed_globally(principal, verb, target, roles)
         .or_else(|| roles.project.allows(verb, target))
-        .or_else(|| enters(verb, target, roles))
+        .or_else(|| allowed_by_cluster_access(verb, target, roles))
         .or_else(|| {
             let is_named = !matches!(target, Target::Resource { name: None, .. });
-            let why = roles.object.allows(principal, verb, target).filter(|_| is_named);
-            why.map(str::to_owned)
+            let allowed_by = roles.object.allows(principal, verb, target).filter(|_| is_named);
+            allowed_by.map(str::to_owned)
         });
-    match why {
+    match allowed_by {
         Some(reason) => Decision { allowed: true, reason },
         None => Decision {
             allowed: false,
@@ -95,9 +99,10 @@ pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, r
     }
 }
 
-/// Whoever may enter a connected cluster may look at its object as well: clients do so on their way.
-fn enters(verb: &str, target: &Target<'_>, roles: &Roles) -> Option<String> {
-    let about = match *target {
+/// Returns the reason if a ClusterAccess allows the request. Access to a connected cluster includes reading its Cluster
+/// object, because clients read it before they connect.
+fn allowed_by_cluster_access(verb: &str, target: &Target<'_>, roles: &Roles) -> Option<String> {
+    let applies = match *target {
         Target::Cluster { .. } => true,
         Target::Resource {
             group: LOFT_GROUP,
@@ -108,16 +113,16 @@ fn enters(verb: &str, target: &Target<'_>, roles: &Roles) -> Option<String> {
         } => matches!(verb, "get" | "use"),
         _ => false,
     };
-    let access = roles.cluster.as_ref().filter(|_| about)?;
+    let access = roles.cluster.as_ref().filter(|_| applies)?;
     Some(format!("cluster access {access}"))
 }
 
-/// Why it is allowed by what holds for the caller anywhere.
-fn everywhere(principal: &Principal, verb: &str, target: &Target<'_>, roles: &Roles) -> Option<String> {
+/// Returns the reason if a permission that applies everywhere allows the request.
+fn allowed_globally(principal: &Principal, verb: &str, target: &Target<'_>, roles: &Roles) -> Option<String> {
     if principal.is_in(GROUP_ADMINS) {
         return Some(format!("member of {GROUP_ADMINS}"));
     }
-    let himself = || match *target {
+    let allowed_for_all_users = || match *target {
         Target::Path(path) if matches!(verb, "get" | "head") && is_discovery(path) => {
             Some("discovery is open to every caller")
         }
@@ -126,17 +131,15 @@ fn everywhere(principal: &Principal, verb: &str, target: &Target<'_>, roles: &Ro
             resource,
             namespace: None,
             ..
-        } if ABOUT_HIMSELF.contains(&(group, resource)) => {
-            Some("questions about the caller himself are open to every caller")
-        }
+        } if SELF_RESOURCES.contains(&(group, resource)) => Some("every user may access their own data"),
         Target::Resource {
             group,
             resource,
             subresource: None,
             namespace: None,
             ..
-        } if matches!(verb, "get" | "list") && FOR_EVERYBODY.contains(&(group, resource)) => {
-            Some("what the system can do is told to every caller")
+        } if matches!(verb, "get" | "list") && PUBLIC_RESOURCES.contains(&(group, resource)) => {
+            Some("every user may read features and announcements")
         }
         Target::Resource {
             group: LOFT_GROUP,
@@ -144,7 +147,7 @@ fn everywhere(principal: &Principal, verb: &str, target: &Target<'_>, roles: &Ro
             subresource: Some("profile" | "signout"),
             namespace: None,
             name: Some(name),
-        } if name == principal.user => Some("every caller may change how he is shown, his password and his logins"),
+        } if name == principal.user => Some("every user may change their own profile, password and sessions"),
         Target::Resource {
             group: LOFT_GROUP,
             resource,
@@ -152,51 +155,52 @@ fn everywhere(principal: &Principal, verb: &str, target: &Target<'_>, roles: &Ro
             namespace: None,
             name: Some(name),
         } if verb == "get" => {
-            let his = match resource {
+            let is_own = match resource {
                 "users" => name == principal.user,
                 "teams" => principal.teams().any(|t| t == name),
                 _ => false,
             };
-            his.then_some("every caller may look at himself and his teams")
+            is_own.then_some("every user may read their own user and teams")
         }
         _ => None,
     };
-    himself().map(str::to_owned).or_else(|| {
+    allowed_for_all_users().map(str::to_owned).or_else(|| {
         let role = roles.management.iter().find(|r| r.allows(verb, target))?;
-        Some(format!("management role {}{}", role.name, of_team(&role.team)))
+        Some(format!("management role {}{}", role.name, team_suffix(&role.team)))
     })
 }
 
-/// Cluster roles that the caller has inside a tenant cluster, which he may enter.
+/// Returns the caller's cluster roles in a tenant cluster. The caller must already be authorized to access it.
 pub fn tenant_roles(principal: &Principal, target: &Target<'_>, roles: &Roles) -> Vec<String> {
-    if everywhere(principal, "use", target, roles).is_some() || roles.project.is_admin() {
+    if allowed_globally(principal, "use", target, roles).is_some() || roles.project.is_admin() {
         return vec![CLUSTER_ADMIN.to_owned()];
     }
     roles.object.tenant_roles(principal)
 }
 
-/// Cluster roles that the caller has inside a connected cluster, which he may enter. An access list says who may enter, not what he
-/// is there: who comes in by that alone has none.
+/// Returns the caller's cluster roles in a connected cluster. The caller must already be authorized to access it.
+///
+/// An access list grants access but no roles, so a caller who is only on the access list has none.
 pub fn cluster_roles(principal: &Principal, target: &Target<'_>, roles: &Roles) -> Vec<String> {
-    if everywhere(principal, "use", target, roles).is_some() || roles.object.owner.is(principal) {
+    if allowed_globally(principal, "use", target, roles).is_some() || roles.object.owner.is(principal) {
         return vec![CLUSTER_ADMIN.to_owned()];
     }
-    roles.inside.iter().cloned().collect()
+    roles.cluster_roles.iter().cloned().collect()
 }
 
-/// Roots of the paths that say what an API offers, and nothing about what is in it.
-pub(super) const DISCOVERY: &[&str] = &["/api", "/apis", "/openapi", "/version", "/healthz", "/livez", "/readyz"];
+/// Root paths of discovery and health endpoints, which reveal no object data.
+pub(super) const DISCOVERY_PATHS: &[&str] = &["/api", "/apis", "/openapi", "/version", "/healthz", "/livez", "/readyz"];
 
 pub(super) fn is_discovery(path: &str) -> bool {
     let below = |root: &str| {
         path.strip_prefix(root)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    path == "/" || DISCOVERY.iter().any(|root| below(root))
+    path == "/" || DISCOVERY_PATHS.iter().any(|root| below(root))
 }
 
-/// Resources that only ever show or change what is the caller's own.
-pub(super) const ABOUT_HIMSELF: &[(&str, &str)] = &[
+/// Resources that only read or change the caller's own data.
+pub(super) const SELF_RESOURCES: &[(&str, &str)] = &[
     ("management.loft.sh", "selves"),
     ("management.loft.sh", "selfsubjectaccessreviews"),
     ("management.loft.sh", "ownedaccesskeys"),
@@ -206,8 +210,8 @@ pub(super) const ABOUT_HIMSELF: &[(&str, &str)] = &[
     ("authentication.k8s.io", "selfsubjectreviews"),
 ];
 
-/// Resources that say what the system can do, and nothing about anybody.
-pub(super) const FOR_EVERYBODY: &[(&str, &str)] = &[
+/// Resources that describe the system and contain no user data. Every authenticated user may read them.
+pub(super) const PUBLIC_RESOURCES: &[(&str, &str)] = &[
     ("management.loft.sh", "announcements"),
     ("management.loft.sh", "features"),
 ];
@@ -240,7 +244,7 @@ mod tests {
         }
     }
 
-    fn may(principal: &Principal, verb: &str, target: &Target<'_>, roles: &Roles) -> bool {
+    fn is_allowed(principal: &Principal, verb: &str, target: &Target<'_>, roles: &Roles) -> bool {
         decide(principal, &Action { verb }, target, roles).allowed
     }
 
@@ -288,14 +292,14 @@ mod tests {
     fn project_admins_stay_in_their_project() {
         let roles = in_project("x", &[ProjectRole::Admin]);
         let tenant = |project| Target::Tenant { project, name: "t" };
-        assert!(may(&user(&[]), "create", &tenant("x"), &roles));
-        assert!(!may(&user(&[]), "create", &tenant("y"), &roles));
-        assert!(may(&user(&[]), "list", &vcis("p-x", None), &roles));
-        assert!(!may(&user(&[]), "list", &vcis("p-y", None), &roles));
+        assert!(is_allowed(&user(&[]), "create", &tenant("x"), &roles));
+        assert!(!is_allowed(&user(&[]), "create", &tenant("y"), &roles));
+        assert!(is_allowed(&user(&[]), "list", &vcis("p-x", None), &roles));
+        assert!(!is_allowed(&user(&[]), "list", &vcis("p-y", None), &roles));
     }
 
     #[test]
-    fn users_make_tenants_and_see_their_own_viewers_see_what_is_shared() {
+    fn project_users_create_tenants_and_viewers_only_read() {
         let project = |name| Target::Resource {
             group: "management.loft.sh",
             resource: "projects",
@@ -314,20 +318,20 @@ mod tests {
             ("update", project("x"), false),
             ("get", project("y"), false),
         ] {
-            assert_eq!(may(&bob, verb, &target, &roles), want, "{verb} {target:?}");
+            assert_eq!(is_allowed(&bob, verb, &target, &roles), want, "{verb} {target:?}");
         }
-        roles.object = ObjectAccess::of(&json!({ "owner": { "user": "u" } }));
+        roles.object = ObjectAccess::from_spec(&json!({ "owner": { "user": "u" } }));
         for verb in ["get", "delete", "patch", "use"] {
-            assert!(may(&bob, verb, &vcis("p-x", Some("his")), &roles), "{verb}");
+            assert!(is_allowed(&bob, verb, &vcis("p-x", Some("his")), &roles), "{verb}");
         }
         assert!(
-            !may(&bob, "list", &vcis("p-x", None), &roles),
+            !is_allowed(&bob, "list", &vcis("p-x", None), &roles),
             "an owner owns one object"
         );
         let viewer = in_project("x", &[ProjectRole::Viewer]);
-        assert!(!may(&bob, "create", &vcis("p-x", None), &viewer));
-        assert!(may(&bob, "get", &project("x"), &viewer));
-        let free = Membership::of(
+        assert!(!is_allowed(&bob, "create", &vcis("p-x", None), &viewer));
+        assert!(is_allowed(&bob, "get", &project("x"), &viewer));
+        let membership = Membership::resolve(
             &bob,
             "x",
             &serde_json::from_value::<ProjectSpec>(json!({
@@ -337,18 +341,21 @@ mod tests {
             .unwrap(),
             &|_| None,
         );
-        assert!(free.free && !free.is_some(), "he is in no team");
+        assert!(
+            membership.template_optional && !membership.is_member(),
+            "the user is in no team"
+        );
     }
 
     #[test]
-    fn what_is_written_on_an_object_counts_for_that_object() {
+    fn owner_and_access_list_apply_to_their_object() {
         let spec = json!({
             "owner": { "team": "devs" },
             "access": [{ "verbs": ["get", "update"], "subresources": ["log"], "users": ["u"] }],
             "extraAccessRules": [{ "teams": ["ops"], "clusterRole": "view" }],
         });
         let roles = Roles {
-            object: ObjectAccess::of(&spec),
+            object: ObjectAccess::from_spec(&spec),
             ..Roles::default()
         };
         let tenant = Target::Tenant {
@@ -380,7 +387,7 @@ mod tests {
                 ..Principal::default()
             },
         );
-        for (who, verb, target, want) in [
+        for (principal, verb, target, want) in [
             (&named, "update", &one, true),
             (&named, "delete", &one, false),
             (&named, "get", &log, true),
@@ -394,13 +401,18 @@ mod tests {
             (&other, "get", &one, false),
             (&other, "get", &tenant, false),
         ] {
-            assert_eq!(may(who, verb, target, &roles), want, "{} {verb} {target:?}", who.user);
+            assert_eq!(
+                is_allowed(principal, verb, target, &roles),
+                want,
+                "{} {verb} {target:?}",
+                principal.user
+            );
         }
         assert_eq!(tenant_roles(&dev, &tenant, &roles), ["cluster-admin"]);
         assert_eq!(tenant_roles(&ops, &tenant, &roles), ["view"]);
         assert_eq!(tenant_roles(&user(&[GROUP_ADMINS]), &tenant, &roles), ["cluster-admin"]);
         let defaulted = Roles {
-            object: ObjectAccess::of(
+            object: ObjectAccess::from_spec(
                 &json!({ "owner": { "user": "u" }, "template": { "access": { "defaultClusterRole": "edit" } } }),
             ),
             ..Roles::default()
@@ -413,10 +425,10 @@ mod tests {
     }
 
     #[test]
-    fn management_roles_hold_everywhere_and_scopes_only_take_away() {
+    fn management_roles_apply_everywhere_and_scopes_only_restrict() {
         let auditor = Role {
             name: "auditor".into(),
-            rules: vec![PolicyRule::on(&["get", "list", "watch"], &["*"], &["*"])],
+            rules: vec![PolicyRule::new(&["get", "list", "watch"], &["*"], &["*"])],
             team: "ops".into(),
         };
         let roles = Roles {
@@ -424,33 +436,37 @@ mod tests {
             ..Roles::default()
         };
         let mut bob = user(&[]);
-        assert!(may(&bob, "list", &vcis("p-x", None), &roles));
-        let why = decide(&bob, &Action { verb: "list" }, &vcis("p-x", None), &roles).reason;
-        assert_eq!(why, "management role auditor of team ops");
-        assert!(!may(&bob, "delete", &vcis("p-x", Some("a")), &roles));
+        assert!(is_allowed(&bob, "list", &vcis("p-x", None), &roles));
+        let reason = decide(&bob, &Action { verb: "list" }, &vcis("p-x", None), &roles).reason;
+        assert_eq!(reason, "management role auditor of team ops");
+        assert!(!is_allowed(&bob, "delete", &vcis("p-x", Some("a")), &roles));
         let tenant = Target::Tenant {
             project: "x",
             name: "t",
         };
-        assert!(!may(&bob, "get", &tenant, &roles), "looking at it is not entering it");
+        assert!(
+            !is_allowed(&bob, "get", &tenant, &roles),
+            "permission to read the object does not grant access to the cluster"
+        );
         bob.groups.push(GROUP_ADMINS.into());
         bob.scope = serde_json::from_value(json!({ "projects": [{ "project": "y" }] })).unwrap();
-        assert!(!may(&bob, "list", &vcis("p-x", None), &roles));
-        assert!(may(&bob, "list", &vcis("p-y", None), &roles));
-        let why = decide(&bob, &Action { verb: "get" }, &tenant, &roles).reason;
-        assert!(why.contains("scope"), "{why}");
+        assert!(!is_allowed(&bob, "list", &vcis("p-x", None), &roles));
+        assert!(is_allowed(&bob, "list", &vcis("p-y", None), &roles));
+        let reason = decide(&bob, &Action { verb: "get" }, &tenant, &roles).reason;
+        assert!(reason.contains("scope"), "{reason}");
     }
 
     #[test]
-    fn every_caller_may_ask_about_himself_and_what_there_is() {
-        let may = |verb, target: &Target<'_>| decide(&user(&[]), &Action { verb }, target, &Roles::default()).allowed;
+    fn every_user_may_use_discovery_and_self_resources() {
+        let is_allowed =
+            |verb, target: &Target<'_>| decide(&user(&[]), &Action { verb }, target, &Roles::default()).allowed;
         for path in ["/", "/api", "/apis/hanse.dev/v1", "/openapi/v3", "/version"] {
-            assert!(may("get", &Target::Path(path)), "{path}");
+            assert!(is_allowed("get", &Target::Path(path)), "{path}");
         }
         for path in ["/metrics", "/apisx", "/debug"] {
-            assert!(!may("get", &Target::Path(path)), "{path}");
+            assert!(!is_allowed("get", &Target::Path(path)), "{path}");
         }
-        assert!(!may("post", &Target::Path("/api")));
+        assert!(!is_allowed("post", &Target::Path("/api")));
         let resource = |group, resource, name| Target::Resource {
             group,
             resource,
@@ -458,16 +474,19 @@ mod tests {
             namespace: None,
             name,
         };
-        assert!(may("create", &resource("management.loft.sh", "selves", None)));
-        assert!(!may("create", &resource("other", "selves", None)));
-        assert!(may("get", &resource("management.loft.sh", "users", Some("u"))));
-        assert!(!may("get", &resource("management.loft.sh", "users", Some("v"))));
-        assert!(!may("delete", &resource("management.loft.sh", "users", Some("u"))));
-        assert!(!may("list", &resource("management.loft.sh", "users", None)));
+        assert!(is_allowed("create", &resource("management.loft.sh", "selves", None)));
+        assert!(!is_allowed("create", &resource("other", "selves", None)));
+        assert!(is_allowed("get", &resource("management.loft.sh", "users", Some("u"))));
+        assert!(!is_allowed("get", &resource("management.loft.sh", "users", Some("v"))));
+        assert!(!is_allowed(
+            "delete",
+            &resource("management.loft.sh", "users", Some("u"))
+        ));
+        assert!(!is_allowed("list", &resource("management.loft.sh", "users", None)));
     }
 
     #[test]
-    fn admins_may() {
+    fn admins_are_allowed() {
         let decision = decide(
             &user(&[GROUP_ADMINS]),
             &Action { verb: "delete" },

@@ -1,61 +1,62 @@
-//! What a member of a project may do in it.
+//! Project roles and their permissions.
 
 use super::decision::Target;
-use super::object::{ObjectAccess, names_him};
-use super::policy::{PolicyRule, Role, namespace_of, of_team};
+use super::object::{ObjectAccess, includes_principal};
+use super::policy::{PolicyRule, Role, namespace_of, team_suffix};
 use super::principal::Principal;
 use crate::kinds::{LOFT_GROUP, PROJECTS};
 use crate::name::project_namespace;
 use crate::resources::ProjectSpec;
 use serde_json::Value;
 
-/// Role that has every right in a project.
+/// Role with all permissions in a project.
 pub const PROJECT_ADMIN: &str = "loft-management-project-admin";
-/// Role that makes tenant clusters, and sees those that are its own or shared with it.
+/// Role that can create tenant clusters, and see those that the member owns or that are shared with the member.
 pub const PROJECT_USER: &str = "loft-management-project-user";
-/// Role that sees what is shared with it.
+/// Role that can see what is shared with the member.
 pub const PROJECT_VIEWER: &str = "loft-management-project-viewer";
 
 /// A role in a project.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProjectRole {
-    /// [`PROJECT_ADMIN`], and the owner.
+    /// [`PROJECT_ADMIN`]. The project's owner also has this role.
     Admin,
     /// [`PROJECT_USER`].
     User,
     /// [`PROJECT_VIEWER`].
     Viewer,
-    /// One that administrators defined.
+    /// A role defined by an administrator.
     Custom(Role),
 }
 
 /// The roles of one caller in one project.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// The project.
+    /// Name of the project.
     pub project: String,
-    /// Roles; without any he is no member.
+    /// The caller's roles. Empty if the caller is not a member.
     pub roles: Vec<ProjectRole>,
-    /// For each role the team by which he has it, for reasons; empty or missing if it is his own.
+    /// For each role, the team that grants it, for use in decision reasons. Empty or missing if the role is granted
+    /// directly.
     pub teams: Vec<String>,
-    /// Whether tenant clusters may be made without a template by every member who may make some.
-    pub free: bool,
-    /// What the project's access list lets him do with the project itself, member or not.
-    pub listed: Vec<PolicyRule>,
+    /// True if members who may create tenant clusters may do so without a template.
+    pub template_optional: bool,
+    /// Permissions on the Project object that its access list grants to the caller, regardless of membership.
+    pub access_list_rules: Vec<PolicyRule>,
 }
 
-const READ: &[&str] = &["get", "list", "watch"];
+const READ_VERBS: &[&str] = &["get", "list", "watch"];
 
-/// Parts of a project's `spec` that [`Membership::of`] reads.
-const PARTS: &[&str] = &["members", "owner", "access", "requireTemplate"];
+/// Fields of a project's `spec` that [`Membership::resolve`] reads.
+const ROLE_FIELDS: &[&str] = &["members", "owner", "access", "requireTemplate"];
 
-/// Whether a change of a project's `spec` may change who has which role in it, or what that allows.
+/// Returns true if a change to a project's `spec` may affect role assignments or their permissions.
 pub fn changes_roles(old: &Value, new: &Value) -> bool {
-    PARTS.iter().any(|part| old.get(part) != new.get(part))
+    ROLE_FIELDS.iter().any(|part| old.get(part) != new.get(part))
 }
 
 impl ProjectRole {
-    /// Its name.
+    /// Returns the name of the role.
     pub fn name(&self) -> &str {
         match self {
             Self::Admin => PROJECT_ADMIN,
@@ -65,37 +66,37 @@ impl ProjectRole {
         }
     }
 
-    /// What it allows in the namespace of the project; `free` as in [`Membership::free`].
-    pub fn inside(&self, free: bool) -> Vec<PolicyRule> {
-        let loft = |verbs: &[&str], resources: &[&str]| PolicyRule::on(verbs, &[LOFT_GROUP], resources);
+    /// Returns the role's rules in the project's namespace. See [`Membership::template_optional`] for the parameter.
+    pub fn namespace_rules(&self, template_optional: bool) -> Vec<PolicyRule> {
+        let loft = |verbs: &[&str], resources: &[&str]| PolicyRule::new(verbs, &[LOFT_GROUP], resources);
         match self {
-            Self::Admin => vec![PolicyRule::on(&["*"], &["*"], &["*"])],
+            Self::Admin => vec![PolicyRule::new(&["*"], &["*"], &["*"])],
             Self::User => {
                 let mut rules = vec![
                     loft(&["create"], &["virtualclusterinstances"]),
                     loft(&["create", "get", "list", "watch", "use"], &["projectsecrets"]),
-                    PolicyRule::on(READ, &[""], &["namespaces", "events"]),
+                    PolicyRule::new(READ_VERBS, &[""], &["namespaces", "events"]),
                 ];
-                if free {
+                if template_optional {
                     rules.push(loft(&["create"], &["virtualclusterinstances/restricted"]));
                 }
                 rules
             }
-            Self::Viewer => vec![PolicyRule::on(READ, &[""], &["namespaces", "events"])],
+            Self::Viewer => vec![PolicyRule::new(READ_VERBS, &[""], &["namespaces", "events"])],
             Self::Custom(role) => role.rules.clone(),
         }
     }
 
-    /// What it allows on the project itself.
-    fn on_project(&self, project: &str) -> Vec<PolicyRule> {
-        let on = |verbs: &[&str], resources: &[&str]| PolicyRule::on(verbs, &[LOFT_GROUP], resources).named(project);
-        let parts = [
+    /// Returns the role's rules for the Project object itself.
+    fn project_rules(&self, project: &str) -> Vec<PolicyRule> {
+        let on = |verbs: &[&str], resources: &[&str]| PolicyRule::new(verbs, &[LOFT_GROUP], resources).named(project);
+        let resources = [
             "projects",
             "projects/clusters",
             "projects/templates",
             "projects/members",
         ];
-        let mut rules = vec![on(&["get"], &parts)];
+        let mut rules = vec![on(&["get"], &resources)];
         if matches!(self, Self::Admin) {
             rules.push(on(&["update", "patch"], &["projects", "projects/members"]));
         }
@@ -104,20 +105,29 @@ impl ProjectRole {
 }
 
 impl Membership {
-    /// The roles that `project` gives to `principal`. `custom` looks up roles that administrators defined.
-    pub fn of(principal: &Principal, project: &str, spec: &ProjectSpec, custom: &dyn Fn(&str) -> Option<Role>) -> Self {
+    /// Resolves the roles of `principal` in `project`. `custom` looks up roles defined by administrators.
+    pub fn resolve(
+        principal: &Principal,
+        project: &str,
+        spec: &ProjectSpec,
+        custom: &dyn Fn(&str) -> Option<Role>,
+    ) -> Self {
         let (mut roles, mut teams) = (Vec::new(), Vec::new());
-        let owner = spec.other.get("owner").map(ObjectAccess::owner_of).unwrap_or_default();
+        let owner = spec
+            .other
+            .get("owner")
+            .map(ObjectAccess::parse_owner)
+            .unwrap_or_default();
         if owner.is(principal) {
             roles.push(ProjectRole::Admin);
             teams.push(if owner.user == principal.user { "" } else { &owner.team }.to_owned());
         }
         for member in &spec.members {
-            let is_his = match member.kind.as_str() {
-                "User" => names_him(std::slice::from_ref(&member.name), &[], principal),
-                _ => names_him(&[], std::slice::from_ref(&member.name), principal),
+            let is_subject = match member.kind.as_str() {
+                "User" => includes_principal(std::slice::from_ref(&member.name), &[], principal),
+                _ => includes_principal(&[], std::slice::from_ref(&member.name), principal),
             };
-            if !is_his {
+            if !is_subject {
                 continue;
             }
             let role = match member.cluster_role.as_str() {
@@ -131,60 +141,60 @@ impl Membership {
                 teams.push(if member.kind == "User" { "" } else { &member.name }.to_owned());
             }
         }
-        let free = spec.other.get("requireTemplate");
+        let template_optional = spec.other.get("requireTemplate");
         Self {
             project: project.to_owned(),
             roles,
             teams,
-            free: free
+            template_optional: template_optional
                 .and_then(|t| t.get("disabled"))
                 .and_then(Value::as_bool)
                 .unwrap_or(false),
-            listed: ObjectAccess::rules(spec.other.get("access"), principal, &PROJECTS, project),
+            access_list_rules: ObjectAccess::rules(spec.other.get("access"), principal, &PROJECTS, project),
         }
     }
 
-    /// Whether the caller has a role.
-    pub fn is_some(&self) -> bool {
+    /// Returns true if the caller has at least one role.
+    pub fn is_member(&self) -> bool {
         !self.roles.is_empty()
     }
 
-    /// Whether he has every right in the project.
+    /// Returns true if the caller has all permissions in the project.
     pub fn is_admin(&self) -> bool {
         self.roles.contains(&ProjectRole::Admin)
     }
 
-    /// All rules that hold in `namespace` and on what has no namespace.
+    /// Returns all rules that apply in `namespace` or to cluster-scoped resources.
     pub(super) fn rules(&self, namespace: &str) -> Vec<PolicyRule> {
-        let inside = namespace == project_namespace(&self.project);
+        let in_namespace = namespace == project_namespace(&self.project);
         let rules = self.roles.iter().flat_map(|role| {
-            let mut rules = role.on_project(&self.project);
-            if inside {
-                rules.extend(role.inside(self.free));
+            let mut rules = role.project_rules(&self.project);
+            if in_namespace {
+                rules.extend(role.namespace_rules(self.template_optional));
             }
             rules
         });
-        rules.chain(self.listed.iter().cloned()).collect()
+        rules.chain(self.access_list_rules.iter().cloned()).collect()
     }
 
-    /// The role that allows it, for a reason.
+    /// Returns the reason if a role or the project's access list allows the request.
     pub(super) fn allows(&self, verb: &str, target: &Target<'_>) -> Option<String> {
-        let inside = namespace_of(target).is_some_and(|n| n == project_namespace(&self.project));
-        let about = matches!(target, Target::Resource { group, resource, namespace: None, .. }
+        let in_namespace = namespace_of(target).is_some_and(|n| n == project_namespace(&self.project));
+        let targets_project = matches!(target, Target::Resource { group, resource, namespace: None, .. }
             if (*group, *resource) == (PROJECTS.group, PROJECTS.plural));
         let found = self.roles.iter().enumerate().find(|(_, role)| {
-            let rules = match (inside, about) {
-                (true, _) => role.inside(self.free),
-                (false, true) => role.on_project(&self.project),
+            let rules = match (in_namespace, targets_project) {
+                (true, _) => role.namespace_rules(self.template_optional),
+                (false, true) => role.project_rules(&self.project),
                 (false, false) => Vec::new(),
             };
             rules.iter().any(|r| r.allows(verb, target))
         });
-        let Some((at, role)) = found else {
-            let is_listed = about && self.listed.iter().any(|rule| rule.allows(verb, target));
+        let Some((index, role)) = found else {
+            let is_listed = targets_project && self.access_list_rules.iter().any(|rule| rule.allows(verb, target));
             return is_listed.then(|| format!("the access list of project {} names the caller", self.project));
         };
-        let team = of_team(self.teams.get(at).map_or("", String::as_str));
+        let team = team_suffix(self.teams.get(index).map_or("", String::as_str));
         Some(format!("role {} in project {}{team}", role.name(), self.project))
     }
 }
@@ -195,17 +205,17 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn whatever_changes_a_membership_counts_as_a_change_of_roles() {
+    fn changes_roles_detects_every_membership_change() {
         let ann = Principal {
             user: "ann".into(),
             ..Principal::default()
         };
-        let of = |spec: &Value| {
+        let membership = |spec: &Value| {
             let spec: ProjectSpec = serde_json::from_value(spec.clone()).unwrap();
-            Membership::of(&ann, "x", &spec, &|_| None)
+            Membership::resolve(&ann, "x", &spec, &|_| None)
         };
         let old = json!({ "displayName": "X" });
-        for (part, value, counts) in [
+        for (part, value, expected) in [
             ("displayName", json!("Y"), false),
             ("description", json!("d"), false),
             ("allowedClusters", json!([{ "name": "eu" }]), false),
@@ -220,8 +230,8 @@ mod tests {
         ] {
             let mut new = old.clone();
             new[part] = value;
-            assert_eq!(changes_roles(&old, &new), counts, "{part}");
-            assert_eq!(of(&old) != of(&new), counts, "{part}");
+            assert_eq!(changes_roles(&old, &new), expected, "{part}");
+            assert_eq!(membership(&old) != membership(&new), expected, "{part}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Who asks, for what, and whether he may: the decision is one pure function.
+//! Authorization model: principals, roles and scopes. The decision itself is one pure function, [`decide`].
 
 mod decision;
 mod membership;
@@ -11,8 +11,8 @@ mod subject;
 
 pub use decision::{Action, Decision, Roles, Target, cluster_roles, decide, tenant_roles};
 pub use membership::{Membership, PROJECT_ADMIN, PROJECT_USER, PROJECT_VIEWER, ProjectRole, changes_roles};
-pub(crate) use object::known_as;
-pub use object::{CLUSTER_ADMIN, CUSTOM_ROLES_MAX, ObjectAccess, Owner, TENANT_ROLES, changes_grants, is_role_name};
+pub(crate) use object::canonical_role_name;
+pub use object::{CLUSTER_ADMIN, MAX_CUSTOM_ROLES, ObjectAccess, Owner, TENANT_ROLES, changes_grants, is_role_name};
 pub use policy::{PolicyRule, Role};
 pub use principal::{
     GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TEAM_PREFIX, GROUP_TENANT_ADMINS,

@@ -1,5 +1,4 @@
-//! What is written on an object itself about who may do what with it: its owner, its access list, and for tenant clusters
-//! the roles inside.
+//! Per-object access control: the owner, the access list and, for tenant clusters, the roles inside the cluster.
 
 use super::decision::Target;
 use super::policy::PolicyRule;
@@ -9,22 +8,23 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Role inside a tenant cluster that may do everything.
+/// Role with all permissions in a tenant cluster.
 pub const CLUSTER_ADMIN: &str = "cluster-admin";
-/// The role that the `vcluster` CLI shares with when it is told none; tenant clusters know it as `admin`.
+/// Default role of `vcluster` CLI shares. It maps to `admin` in tenant clusters.
 const SPACE_ADMIN: &str = "loft-cluster-space-admin";
 /// The other roles that every tenant cluster binds for the gateway's groups.
 pub const TENANT_ROLES: &[&str] = &["admin", "edit", "view"];
 
-/// Most roles beside those that the rules of one tenant cluster may name.
-pub const CUSTOM_ROLES_MAX: usize = 64;
-/// Longest name of a role.
-const ROLE_NAME_MAX: usize = 253;
+/// Maximum number of custom roles that the rules of one tenant cluster may refer to.
+pub const MAX_CUSTOM_ROLES: usize = 64;
+/// Maximum length of a role name.
+const MAX_ROLE_NAME_LEN: usize = 253;
 
-/// Whether a ClusterRole may have this name. It becomes part of a path and of a group that travels in a header.
+/// Returns true if `name` is a valid ClusterRole name. The name is used in a URL path and in a group name that is sent
+/// in a header.
 pub fn is_role_name(name: &str) -> bool {
-    let known = |c: char| c.is_ascii_graphic() && !matches!(c, '/' | '%');
-    !matches!(name, "" | "." | "..") && name.len() <= ROLE_NAME_MAX && name.chars().all(known)
+    let is_valid_char = |c: char| c.is_ascii_graphic() && !matches!(c, '/' | '%');
+    !matches!(name, "" | "." | "..") && name.len() <= MAX_ROLE_NAME_LEN && name.chars().all(is_valid_char)
 }
 
 /// A user or a team.
@@ -38,7 +38,7 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Whether the principal is this user or in this team.
+    /// Returns true if the principal is this user or a member of this team.
     pub fn is(&self, principal: &Principal) -> bool {
         (!self.user.is_empty() && self.user == principal.user)
             || (!self.team.is_empty() && principal.teams().any(|t| t == self.team))
@@ -47,7 +47,7 @@ impl Owner {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-struct Entry {
+struct AccessEntry {
     verbs: Vec<String>,
     subresources: Vec<String>,
     users: Vec<String>,
@@ -62,64 +62,68 @@ struct RoleRule {
     cluster_role: String,
 }
 
-/// Who may do what with one object.
+/// Access control settings of one object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectAccess {
-    /// To whom it belongs.
+    /// Owner of the object.
     pub owner: Owner,
-    entries: Vec<Entry>,
+    entries: Vec<AccessEntry>,
     rules: Vec<RoleRule>,
     default_role: String,
 }
 
-/// Whether lists of users and teams name the principal; `*` is every user.
-pub(super) fn names_him(users: &[String], teams: &[String], principal: &Principal) -> bool {
+/// Returns true if the lists of users and teams include the principal. `*` matches every user.
+pub(super) fn includes_principal(users: &[String], teams: &[String], principal: &Principal) -> bool {
     users.iter().any(|u| u == "*" || *u == principal.user) || principal.teams().any(|t| teams.iter().any(|x| x == t))
 }
 
-/// Reads what can be read: a part of a wrong form gives no rights.
-fn read<T: Default + for<'a> Deserialize<'a>>(value: Option<&Value>) -> T {
+/// Deserializes a field, or returns the default. A malformed field therefore grants no permissions.
+fn parse_or_default<T: Default + for<'a> Deserialize<'a>>(value: Option<&Value>) -> T {
     value.and_then(|v| T::deserialize(v).ok()).unwrap_or_default()
 }
 
-fn read_all<T: for<'a> Deserialize<'a>>(value: Option<&Value>) -> Vec<T> {
+fn parse_list<T: for<'a> Deserialize<'a>>(value: Option<&Value>) -> Vec<T> {
     let items = value.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     items.iter().filter_map(|v| T::deserialize(v).ok()).collect()
 }
 
 impl ObjectAccess {
-    /// From an object's `spec`.
-    pub fn of(spec: &Value) -> Self {
-        Self::of_fields(|name| spec.get(name))
+    /// Reads the settings from an object's `spec`.
+    pub fn from_spec(spec: &Value) -> Self {
+        Self::from_fields(|name| spec.get(name))
     }
 
-    /// From the fields of an object's `spec`.
-    pub fn of_fields<'a>(field: impl Fn(&str) -> Option<&'a Value>) -> Self {
-        let inside = field("template").and_then(|template| template.get("access"));
-        let mut rules: Vec<RoleRule> = read_all(field("extraAccessRules"));
-        rules.extend(read_all::<RoleRule>(inside.and_then(|access| access.get("rules"))));
+    /// Reads the settings through a function that looks up `spec` fields.
+    pub fn from_fields<'a>(field: impl Fn(&str) -> Option<&'a Value>) -> Self {
+        let template_access = field("template").and_then(|template| template.get("access"));
+        let mut rules: Vec<RoleRule> = parse_list(field("extraAccessRules"));
+        rules.extend(parse_list::<RoleRule>(
+            template_access.and_then(|access| access.get("rules")),
+        ));
         Self {
-            owner: read(field("owner")),
-            entries: read_all(field("access")),
+            owner: parse_or_default(field("owner")),
+            entries: parse_list(field("access")),
             rules,
-            default_role: read(inside.and_then(|access| access.get("defaultClusterRole"))),
+            default_role: parse_or_default(template_access.and_then(|access| access.get("defaultClusterRole"))),
         }
     }
 
-    /// The same of an object that is no cluster: owner and access list alone count.
-    pub fn plain(spec: &Value) -> Self {
+    /// Reads only the owner and access list, for objects that are not clusters.
+    pub fn from_non_cluster_spec(spec: &Value) -> Self {
         Self {
-            owner: read(spec.get("owner")),
-            entries: read_all(spec.get("access")),
+            owner: parse_or_default(spec.get("owner")),
+            entries: parse_list(spec.get("access")),
             ..Self::default()
         }
     }
 
-    /// What an `access` list lets `principal` do with the object `name` of `kind` that it is written on, as rules.
+    /// Converts the `access` list of the object `name` of `kind` to the rules that it grants to `principal`.
     pub(super) fn rules(access: Option<&Value>, principal: &Principal, kind: &KindName, name: &str) -> Vec<PolicyRule> {
-        let entries: Vec<Entry> = read_all(access);
-        let his = entries.into_iter().filter(|e| names_him(&e.users, &e.teams, principal));
-        let rule = |entry: Entry| {
+        let entries: Vec<AccessEntry> = parse_list(access);
+        let matching = entries
+            .into_iter()
+            .filter(|e| includes_principal(&e.users, &e.teams, principal));
+        let rule = |entry: AccessEntry| {
             let parts = entry.subresources.iter().map(|part| format!("{}/{part}", kind.plural));
             PolicyRule {
                 verbs: entry.verbs,
@@ -129,28 +133,28 @@ impl ObjectAccess {
                 ..PolicyRule::default()
             }
         };
-        his.map(rule).collect()
+        matching.map(rule).collect()
     }
 
-    /// Names of the roles that its rules give inside the tenant cluster, beside those that every one binds. They depend on the
-    /// rules, however many people these name.
+    /// Returns the roles that the rules grant in the tenant cluster, except those that every tenant cluster binds. The
+    /// size of the set depends on the rules, not on the number of users that they name.
     pub fn custom_roles(&self) -> BTreeSet<String> {
         let named = self.rules.iter().map(|rule| &rule.cluster_role);
         let all = named.chain([&self.default_role]).filter(|role| !role.is_empty());
-        all.map(|role| known_as(role))
+        all.map(|role| canonical_role_name(role))
             .filter(|role| role != CLUSTER_ADMIN && !TENANT_ROLES.contains(&role.as_str()))
             .collect()
     }
 
-    /// Users and teams whom an `access` list names.
-    pub fn named(access: Option<&Value>) -> (Vec<String>, Vec<String>) {
-        let entries: Vec<Entry> = read_all(access);
+    /// Returns the users and teams in an `access` list.
+    pub fn listed_subjects(access: Option<&Value>) -> (Vec<String>, Vec<String>) {
+        let entries: Vec<AccessEntry> = parse_list(access);
         let (users, teams): (Vec<_>, Vec<_>) = entries.into_iter().map(|e| (e.users, e.teams)).unzip();
         (users.concat(), teams.concat())
     }
 
-    /// Users and teams whom it names, without the owner.
-    pub(super) fn people(&self) -> (impl Iterator<Item = &str>, impl Iterator<Item = &str>) {
+    /// Returns the users and teams in the access list and rules, without the owner.
+    pub(super) fn users_and_teams(&self) -> (impl Iterator<Item = &str>, impl Iterator<Item = &str>) {
         let (entries, rules) = (self.entries.iter(), self.rules.iter());
         let users = entries
             .clone()
@@ -160,18 +164,18 @@ impl ObjectAccess {
         (users.map(String::as_str), teams.map(String::as_str))
     }
 
-    /// An `owner` by itself.
-    pub(super) fn owner_of(value: &Value) -> Owner {
-        read(Some(value))
+    /// Parses an `owner` field.
+    pub(super) fn parse_owner(value: &Value) -> Owner {
+        parse_or_default(Some(value))
     }
 
-    /// Roles inside the tenant cluster that rules give to the principal.
-    fn matched(&self, principal: &Principal) -> impl Iterator<Item = &str> {
-        let his = |rule: &&RoleRule| names_him(&rule.users, &rule.teams, principal);
-        self.rules.iter().filter(his).map(|r| r.cluster_role.as_str())
+    /// Returns the tenant cluster roles of the rules that match the principal.
+    fn matching_roles(&self, principal: &Principal) -> impl Iterator<Item = &str> {
+        let matching = |rule: &&RoleRule| includes_principal(&rule.users, &rule.teams, principal);
+        self.rules.iter().filter(matching).map(|r| r.cluster_role.as_str())
     }
 
-    /// Why the principal may do `verb` on this object, if he may.
+    /// Returns the reason if the principal may perform `verb` on this object.
     pub(super) fn allows(&self, principal: &Principal, verb: &str, target: &Target<'_>) -> Option<&'static str> {
         if self.owner.is(principal) {
             return Some("it belongs to the caller");
@@ -182,24 +186,24 @@ impl ObjectAccess {
             Target::Path(_) => return None,
         };
         let has = |list: &[String], wanted: &str| list.iter().any(|x| x == "*" || x == wanted);
-        let entry = |e: &&Entry| {
-            names_him(&e.users, &e.teams, principal)
+        let entry = |e: &&AccessEntry| {
+            includes_principal(&e.users, &e.teams, principal)
                 && has(&e.verbs, verb)
                 && subresource.is_none_or(|s| has(&e.subresources, s))
         };
         if self.entries.iter().any(|e| entry(&e)) {
             return Some("its access list names the caller");
         }
-        let sees = matches!(verb, "get" | "use") && subresource.is_none();
-        (sees && self.matched(principal).next().is_some()).then_some("its access rules name the caller")
+        let is_get_or_use = matches!(verb, "get" | "use") && subresource.is_none();
+        (is_get_or_use && self.matching_roles(principal).next().is_some()).then_some("its access rules name the caller")
     }
 
-    /// What it lets the principal do with the object itself; `*` is everything.
+    /// Returns the verbs that the principal may use on the object itself. `*` means all verbs.
     pub fn verbs(&self, principal: &Principal) -> BTreeSet<&str> {
-        let his = |entry: &&Entry| names_him(&entry.users, &entry.teams, principal);
-        let named = self.entries.iter().filter(his).flat_map(|entry| &entry.verbs);
+        let matching = |entry: &&AccessEntry| includes_principal(&entry.users, &entry.teams, principal);
+        let named = self.entries.iter().filter(matching).flat_map(|entry| &entry.verbs);
         let mut verbs: BTreeSet<&str> = named.map(String::as_str).collect();
-        if self.matched(principal).next().is_some() {
+        if self.matching_roles(principal).next().is_some() {
             verbs.extend(["get", "use"]);
         }
         if self.owner.is(principal) || verbs.contains("*") {
@@ -208,12 +212,14 @@ impl ObjectAccess {
         verbs
     }
 
-    /// Roles inside the tenant cluster of one who may use it. A rule that names him replaces the default, but not for the
-    /// owner: sharing with everybody must not take away what was his.
+    /// Returns the tenant cluster roles of a principal who may use the cluster.
+    ///
+    /// A matching rule replaces the default role, except for the owner: sharing a cluster with all users must not
+    /// reduce the owner's permissions.
     pub(super) fn tenant_roles(&self, principal: &Principal) -> Vec<String> {
-        let mut roles: Vec<String> = self.matched(principal).map(known_as).collect();
+        let mut roles: Vec<String> = self.matching_roles(principal).map(canonical_role_name).collect();
         if roles.is_empty() || self.owner.is(principal) {
-            roles.push(known_as(match self.default_role.as_str() {
+            roles.push(canonical_role_name(match self.default_role.as_str() {
                 "" => CLUSTER_ADMIN,
                 role => role,
             }));
@@ -224,18 +230,18 @@ impl ObjectAccess {
     }
 }
 
-/// The role that a name of vCluster Platform's means.
-pub(crate) fn known_as(role: &str) -> String {
+/// Maps a vCluster Platform role name to the name of the ClusterRole.
+pub(crate) fn canonical_role_name(role: &str) -> String {
     if role == SPACE_ADMIN { "admin" } else { role }.to_owned()
 }
 
-/// Parts of a tenant cluster's `spec` that say who may do what.
-const GRANTS: &[&str] = &["/owner", "/access", "/extraAccessRules", "/template/access"];
+/// Fields of a tenant cluster's `spec` that grant permissions.
+const GRANT_FIELDS: &[&str] = &["/owner", "/access", "/extraAccessRules", "/template/access"];
 
-/// Whether a change of `spec` changes who may do what.
+/// Returns true if a change to `spec` affects permissions.
 pub fn changes_grants(old: &Value, new: &Value) -> bool {
     let part = |spec: &Value, pointer: &str| spec.pointer(pointer).cloned().unwrap_or(Value::Null);
-    GRANTS.iter().any(|p| part(old, p) != part(new, p))
+    GRANT_FIELDS.iter().any(|p| part(old, p) != part(new, p))
 }
 
 #[cfg(test)]
@@ -244,9 +250,9 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn roles_are_known_by_the_rules_that_name_them() {
+    fn custom_roles_are_collected_from_rules() {
         let rule = |role: &str, user: &str| json!({ "users": [user], "clusterRole": role });
-        let access = ObjectAccess::of(&json!({
+        let access = ObjectAccess::from_spec(&json!({
             "extraAccessRules": [rule("deployer", "a"), rule("deployer", "b"), rule("view", "c"), rule("", "d")],
             "template": { "access": {
                 "defaultClusterRole": "reader",
@@ -258,8 +264,8 @@ mod tests {
     }
 
     #[test]
-    fn the_verbs_that_are_told_are_those_that_are_allowed() {
-        let access = ObjectAccess::of(&json!({
+    fn reported_verbs_match_allowed_verbs() {
+        let access = ObjectAccess::from_spec(&json!({
             "owner": { "user": "ann" },
             "access": [{ "verbs": ["get", "patch"], "users": ["bob"] }, { "verbs": ["*"], "users": ["eve"] }],
             "extraAccessRules": [{ "users": ["joe"], "clusterRole": "view" }],
@@ -282,23 +288,23 @@ mod tests {
                 user: user.into(),
                 ..Principal::default()
             };
-            let told = access.verbs(&principal);
-            assert!(told.iter().eq(expected), "{user}: {told:?}");
+            let verbs = access.verbs(&principal);
+            assert!(verbs.iter().eq(expected), "{user}: {verbs:?}");
             for verb in ["get", "patch", "use", "delete"] {
                 let allowed = access.allows(&principal, verb, &target).is_some();
-                assert_eq!(allowed, told.contains(verb) || told.contains("*"), "{user} {verb}");
+                assert_eq!(allowed, verbs.contains(verb) || verbs.contains("*"), "{user} {verb}");
             }
         }
     }
 
     #[test]
-    fn a_roles_name_fits_into_a_path_and_a_header() {
+    fn role_name_must_be_safe_in_paths_and_headers() {
         for good in ["deployer", "system:controller:job", "A.b_c"] {
             assert!(is_role_name(good), "{good}");
         }
         for bad in ["", ".", "..", "a/b", "a%2fb", "a b", "a\nb", "ä"] {
             assert!(!is_role_name(bad), "{bad:?}");
         }
-        assert!(!is_role_name(&"a".repeat(ROLE_NAME_MAX + 1)));
+        assert!(!is_role_name(&"a".repeat(MAX_ROLE_NAME_LEN + 1)));
     }
 }

@@ -1,4 +1,4 @@
-//! Rules of roles, with the meaning that they have in Kubernetes' RBAC.
+//! Policy rules, with the semantics of Kubernetes RBAC.
 
 use super::decision::Target;
 use crate::kinds::{CLUSTERS, KindName, VIRTUAL_CLUSTER_INSTANCES};
@@ -6,22 +6,23 @@ use crate::name::project_namespace;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// One rule: these verbs on these things. `*` stands for everything; what is empty stands for nothing, but names for all.
+/// A rule that allows verbs on resources or paths. `*` matches everything. An empty list matches nothing, except that
+/// empty `resourceNames` match all names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PolicyRule {
-    /// Verbs.
+    /// Verbs that the rule allows.
     pub verbs: Vec<String>,
     /// API groups; the core group is "".
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_groups: Vec<String>,
-    /// Resources, `resource` or `resource/subresource`.
+    /// Resources, as `resource` or `resource/subresource`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<String>,
-    /// Names of single objects; empty: all.
+    /// Names of individual objects. An empty list matches all objects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resource_names: Vec<String>,
-    /// Paths that are no resources; `*` at the end stands for whatever is below.
+    /// Non-resource paths. A trailing `*` matches any suffix.
     #[serde(rename = "nonResourceURLs", skip_serializing_if = "Vec::is_empty")]
     pub non_resource_urls: Vec<String>,
 }
@@ -29,29 +30,29 @@ pub struct PolicyRule {
 /// A named list of rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    /// Name, for reasons.
+    /// Name of the role, for use in decision reasons.
     pub name: String,
-    /// What it allows.
+    /// Rules of the role.
     pub rules: Vec<PolicyRule>,
-    /// The team by which somebody has it, for reasons; empty if it is his own.
+    /// Team that grants the role, for use in decision reasons. Empty if the role is granted directly.
     pub team: String,
 }
 
-/// ` of team x`, or nothing.
-pub(super) fn of_team(team: &str) -> String {
+/// Returns ` of team x`, or an empty string if there is no team.
+pub(super) fn team_suffix(team: &str) -> String {
     match team {
         "" => String::new(),
         team => format!(" of team {team}"),
     }
 }
 
-fn has(list: &[String], wanted: &str) -> bool {
+fn matches_any(list: &[String], wanted: &str) -> bool {
     list.iter().any(|x| x == "*" || x == wanted)
 }
 
 impl PolicyRule {
-    /// On resources of groups.
-    pub fn on(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Self {
+    /// Creates a rule that allows `verbs` on `resources` in `groups`.
+    pub fn new(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Self {
         let texts = |list: &[&str]| list.iter().map(|t| (*t).to_owned()).collect();
         Self {
             verbs: texts(verbs),
@@ -61,34 +62,34 @@ impl PolicyRule {
         }
     }
 
-    /// The same on single objects only.
+    /// Restricts the rule to the object `name`.
     #[must_use]
     pub fn named(mut self, name: &str) -> Self {
         self.resource_names = vec![name.to_owned()];
         self
     }
 
-    fn is_about(&self, resource: &str, subresource: Option<&str>) -> bool {
+    fn matches_resource(&self, resource: &str, subresource: Option<&str>) -> bool {
         let Some(sub) = subresource else {
-            return has(&self.resources, resource);
+            return matches_any(&self.resources, resource);
         };
-        let whole = |wanted: &String| {
+        let matches = |wanted: &String| {
             wanted == "*"
                 || wanted
                     .split_once('/')
                     .is_some_and(|(r, s)| (r == "*" || r == resource) && (s == "*" || s == sub))
         };
-        self.resources.iter().any(whole)
+        self.resources.iter().any(matches)
     }
 
-    /// Whether it allows `verb` on `target`. A tenant or connected cluster is entered with the verb `use` on its object,
-    /// whatever is then done inside.
+    /// Returns true if the rule allows `verb` on `target`. Any request to a tenant cluster or connected cluster
+    /// requires the verb `use` on its object.
     pub fn allows(&self, verb: &str, target: &Target<'_>) -> bool {
-        let entered = |kind: &KindName, name: &str| {
-            has(&self.verbs, "use")
-                && has(&self.api_groups, kind.group)
-                && self.is_about(kind.plural, None)
-                && (self.resource_names.is_empty() || has(&self.resource_names, name))
+        let allows_use = |kind: &KindName, name: &str| {
+            matches_any(&self.verbs, "use")
+                && matches_any(&self.api_groups, kind.group)
+                && self.matches_resource(kind.plural, None)
+                && (self.resource_names.is_empty() || matches_any(&self.resource_names, name))
         };
         match target {
             Target::Resource {
@@ -98,29 +99,29 @@ impl PolicyRule {
                 name,
                 ..
             } => {
-                has(&self.verbs, verb)
-                    && has(&self.api_groups, group)
-                    && self.is_about(resource, *subresource)
-                    && (self.resource_names.is_empty() || name.is_some_and(|n| has(&self.resource_names, n)))
+                matches_any(&self.verbs, verb)
+                    && matches_any(&self.api_groups, group)
+                    && self.matches_resource(resource, *subresource)
+                    && (self.resource_names.is_empty() || name.is_some_and(|n| matches_any(&self.resource_names, n)))
             }
             Target::Path(path) => {
                 let covers = |url: &String| url.strip_suffix('*').map_or(url == path, |root| path.starts_with(root));
-                has(&self.verbs, verb) && self.non_resource_urls.iter().any(covers)
+                matches_any(&self.verbs, verb) && self.non_resource_urls.iter().any(covers)
             }
-            Target::Tenant { name, .. } => entered(&VIRTUAL_CLUSTER_INSTANCES, name),
-            Target::Cluster { name } => entered(&CLUSTERS, name),
+            Target::Tenant { name, .. } => allows_use(&VIRTUAL_CLUSTER_INSTANCES, name),
+            Target::Cluster { name } => allows_use(&CLUSTERS, name),
         }
     }
 }
 
 impl Role {
-    /// Whether one of its rules allows it.
+    /// Returns true if any rule of the role allows the request.
     pub fn allows(&self, verb: &str, target: &Target<'_>) -> bool {
         self.rules.iter().any(|r| r.allows(verb, target))
     }
 }
 
-/// The namespace of a target, with tenants in that of their project.
+/// Returns the namespace of a target. A tenant cluster is in its project's namespace.
 pub(super) fn namespace_of(target: &Target<'_>) -> Option<String> {
     match target {
         Target::Resource { namespace, .. } => namespace.map(str::to_owned),
@@ -144,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    fn rules_mean_what_they_mean_in_kubernetes() {
-        let rule = PolicyRule::on(&["get", "list"], &["g"], &["things", "things/log", "*/scale"]);
+    fn rules_follow_kubernetes_rbac_semantics() {
+        let rule = PolicyRule::new(&["get", "list"], &["g"], &["things", "things/log", "*/scale"]);
         for (verb, target, want) in [
             ("get", resource("things", None, Some("a")), true),
             ("list", resource("things", None, None), true),
@@ -163,9 +164,9 @@ mod tests {
         assert!(!one.allows("get", &resource("things", None, Some("b"))));
         assert!(
             !one.allows("list", &resource("things", None, None)),
-            "a list is about all"
+            "a list request covers all names"
         );
-        let all = PolicyRule::on(&["*"], &["*"], &["*"]);
+        let all = PolicyRule::new(&["*"], &["*"], &["*"]);
         assert!(all.allows("x", &resource("y", Some("z"), None)));
         assert!(!all.allows("get", &Target::Path("/metrics")));
         let paths = PolicyRule {
@@ -184,12 +185,12 @@ mod tests {
     }
 
     #[test]
-    fn tenants_are_entered_with_use() {
+    fn tenant_access_requires_the_use_verb() {
         let tenant = Target::Tenant {
             project: "p",
             name: "t",
         };
-        let rule = |verb: &str| PolicyRule::on(&[verb], &["management.loft.sh"], &["virtualclusterinstances"]);
+        let rule = |verb: &str| PolicyRule::new(&[verb], &["management.loft.sh"], &["virtualclusterinstances"]);
         assert!(rule("use").allows("delete", &tenant));
         assert!(!rule("get").allows("get", &tenant));
         assert!(!rule("use").named("other").allows("get", &tenant));

@@ -4,47 +4,48 @@ use super::scope::Scope;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Members may do everything in the management API and in every tenant cluster.
+/// Group whose members have all permissions in the management API and in every tenant cluster.
 pub const GROUP_ADMINS: &str = "system:hanse:admins";
-/// Every caller with valid credentials is a member.
+/// Group of all authenticated users.
 pub const GROUP_AUTHENTICATED: &str = "system:authenticated";
-/// Inside a tenant cluster: bound to `cluster-admin` by one constant ClusterRoleBinding.
+/// Group that a fixed ClusterRoleBinding binds to `cluster-admin` in every tenant cluster.
 pub const GROUP_TENANT_ADMINS: &str = "hanse:tenant-admins";
-/// Inside a tenant cluster: with a role's name behind it, bound to that ClusterRole.
+/// Prefix of the groups in a tenant cluster that are bound to the ClusterRole named after the prefix.
 pub const GROUP_TENANT_ROLE_PREFIX: &str = "hanse:tenant-role:";
-/// Inside a connected cluster: with a role's name behind it, bound to that ClusterRole.
+/// Prefix of the groups in a connected cluster that are bound to the ClusterRole named after the prefix.
 pub const GROUP_CLUSTER_ROLE_PREFIX: &str = "hanse:cluster-role:";
-/// With a user's name behind it, the group of that user alone.
+/// Prefix of the group that contains only the named user.
 pub const GROUP_USER_PREFIX: &str = "loft:user:";
-/// With a team's name behind it, the group of its members.
+/// Prefix of the group that contains the members of the named team.
 pub const GROUP_TEAM_PREFIX: &str = "loft:team:";
 
-/// Who asks. Made only by authentication (access key, certificate), never from a request's own words.
+/// An authenticated caller. Only authentication (access key or certificate) creates one; it is never taken from request
+/// data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Principal {
-    /// User name. One who comes with the key of a team has the name of the team's group.
+    /// User name. For a team's access key, this is the name of the team's group.
     pub user: String,
-    /// Unique id of the user object.
+    /// UID of the User object.
     #[serde(default)]
     pub uid: String,
-    /// Groups that count for decisions.
+    /// Groups used for authorization.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// Further attributes, passed on by impersonation (`Impersonate-Extra-*`).
+    /// Extra attributes, forwarded by impersonation (`Impersonate-Extra-*`).
     #[serde(default)]
     pub extra: BTreeMap<String, Vec<String>>,
-    /// What his access key is narrowed to. It counts at the gateway only.
+    /// Scope of the caller's access key. Only the gateway enforces it.
     #[serde(skip)]
     pub scope: Scope,
 }
 
 impl Principal {
-    /// Whether the caller belongs to `group`.
+    /// Returns true if the caller belongs to `group`.
     pub fn is_in(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
     }
 
-    /// Teams that the caller belongs to.
+    /// Returns the teams that the caller belongs to.
     pub fn teams(&self) -> impl Iterator<Item = &str> {
         self.groups.iter().filter_map(|g| g.strip_prefix(GROUP_TEAM_PREFIX))
     }

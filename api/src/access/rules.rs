@@ -1,43 +1,44 @@
-//! The rules by which a caller may do something, for people and tools that ask for all of them at once. What holds is
-//! what [`super::decide`] says; a test keeps both together.
+//! Lists all of a caller's permissions as rules, for SelfSubjectRulesReview and similar queries.
+//!
+//! [`super::decide`] is authoritative. A test checks that the two agree.
 
 use super::policy::PolicyRule;
 use super::principal::{GROUP_ADMINS, Principal};
 use super::{Roles, decision};
 use crate::kinds::LOFT_GROUP;
 
-/// What `principal` may do in `namespace` and on what has no namespace, without the rights that single objects give. Under
-/// a scoped key it is at most this.
+/// Returns the rules that apply to `principal` in `namespace` and to cluster-scoped resources. Per-object grants are
+/// not included. A scoped access key may allow less.
 pub fn rules(principal: &Principal, namespace: &str, roles: &Roles) -> Vec<PolicyRule> {
     let paths = |verbs: &[&str], urls: Vec<String>| PolicyRule {
         non_resource_urls: urls,
-        ..PolicyRule::on(verbs, &[], &[])
+        ..PolicyRule::new(verbs, &[], &[])
     };
     if principal.is_in(GROUP_ADMINS) {
         return vec![
-            PolicyRule::on(&["*"], &["*"], &["*"]),
+            PolicyRule::new(&["*"], &["*"], &["*"]),
             paths(&["*"], vec!["*".to_owned()]),
         ];
     }
-    let mut rules: Vec<PolicyRule> = decision::ABOUT_HIMSELF
+    let mut rules: Vec<PolicyRule> = decision::SELF_RESOURCES
         .iter()
-        .map(|(group, resource)| PolicyRule::on(&["*"], &[group], &[resource]))
+        .map(|(group, resource)| PolicyRule::new(&["*"], &[group], &[resource]))
         .collect();
-    let told = decision::FOR_EVERYBODY.iter();
-    rules.extend(told.map(|(group, resource)| PolicyRule::on(&["get", "list"], &[group], &[resource])));
-    let himself = ["users", "users/permissions", "users/accesskeys"];
-    rules.push(PolicyRule::on(&["get"], &[LOFT_GROUP], &himself).named(&principal.user));
-    let own = ["users/profile", "users/signout"];
-    rules.push(PolicyRule::on(&["create"], &[LOFT_GROUP], &own).named(&principal.user));
-    let his = ["teams", "teams/permissions", "teams/accesskeys"];
+    let public = decision::PUBLIC_RESOURCES.iter();
+    rules.extend(public.map(|(group, resource)| PolicyRule::new(&["get", "list"], &[group], &[resource])));
+    let readable = ["users", "users/permissions", "users/accesskeys"];
+    rules.push(PolicyRule::new(&["get"], &[LOFT_GROUP], &readable).named(&principal.user));
+    let writable = ["users/profile", "users/signout"];
+    rules.push(PolicyRule::new(&["create"], &[LOFT_GROUP], &writable).named(&principal.user));
+    let team_resources = ["teams", "teams/permissions", "teams/accesskeys"];
     let teams = principal.teams();
-    rules.extend(teams.map(|team| PolicyRule::on(&["get"], &[LOFT_GROUP], &his).named(team)));
+    rules.extend(teams.map(|team| PolicyRule::new(&["get"], &[LOFT_GROUP], &team_resources).named(team)));
     rules.extend(roles.management.iter().flat_map(|role| role.rules.iter().cloned()));
     rules.extend(roles.project.rules(namespace));
-    let below = decision::DISCOVERY
+    let discovery_urls = decision::DISCOVERY_PATHS
         .iter()
         .flat_map(|root| [(*root).to_owned(), format!("{root}/*")]);
-    rules.push(paths(&["get"], below.collect()));
+    rules.push(paths(&["get"], discovery_urls.collect()));
     rules
 }
 
@@ -54,29 +55,29 @@ mod tests {
         }
     }
 
-    fn roles(of: ProjectRole) -> Roles {
+    fn roles(role: ProjectRole) -> Roles {
         Roles {
             management: vec![Role {
                 name: "auditor".into(),
-                rules: vec![PolicyRule::on(&["list"], &["hanse.dev"], &["regions"])],
+                rules: vec![PolicyRule::new(&["list"], &["hanse.dev"], &["regions"])],
                 team: String::new(),
             }],
             project: Membership {
                 project: "x".into(),
-                roles: vec![of],
-                free: true,
+                roles: vec![role],
+                template_optional: true,
                 ..Membership::default()
             },
             ..Roles::default()
         }
     }
 
-    /// Every rule is asked about at the place that decides.
+    /// Checks every listed rule against the authorization decision.
     #[test]
-    fn every_rule_holds() {
+    fn every_listed_rule_is_allowed() {
         let caller = user(&["loft:team:devs"]);
-        for of in [ProjectRole::Admin, ProjectRole::User, ProjectRole::Viewer] {
-            let roles = roles(of);
+        for role in [ProjectRole::Admin, ProjectRole::User, ProjectRole::Viewer] {
+            let roles = roles(role);
             for rule in rules(&caller, "p-x", &roles) {
                 let verb = rule.verbs[0].replace('*', "create");
                 let action = Action { verb: &verb };
@@ -88,15 +89,15 @@ mod tests {
                     let (resource, subresource) = resource
                         .split_once('/')
                         .map_or((resource.as_str(), None), |(r, s)| (r, Some(s)));
-                    let outside = ["projects", "users", "teams", "regions", "features", "announcements"]
+                    let is_cluster_scoped = ["projects", "users", "teams", "regions", "features", "announcements"]
                         .contains(&resource)
                         || rule.api_groups[0].contains("k8s.io")
-                        || decision::ABOUT_HIMSELF.iter().any(|(_, r)| *r == resource);
+                        || decision::SELF_RESOURCES.iter().any(|(_, r)| *r == resource);
                     let target = Target::Resource {
                         group: &rule.api_groups[0],
                         resource,
                         subresource,
-                        namespace: Some("p-x").filter(|_| !outside),
+                        namespace: Some("p-x").filter(|_| !is_cluster_scoped),
                         name: rule.resource_names.first().map(String::as_str),
                     };
                     assert!(decide(&caller, &action, &target, &roles).allowed, "{rule:?}");
@@ -106,8 +107,8 @@ mod tests {
     }
 
     #[test]
-    fn rights_in_a_project_show_only_there() {
-        let all = PolicyRule::on(&["*"], &["*"], &["*"]);
+    fn project_rules_are_listed_only_in_their_namespace() {
+        let all = PolicyRule::new(&["*"], &["*"], &["*"]);
         let admin = roles(ProjectRole::Admin);
         assert!(rules(&user(&[]), "p-x", &admin).contains(&all));
         assert!(!rules(&user(&[]), "p-y", &admin).contains(&all));

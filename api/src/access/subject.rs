@@ -1,58 +1,66 @@
-//! Whom an object names: where to look for what somebody may see, without reading everything.
+//! Users and teams that an object refers to. They are the keys of an index that finds the objects a caller may see
+//! without a full scan.
 
 use super::object::{ObjectAccess, Owner};
 use super::principal::Principal;
 use crate::resources::ProjectSpec;
 
-/// Somebody who is named in an object.
+/// A user or team that an object refers to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Subject {
-    /// A user; `*` is every one.
+    /// A user. `*` matches all users.
     User(String),
     /// A team.
     Team(String),
 }
 
 impl Subject {
-    /// Everything by which `principal` is named.
-    pub fn of(principal: &Principal) -> Vec<Self> {
+    /// Returns all subjects that match `principal`.
+    pub fn for_principal(principal: &Principal) -> Vec<Self> {
         let users = ["*", principal.user.as_str()].map(|name| Self::User(name.to_owned()));
         let teams = principal.teams().map(|name| Self::Team(name.to_owned()));
         users.into_iter().chain(teams).collect()
     }
 
-    /// By whom an object names `principal`: himself before his teams.
-    pub fn naming(access: &ObjectAccess, principal: &Principal) -> Option<Self> {
-        let named = Self::in_object(access);
-        Self::of(principal).into_iter().find(|subject| named.contains(subject))
+    /// Returns the subject through which the object refers to `principal`. A user match takes precedence over a team
+    /// match.
+    pub fn first_match(access: &ObjectAccess, principal: &Principal) -> Option<Self> {
+        let subjects = Self::in_object(access);
+        Self::for_principal(principal)
+            .into_iter()
+            .find(|subject| subjects.contains(subject))
     }
 
-    /// Whom the `spec` of a project names. Who has a role in it, or may do something with it by its access list, is among them.
+    /// Returns the subjects in a project's `spec`. They include every member and every subject of its access list.
     pub fn in_project(spec: &ProjectSpec) -> Vec<Self> {
-        let owner = spec.other.get("owner").map(ObjectAccess::owner_of).unwrap_or_default();
+        let owner = spec
+            .other
+            .get("owner")
+            .map(ObjectAccess::parse_owner)
+            .unwrap_or_default();
         let members = spec.members.iter().map(|member| match member.kind.as_str() {
             "User" => Self::User(member.name.clone()),
             _ => Self::Team(member.name.clone()),
         });
-        let (users, teams) = ObjectAccess::named(spec.other.get("access"));
+        let (users, teams) = ObjectAccess::listed_subjects(spec.other.get("access"));
         let listed = users
             .into_iter()
             .map(Self::User)
             .chain(teams.into_iter().map(Self::Team));
-        sorted(members.chain(owned(&owner)).chain(listed).collect())
+        sorted(members.chain(owner_subjects(&owner)).chain(listed).collect())
     }
 
-    /// Whom an object names by its owner, its access list and its access rules. Who may do something with it by what is
-    /// written on it is among them.
+    /// Returns the subjects in an object's owner, access list and access rules. They include every subject that the
+    /// object grants a permission to.
     pub fn in_object(access: &ObjectAccess) -> Vec<Self> {
-        let (users, teams) = access.people();
+        let (users, teams) = access.users_and_teams();
         let users = users.map(|name| Self::User(name.to_owned()));
         let teams = teams.map(|name| Self::Team(name.to_owned()));
-        sorted(users.chain(teams).chain(owned(&access.owner)).collect())
+        sorted(users.chain(teams).chain(owner_subjects(&access.owner)).collect())
     }
 }
 
-fn owned(owner: &Owner) -> impl Iterator<Item = Subject> {
+fn owner_subjects(owner: &Owner) -> impl Iterator<Item = Subject> {
     let user = Some(&owner.user).filter(|name| !name.is_empty());
     let team = Some(&owner.team).filter(|name| !name.is_empty());
     let user = user.map(|name| Subject::User(name.clone()));
@@ -100,25 +108,27 @@ mod tests {
         })
     }
 
-    fn is_named(subjects: &[Subject], principal: &Principal) -> bool {
-        Subject::of(principal).iter().any(|subject| subjects.contains(subject))
+    fn includes(subjects: &[Subject], principal: &Principal) -> bool {
+        Subject::for_principal(principal)
+            .iter()
+            .any(|subject| subjects.contains(subject))
     }
 
     proptest! {
         #[test]
-        fn whoever_may_get_an_object_by_what_is_written_on_it_is_named(principal in principal(), spec in object()) {
-            let roles = Roles { object: ObjectAccess::of(&spec), ..Roles::default() };
+        fn object_subjects_include_every_allowed_principal(principal in principal(), spec in object()) {
+            let roles = Roles { object: ObjectAccess::from_spec(&spec), ..Roles::default() };
             let target = Target::Resource {
                 group: "management.loft.sh", resource: "virtualclusterinstances", subresource: None,
                 namespace: Some("p-x"), name: Some("t"),
             };
             if decide(&principal, &Action { verb: "get" }, &target, &roles).allowed {
-                prop_assert!(is_named(&Subject::in_object(&roles.object), &principal));
+                prop_assert!(includes(&Subject::in_object(&roles.object), &principal));
             }
         }
 
         #[test]
-        fn whoever_has_a_role_in_a_project_or_may_get_it_is_named(
+        fn project_subjects_include_every_member_and_reader(
             principal in principal(), owner in name(), members in names(), teams in names(), access in (names(), names()),
         ) {
             let member = |kind: &str, name: &String| json!({ "kind": kind, "name": name, "clusterRole": "loft-management-project-user" });
@@ -127,12 +137,12 @@ mod tests {
             let access = json!([{ "verbs": ["get"], "users": access.0, "teams": access.1 }]);
             let spec = json!({ "owner": { "user": owner }, "members": members, "access": access });
             let spec: ProjectSpec = serde_json::from_value(spec).unwrap();
-            let roles = Roles { project: Membership::of(&principal, "x", &spec, &|_| None), ..Roles::default() };
+            let roles = Roles { project: Membership::resolve(&principal, "x", &spec, &|_| None), ..Roles::default() };
             let target = Target::Resource {
                 group: "management.loft.sh", resource: "projects", subresource: None, namespace: None, name: Some("x"),
             };
-            if roles.project.is_some() || decide(&principal, &Action { verb: "get" }, &target, &roles).allowed {
-                prop_assert!(is_named(&Subject::in_project(&spec), &principal));
+            if roles.project.is_member() || decide(&principal, &Action { verb: "get" }, &target, &roles).allowed {
+                prop_assert!(includes(&Subject::in_project(&spec), &principal));
             }
         }
     }

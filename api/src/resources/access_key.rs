@@ -1,110 +1,114 @@
-//! Access keys as the control plane keeps them.
+//! Stored form of access keys.
 
 use crate::access::Scope;
-use crate::meta::{Object, is_zero, keep};
+use crate::meta::{Object, add_preserved_fields, is_zero};
 use crate::time::Timestamp;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// An access key. The object's name is the key's public id; the secret itself is never stored.
+/// An access key. The object's name is the key's public ID. The secret itself is never stored.
 pub type AccessKey = Object<AccessKeySpec, ()>;
-/// When an access key was last used. It has the key's name, and is apart from it: whoever follows keys for their rights need
-/// not hear of each use.
+/// Last-use time of the access key with the same name. It is a separate object so that watchers of access keys are not
+/// notified of every use.
 pub type KeyActivity = Object<KeyActivitySpec, ()>;
 
-/// What an access key stands for.
+/// Owner, scope and lifetime of an access key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = shown_once)]
+#[schemars(transform = add_create_only_fields)]
 pub struct AccessKeySpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Text for people.
+    /// Human-readable description.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub description: String,
-    /// Name of the user it speaks for.
+    /// Name of the user that the key authenticates as.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user: String,
-    /// Name of the team it speaks for, when it is no user's.
+    /// Name of the team that the key authenticates as, if it does not belong to a user.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub team: String,
-    /// `User`, `Login` for one that a login made, `Reset` for one that sets a password and does nothing else, or empty.
+    /// Type of the key: `User`, `Login` (created by a login), `Reset` (can only set a password), or empty.
     #[serde(rename = "type", skip_serializing_if = "String::is_empty")]
     pub kind: String,
-    /// SHA-256 of the secret, in lower-case hex. The secret has 256 random bits, so a plain hash is enough. Never shown.
+    /// SHA-256 of the secret, in lower-case hex. The secret has 256 random bits, so an unsalted hash is sufficient.
+    /// Never returned.
     #[schemars(skip)]
     pub secret_sha256: String,
-    /// What it is narrowed to.
+    /// Restrictions on what the key may access.
     #[serde(skip_serializing_if = "Scope::is_everything")]
     pub scope: Scope,
-    /// Refused after this time.
+    /// Time at which the key expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
-    /// Refused once it has not been used for so many seconds; 0: never for that.
+    /// Seconds of inactivity after which the key expires. 0 disables this limit.
     #[serde(skip_serializing_if = "is_zero")]
     pub ttl_after_last_activity: i64,
-    /// When it got the secret that it has, if it had another one before.
+    /// Time at which the secret was last rotated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rotated: Option<Timestamp>,
-    /// The secret before that one, for as long as it is good. Never shown.
+    /// Previous secret, while it is still valid. Never returned.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub previous_secret: Option<PreviousSecret>,
-    /// Refused when set.
+    /// If true, the key is rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
-    /// The login at an identity provider that it came from. It ends with that.
+    /// Identity provider session that the key was created from. The key is revoked when that session ends.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub session: String,
 }
 
-/// A secret that was replaced.
+/// A secret that was replaced by rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PreviousSecret {
-    /// Its SHA-256, in lower-case hex.
+    /// SHA-256 of the secret, in lower-case hex.
     pub sha256: String,
-    /// Refused after this time.
+    /// Expiry time.
     pub expires: Timestamp,
 }
 
-/// What is known of an access key; made up when it is asked for.
+/// Observed state of an access key. It is computed on request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AccessKeyStatus {
-    /// When it was last used, at most some minutes too early.
+    /// Time at which the key was last used. It may lag by a few minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_activity: Option<Timestamp>,
-    /// Until when the secret that it had before is good as well.
+    /// Time until which the previous secret remains valid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_expires: Option<Timestamp>,
 }
 
-/// When an access key was last used.
+/// Last-use time of an access key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeyActivitySpec {
-    /// The time, at most some minutes too early.
+    /// Time of the last use. It may lag by a few minutes.
     pub last: Timestamp,
 }
 
 impl AccessKeySpec {
-    /// How long it may go unused, if that counts.
-    pub fn idle(&self) -> Option<Duration> {
+    /// Returns the inactivity period after which the key expires, if it has one.
+    pub fn idle_timeout(&self) -> Option<Duration> {
         let seconds = u64::try_from(self.ttl_after_last_activity).ok()?;
         (seconds > 0).then(|| Duration::from_secs(seconds))
     }
 }
 
-/// What only requests and their answers carry.
-fn shown_once(schema: &mut Schema) {
-    keep(
+/// Adds the fields that appear only in create requests and their responses to the schema.
+fn add_create_only_fields(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("key", "The key itself, in the answer to its creation only."),
-            ("ttl", "Seconds until it expires, when it is made."),
+            (
+                "key",
+                "The secret key. It is returned only in the response to the create request.",
+            ),
+            ("ttl", "Lifetime of the key in seconds. It is set on creation."),
         ],
     );
 }

@@ -1,8 +1,8 @@
-//! `management.loft.sh/v1` Cluster: a place where tenant control planes run, with one agent.
+//! `management.loft.sh/v1` Cluster: a connected cluster, where one agent runs tenant control planes.
 
 use super::invalid;
 use crate::kinds::ANNOTATION_REGION;
-use crate::meta::{Condition, Object, keep, keep_idle};
+use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
@@ -13,80 +13,83 @@ use std::collections::BTreeMap;
 /// A connected cluster. Its region is in the annotation [`crate::kinds::ANNOTATION_REGION`].
 pub type Cluster = Object<ClusterSpec, ClusterStatus>;
 
-/// What is wanted of a connected cluster.
+/// Desired state of a connected cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_spec)]
+#[schemars(transform = extend_spec_schema)]
 pub struct ClusterSpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Connected through an agent that dials out.
+    /// True if the cluster is connected through an agent that dials out.
     pub network_peer: bool,
-    /// No new tenants are placed here.
+    /// If true, no new tenant clusters are placed on this cluster.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unusable: bool,
-    /// The rest, as it came.
+    /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
 }
 
-/// What is observed of a connected cluster.
+/// Observed state of a connected cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterStatus {
-    /// Empty (no agent yet), `Initialized` or `Failed`.
+    /// Lifecycle phase: empty (no agent yet), `Initialized` or `Failed`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub phase: String,
-    /// One word for programs.
+    /// Machine-readable reason for the phase.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// A sentence for people.
+    /// Human-readable explanation of the phase.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Whether the coordinator of its region sees its agent.
+    /// True if the cluster's agent is connected to the coordinator of its region.
     pub online: bool,
-    /// Observations.
+    /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 }
 
-/// Every fault of a connected cluster at once.
+/// Validates a connected cluster and returns all errors.
 pub fn validate(cluster: &Cluster) -> Vec<Cause> {
-    let mut faults = Vec::new();
-    if let Err(why) = name::check_label(&cluster.metadata.name) {
-        faults.push(invalid(
+    let mut errors = Vec::new();
+    if let Err(reason) = name::check_label(&cluster.metadata.name) {
+        errors.push(invalid(
             "metadata.name",
-            format!("Invalid value: {:?}: {why}", cluster.metadata.name),
+            format!("Invalid value: {:?}: {reason}", cluster.metadata.name),
         ));
     }
     if let Some(region) = cluster.metadata.annotations.get(ANNOTATION_REGION)
-        && let Err(why) = name::check_label(region)
+        && let Err(reason) = name::check_label(region)
     {
         let field = format!("metadata.annotations[{ANNOTATION_REGION}]");
-        faults.push(invalid(&field, format!("Invalid value: {region:?}: {why}")));
+        errors.push(invalid(&field, format!("Invalid value: {region:?}: {reason}")));
     }
-    faults
+    errors
 }
 
-/// Fields of vCluster Platform that are kept as they come.
-fn kept_in_spec(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored as they are to the schema.
+fn extend_spec_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("description", "Text for people."),
-            ("owner", "User or team that it belongs to."),
-            ("access", "Who may do what with it."),
-            ("local", "Whether it is the cluster of the control plane."),
-            ("managementNamespace", "Namespace of its agent."),
+            ("description", "Human-readable description."),
+            ("owner", "User or team that owns the object."),
+            (
+                "access",
+                "Access list: the verbs that users and teams may use on the object.",
+            ),
+            ("local", "True if the management control plane runs in this cluster."),
+            ("managementNamespace", "Namespace of the agent."),
         ],
     );
-    keep_idle(
+    add_ignored_fields(
         schema,
         &[
-            ("config", "Credentials of a cluster without agent."),
+            ("config", "Credentials for a cluster without an agent."),
             ("metrics", "Metrics settings."),
             ("opencost", "Cost settings."),
             ("argoCD", "Integration with Argo CD."),

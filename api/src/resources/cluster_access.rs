@@ -1,45 +1,46 @@
-//! Rights of users and teams in connected clusters themselves, beside the tenant clusters that run there.
+//! ClusterAccess: permissions of users and teams in connected clusters themselves, as opposed to the tenant clusters
+//! that run there.
 
 use super::{RoleName, invalid};
-use crate::access::{CUSTOM_ROLES_MAX, Principal, is_role_name, known_as};
-use crate::meta::{Object, keep};
+use crate::access::{MAX_CUSTOM_ROLES, Principal, canonical_role_name, is_role_name};
+use crate::meta::{Object, add_preserved_fields};
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Who may enter which connected clusters.
+/// Grants users and teams access to connected clusters.
 pub type ClusterAccess = Object<ClusterAccessSpec, ()>;
 
-/// Clusters, and who may enter them.
+/// Connected clusters, and the users and teams that may access them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_spec)]
+#[schemars(transform = extend_spec_schema)]
 pub struct ClusterAccessSpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Names of connected clusters; `*` is every one.
+    /// Names of connected clusters. `*` matches all clusters.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub clusters: Vec<String>,
-    /// Who, and what he is there.
+    /// Users, teams and roles that apply in each of the clusters.
     pub local_cluster_access_template: LocalAccess,
-    /// The rest, as it came.
+    /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
 }
 
-/// What holds in each of the clusters.
+/// Access settings that apply in each of the clusters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[schemars(transform = kept_in_template)]
+#[schemars(transform = extend_template_schema)]
 pub struct LocalAccess {
-    /// Who, and what he is there.
+    /// Users and teams, and their roles in the cluster.
     pub spec: LocalAccessSpec,
-    /// The rest, as it came.
+    /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -48,31 +49,31 @@ pub struct LocalAccess {
 /// Users and teams with their roles.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_local)]
+#[schemars(transform = extend_local_schema)]
 pub struct LocalAccessSpec {
-    /// Users, or teams one by one.
+    /// Users or teams that are granted access.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub users: Vec<UserOrTeam>,
-    /// Names of teams.
+    /// Names of teams that are granted access.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub teams: Vec<String>,
-    /// ClusterRoles of the clusters.
+    /// ClusterRoles that are granted in the clusters.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub cluster_roles: Vec<RoleName>,
-    /// The rest, as it came.
+    /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
 }
 
-/// One of the two.
+/// A reference to either a user or a team.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UserOrTeam {
-    /// Name of a user; `*` is everybody.
+    /// Name of a user. `*` matches all users.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user: String,
     /// Name of a team.
@@ -81,40 +82,41 @@ pub struct UserOrTeam {
 }
 
 impl ClusterAccessSpec {
-    /// Whether it lets `principal` into `cluster`.
-    pub fn lets_in(&self, principal: &Principal, cluster: &str) -> bool {
+    /// Returns true if this grants `principal` access to `cluster`.
+    pub fn grants_access(&self, principal: &Principal, cluster: &str) -> bool {
         let local = &self.local_cluster_access_template.spec;
         let in_team = |name: &str| principal.teams().any(|team| team == name);
-        let is_he = |one: &UserOrTeam| {
-            (!one.user.is_empty() && (one.user == "*" || one.user == principal.user)) || in_team(&one.team)
+        let is_principal = |entry: &UserOrTeam| {
+            (!entry.user.is_empty() && (entry.user == "*" || entry.user == principal.user)) || in_team(&entry.team)
         };
-        self.is_about(cluster) && (local.users.iter().any(is_he) || local.teams.iter().any(|team| in_team(team)))
+        self.applies_to(cluster)
+            && (local.users.iter().any(is_principal) || local.teams.iter().any(|team| in_team(team)))
     }
 }
 
 impl ClusterAccessSpec {
-    /// Whether it says something about `cluster`.
-    pub fn is_about(&self, cluster: &str) -> bool {
+    /// Returns true if this applies to `cluster`.
+    pub fn applies_to(&self, cluster: &str) -> bool {
         self.clusters.iter().any(|name| name == "*" || name == cluster)
     }
 
-    /// ClusterRoles that it gives in its clusters. One that could not travel in a header is none.
+    /// Returns the ClusterRoles that this grants. Names that are not safe to send in a header are skipped.
     pub fn roles(&self) -> impl Iterator<Item = String> {
         let named = self.local_cluster_access_template.spec.cluster_roles.iter();
         named
             .filter(|role| is_role_name(&role.name))
-            .map(|role| known_as(&role.name))
+            .map(|role| canonical_role_name(&role.name))
     }
 }
 
-/// Every fault of one.
+/// Validates a ClusterAccess and returns all errors.
 pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
     let local = &access.spec.local_cluster_access_template.spec;
-    let mut faults = Vec::new();
-    for (i, one) in local.users.iter().enumerate() {
-        if one.user.is_empty() == one.team.is_empty() {
+    let mut errors = Vec::new();
+    for (i, entry) in local.users.iter().enumerate() {
+        if entry.user.is_empty() == entry.team.is_empty() {
             let field = format!("spec.localClusterAccessTemplate.spec.users[{i}]");
-            faults.push(invalid(
+            errors.push(invalid(
                 &field,
                 "Invalid value: must name a user or a team, and not both",
             ));
@@ -123,50 +125,56 @@ pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
     for (i, role) in local.cluster_roles.iter().enumerate() {
         if !is_role_name(&role.name) {
             let field = format!("spec.localClusterAccessTemplate.spec.clusterRoles[{i}].name");
-            faults.push(invalid(
+            errors.push(invalid(
                 &field,
                 "Invalid value: must be the name of a ClusterRole: up to 253 visible ASCII characters without / and %",
             ));
         }
     }
-    if local.cluster_roles.len() > CUSTOM_ROLES_MAX {
+    if local.cluster_roles.len() > MAX_CUSTOM_ROLES {
         let field = "spec.localClusterAccessTemplate.spec.clusterRoles";
-        faults.push(invalid(
+        errors.push(invalid(
             field,
-            format!("Too many: must have at most {CUSTOM_ROLES_MAX} roles"),
+            format!("Too many: must have at most {MAX_CUSTOM_ROLES} roles"),
         ));
     }
-    faults
+    errors
 }
 
-/// Fields of vCluster Platform that this version keeps and does not act on.
-fn kept_in_spec(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_spec_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("description", "Text for people."),
-            ("owner", "User or team that it belongs to."),
-            ("access", "Who may do what with it."),
+            ("description", "Human-readable description."),
+            ("owner", "User or team that owns the object."),
+            (
+                "access",
+                "Access list: the verbs that users and teams may use on the object.",
+            ),
         ],
     );
 }
 
-/// Fields of vCluster Platform that this version keeps and does not act on.
-fn kept_in_template(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_template_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
-        &[("metadata", "Labels and annotations of what is made in the clusters.")],
+        &[(
+            "metadata",
+            "Labels and annotations of the objects created in the clusters.",
+        )],
     );
 }
 
-/// Fields of vCluster Platform that this version keeps and does not act on.
-fn kept_in_local(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_local_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("displayName", "Name for people."),
-            ("description", "Text for people."),
-            ("priority", "Which one counts where several do."),
+            ("displayName", "Human-readable name."),
+            ("description", "Human-readable description."),
+            ("priority", "Precedence when several ClusterAccess objects apply."),
         ],
     );
 }
@@ -176,14 +184,14 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn of(users: Value, teams: Value) -> ClusterAccess {
+    fn cluster_access(users: Value, teams: Value) -> ClusterAccess {
         let spec = json!({ "clusters": ["eu"], "localClusterAccessTemplate": { "spec": {
             "users": users, "teams": teams, "clusterRoles": [{ "name": "view" }] } } });
         serde_json::from_value(json!({ "spec": spec })).unwrap()
     }
 
     #[test]
-    fn those_who_are_named_come_in_where_it_says() {
+    fn listed_subjects_may_access_listed_clusters() {
         let ann = Principal {
             user: "ann".into(),
             groups: vec!["loft:team:ops".into()],
@@ -197,14 +205,14 @@ mod tests {
             (json!([{ "user": "eve" }]), json!(["devs"]), false),
             (json!([]), json!([]), false),
         ] {
-            let access = of(users, teams);
+            let access = cluster_access(users, teams);
             assert!(validate(&access).is_empty());
-            assert_eq!(access.spec.lets_in(&ann, "eu"), want, "{access:?}");
-            assert!(!access.spec.lets_in(&ann, "us"));
+            assert_eq!(access.spec.grants_access(&ann, "eu"), want, "{access:?}");
+            assert!(!access.spec.grants_access(&ann, "us"));
             assert!(access.spec.roles().eq(["view"]));
         }
         assert_eq!(
-            validate(&of(json!([{}, { "user": "a", "team": "b" }]), json!([]))).len(),
+            validate(&cluster_access(json!([{}, { "user": "a", "team": "b" }]), json!([]))).len(),
             2
         );
     }

@@ -1,4 +1,4 @@
-//! Who somebody of an identity provider is here.
+//! Identity provider accounts, login sessions and passwords.
 
 use super::invalid;
 use crate::meta::Object;
@@ -8,69 +8,73 @@ use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Binds somebody at an identity provider to a user. Its name follows from issuer and subject, so there is one for each.
+/// Links an identity provider account to a user. The name is derived from the issuer and subject, so each account has
+/// at most one.
 pub type Identity = Object<IdentitySpec, ()>;
 
-/// Somebody at an identity provider, and the user that he is here.
+/// An identity provider account and the user that it logs in as.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct IdentitySpec {
-    /// Issuer, exactly as in the `iss` of its tokens.
+    /// Issuer, exactly as in the `iss` claim.
     pub issuer: String,
-    /// Subject, exactly as in the `sub` of its tokens: an address or a login name may be given to somebody else one day.
+    /// Subject, exactly as in the `sub` claim. Email addresses and login names are not used, because they can be
+    /// reassigned.
     pub subject: String,
     /// Name of the user.
     pub user: String,
-    /// Uid of the user. With it, a later user of the same name is not meant.
+    /// UID of the user. If set, the identity does not match a later user with the same name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user_uid: String,
 }
 
-/// Faults of an identity.
+/// Validates an identity and returns all errors.
 pub fn validate(identity: &Identity) -> Vec<Cause> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     if !identity.spec.issuer.starts_with("https://") {
         let text = format!("Invalid value: {:?}: must begin with https://", identity.spec.issuer);
-        faults.push(invalid("spec.issuer", text));
+        errors.push(invalid("spec.issuer", text));
     }
     if identity.spec.subject.is_empty() {
-        faults.push(invalid(
+        errors.push(invalid(
             "spec.subject",
-            "Required value: the sub of the issuer's tokens",
+            "Required value: the sub claim of the issuer's tokens",
         ));
     }
-    if let Err(why) = name::check_subdomain(&identity.spec.user) {
-        faults.push(invalid(
+    if let Err(reason) = name::check_subdomain(&identity.spec.user) {
+        errors.push(invalid(
             "spec.user",
-            format!("Invalid value: {:?}: {why}", identity.spec.user),
+            format!("Invalid value: {:?}: {reason}", identity.spec.user),
         ));
     }
-    faults
+    errors
 }
 
-/// Somebody's word in a browser that a waiting program may log in as him. Never served.
+/// A user's approval, given in a browser, for a waiting client to log in as that user. Never served.
 pub type LoginGrant = Object<LoginGrantSpec, ()>;
 
-/// Who gave his word, and until when it holds.
+/// The approving user and the expiry of the approval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LoginGrantSpec {
     /// Name of the user.
     pub user: String,
-    /// Uid of the user.
+    /// UID of the user.
     pub user_uid: String,
-    /// The session that he gave it in.
+    /// Session in which the user approved.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub session: String,
-    /// Refused after this time.
+    /// Expiry time.
     pub expires: Timestamp,
 }
 
-/// A login at an identity provider. Keys, codes and tokens that come from it name it, and whoever makes one requires that it goes
-/// on; so it is ended in one place. Its name is a hash of the provider's own id of it.
+/// A session at an identity provider. Its name is a hash of the provider's session ID.
+///
+/// Keys, codes and tokens that derive from the session refer to it, and can be created only while it is active. Ending
+/// the session therefore revokes all of them.
 pub type LoginSession = Object<LoginSessionSpec, ()>;
 
-/// Whose login it is, and whether it goes on.
+/// Owner and state of a login session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LoginSessionSpec {
@@ -78,52 +82,53 @@ pub struct LoginSessionSpec {
     pub identity: String,
     /// Name of the user.
     pub user: String,
-    /// When it was ended. It is kept after that, so that nothing new comes from it.
+    /// Time at which the session was ended. The object is kept afterwards, so that no new credentials derive from it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
-    /// Nothing that came from it holds after this time.
+    /// Time by which all credentials derived from the session have expired.
     pub expires: Timestamp,
 }
 
-/// The password of a user. Never served; it has the user's name.
+/// Password of the user with the same name. Never served.
 pub type Password = Object<PasswordSpec, ()>;
 
-/// A password as it is kept.
+/// Stored form of a password.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PasswordSpec {
-    /// Uid of the user: a later one of his name does not have it.
+    /// UID of the user, so that a later user with the same name does not inherit the password.
     pub user_uid: String,
-    /// Its hash with what it was made with, sealed, in base64.
+    /// Password hash and its parameters, sealed, in base64.
     pub sealed: String,
-    /// When it was set.
+    /// Time at which the password was set.
     pub changed: Timestamp,
 }
 
-/// The last time that a user ended all his logins. Never served; it has the user's name. Every key of a login that was made at an
-/// earlier revision of the store is over.
+/// The most recent sign-out from all sessions by the user with the same name. Login keys created at an earlier store
+/// revision are invalid. Never served.
 pub type SignOut = Object<SignOutSpec, ()>;
 
-/// What a user ended.
+/// Details of a sign-out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SignOutSpec {
-    /// Name of the one key that goes on: that with which he asked for it.
+    /// Name of the key that requested the sign-out, which stays valid.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub keeps: String,
-    /// When it was, for people.
+    /// Time of the sign-out. It is informational only.
     pub at: Timestamp,
 }
 
-/// A login, or a code from one, that was used and must not be again. Never served; its name begins with the time at which
-/// it may be forgotten, so that the oldest come first.
+/// Record of a used login or code, to prevent replay. Never served.
+///
+/// The name starts with the time at which the record may be deleted, so the oldest records sort first.
 pub type SpentLogin = Object<SpentLoginSpec, ()>;
 
-/// When it may be forgotten.
+/// Expiry of a replay record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SpentLoginSpec {
-    /// What was used is refused by its own expiry after this time.
+    /// Time at which the login or code itself expires, so that the record is no longer needed.
     pub expires: Timestamp,
 }
 
@@ -132,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fault_is_named() {
+    fn validation_reports_every_error() {
         let mut identity = Identity::default();
         let fields = |identity: &Identity| validate(identity).into_iter().map(|c| c.field).collect::<Vec<_>>();
         assert_eq!(fields(&identity), ["spec.issuer", "spec.subject", "spec.user"]);

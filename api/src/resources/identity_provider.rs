@@ -1,4 +1,4 @@
-//! Identity providers that are objects of the management API. Those of the servers' files are the same, but for their keeping.
+//! Identity providers managed through the API. Providers in the servers' configuration files have the same settings.
 
 use super::invalid;
 use crate::meta::Object;
@@ -7,83 +7,84 @@ use crate::status::Cause;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// An OpenID Connect provider by which people log in.
+/// An OpenID Connect provider that users can log in with.
 pub type IdentityProvider = Object<IdentityProviderSpec, ()>;
 
-/// Most names in one list.
-pub const NAMES_MAX: usize = 100;
-/// Longest text but the certificates.
-pub const TEXT_MAX: usize = 1024;
-/// Longest certificates.
-pub const CERTIFICATES_MAX: usize = 64 * 1024;
+/// Maximum number of items in a list field.
+pub const MAX_LIST_ITEMS: usize = 100;
+/// Maximum length of a text field in bytes, except for the certificates.
+pub const MAX_TEXT_BYTES: usize = 1024;
+/// Maximum length of the CA certificates in bytes.
+pub const MAX_CERTIFICATES_BYTES: usize = 64 * 1024;
 
-/// What is known of a provider. Names of fields are those of vCluster Platform, where it has them.
+/// Configuration of an identity provider. Field names follow vCluster Platform where it has the same field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct IdentityProviderSpec {
-    /// Name on the button of the login page.
+    /// Label of the provider's button on the login page.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Issuer: `https://...`, exactly as in its tokens.
+    /// Issuer URL (`https://...`), exactly as it appears in the provider's tokens.
     pub issuer_url: String,
-    /// Id that the provider gave Hanse.
+    /// Client ID that the provider issued for Hanse.
     pub client_id: String,
-    /// Secret that it gave with that; none for a public client. Stored sealed, taken and never shown: left out, it stays what it is.
+    /// Client secret that the provider issued. Empty for a public client. It is stored sealed and never returned. An
+    /// update that omits it keeps the current secret.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub client_secret: String,
-    /// Certificates (PEM) of the authority that the provider's certificate comes from; the system's of each server by default.
+    /// PEM certificates of the CA that signed the provider's TLS certificate. Defaults to each server's system roots.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca_certificates: String,
-    /// Whether nobody can log in by it but for a test.
+    /// If true, the provider can be used only for test logins.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
-    /// Scopes to ask for, beside `openid`: `profile`, `email` and `groups` by default.
+    /// Scopes to request in addition to `openid`. Defaults to `profile`, `email` and `groups`.
     pub scopes: Vec<String>,
-    /// Claim that a new user's name is made of, `preferred_username` by default.
+    /// Claim from which the name of a new user is derived. Defaults to `preferred_username`.
     pub username_claim: String,
-    /// What the name of a new user begins with.
+    /// Prefix for the names of new users.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub username_prefix: String,
-    /// Claim with the groups, `groups` by default.
+    /// Claim that lists the user's groups. Defaults to `groups`.
     pub groups_claim: String,
-    /// Groups that are taken over, `*` standing for any text, which is the default.
+    /// Patterns of the provider's groups to import. `*` matches any text and is the default.
     pub groups: Vec<String>,
-    /// What the names of its groups begin with here: `<name>:` by default.
+    /// Prefix for the names of imported groups. Defaults to `<name>:`.
     pub groups_prefix: String,
-    /// Whether somebody who was never here becomes no user by logging in.
+    /// If true, a first login does not create a user.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disable_user_creation: bool,
-    /// Only members of these groups of the provider may log in, `*` standing for any text, which is the default.
+    /// Patterns of the provider's groups whose members may log in. `*` matches any text and is the default.
     pub allowed_groups: Vec<String>,
-    /// Only those with a verified address in one of these domains may log in. Everybody by default.
+    /// If set, only users with a verified email address in one of these domains may log in.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_domains: Vec<String>,
-    /// Audiences whose ID tokens the API takes as credentials. None by default.
+    /// Audiences whose ID tokens the API accepts as credentials. Defaults to none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_audiences: Vec<String>,
 }
 
-/// Faults of the shape of a provider. What its values mean is checked where they are used.
+/// Validates the name and field sizes of a provider. The meaning of the values is checked where they are used.
 pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
-    let (spec, mut faults) = (&provider.spec, Vec::new());
-    if let Err(why) = name::check_label(&provider.metadata.name) {
-        let text = format!("Invalid value: {:?}: {why}", provider.metadata.name);
-        faults.push(invalid("metadata.name", text));
+    let (spec, mut errors) = (&provider.spec, Vec::new());
+    if let Err(reason) = name::check_label(&provider.metadata.name) {
+        let text = format!("Invalid value: {:?}: {reason}", provider.metadata.name);
+        errors.push(invalid("metadata.name", text));
     }
-    for (field, text, most) in [
-        ("displayName", &spec.display_name, TEXT_MAX),
-        ("issuerUrl", &spec.issuer_url, TEXT_MAX),
-        ("clientId", &spec.client_id, TEXT_MAX),
-        ("clientSecret", &spec.client_secret, TEXT_MAX),
-        ("caCertificates", &spec.ca_certificates, CERTIFICATES_MAX),
-        ("usernameClaim", &spec.username_claim, TEXT_MAX),
-        ("usernamePrefix", &spec.username_prefix, TEXT_MAX),
-        ("groupsClaim", &spec.groups_claim, TEXT_MAX),
-        ("groupsPrefix", &spec.groups_prefix, TEXT_MAX),
+    for (field, text, max) in [
+        ("displayName", &spec.display_name, MAX_TEXT_BYTES),
+        ("issuerUrl", &spec.issuer_url, MAX_TEXT_BYTES),
+        ("clientId", &spec.client_id, MAX_TEXT_BYTES),
+        ("clientSecret", &spec.client_secret, MAX_TEXT_BYTES),
+        ("caCertificates", &spec.ca_certificates, MAX_CERTIFICATES_BYTES),
+        ("usernameClaim", &spec.username_claim, MAX_TEXT_BYTES),
+        ("usernamePrefix", &spec.username_prefix, MAX_TEXT_BYTES),
+        ("groupsClaim", &spec.groups_claim, MAX_TEXT_BYTES),
+        ("groupsPrefix", &spec.groups_prefix, MAX_TEXT_BYTES),
     ] {
-        if text.len() > most {
-            let why = format!("Too long: may not be more than {most} bytes");
-            faults.push(invalid(&format!("spec.{field}"), why));
+        if text.len() > max {
+            let reason = format!("Too long: may not be more than {max} bytes");
+            errors.push(invalid(&format!("spec.{field}"), reason));
         }
     }
     for (field, names) in [
@@ -93,21 +94,22 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
         ("allowedDomains", &spec.allowed_domains),
         ("apiAudiences", &spec.api_audiences),
     ] {
-        if names.len() > NAMES_MAX {
-            let why = format!("Too many: {}: must have at most {NAMES_MAX} items", names.len());
-            faults.push(invalid(&format!("spec.{field}"), why));
+        if names.len() > MAX_LIST_ITEMS {
+            let reason = format!("Too many: {}: must have at most {MAX_LIST_ITEMS} items", names.len());
+            errors.push(invalid(&format!("spec.{field}"), reason));
         }
-        let odd = |text: &String| text.is_empty() || text.len() > TEXT_MAX || text.contains(char::is_whitespace);
-        let odd = names
+        let malformed =
+            |text: &String| text.is_empty() || text.len() > MAX_TEXT_BYTES || text.contains(char::is_whitespace);
+        let malformed = names
             .iter()
-            .position(odd)
+            .position(malformed)
             .filter(|_| field != "groups" && field != "allowedGroups");
-        if let Some(at) = odd {
-            let why = format!("Invalid value: {:.100?}: must be a name without spaces", names[at]);
-            faults.push(invalid(&format!("spec.{field}[{at}]"), why));
+        if let Some(index) = malformed {
+            let reason = format!("Invalid value: {:.100?}: must be a name without spaces", names[index]);
+            errors.push(invalid(&format!("spec.{field}[{index}]"), reason));
         }
     }
-    faults
+    errors
 }
 
 #[cfg(test)]
@@ -119,13 +121,13 @@ mod tests {
         let mut provider = IdentityProvider::default();
         provider.metadata.name = "corp".into();
         let fields = |provider: &IdentityProvider| {
-            let faults = validate(provider);
-            faults.into_iter().map(|c| c.field).collect::<Vec<_>>()
+            let errors = validate(provider);
+            errors.into_iter().map(|c| c.field).collect::<Vec<_>>()
         };
         assert!(fields(&provider).is_empty());
         provider.spec.scopes = vec!["profile".into(), "a b".into()];
-        provider.spec.groups = vec!["Domain Users".into(); NAMES_MAX + 1];
-        provider.spec.client_id = "x".repeat(TEXT_MAX + 1);
+        provider.spec.groups = vec!["Domain Users".into(); MAX_LIST_ITEMS + 1];
+        provider.spec.client_id = "x".repeat(MAX_TEXT_BYTES + 1);
         assert_eq!(fields(&provider), ["spec.clientId", "spec.scopes[1]", "spec.groups"]);
         provider.metadata.name = "Corp".into();
         assert_eq!(fields(&provider)[0], "metadata.name");

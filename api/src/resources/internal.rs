@@ -1,4 +1,4 @@
-//! Objects that the control plane keeps for itself and never serves.
+//! Internal objects of the control plane, which are never served.
 
 use crate::intent::{TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
@@ -7,49 +7,49 @@ use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Host and secrets of one tenant cluster; same namespace and name as its VirtualClusterInstance.
+/// Host and secrets of one tenant cluster. It has the same namespace and name as the VirtualClusterInstance.
 pub type TenantStore = Object<TenantStoreSpec, ()>;
 
-/// Where a tenant's control plane runs now and by which epoch. Host and epoch change together, in one transaction.
+/// Current host and host epoch of a tenant control plane. Both change together in one transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TenantStoreSpec {
-    /// Id of the tenant's key space, never reused (the uid of its VirtualClusterInstance).
+    /// ID of the tenant's key space, which is the UID of its VirtualClusterInstance. It is never reused.
     pub tenant: String,
     /// Connected cluster that hosts it.
     pub cluster: String,
-    /// Host epoch: grows with each change of host; the store refuses writes of an older one.
+    /// Host epoch. It increases with each change of host, and the store rejects writes with an older epoch.
     pub epoch: u64,
-    /// What its key space may hold, as the store was last told.
+    /// Limits that were last applied to the key space.
     #[serde(skip_serializing_if = "StoreLimits::is_none")]
     pub limits: StoreLimits,
     /// PKI of the tenant ([`crate::intent::TenantPki`] as JSON), sealed, in base64.
     pub sealed_pki: String,
 }
 
-/// What one key space may hold and how fast it may write; 0: no limit.
+/// Quota and write rate limit of one key space. 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StoreLimits {
-    /// Bytes that keys that exist and their newest values take in the store.
+    /// Maximum total size of the live keys and their latest values, in bytes.
     pub bytes: u64,
-    /// Keys that exist; as many leases.
+    /// Maximum number of live keys. The same limit applies to leases.
     pub keys: u64,
-    /// Commands that each server takes in.
+    /// Maximum number of write commands per second that each server accepts.
     pub writes_per_second: u32,
 }
 
 impl StoreLimits {
-    /// Whether nothing is limited.
+    /// Returns true if no limit is set.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// What one connected cluster's agent shall run; the object's name is the cluster's.
+/// Desired state for the agent of the connected cluster with the same name.
 pub type IntentObject = Object<IntentSpec, ()>;
 
-/// The compiled intent without secrets; those are added when it is sent.
+/// The compiled intent without secrets, which are added when it is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct IntentSpec {
@@ -57,18 +57,18 @@ pub struct IntentSpec {
     pub epoch: i64,
     /// Tenant clusters to run.
     pub tenants: Vec<TenantIntent>,
-    /// Definitions of roles that they name.
+    /// Definitions of the roles that the tenants refer to.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub roles: BTreeMap<String, TenantRole>,
-    /// Roles in the cluster itself.
+    /// Roles in the connected cluster itself.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub own_roles: BTreeSet<String>,
 }
 
-/// A one-time token with which an agent gets its certificate; the object's name is the token's public id.
+/// A one-time token that an agent exchanges for its certificate. The object's name is the token's public ID.
 pub type EnrolmentToken = Object<EnrolmentTokenSpec, ()>;
 
-/// What an enrolment token is good for.
+/// Target, hash and expiry of an enrolment token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EnrolmentTokenSpec {
@@ -76,29 +76,31 @@ pub struct EnrolmentTokenSpec {
     pub cluster: String,
     /// SHA-256 of the secret, in lower-case hex.
     pub secret_sha256: String,
-    /// Refused after this time.
+    /// Expiry time.
     pub expires: Timestamp,
-    /// Set when it was used; a second use is refused, except by the same key (a lost answer is asked for again).
+    /// Hash of the public key that used the token. Only that key may use it again, to retry after a lost response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used_by_key_sha256: Option<String>,
 }
 
-/// The key by which the agent of one connected cluster is known; the object's name is the cluster's. It outlives the cluster, so
-/// that no agent of a cluster that is gone comes back with another one of its name. Without such an object any certificate of the
-/// cluster is good: its agent enrolled before there were these.
+/// The key that identifies the agent of the connected cluster with the same name.
+///
+/// The object outlives the cluster, so that the agent of a deleted cluster cannot connect to a new cluster with the
+/// same name. If the object is missing, the agent enrolled before this kind existed and any certificate for the cluster
+/// is accepted.
 pub type AgentKey = Object<AgentKeySpec, ()>;
 
-/// Which key it is.
+/// Current and revoked keys of an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AgentKeySpec {
-    /// SHA-256 of the public key that enrolled last, in lower-case hex. Empty: the agent was revoked, and no key is good until one
-    /// enrols anew.
+    /// SHA-256 of the most recently enrolled public key, in lower-case hex. Empty if the agent was revoked: no key is
+    /// then accepted until the next enrolment.
     pub key_sha256: String,
-    /// Keys that were revoked, the latest last: they do not enrol again, whatever token they come with.
+    /// Revoked keys, newest last. They cannot enrol again with any token.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub revoked: Vec<String>,
-    /// Store revision of the last revocation before the key enrolled; 0: there was none.
+    /// Store revision of the last revocation before the current key enrolled, or 0 if there was none.
     #[serde(skip_serializing_if = "is_zero")]
     pub revoked_at: i64,
 }
@@ -108,34 +110,34 @@ const fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
-/// Revoked keys that are remembered of one cluster.
-const REVOKED_MAX: usize = 100;
+/// Maximum number of revoked keys recorded per cluster.
+const MAX_REVOKED_KEYS: usize = 100;
 
 impl AgentKeySpec {
-    /// Whether no agent of the cluster may connect.
+    /// Returns true if no agent may connect for the cluster.
     pub const fn is_revoked(&self) -> bool {
         self.key_sha256.is_empty()
     }
 
-    /// Store revision of the last revocation, where `revision` is that of the object's last change. Enrolment tokens that were made
-    /// before it are not good any more.
+    /// Returns the store revision of the last revocation, given the `revision` of the object's last change. Enrolment
+    /// tokens created before it are invalid.
     pub const fn last_revocation(&self, revision: i64) -> i64 {
         if self.is_revoked() { revision } else { self.revoked_at }
     }
 }
 
-/// What is stored when the agent of `cluster` is known by another key from now on, or, without `key_sha256`, by none any more.
-/// `found` is what is stored now, with the revision of its last change.
+/// Returns the object to store when the agent of `cluster` enrols with a new key, or is revoked if `key_sha256` is
+/// `None`. `existing` is the stored object and the revision of its last change.
 pub fn agent_key(
-    found: Option<(AgentKey, i64)>,
+    existing: Option<(AgentKey, i64)>,
     cluster: &str,
     key_sha256: Option<String>,
     now: Timestamp,
 ) -> AgentKey {
-    let revoked_at = found
+    let revoked_at = existing
         .as_ref()
-        .map_or(0, |(found, revision)| found.spec.last_revocation(*revision));
-    let mut object = found.map(|(found, _)| found).unwrap_or_else(|| Object {
+        .map_or(0, |(existing, revision)| existing.spec.last_revocation(*revision));
+    let mut object = existing.map(|(existing, _)| existing).unwrap_or_else(|| Object {
         api_version: AGENT_KEYS.api_version(),
         kind: AGENT_KEYS.kind.to_owned(),
         metadata: ObjectMeta {
@@ -149,19 +151,19 @@ pub fn agent_key(
     object.metadata.generation += 1;
     let spec = &mut object.spec;
     spec.revoked_at = revoked_at;
-    let before = std::mem::replace(&mut spec.key_sha256, key_sha256.unwrap_or_default());
-    if spec.is_revoked() && !before.is_empty() {
-        spec.revoked.push(before);
-        let forgotten = spec.revoked.len().saturating_sub(REVOKED_MAX);
-        spec.revoked.drain(..forgotten);
+    let previous = std::mem::replace(&mut spec.key_sha256, key_sha256.unwrap_or_default());
+    if spec.is_revoked() && !previous.is_empty() {
+        spec.revoked.push(previous);
+        let excess = spec.revoked.len().saturating_sub(MAX_REVOKED_KEYS);
+        spec.revoked.drain(..excess);
     }
     object
 }
 
-/// A one-time token by which a new server joins; the object's name is the token's public id.
+/// A one-time token with which a new server joins. The object's name is the token's public ID.
 pub type JoinToken = Object<JoinTokenSpec, ()>;
 
-/// What a join token is good for.
+/// Target, hash and expiry of a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JoinTokenSpec {
@@ -169,14 +171,14 @@ pub struct JoinTokenSpec {
     pub region: String,
     /// SHA-256 of the secret, in lower-case hex.
     pub secret_sha256: String,
-    /// Refused after this time.
+    /// Expiry time.
     pub expires: Timestamp,
-    /// Set when it was used; a second use is refused, except by the same key for the same server.
+    /// Set once the token is used. Only the same key may use it again, for the same server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<JoinTokenUse>,
 }
 
-/// Who used a join token.
+/// The server that used a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JoinTokenUse {
@@ -184,27 +186,28 @@ pub struct JoinTokenUse {
     pub key_sha256: String,
     /// Name of the server.
     pub name: String,
-    /// The id that it was given.
+    /// ID that was assigned to the server.
     pub id: u64,
 }
 
-/// The key of a server that was removed; the object's name is the SHA-256 of the public key, in lower-case hex.
+/// The key of a removed server. The object's name is the SHA-256 of the public key, in lower-case hex.
 pub type RevokedKey = Object<RevokedKeySpec, ()>;
 
-/// Whose key it was.
+/// The server that a revoked key belonged to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RevokedKeySpec {
     /// Name of the server.
     pub server: String,
-    /// Its id.
+    /// ID of the server.
     pub id: u64,
 }
 
-/// The lease under which one server runs the controllers of a region; the object's name is the region's.
+/// The lease under which one server runs the controllers of the region with the same name.
 pub type RegionLease = Object<RegionLeaseSpec, ()>;
 
-/// Holder of a region's lease. Written only when the holder changes: the revision of that write is the fencing token.
+/// Holder of a region's lease. It is written only when the holder changes, and the revision of that write is the
+/// fencing token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RegionLeaseSpec {
@@ -217,9 +220,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revoked_key_is_remembered_and_one_that_was_replaced_is_just_not_good_any_more() {
+    fn only_revoked_keys_are_recorded() {
         let now = Timestamp::from_millis(7);
-        let key = |found, key: Option<&str>| agent_key(found, "eu", key.map(str::to_owned), now);
+        let key = |existing, key: Option<&str>| agent_key(existing, "eu", key.map(str::to_owned), now);
         let first = key(None, Some("a"));
         assert_eq!((first.metadata.name.as_str(), first.spec.is_revoked()), ("eu", false));
         let second = key(Some((first, 3)), Some("b"));
@@ -229,16 +232,16 @@ mod tests {
         assert!(revoked.spec.is_revoked() && revoked.spec.revoked == ["b"]);
         assert_eq!(revoked.spec.last_revocation(5), 5);
         let third = key(Some((revoked.clone(), 5)), Some("c"));
-        assert_eq!(third.spec.last_revocation(6), 5, "tokens from before stay bad");
+        assert_eq!(third.spec.last_revocation(6), 5, "earlier tokens stay invalid");
         assert_eq!(
             key(Some((revoked.clone(), 5)), None).spec.revoked,
             ["b"],
-            "once is enough"
+            "a key is recorded only once"
         );
-        for n in 0..2 * REVOKED_MAX {
+        for n in 0..2 * MAX_REVOKED_KEYS {
             revoked = key(Some((key(Some((revoked, 1)), Some(&n.to_string())), 1)), None);
         }
-        assert_eq!(revoked.spec.revoked.len(), REVOKED_MAX);
+        assert_eq!(revoked.spec.revoked.len(), MAX_REVOKED_KEYS);
         assert_eq!(revoked.spec.revoked.last().map(String::as_str), Some("199"));
     }
 }

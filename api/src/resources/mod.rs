@@ -1,4 +1,4 @@
-//! Spec, status and rules of each kind; one file per kind.
+//! Spec, status and validation of each kind, one module per kind.
 
 pub mod access_key;
 pub mod cluster;
@@ -28,9 +28,9 @@ pub use internal::{
 };
 pub use oidc::{OidcClient, OidcClientSpec, OidcGrant, OidcGrantSpec, OidcKey, OidcKeySpec};
 pub use project::{Project, ProjectSpec, ProjectStatus};
-pub use region::{LedGroup, Region, RegionSpec, RegionStatus};
+pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
 pub use secret::{ProjectSecret, SecretSpec, SharedSecret};
-pub use server::{GroupProgress, Seat, Server, ServerSpec, ServerStatus};
+pub use server::{GroupProgress, MemberRole, Server, ServerSpec, ServerStatus};
 pub use user::{
     ClusterRoleTemplate, ClusterRoleTemplateSpec, EntityInfo, RoleName, Team, TeamSpec, User, UserSpec, UserStatus,
 };

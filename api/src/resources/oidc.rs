@@ -1,4 +1,4 @@
-//! What Hanse keeps as an OpenID provider: `management.loft.sh/v1` OIDCClient, logins at such clients, and signing keys.
+//! Objects of Hanse's own OpenID provider: `management.loft.sh/v1` OIDCClient, grants and signing keys.
 
 use super::invalid;
 use crate::meta::Object;
@@ -7,126 +7,127 @@ use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A program that people log in to by Hanse.
+/// An application that uses Hanse as its identity provider.
 pub type OidcClient = Object<OidcClientSpec, ()>;
 
-/// Shortest secret of a client. Only a hash is kept, which is safe for what nobody guesses.
-pub const SECRET_MIN: usize = 32;
-/// Longest secret of a client.
-pub const SECRET_MAX: usize = 256;
-/// Most addresses of one client.
-pub const REDIRECTS_MAX: usize = 32;
-/// Longest address.
-pub const REDIRECT_MAX: usize = 512;
+/// Minimum length of a client secret. Only a fast hash is stored, which is safe only for secrets that cannot be
+/// guessed.
+pub const MIN_SECRET_LEN: usize = 32;
+/// Maximum length of a client secret.
+pub const MAX_SECRET_LEN: usize = 256;
+/// Maximum number of redirect URIs per client.
+pub const MAX_REDIRECT_URIS: usize = 32;
+/// Maximum length of a redirect URI.
+pub const MAX_REDIRECT_URI_LEN: usize = 512;
 
-/// What is known of a program.
+/// Configuration of an OIDC client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OidcClientSpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Its `client_id`: always the name of the object, so that no two have the same.
+    /// The `client_id`. It always equals the object's name, which makes it unique.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub client_id: String,
-    /// Its secret, random, of at least 32 characters. Taken and never shown; a hash is stored.
+    /// Random client secret of at least 32 characters. Only its hash is stored, and it is never returned.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub client_secret: String,
-    /// The hash.
+    /// SHA-256 of the client secret.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[schemars(skip)]
     pub client_secret_sha256: String,
-    /// Whether it can keep no secret and has none, such as a program on people's own machines.
+    /// True for a public client, which has no secret, such as an application that runs on users' machines.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub public: bool,
-    /// Addresses that people may be led back to, compared letter by letter: https, or http on the machine itself.
+    /// Allowed redirect URIs, compared exactly. Each must use HTTPS, or HTTP on a loopback address.
     #[serde(rename = "redirectURIs")]
     pub redirect_uris: Vec<String>,
 }
 
-/// Faults of a client but those of its addresses.
+/// Validates a client, except for the syntax of its redirect URIs, and returns all errors.
 pub fn validate_client(client: &OidcClient) -> Vec<Cause> {
-    let (spec, mut faults) = (&client.spec, Vec::new());
+    let (spec, mut errors) = (&client.spec, Vec::new());
     if spec.client_id != client.metadata.name {
         let text = format!(
-            "Invalid value: {:?}: must be the name of the object, {:?}, or left out",
+            "Invalid value: {:?}: must be omitted or equal the object's name, {:?}",
             spec.client_id, client.metadata.name
         );
-        faults.push(invalid("spec.clientId", text));
+        errors.push(invalid("spec.clientId", text));
     }
-    // A secret that could be taken was made a hash before.
+    // A valid secret has already been replaced by its hash, so any remaining secret is invalid.
     if !spec.client_secret.is_empty() {
         let text = format!(
-            "Invalid value: must be {SECRET_MIN} to {SECRET_MAX} visible ASCII characters, made at random; \
-             a public client has none"
+            "Invalid value: must be {MIN_SECRET_LEN} to {MAX_SECRET_LEN} random visible ASCII characters, or \
+             omitted for a public client"
         );
-        faults.push(invalid("spec.clientSecret", text));
+        errors.push(invalid("spec.clientSecret", text));
     } else if spec.client_secret_sha256.is_empty() && !spec.public {
-        let text = "Required value: a random text, or `public: true` for a program that can keep none";
-        faults.push(invalid("spec.clientSecret", text));
+        let text = "Required value: a random secret, or `public: true` for a client that cannot keep a secret";
+        errors.push(invalid("spec.clientSecret", text));
     }
-    if spec.redirect_uris.is_empty() || spec.redirect_uris.len() > REDIRECTS_MAX {
-        let text = format!("Invalid value: there must be 1 to {REDIRECTS_MAX} addresses");
-        faults.push(invalid("spec.redirectURIs", text));
+    if spec.redirect_uris.is_empty() || spec.redirect_uris.len() > MAX_REDIRECT_URIS {
+        let text = format!("Invalid value: must have 1 to {MAX_REDIRECT_URIS} redirect URIs");
+        errors.push(invalid("spec.redirectURIs", text));
     }
-    faults
+    errors
 }
 
-/// Whether a text can be a client's secret.
+/// Returns true if `text` is a valid client secret.
 pub fn is_client_secret(text: &str) -> bool {
-    (SECRET_MIN..=SECRET_MAX).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic())
+    (MIN_SECRET_LEN..=MAX_SECRET_LEN).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic())
 }
 
-/// Somebody's login at a client: what its tokens stand on. When it goes, none of them is good any more. The name begins with
-/// the time at which it ends, so that the oldest come first.
+/// A user's login to an OIDC client. Deleting it invalidates all tokens issued for that login. The name starts with the
+/// expiry time, so the oldest grants sort first.
 pub type OidcGrant = Object<OidcGrantSpec, ()>;
 
-/// Who logged in where.
+/// User, client and lifetime of a grant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OidcGrantSpec {
     /// Name of the user.
     pub user: String,
-    /// Uid of the user.
+    /// UID of the user.
     pub user_uid: String,
     /// Name of the client.
     pub client: String,
-    /// Uid of the client: another of the same name has no part in it.
+    /// UID of the client, so that a later client with the same name cannot use the grant.
     pub client_uid: String,
-    /// What the client was allowed to know.
+    /// Scopes granted to the client.
     pub scopes: Vec<String>,
-    /// When the person logged in, if he was made to.
+    /// Time at which the user authenticated, if a new login was required.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth_time: Option<Timestamp>,
-    /// The login at the identity provider that it came from. It ends with that.
+    /// Identity provider session that the grant derives from. The grant ends with that session.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub session: String,
-    /// The address that the identity provider had verified.
+    /// Email address that the identity provider verified.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub verified_email: String,
-    /// How often it was renewed: an earlier refresh token was stolen, or its answer was lost.
+    /// Number of refreshes so far. Use of an older refresh token means that it was stolen or that a response was lost.
     pub turn: u64,
-    /// When it was renewed last.
+    /// Time of the last refresh.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub renewed: Option<Timestamp>,
-    /// When it ends.
+    /// Time at which the grant expires.
     pub expires: Timestamp,
 }
 
-/// A key that signs tokens. One for each period of time, by whose number it is named.
+/// A token signing key. There is one per rotation period, named after the period's number.
 pub type OidcKey = Object<OidcKeySpec, ()>;
 
-/// Both halves of a key.
+/// An RSA key pair for signing tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OidcKeySpec {
-    /// Its id in tokens: a hash of the public half.
+    /// Key ID used in tokens, which is a hash of the public key.
     pub kid: String,
-    /// Modulus, in base64url.
+    /// RSA modulus, in base64url.
     pub n: String,
-    /// Exponent, in base64url.
+    /// RSA public exponent, in base64url.
     pub e: String,
-    /// The private half, sealed. Never shown.
+    /// The sealed private key. Never returned.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[schemars(skip)]
     pub sealed: String,
@@ -137,12 +138,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fault_is_named() {
+    fn validation_reports_every_error() {
         let mut client = OidcClient::default();
         client.metadata.name = "grafana".into();
         let fields = |client: &OidcClient| {
-            let faults = validate_client(client);
-            faults.into_iter().map(|c| c.field).collect::<Vec<_>>()
+            let errors = validate_client(client);
+            errors.into_iter().map(|c| c.field).collect::<Vec<_>>()
         };
         assert_eq!(
             fields(&client),
@@ -153,7 +154,7 @@ mod tests {
         client.spec.redirect_uris = vec!["https://grafana.example.com/cb".into()];
         assert!(fields(&client).is_empty());
         client.spec.client_secret = "short".into();
-        assert_eq!(fields(&client), ["spec.clientSecret"], "it was not made a hash");
+        assert_eq!(fields(&client), ["spec.clientSecret"], "an unhashed secret is invalid");
         assert!(is_client_secret(&"a".repeat(32)));
         for bad in ["a".repeat(31), "a".repeat(257), format!("{} b", "a".repeat(40))] {
             assert!(!is_client_secret(&bad));

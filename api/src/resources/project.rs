@@ -1,7 +1,7 @@
-//! `management.loft.sh/v1` Project: the policy boundary of tenants.
+//! `management.loft.sh/v1` Project: the policy boundary for members and tenant clusters.
 
 use super::invalid;
-use crate::meta::{Condition, Object, keep, keep_idle};
+use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
@@ -15,73 +15,74 @@ pub type Project = Object<ProjectSpec, ProjectStatus>;
 /// A user or team that belongs to a project.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_member)]
+#[schemars(transform = extend_member_schema)]
 pub struct Member {
     /// `User` or `Team`.
     pub kind: String,
-    /// Name, or `*` for all users.
+    /// Name of the user or team, or `*` for all users.
     pub name: String,
     /// Role in the project.
     pub cluster_role: String,
 }
 
-/// A cluster that tenants of the project may use.
+/// A connected cluster that the project's tenant clusters may run on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AllowedCluster {
-    /// Name, or `*` for every cluster.
+    /// Name of the cluster, or `*` for all clusters.
     pub name: String,
 }
 
-/// What is wanted of a project. Fields of vCluster Platform that this version does not act on are kept.
+/// Desired state of a project. vCluster Platform fields that this version does not implement are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_spec)]
+#[schemars(transform = extend_spec_schema)]
 pub struct ProjectSpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Who belongs to it.
+    /// Users and teams that are members of the project.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<Member>,
-    /// Where its tenants may run; empty means nowhere, `*` everywhere.
+    /// Connected clusters that the project's tenant clusters may run on. An empty list allows none, and `*` allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_clusters: Vec<AllowedCluster>,
-    /// The rest, as it came.
+    /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
 }
 
-/// What is observed of a project.
+/// Observed state of a project.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_status)]
+#[schemars(transform = extend_status_schema)]
 pub struct ProjectStatus {
-    /// Observations.
+    /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 }
 
 impl ProjectSpec {
-    /// Whether tenants of this project may run in `cluster`.
+    /// Returns true if the project's tenant clusters may run on `cluster`.
     pub fn allows_cluster(&self, cluster: &str) -> bool {
         self.allowed_clusters.iter().any(|c| c.name == "*" || c.name == cluster)
     }
 }
 
-/// Every fault of a project at once. The namespace `p-<name>` must be a label, so names are at most 61 long.
+/// Validates a project and returns all errors. The namespace `p-<name>` must be a DNS label, so the name has at most 61
+/// characters.
 pub fn validate(project: &Project) -> Vec<Cause> {
-    let mut faults = Vec::new();
-    if let Err(why) = name::check_label(&name::project_namespace(&project.metadata.name)) {
-        faults.push(invalid(
+    let mut errors = Vec::new();
+    if let Err(reason) = name::check_label(&name::project_namespace(&project.metadata.name)) {
+        errors.push(invalid(
             "metadata.name",
-            format!("Invalid value: {:?}: {why}", project.metadata.name),
+            format!("Invalid value: {:?}: {reason}", project.metadata.name),
         ));
     }
     for (i, member) in project.spec.members.iter().enumerate() {
         if !matches!(member.kind.as_str(), "User" | "Team") {
-            faults.push(Cause {
+            errors.push(Cause {
                 reason: "FieldValueNotSupported".into(),
                 message: format!(
                     "Unsupported value: {:?}: supported values: \"User\", \"Team\"",
@@ -91,44 +92,56 @@ pub fn validate(project: &Project) -> Vec<Cause> {
             });
         }
     }
-    faults
+    errors
 }
 
-/// Fields of vCluster Platform that are kept as they come.
-fn kept_in_spec(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored as they are to the schema.
+fn extend_spec_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("description", "Text for people."),
-            ("owner", "User or team that it belongs to."),
-            ("access", "Who may do what with it."),
+            ("description", "Human-readable description."),
+            ("owner", "User or team that owns the object."),
+            (
+                "access",
+                "Access list: the verbs that users and teams may use on the object.",
+            ),
         ],
     );
-    keep_idle(
+    add_ignored_fields(
         schema,
         &[
-            ("quotas", "Limits of the project and of each user."),
-            ("allowedRunners", "Runners that it may use."),
-            ("allowedTemplates", "Templates that it may use."),
-            ("allowedNodeTypes", "Node types that it may use."),
-            ("allowedNodeProfiles", "Node profiles that it may use."),
-            ("defaultNodeProfile", "Node profile of tenants that name none."),
-            ("requireTemplate", "Whether tenants must come from a template."),
-            ("requirePreset", "Whether tenants must come from a preset."),
-            ("namespaceTemplate", "Labels and annotations of its namespace."),
-            ("namespacePattern", "Names of namespaces on the host."),
+            ("quotas", "Quotas for the project and for each user."),
+            ("allowedRunners", "Runners that the project may use."),
+            ("allowedTemplates", "Templates that the project may use."),
+            ("allowedNodeTypes", "Node types that the project may use."),
+            ("allowedNodeProfiles", "Node profiles that the project may use."),
+            (
+                "defaultNodeProfile",
+                "Node profile for tenant clusters that do not specify one.",
+            ),
+            (
+                "requireTemplate",
+                "Requires tenant clusters to be created from a template.",
+            ),
+            ("requirePreset", "Requires tenant clusters to be created from a preset."),
+            (
+                "namespaceTemplate",
+                "Labels and annotations of the project's namespace.",
+            ),
+            ("namespacePattern", "Pattern for the names of host namespaces."),
             ("argoCD", "Integration with Argo CD."),
             ("vault", "Integration with Vault."),
         ],
     );
 }
 
-/// Fields of vCluster Platform that this version keeps and does not act on.
-fn kept_in_status(schema: &mut Schema) {
-    keep(schema, &[("quotas", "Use of the quotas.")]);
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_status_schema(schema: &mut Schema) {
+    add_preserved_fields(schema, &[("quotas", "Quota usage.")]);
 }
 
-/// Fields of vCluster Platform that this version keeps and does not act on.
-fn kept_in_member(schema: &mut Schema) {
-    keep(schema, &[("group", "API group of the member's kind.")]);
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_member_schema(schema: &mut Schema) {
+    add_preserved_fields(schema, &[("group", "API group of the member's kind.")]);
 }

@@ -1,7 +1,8 @@
-//! `management.loft.sh/v1` ProjectSecret and SharedSecret: named values, of one project or of the whole installation.
+//! `management.loft.sh/v1` ProjectSecret and SharedSecret: secret key-value data of one project or of the whole
+//! installation.
 
 use super::invalid;
-use crate::meta::{Object, keep};
+use crate::meta::{Object, add_preserved_fields};
 use crate::status::Cause;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,68 +16,76 @@ pub type ProjectSecret = Object<SecretSpec, ()>;
 /// A secret of the installation.
 pub type SharedSecret = Object<SecretSpec, ()>;
 
-/// Most bytes of all values together, as in Kubernetes.
-pub const SECRET_BYTES_MAX: usize = 1024 * 1024;
-/// Longest name of a value, as in Kubernetes.
-const KEY_MAX: usize = 253;
+/// Maximum total size of all values in bytes, as in Kubernetes.
+pub const MAX_SECRET_BYTES: usize = 1024 * 1024;
+/// Maximum length of a key, as in Kubernetes.
+const MAX_KEY_LEN: usize = 253;
 
-/// What is wanted of a secret.
+/// Contents of a secret.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_spec)]
+#[schemars(transform = extend_spec_schema)]
 pub struct SecretSpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Text for people.
+    /// Human-readable description.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub description: String,
-    /// The values by name, each in base64. They are stored sealed.
+    /// Base64-encoded values by key. They are stored sealed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub data: BTreeMap<String, String>,
-    /// The rest, as it came (owner, access).
+    /// All other fields, such as `owner` and `access`, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
 }
 
-/// Every fault of the values: names as Kubernetes wants them of a Secret, base64, and not too much of it.
+/// Validates the keys, base64 encoding and total size of the data by the rules for a Kubernetes Secret, and returns all
+/// errors.
 pub fn validate(spec: &SecretSpec) -> Vec<Cause> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let mut bytes = 0;
     for (key, value) in &spec.data {
         let field = format!("spec.data[{key}]");
-        let known = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if key.is_empty() || key.len() > KEY_MAX || !key.chars().all(known) || matches!(key.as_str(), "." | "..") {
-            let why = format!(
-                "Invalid value: {key:?}: a name is at most {KEY_MAX} letters, digits, '-', '_' or '.', and not '.' or '..'"
+        let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        if key.is_empty()
+            || key.len() > MAX_KEY_LEN
+            || !key.chars().all(is_valid_char)
+            || matches!(key.as_str(), "." | "..")
+        {
+            let reason = format!(
+                "Invalid value: {key:?}: a name is at most {MAX_KEY_LEN} letters, digits, '-', '_' or '.', and not '.' or '..'"
             );
-            faults.push(invalid(&field, why));
+            errors.push(invalid(&field, reason));
         }
-        // The value itself is nobody's business, not even in an error.
+        // Never include the value in an error message.
         match STANDARD.decode(value) {
             Ok(plain) => bytes += plain.len(),
-            Err(_) => faults.push(invalid(&field, "Invalid value: must be base64 (RFC 4648, section 4)")),
+            Err(_) => errors.push(invalid(&field, "Invalid value: must be base64 (RFC 4648, section 4)")),
         }
     }
-    if bytes > SECRET_BYTES_MAX {
-        let message = format!("Too long: may not be more than {SECRET_BYTES_MAX} bytes");
-        faults.push(Cause {
+    if bytes > MAX_SECRET_BYTES {
+        let message = format!("Too long: may not be more than {MAX_SECRET_BYTES} bytes");
+        errors.push(Cause {
             reason: "FieldValueTooLong".into(),
             message,
             field: "spec.data".into(),
         });
     }
-    faults
+    errors
 }
 
-/// Fields that are looked at where it is decided who may do what.
-fn kept_in_spec(schema: &mut Schema) {
+/// Adds the fields that authorization reads to the schema.
+fn extend_spec_schema(schema: &mut Schema) {
     let fields = [
-        ("owner", "User or team that it belongs to."),
-        ("access", "Who may do what with it."),
+        ("owner", "User or team that owns the object."),
+        (
+            "access",
+            "Access list: the verbs that users and teams may use on the object.",
+        ),
     ];
-    keep(schema, &fields);
+    add_preserved_fields(schema, &fields);
 }
 
 #[cfg(test)]
@@ -93,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_the_value_and_never_show_it() {
+    fn errors_name_the_key_but_not_the_value() {
         assert!(fields(&[("tls.crt", "YQ=="), ("a_b-c", "")]).is_empty());
         let bad = [("a/b", "YQ=="), ("", "YQ=="), ("..", "YQ=="), ("x", "not base64")];
         assert_eq!(
@@ -108,9 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn as_much_as_kubernetes_takes_and_not_more() {
-        let most = STANDARD.encode(vec![7; SECRET_BYTES_MAX]);
-        assert!(fields(&[("a", &most)]).is_empty());
-        assert_eq!(fields(&[("a", &most), ("b", "YQ==")]), ["spec.data"]);
+    fn size_limit_matches_kubernetes() {
+        let largest = STANDARD.encode(vec![7; MAX_SECRET_BYTES]);
+        assert!(fields(&[("a", &largest)]).is_empty());
+        assert_eq!(fields(&[("a", &largest), ("b", "YQ==")]), ["spec.data"]);
     }
 }

@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 /// A server.
 pub type Server = Object<ServerSpec, ServerStatus>;
 
-/// Where a server is and how it is reached.
+/// Identity and addresses of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServerSpec {
-    /// Raft node id, never reused.
+    /// Raft node ID. It is never reused.
     pub id: u64,
-    /// Region.
+    /// Region that the server runs in.
     pub region: String,
-    /// HTTPS base of its gateway.
+    /// HTTPS base URL of the server's gateway.
     pub gateway: String,
-    /// `host:port` of its Raft service.
+    /// `host:port` of the server's Raft service.
     pub raft: String,
-    /// `host:port` (UDP) of its tunnel endpoint.
+    /// UDP `host:port` of the server's tunnel endpoint.
     pub tunnel: String,
-    /// SHA-256 of its public key, in lower-case hex: refused once it is removed.
+    /// SHA-256 of the server's public key, in lower-case hex. The key is revoked when the server is removed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key_sha256: String,
 }
@@ -30,39 +30,39 @@ pub struct ServerSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct GroupProgress {
-    /// Group id: 0 council, 1 tenant store.
+    /// Group ID: 0 for the management group, 1 for the tenant group.
     pub group: u32,
-    /// `Leader`, `Follower`, `Learner` or `Candidate`.
+    /// Raft state: `Leader`, `Follower`, `Learner` or `Candidate`.
     pub role: String,
-    /// Term.
+    /// Current Raft term.
     pub term: u64,
-    /// Name of the leader as this server knows it; empty when it knows none.
+    /// Name of the leader as known to this server, or empty if it knows of none.
     pub leader: String,
     /// Last applied log index.
     pub applied_index: u64,
     /// Store revision.
     pub revision: i64,
-    /// Entries behind the leader's last applied index, when known.
+    /// Number of entries by which the server trails the leader's applied index, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
 }
 
-/// A server's place among the members of the Raft groups.
+/// A server's role in the Raft membership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum Seat {
-    /// It votes.
+pub enum MemberRole {
+    /// A voting member.
     Voter,
-    /// It follows, and gets a vote as soon as it has the data.
+    /// A learner that becomes a voter once it has caught up.
     AwaitingVote,
-    /// It follows only.
+    /// A member that replicates the log but does not vote.
     Learner,
-    /// It has no place: it was removed, or is about to come.
+    /// Not a member: the server was removed or has not joined yet.
     #[default]
     None,
 }
 
-impl Seat {
-    /// For people.
+impl MemberRole {
+    /// Returns the name of the role for display.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Voter => "Voter",
@@ -73,24 +73,25 @@ impl Seat {
     }
 }
 
-/// What is observed of a server. Computed when asked for, never stored.
+/// Observed state of a server. It is computed on request and never stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServerStatus {
-    /// Whether it answered.
+    /// True if the server responded to the status request.
     pub online: bool,
-    /// Its place among the members.
-    pub seat: Seat,
-    /// `host:port` by which the members reach its Raft service; the log's word, which goes before `spec.raft`.
+    /// The server's role in the Raft membership.
+    pub seat: MemberRole,
+    /// `host:port` at which the other members reach the server's Raft service. It comes from the Raft membership and
+    /// takes precedence over `spec.raft`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
-    /// Version of its program.
+    /// Version of the server binary.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub version: String,
     /// One entry per Raft group.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupProgress>,
-    /// Connected clusters whose agents have a session with it.
+    /// Connected clusters whose agents have a session with the server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub agents: Vec<String>,
 }

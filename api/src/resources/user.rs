@@ -1,8 +1,8 @@
-//! Users and teams.
+//! Users, teams and role templates.
 
 use super::invalid;
 use crate::access::PolicyRule;
-use crate::meta::{Object, keep, keep_idle};
+use crate::meta::{Object, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
@@ -18,10 +18,10 @@ pub type Team = Object<TeamSpec, ()>;
 /// A role that administrators define.
 pub type ClusterRoleTemplate = Object<ClusterRoleTemplateSpec, ()>;
 
-/// Management role whose holders may do everything.
+/// Management role with all permissions.
 pub const MANAGEMENT_ADMIN: &str = "loft-management-admin";
 
-/// A role by name.
+/// A reference to a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RoleName {
@@ -29,115 +29,115 @@ pub struct RoleName {
     pub name: String,
 }
 
-/// Who a user is.
+/// Profile, groups and roles of a user.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_user)]
+#[schemars(transform = extend_user_schema)]
 pub struct UserSpec {
     /// Login name.
     pub username: String,
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Address.
+    /// Email address.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub email: String,
-    /// Groups beside those that the system adds.
+    /// Groups of the user, in addition to those that the system assigns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Groups that identity providers put him into. Each login replaces those of its provider.
+    /// Groups assigned by identity providers. Each login replaces the groups from that provider.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sso_groups: Vec<String>,
     /// Roles in the management API.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cluster_roles: Vec<RoleName>,
-    /// Refused when set.
+    /// If true, the user's credentials are rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
-    /// The rest, as it came.
+    /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
 }
 
-/// A team as others show it.
+/// Summary of a team, as embedded in other objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EntityInfo {
     /// Name of the object.
     pub name: String,
-    /// For people.
+    /// Human-readable name.
     pub display_name: String,
     /// Login name.
     pub username: String,
 }
 
-/// What is known of a user; made up when it is asked for.
+/// Observed state of a user. It is computed on request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct UserStatus {
-    /// Names of the teams that he belongs to.
+    /// Names of the teams that the user belongs to.
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub teams: Vec<String>,
 }
 
 impl UserSpec {
-    /// His own groups: those that are written down and those of identity providers, without any that only the system gives.
+    /// Returns the user's configured and identity provider groups, without reserved groups.
     pub fn own_groups(&self) -> Vec<String> {
         let sso = self.sso_groups.iter().filter(|g| !g.starts_with("system:"));
-        let all = self.groups.iter().chain(sso).filter(|g| !is_given_group(g));
+        let all = self.groups.iter().chain(sso).filter(|g| !is_reserved_group(g));
         all.cloned().collect()
     }
 }
 
-/// Who is in a team, and what its members may do.
+/// Members and roles of a team.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_team)]
+#[schemars(transform = extend_team_schema)]
 pub struct TeamSpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
     /// Short name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub username: String,
-    /// Names of users who are in it.
+    /// Names of the users in the team.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
-    /// Groups whose members are in it.
+    /// Groups whose members are in the team.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
     /// Roles in the management API.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cluster_roles: Vec<RoleName>,
-    /// The rest, as it came.
+    /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
 }
 
 impl TeamSpec {
-    /// Whether a user with these groups is in it.
-    pub fn has(&self, user: &str, groups: &[String]) -> bool {
+    /// Returns true if the user is in the team, directly or through one of `groups`.
+    pub fn has_member(&self, user: &str, groups: &[String]) -> bool {
         self.users.iter().any(|u| u == user) || self.groups.iter().any(|g| groups.contains(g))
     }
 }
 
-/// Rules under a name.
+/// Definition of a role.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_template)]
+#[schemars(transform = extend_template_schema)]
 pub struct ClusterRoleTemplateSpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Whether it is a role of the management API. With the label `loft.sh/project-role: "true"` it may be given in projects. Otherwise
-    /// it is made in the tenant clusters whose access rules name it.
+    /// If true, this is a role of the management API, and the label `loft.sh/project-role: "true"` allows its use in
+    /// projects. If false, the role is created in the tenant clusters whose access rules refer to it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub management: bool,
-    /// The role.
+    /// Rules of the role.
     pub cluster_role_template: ClusterRoleRules,
-    /// The rest, as it came.
+    /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -146,22 +146,22 @@ pub struct ClusterRoleTemplateSpec {
 /// The rules of a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_rules)]
+#[schemars(transform = extend_rules_schema)]
 pub struct ClusterRoleRules {
-    /// What it allows.
+    /// Rules that the role grants.
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub rules: Vec<PolicyRule>,
-    /// Roles of the management API that it is put together from, instead of its own rules.
+    /// If set, the role aggregates the rules of other management API roles, and its own rules are ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aggregation_rule: Option<AggregationRule>,
-    /// What is written on the role itself where it is made, in tenant clusters.
+    /// Metadata of the ClusterRole that is created in tenant clusters.
     #[serde(skip_serializing_if = "Value::is_null")]
     #[schemars(skip)]
     pub metadata: Value,
 }
 
 impl ClusterRoleRules {
-    /// Labels of the role where it is made.
+    /// Returns the labels of the ClusterRole that is created in tenant clusters.
     pub fn labels(&self) -> BTreeMap<String, String> {
         let labels = self.metadata.get("labels").and_then(Value::as_object);
         let text = |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
@@ -169,146 +169,158 @@ impl ClusterRoleRules {
     }
 }
 
-/// Which roles one is put together from.
+/// Selects the roles that an aggregated role is built from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AggregationRule {
-    /// Those with all the labels of one of these.
+    /// Label selectors. A role is included if it matches any of them.
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub cluster_role_selectors: Vec<RoleSelector>,
 }
 
-/// Roles by their labels.
+/// Selects roles by label.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RoleSelector {
-    /// Labels of the ClusterRoleTemplate. None select nothing.
+    /// Labels that the ClusterRoleTemplate must have. An empty map selects nothing.
     pub match_labels: BTreeMap<String, String>,
 }
 
 impl RoleSelector {
-    fn fits(&self, labels: &BTreeMap<String, String>) -> bool {
+    fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         let has = |(name, value): (&String, &String)| labels.get(name) == Some(value);
         !self.match_labels.is_empty() && self.match_labels.iter().all(has)
     }
 }
 
 impl ClusterRoleTemplateSpec {
-    /// Its rules: its own, or those of the roles among `all` that it is put together from. Those count by their own rules only, so
-    /// there is no end to follow.
-    pub fn rules_among(&self, all: &[impl Borrow<ClusterRoleTemplate>]) -> Vec<PolicyRule> {
+    /// Returns the role's own rules or, for an aggregated role, the rules of the matching roles in `all`. Aggregated
+    /// roles are never included, so aggregation does not recurse.
+    pub fn effective_rules(&self, all: &[impl Borrow<ClusterRoleTemplate>]) -> Vec<PolicyRule> {
         let Some(aggregated) = &self.cluster_role_template.aggregation_rule else {
             return self.cluster_role_template.rules.clone();
         };
-        let fits = |role: &&ClusterRoleTemplate| {
-            let plain = role.spec.cluster_role_template.aggregation_rule.is_none();
+        let matches = |role: &&ClusterRoleTemplate| {
+            let is_plain = role.spec.cluster_role_template.aggregation_rule.is_none();
             let selectors = &aggregated.cluster_role_selectors;
-            plain && selectors.iter().any(|selector| selector.fits(&role.metadata.labels))
+            is_plain && selectors.iter().any(|selector| selector.matches(&role.metadata.labels))
         };
-        let chosen = all.iter().map(Borrow::borrow).filter(fits);
-        chosen
+        let selected = all.iter().map(Borrow::borrow).filter(matches);
+        selected
             .flat_map(|role| role.spec.cluster_role_template.rules.clone())
             .collect()
     }
 }
 
-/// Faults of a user.
+/// Validates a user and returns all errors.
 pub fn validate_user(user: &User) -> Vec<Cause> {
-    let mut faults = Vec::new();
-    // A name that begins like Kubernetes' own identities cannot be had: a colon is no part of a subdomain.
-    if let Err(why) = name::check_subdomain(&user.metadata.name) {
-        faults.push(invalid(
+    let mut errors = Vec::new();
+    // A subdomain cannot contain a colon, so no user can have a name like Kubernetes' `system:` identities.
+    if let Err(reason) = name::check_subdomain(&user.metadata.name) {
+        errors.push(invalid(
             "metadata.name",
-            format!("Invalid value: {:?}: {why}", user.metadata.name),
+            format!("Invalid value: {:?}: {reason}", user.metadata.name),
         ));
     }
-    faults.extend(group_faults("spec.groups", &user.spec.groups));
-    faults.extend(group_faults("spec.ssoGroups", &user.spec.sso_groups));
+    errors.extend(validate_groups("spec.groups", &user.spec.groups));
+    errors.extend(validate_groups("spec.ssoGroups", &user.spec.sso_groups));
     for (i, group) in user.spec.sso_groups.iter().enumerate() {
         if group.starts_with("system:") {
-            let text = format!("Invalid value: {group:?}: no identity provider puts anybody into groups of the system");
-            faults.push(invalid(&format!("spec.ssoGroups[{i}]"), text));
+            let text = format!("Invalid value: {group:?}: identity providers cannot assign system groups");
+            errors.push(invalid(&format!("spec.ssoGroups[{i}]"), text));
         }
     }
-    faults
+    errors
 }
 
-/// Faults of a team.
+/// Validates a team and returns all errors.
 pub fn validate_team(team: &Team) -> Vec<Cause> {
-    let mut faults = Vec::new();
-    if let Err(why) = name::check_subdomain(&team.metadata.name) {
-        faults.push(invalid(
+    let mut errors = Vec::new();
+    if let Err(reason) = name::check_subdomain(&team.metadata.name) {
+        errors.push(invalid(
             "metadata.name",
-            format!("Invalid value: {:?}: {why}", team.metadata.name),
+            format!("Invalid value: {:?}: {reason}", team.metadata.name),
         ));
     }
-    faults.extend(group_faults("spec.groups", &team.spec.groups));
-    faults
+    errors.extend(validate_groups("spec.groups", &team.spec.groups));
+    errors
 }
 
-/// Groups that the system gives, and that nobody is put into by writing them down.
-pub fn is_given_group(group: &str) -> bool {
+/// Returns true for groups that only the system assigns and that cannot be set in a spec.
+pub fn is_reserved_group(group: &str) -> bool {
     group.starts_with("loft:") || group.starts_with("hanse:") || group == "system:authenticated"
 }
 
-fn group_faults(field: &str, groups: &[String]) -> Vec<Cause> {
-    let fault = |(i, group): (usize, &String)| {
-        let text = format!("Invalid value: {group:?}: this group is given by the system only");
-        (group.is_empty() || is_given_group(group)).then(|| invalid(&format!("{field}[{i}]"), text))
+fn validate_groups(field: &str, groups: &[String]) -> Vec<Cause> {
+    let error = |(i, group): (usize, &String)| {
+        let text = format!("Invalid value: {group:?}: this group is reserved for the system");
+        (group.is_empty() || is_reserved_group(group)).then(|| invalid(&format!("{field}[{i}]"), text))
     };
-    groups.iter().enumerate().filter_map(fault).collect()
+    groups.iter().enumerate().filter_map(error).collect()
 }
 
-/// Fields of vCluster Platform that are kept as they come.
-fn kept_in_user(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored as they are to the schema.
+fn extend_user_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("description", "Text for people."),
-            ("owner", "User or team that it belongs to."),
-            ("access", "Who may do what with it."),
-            ("icon", "Picture."),
-            ("subject", "Name at an identity provider."),
+            ("description", "Human-readable description."),
+            ("owner", "User or team that owns the object."),
+            (
+                "access",
+                "Access list: the verbs that users and teams may use on the object.",
+            ),
+            ("icon", "Profile picture."),
+            ("subject", "Subject of the user at an identity provider."),
         ],
     );
-    keep_idle(
+    add_ignored_fields(
         schema,
-        &[("imagePullSecrets", "Secrets with credentials of registries.")],
+        &[("imagePullSecrets", "Secrets with credentials for container registries.")],
     );
 }
 
-/// Fields of vCluster Platform that are kept as they come.
-fn kept_in_team(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored as they are to the schema.
+fn extend_team_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("description", "Text for people."),
-            ("owner", "User or team that it belongs to."),
-            ("access", "Who may do what with it."),
+            ("description", "Human-readable description."),
+            ("owner", "User or team that owns the object."),
+            (
+                "access",
+                "Access list: the verbs that users and teams may use on the object.",
+            ),
         ],
     );
-    keep_idle(
+    add_ignored_fields(
         schema,
-        &[("imagePullSecrets", "Secrets with credentials of registries.")],
+        &[("imagePullSecrets", "Secrets with credentials for container registries.")],
     );
 }
 
-/// Fields of vCluster Platform that are kept as they come.
-fn kept_in_template(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored as they are to the schema.
+fn extend_template_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("description", "Text for people."),
-            ("owner", "User or team that it belongs to."),
-            ("access", "Who may do what with it."),
+            ("description", "Human-readable description."),
+            ("owner", "User or team that owns the object."),
+            (
+                "access",
+                "Access list: the verbs that users and teams may use on the object.",
+            ),
         ],
     );
-    keep_idle(schema, &[("clusters", "Connected clusters that get the role.")]);
+    add_ignored_fields(
+        schema,
+        &[("clusters", "Connected clusters in which the role is created.")],
+    );
 }
 
-/// Fields of vCluster Platform that this version keeps and does not act on.
-fn kept_in_rules(schema: &mut Schema) {
-    keep(schema, &[("metadata", "Labels of the role in tenant clusters.")]);
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_rules_schema(schema: &mut Schema) {
+    add_preserved_fields(schema, &[("metadata", "Labels of the role in tenant clusters.")]);
 }
 
 #[cfg(test)]
@@ -316,13 +328,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_writes_himself_into_the_systems_groups() {
+    fn reserved_groups_cannot_be_assigned() {
         let mut user = User::default();
         user.metadata.name = "ann".into();
         user.spec.groups = vec!["devs".into(), "system:hanse:admins".into()];
         assert!(
             validate_user(&user).is_empty(),
-            "who may write which is the gateway's to say"
+            "the gateway decides who may assign these groups"
         );
         user.spec.groups = ["loft:team:x", "hanse:tenant-admins", "", "system:authenticated"]
             .map(str::to_owned)
@@ -336,7 +348,7 @@ mod tests {
         assert_eq!(
             user.spec.own_groups(),
             ["corp:devs"],
-            "what is stored all the same does not count"
+            "reserved groups are ignored even if stored"
         );
         user.spec.sso_groups.clear();
         user.metadata.name = "system:admin".into();
@@ -344,12 +356,12 @@ mod tests {
     }
 
     #[test]
-    fn a_role_is_put_together_from_those_with_its_labels() {
+    fn aggregated_role_collects_rules_by_label() {
         let role = |name: &str, labels: Value, role: Value| -> ClusterRoleTemplate {
-            let whole = serde_json::json!({
+            let object = serde_json::json!({
                 "metadata": { "name": name, "labels": labels }, "spec": { "clusterRoleTemplate": role },
             });
-            serde_json::from_value(whole).unwrap()
+            serde_json::from_value(object).unwrap()
         };
         let rules = |verb: &str| serde_json::json!({ "rules": [{ "verbs": [verb] }] });
         let sum = serde_json::json!({
@@ -364,12 +376,12 @@ mod tests {
         ];
         let verbs: Vec<_> = all[3]
             .spec
-            .rules_among(&all)
+            .effective_rules(&all)
             .into_iter()
             .map(|rule| rule.verbs)
             .collect();
         assert_eq!(verbs, [["get"], ["list"]]);
-        assert_eq!(all[1].spec.rules_among(&all).len(), 1);
+        assert_eq!(all[1].spec.effective_rules(&all).len(), 1);
     }
 
     #[test]
@@ -379,7 +391,7 @@ mod tests {
             groups: vec!["devs".into()],
             ..TeamSpec::default()
         };
-        assert!(team.has("ann", &[]) && team.has("bob", &["devs".into()]));
-        assert!(!team.has("bob", &["ops".into()]));
+        assert!(team.has_member("ann", &[]) && team.has_member("bob", &["devs".into()]));
+        assert!(!team.has_member("bob", &["ops".into()]));
     }
 }

@@ -2,12 +2,12 @@
 
 use super::StoreLimits;
 use super::invalid;
-use crate::access::{CUSTOM_ROLES_MAX, ObjectAccess, is_role_name};
+use crate::access::{MAX_CUSTOM_ROLES, ObjectAccess, is_role_name};
 use crate::kinds::{
     ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
     ANNOTATION_STORE_WRITES,
 };
-use crate::meta::{Condition, Object, ObjectMeta, keep, keep_idle};
+use crate::meta::{Condition, Object, ObjectMeta, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
@@ -18,33 +18,33 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A tenant cluster.
 pub type VirtualClusterInstance = Object<VciSpec, VciStatus>;
 
-/// Where a tenant cluster lives. Immutable once set, by the words of vCluster Platform.
+/// Location of a tenant cluster. Each field is immutable once set, as in vCluster Platform.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterRef {
-    /// Connected cluster.
+    /// Name of the connected cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cluster: String,
     /// Host namespace.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
-    /// Name in the host namespace; the `vcluster` CLI shows it.
+    /// Name in the host namespace, as shown by the `vcluster` CLI.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub virtual_cluster: String,
 }
 
-/// What is wanted of a tenant cluster. Fields that this version does not act on are kept.
+/// Desired state of a tenant cluster. Fields that this version does not implement are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_spec)]
+#[schemars(transform = extend_spec_schema)]
 pub struct VciSpec {
-    /// For people.
+    /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Host; empty fields are filled by placement.
+    /// Host of the tenant cluster. Placement fills in empty fields.
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_ref: ClusterRef,
-    /// The rest, as it came (template, templateRef, owner, access, parameters, ...).
+    /// All other fields (`template`, `templateRef`, `owner`, `access`, `parameters` and so on), preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -54,39 +54,39 @@ fn is_default(cluster_ref: &ClusterRef) -> bool {
     *cluster_ref == ClusterRef::default()
 }
 
-/// Life cycle as shown to people.
+/// Lifecycle phase of a tenant cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Phase {
-    /// Not yet (or no longer) serving; conditions say why.
+    /// The cluster is not serving yet, or has stopped serving. The conditions give the reason.
     #[default]
     Pending,
-    /// Serving.
+    /// The cluster is serving requests.
     Ready,
-    /// Asleep on purpose.
+    /// The cluster was put to sleep.
     Sleeping,
-    /// Broken in a way that needs somebody.
+    /// The cluster has failed and needs manual intervention.
     Failed,
 }
 
 impl VciSpec {
-    /// Roles that its access rules name, beside those that every tenant cluster binds: those that there can be, and no more than
-    /// are bound.
+    /// Returns the custom roles that the access rules refer to, without invalid names and truncated to the maximum
+    /// number of bound roles.
     pub fn custom_roles(&self) -> BTreeSet<String> {
         let named = self.named_roles().into_iter().filter(|role| is_role_name(role));
-        named.take(CUSTOM_ROLES_MAX).collect()
+        named.take(MAX_CUSTOM_ROLES).collect()
     }
 
     fn named_roles(&self) -> BTreeSet<String> {
-        ObjectAccess::of_fields(|name| self.other.get(name)).custom_roles()
+        ObjectAccess::from_fields(|name| self.other.get(name)).custom_roles()
     }
 }
 
-/// What is observed of a tenant cluster.
+/// Observed state of a tenant cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = kept_in_status)]
+#[schemars(transform = extend_status_schema)]
 pub struct VciStatus {
-    /// Life cycle.
+    /// Lifecycle phase.
     pub phase: Phase,
     /// Reason of the first failing condition.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -94,40 +94,48 @@ pub struct VciStatus {
     /// Message of the first failing condition.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Generation of `spec` that the status is of.
+    /// Generation of `spec` that the status was computed for.
     pub observed_generation: i64,
     /// Version that the tenant's API server reports.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kubernetes_version: String,
-    /// Whether its API answers through its agent.
+    /// True if the cluster's API is reachable through its agent.
     pub online: bool,
-    /// Observations.
+    /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 }
 
-/// Most simulated nodes of one tenant cluster.
-pub const SIMULATED_NODES_MAX: u32 = 1000;
-/// Simulated nodes when the annotation is absent.
-pub const SIMULATED_NODES_DEFAULT: u32 = 3;
+/// Maximum number of simulated nodes per tenant cluster.
+pub const MAX_SIMULATED_NODES: u32 = 1000;
+/// Number of simulated nodes if the annotation is absent.
+pub const DEFAULT_SIMULATED_NODES: u32 = 3;
 
-/// Number of simulated nodes asked for by `meta`'s annotations.
+/// Returns the number of simulated nodes that the annotations request.
+///
+/// # Errors
+///
+/// Returns a field error if the annotation is not a number in the allowed range.
 pub fn simulated_nodes(meta: &ObjectMeta) -> Result<u32, Cause> {
-    annotation(
+    parse_count_annotation(
         meta,
         ANNOTATION_SIMULATED_NODES,
-        SIMULATED_NODES_DEFAULT,
-        SIMULATED_NODES_MAX,
+        DEFAULT_SIMULATED_NODES,
+        MAX_SIMULATED_NODES,
     )
 }
 
-/// GPUs per simulated node asked for by `meta`'s annotations.
+/// Returns the number of GPUs per simulated node that the annotations request.
+///
+/// # Errors
+///
+/// Returns a field error if the annotation is not a number in the allowed range.
 pub fn simulated_gpus(meta: &ObjectMeta) -> Result<u32, Cause> {
-    annotation(meta, ANNOTATION_SIMULATED_GPUS, 0, 64)
+    parse_count_annotation(meta, ANNOTATION_SIMULATED_GPUS, 0, 64)
 }
 
-fn annotation(meta: &ObjectMeta, key: &str, default: u32, max: u32) -> Result<u32, Cause> {
+fn parse_count_annotation(meta: &ObjectMeta, key: &str, default: u32, max: u32) -> Result<u32, Cause> {
     let Some(text) = meta.annotations.get(key) else {
         return Ok(default);
     };
@@ -140,16 +148,20 @@ fn annotation(meta: &ObjectMeta, key: &str, default: u32, max: u32) -> Result<u3
     }
 }
 
-/// Least and most that a tenant cluster's store may be limited to; below the least no control plane comes up.
-const STORE_BYTES: (u64, u64) = (16 << 20, 1 << 40);
-const STORE_KEYS: (u64, u64) = (1000, 100_000_000);
-const STORE_WRITES: (u32, u32) = (20, 1_000_000);
+/// Allowed ranges of a tenant cluster's store limits. A control plane cannot start below the minimum.
+const STORE_BYTES_RANGE: (u64, u64) = (16 << 20, 1 << 40);
+const STORE_KEYS_RANGE: (u64, u64) = (1000, 100_000_000);
+const STORE_WRITES_RANGE: (u32, u32) = (20, 1_000_000);
 
-/// What the key space of a tenant cluster is limited to by `meta`'s annotations; 0: no limit.
+/// Returns the key space limits that the annotations set. 0 means no limit.
+///
+/// # Errors
+///
+/// Returns a field error for each annotation that is not a number in the allowed range.
 pub fn store_limits(meta: &ObjectMeta) -> Result<StoreLimits, Vec<Cause>> {
-    let bytes = limit(meta, ANNOTATION_STORE_BYTES, STORE_BYTES);
-    let keys = limit(meta, ANNOTATION_STORE_KEYS, STORE_KEYS);
-    let writes = limit(meta, ANNOTATION_STORE_WRITES, STORE_WRITES);
+    let bytes = parse_limit_annotation(meta, ANNOTATION_STORE_BYTES, STORE_BYTES_RANGE);
+    let keys = parse_limit_annotation(meta, ANNOTATION_STORE_KEYS, STORE_KEYS_RANGE);
+    let writes = parse_limit_annotation(meta, ANNOTATION_STORE_WRITES, STORE_WRITES_RANGE);
     match (bytes, keys, writes) {
         (Ok(bytes), Ok(keys), Ok(writes_per_second)) => Ok(StoreLimits {
             bytes,
@@ -160,7 +172,7 @@ pub fn store_limits(meta: &ObjectMeta) -> Result<StoreLimits, Vec<Cause>> {
     }
 }
 
-fn limit<N>(meta: &ObjectMeta, key: &str, (least, most): (N, N)) -> Result<N, Cause>
+fn parse_limit_annotation<N>(meta: &ObjectMeta, key: &str, (min, max): (N, N)) -> Result<N, Cause>
 where
     N: Copy + Default + PartialOrd + std::str::FromStr + std::fmt::Display,
 {
@@ -168,123 +180,143 @@ where
         return Ok(N::default());
     };
     match text.parse() {
-        Ok(n) if n == N::default() || (least..=most).contains(&n) => Ok(n),
+        Ok(n) if n == N::default() || (min..=max).contains(&n) => Ok(n),
         Ok(_) | Err(_) => Err(invalid(
             &format!("metadata.annotations[{key}]"),
-            format!("Invalid value: {text:?}: must be a whole number from {least} to {most}, or 0 for no limit"),
+            format!("Invalid value: {text:?}: must be a whole number from {min} to {max}, or 0 for no limit"),
         )),
     }
 }
 
-/// Faults of the roles that access rules name.
-fn role_faults(spec: &VciSpec) -> Vec<Cause> {
+/// Validates the roles that the access rules refer to.
+fn validate_roles(spec: &VciSpec) -> Vec<Cause> {
     let named = spec.named_roles();
     let bad = named.iter().filter(|role| !is_role_name(role));
-    let mut faults: Vec<Cause> = bad
+    let mut errors: Vec<Cause> = bad
         .map(|role| {
-            let why = format!("Invalid value: {role:?}: no ClusterRole can have this name");
-            invalid("spec.extraAccessRules", why)
+            let reason = format!("Invalid value: {role:?}: not a valid ClusterRole name");
+            invalid("spec.extraAccessRules", reason)
         })
         .collect();
-    if named.len() > CUSTOM_ROLES_MAX {
-        let why = format!(
-            "Too many: access rules name {} roles, at most {CUSTOM_ROLES_MAX} are bound",
+    if named.len() > MAX_CUSTOM_ROLES {
+        let reason = format!(
+            "Too many: access rules refer to {} roles, but at most {MAX_CUSTOM_ROLES} can be bound",
             named.len()
         );
-        faults.push(invalid("spec.extraAccessRules", why));
+        errors.push(invalid("spec.extraAccessRules", reason));
     }
-    faults
+    errors
 }
 
-/// Annotation by which clients of vCluster Platform put a tenant cluster to sleep, and then wait until it does.
-const SLEEP: &str = "sleepmode.loft.sh/force";
+/// Annotation that vCluster Platform clients set to put a tenant cluster to sleep. They then wait until it sleeps.
+const ANNOTATION_FORCE_SLEEP: &str = "sleepmode.loft.sh/force";
 
-/// A wish that would be waited for in vain.
-fn sleep_fault(meta: &ObjectMeta) -> Option<Cause> {
-    let asked = meta.annotations.get(SLEEP).is_some_and(|value| value == "true");
-    let why = "Invalid value: \"true\": tenant clusters cannot be put to sleep in this version";
-    asked.then(|| invalid(&format!("metadata.annotations[{SLEEP}]"), why.to_owned()))
+/// Rejects a sleep request. Sleep mode is not implemented, so the client would wait forever.
+fn validate_sleep(meta: &ObjectMeta) -> Option<Cause> {
+    let requested = meta
+        .annotations
+        .get(ANNOTATION_FORCE_SLEEP)
+        .is_some_and(|value| value == "true");
+    let reason = "Invalid value: \"true\": tenant clusters cannot be put to sleep in this version";
+    requested.then(|| {
+        invalid(
+            &format!("metadata.annotations[{ANNOTATION_FORCE_SLEEP}]"),
+            reason.to_owned(),
+        )
+    })
 }
 
-/// Every fault of a tenant cluster at once.
+/// Validates a tenant cluster and returns all errors.
 pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
-    let mut faults = Vec::new();
-    if let Err(why) = name::check_label(&vci.metadata.name) {
-        faults.push(invalid(
+    let mut errors = Vec::new();
+    if let Err(reason) = name::check_label(&vci.metadata.name) {
+        errors.push(invalid(
             "metadata.name",
-            format!("Invalid value: {:?}: {why}", vci.metadata.name),
+            format!("Invalid value: {:?}: {reason}", vci.metadata.name),
         ));
     }
-    faults.extend(simulated_nodes(&vci.metadata).err());
-    faults.extend(simulated_gpus(&vci.metadata).err());
-    faults.extend(store_limits(&vci.metadata).err().into_iter().flatten());
-    faults.extend(role_faults(&vci.spec));
-    faults.extend(sleep_fault(&vci.metadata));
-    faults
+    errors.extend(simulated_nodes(&vci.metadata).err());
+    errors.extend(simulated_gpus(&vci.metadata).err());
+    errors.extend(store_limits(&vci.metadata).err().into_iter().flatten());
+    errors.extend(validate_roles(&vci.spec));
+    errors.extend(validate_sleep(&vci.metadata));
+    errors
 }
 
-/// Faults of an update: a host that is set stays.
+/// Validates an update and returns all errors. The host is immutable once set.
 pub fn validate_update(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
-    let mut faults = validate(new);
-    // What was taken once must not keep the rest from being changed.
-    let mut known = role_faults(&old.spec);
-    known.extend(sleep_fault(&old.metadata));
-    faults.retain(|fault| !known.contains(fault));
-    let (was, is) = (&old.spec.cluster_ref, &new.spec.cluster_ref);
-    for (field, was, is) in [
-        ("spec.clusterRef.cluster", &was.cluster, &is.cluster),
-        ("spec.clusterRef.namespace", &was.namespace, &is.namespace),
+    let mut errors = validate(new);
+    // Errors that the stored object already has must not block unrelated changes.
+    let mut existing_errors = validate_roles(&old.spec);
+    existing_errors.extend(validate_sleep(&old.metadata));
+    errors.retain(|error| !existing_errors.contains(error));
+    let (before, after) = (&old.spec.cluster_ref, &new.spec.cluster_ref);
+    for (field, before, after) in [
+        ("spec.clusterRef.cluster", &before.cluster, &after.cluster),
+        ("spec.clusterRef.namespace", &before.namespace, &after.namespace),
         (
             "spec.clusterRef.virtualCluster",
-            &was.virtual_cluster,
-            &is.virtual_cluster,
+            &before.virtual_cluster,
+            &after.virtual_cluster,
         ),
     ] {
-        if !was.is_empty() && was != is {
-            faults.push(invalid(field, format!("Invalid value: {is:?}: field is immutable")));
+        if !before.is_empty() && before != after {
+            errors.push(invalid(field, format!("Invalid value: {after:?}: field is immutable")));
         }
     }
-    faults
+    errors
 }
 
-/// Fields of vCluster Platform that are kept as they come.
-fn kept_in_spec(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored as they are to the schema.
+fn extend_spec_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("description", "Text for people."),
-            ("owner", "User or team that it belongs to."),
-            ("access", "Who may do what with it."),
-            ("template", "Definition of its own."),
+            ("description", "Human-readable description."),
+            ("owner", "User or team that owns the object."),
+            (
+                "access",
+                "Access list: the verbs that users and teams may use on the object.",
+            ),
+            ("template", "Inline template that defines the tenant cluster."),
             ("parameters", "Values of the template's parameters, as YAML."),
-            ("extraAccessRules", "Rights inside the tenant cluster."),
-            ("networkPeer", "Whether it is reached through a tunnel of its own."),
+            ("extraAccessRules", "Rules that grant roles inside the tenant cluster."),
+            (
+                "networkPeer",
+                "True if the tenant cluster is reached through its own tunnel.",
+            ),
         ],
     );
-    keep_idle(
+    add_ignored_fields(
         schema,
         &[
-            ("templateRef", "Template that it is made from."),
-            ("external", "Whether it is managed elsewhere."),
-            ("standalone", "Whether it has no host."),
+            ("templateRef", "Template that the tenant cluster is created from."),
+            ("external", "True if the tenant cluster is managed externally."),
+            ("standalone", "True if the tenant cluster has no host cluster."),
         ],
     );
 }
 
-/// Fields of vCluster Platform that this version keeps and does not act on.
-fn kept_in_status(schema: &mut Schema) {
-    keep(
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_status_schema(schema: &mut Schema) {
+    add_preserved_fields(
         schema,
         &[
-            ("serviceUID", "Uid of its service on the host."),
-            ("deployHash", "Hash of what was deployed."),
+            ("serviceUID", "UID of the tenant cluster's Service on the host."),
+            ("deployHash", "Hash of the deployed configuration."),
             ("virtualCluster", "Rendered definition."),
-            ("virtualClusterObjects", "Objects applied inside it."),
-            ("spaceObjects", "Objects applied around it."),
-            ("ignoreReconciliation", "Whether it is left alone."),
+            ("virtualClusterObjects", "Objects applied inside the tenant cluster."),
+            ("spaceObjects", "Objects applied in the host namespace."),
+            ("ignoreReconciliation", "True if reconciliation is suspended."),
             ("sleepModeConfig", "Sleep mode, computed on request."),
-            ("canUse", "Whether the caller may use it, computed on request."),
-            ("canUpdate", "Whether the caller may change it, computed on request."),
+            (
+                "canUse",
+                "True if the caller may use the tenant cluster. Computed on request.",
+            ),
+            (
+                "canUpdate",
+                "True if the caller may update the tenant cluster. Computed on request.",
+            ),
         ],
     );
 }
@@ -304,27 +336,32 @@ mod tests {
         assert_eq!(simulated_nodes(&with("0")).unwrap(), 0);
         assert_eq!(simulated_nodes(&with("1000")).unwrap(), 1000);
         for bad in ["1001", "-1", "x", "", "1.5"] {
-            let fault = simulated_nodes(&with(bad)).unwrap_err();
+            let error = simulated_nodes(&with(bad)).unwrap_err();
             assert!(
-                fault.field.contains("simulated-nodes") && fault.message.contains("0 to 1000"),
-                "{bad}: {fault:?}"
+                error.field.contains("simulated-nodes") && error.message.contains("0 to 1000"),
+                "{bad}: {error:?}"
             );
         }
     }
 
     #[test]
-    fn nobody_waits_for_a_sleep_that_never_comes() {
+    fn sleep_annotation_is_rejected() {
         let mut vci = VirtualClusterInstance::default();
         vci.metadata.name = "demo".into();
         let awake = vci.clone();
-        vci.metadata.annotations.insert(SLEEP.into(), "true".into());
+        vci.metadata
+            .annotations
+            .insert(ANNOTATION_FORCE_SLEEP.into(), "true".into());
         assert_eq!(validate(&vci)[0].field, "metadata.annotations[sleepmode.loft.sh/force]");
         assert_eq!(validate_update(&awake, &vci).len(), 1);
-        assert!(validate_update(&vci, &vci).is_empty(), "what is there stays changeable");
+        assert!(
+            validate_update(&vci, &vci).is_empty(),
+            "an object that already has the annotation can be updated"
+        );
     }
 
     #[test]
-    fn a_store_is_limited_by_annotations() {
+    fn annotations_set_store_limits() {
         let with = |all: &[(&str, &str)]| VirtualClusterInstance {
             metadata: ObjectMeta {
                 name: "a".into(),
@@ -354,13 +391,13 @@ mod tests {
             (ANNOTATION_STORE_KEYS, "999"),
             (ANNOTATION_STORE_WRITES, "-1"),
         ]);
-        let faults = validate(&bad);
-        assert_eq!(faults.len(), 3);
-        assert!(faults[0].field.contains("store-bytes") && faults[0].message.contains("16777216 to 1099511627776"));
+        let errors = validate(&bad);
+        assert_eq!(errors.len(), 3);
+        assert!(errors[0].field.contains("store-bytes") && errors[0].message.contains("16777216 to 1099511627776"));
     }
 
     #[test]
-    fn rules_name_roles_that_there_can_be() {
+    fn access_rules_must_use_valid_role_names() {
         let with = |roles: &[String]| {
             let rules: Vec<Value> = roles.iter().map(|r| serde_json::json!({ "clusterRole": r })).collect();
             let mut vci = VirtualClusterInstance::default();
@@ -372,15 +409,18 @@ mod tests {
         assert!(validate(&good).is_empty());
         let bad = with(&["a/b".into(), "ok".into()]);
         assert_eq!(validate(&bad).len(), 1);
-        assert!(validate_update(&bad, &bad).is_empty(), "it was taken once");
+        assert!(
+            validate_update(&bad, &bad).is_empty(),
+            "existing errors do not block updates"
+        );
         assert!(bad.spec.custom_roles().iter().eq(["ok"]));
-        let many: Vec<String> = (0..=CUSTOM_ROLES_MAX).map(|n| format!("r{n}")).collect();
+        let many: Vec<String> = (0..=MAX_CUSTOM_ROLES).map(|n| format!("r{n}")).collect();
         assert_eq!(validate_update(&good, &with(&many)).len(), 1);
-        assert_eq!(with(&many).spec.custom_roles().len(), CUSTOM_ROLES_MAX);
+        assert_eq!(with(&many).spec.custom_roles().len(), MAX_CUSTOM_ROLES);
     }
 
     #[test]
-    fn a_host_that_is_set_stays() {
+    fn cluster_ref_is_immutable_once_set() {
         let at = |cluster: &str| VirtualClusterInstance {
             metadata: ObjectMeta {
                 name: "a".into(),

@@ -1,12 +1,13 @@
-//! Servers in this process: real Raft over TLS on loopback and RocksDB on disk, and calls as they come out of a tunnel.
+//! In-process setup: servers with real Raft over loopback TLS and RocksDB on disk. Calls enter the store as they would
+//! from a tunnel.
 
 use crate::Options;
-use crate::tenant::{Tenant, Way};
+use crate::tenant::{Tenant, Transport};
 use hanse_api::Timestamp;
 use hanse_chaos_tests::relay::{Links, relay};
-use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeId, NodeParts, Settings, TlsPem, fair};
+use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, fair};
 use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn certificate(ca: &Ca, name: &str, now: Timestamp) -> TlsPem {
     let spec = LeafSpec {
@@ -38,28 +39,28 @@ fn certificate(ca: &Ca, name: &str, now: Timestamp) -> TlsPem {
     }
 }
 
-/// Where the others reach who listens here, `apart` milliseconds away and back.
-async fn reached_at(listener: &TcpListener, apart: u64) -> SocketAddr {
-    let own = listener.local_addr().unwrap();
-    if apart == 0 {
-        return own;
+/// Returns the address to advertise for `listener`, behind a relay if `rtt_ms` is not zero.
+async fn advertised_address(listener: &TcpListener, rtt_ms: u64) -> SocketAddr {
+    let listen_address = listener.local_addr().unwrap();
+    if rtt_ms == 0 {
+        return listen_address;
     }
     let free = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let at = free.local_addr().unwrap();
+    let relay_address = free.local_addr().unwrap();
     drop(free);
-    let links = Links::new(Duration::from_millis(apart) / 2);
-    relay(Arc::new(links), 0, at, own).await.unwrap();
-    at
+    let links = Links::new(Duration::from_millis(rtt_ms) / 2);
+    relay(Arc::new(links), 0, relay_address, listen_address).await.unwrap();
+    relay_address
 }
 
-async fn servers(options: &Options, dir: &Path, settings: Settings, supervisor: &Supervisor) -> Vec<Node> {
+async fn start_servers(options: &Options, dir: &Path, settings: Settings, supervisor: &Supervisor) -> Vec<Node> {
     let now = SystemClock::new().wall();
     let ca = Ca::generate("noisy-neighbour", 1, now).unwrap();
     let mut listeners = Vec::new();
     let mut members: BTreeMap<NodeId, Member> = BTreeMap::new();
     for id in 1..=options.servers {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let address = reached_at(&listener, options.apart).await.to_string();
+        let address = advertised_address(&listener, options.apart).await.to_string();
         let name = format!("s{id}");
         members.insert(id, Member { name, address });
         listeners.push(listener);
@@ -80,47 +81,51 @@ async fn servers(options: &Options, dir: &Path, settings: Settings, supervisor: 
             settings: settings.clone(),
             version: "measured".to_owned(),
         };
-        let parts = NodeParts {
+        let deps = NodeDeps {
             writer: LogWriter::start(Arc::new(engine), WriterOptions::default()).unwrap(),
             supervisor: supervisor.clone(),
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
             listener: Some(listener),
         };
-        nodes.push(Node::start(config, parts).await.unwrap());
+        nodes.push(Node::start(config, deps).await.unwrap());
     }
-    for formed in futures::future::join_all(nodes.iter().map(|node| node.initialize(LIMIT))).await {
+    for formed in futures::future::join_all(nodes.iter().map(|node| node.initialize(STARTUP_TIMEOUT))).await {
         formed.unwrap();
     }
     for node in &nodes {
-        node.wait_for_leaders(LIMIT).await.unwrap();
+        node.wait_for_leaders(STARTUP_TIMEOUT).await.unwrap();
     }
     nodes
 }
 
-/// Starts the servers, and does `work` with the quiet tenant and the loud ones.
-pub(crate) async fn with(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) {
-    let usual = fair::Limits::default();
-    let turns = fair::Limits {
-        window: options.window.unwrap_or(usual.window),
-        share: options.share.unwrap_or(usual.share),
-        adapts: options.share.is_none(),
-        budget: options.budget.map_or(usual.budget, |kib| kib << 10),
-        ..usual
+/// Starts the servers and runs `work` with the quiet tenant and the noisy ones.
+pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) {
+    let defaults = fair::Limits::default();
+    let limits = fair::Limits {
+        max_in_flight: options.window.unwrap_or(defaults.max_in_flight),
+        concurrency_limit: options.share.unwrap_or(defaults.concurrency_limit),
+        adaptive: options.share.is_none(),
+        budget: options.budget.map_or(defaults.budget, |kib| kib << 10),
+        ..defaults
     };
     let settings = Settings {
-        turns,
+        flow_control: limits,
         ..Settings::default()
     };
     let (dir, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::default());
-    let mut nodes = servers(options, dir.path(), settings, &supervisor).await;
-    nodes.sort_by_key(|node| !node.leadership(GroupId::TENANTS).unwrap().borrow().here);
-    let lanes = Vec::from_iter(nodes.iter().map(|_| Lanes::start(SystemClock::shared()).unwrap()));
-    let tenant = |name, at: usize| Tenant {
+    let mut nodes = start_servers(options, dir.path(), settings, &supervisor).await;
+    nodes.sort_by_key(|node| !node.leadership(GroupId::TENANTS).unwrap().borrow().is_local);
+    let lanes = Vec::from_iter(
+        nodes
+            .iter()
+            .map(|_| CpuIsolation::start(SystemClock::shared()).unwrap()),
+    );
+    let tenant = |name, index: usize| Tenant {
         name,
-        way: Way::Call(nodes[at].tenants(), lanes[at].clone()),
+        transport: Transport::InProcess(nodes[index].tenants(), lanes[index].clone()),
     };
-    let loud = (0..options.loud).map(|n| tenant(format!("loud-{n}"), options.place(n, nodes.len())));
-    work(tenant("quiet".to_owned(), 0), loud.collect()).await;
+    let noisy = (0..options.loud).map(|n| tenant(format!("noisy-{n}"), options.server_index(n, nodes.len())));
+    work(tenant("quiet".to_owned(), 0), noisy.collect()).await;
     supervisor.shut_down(Duration::from_secs(5)).await;
 }

@@ -1,70 +1,76 @@
-//! A system as `hanse up` makes it, with real tenant clusters. Calls come where their API servers' do: by gRPC to the agent's socket, and through the tunnel.
+//! Full setup: an installation from `hanse up` with real tenant clusters. Calls take the same path as those of the API
+//! servers: gRPC to the agent's store socket, and then the tunnel.
 
 use crate::Options;
-use crate::tenant::{Tenant, Way};
+use crate::tenant::{Tenant, Transport};
 use anyhow::{Context as _, Result};
-use hanse_chaos_tests::World;
-use hanse_chaos_tests::bench::turn::Turn;
+use hanse_chaos_tests::Installation;
+use hanse_chaos_tests::bench::turn::SchedPriority;
 use hanse_state::pb::kv_client::KvClient;
 use std::path::Path;
 use tokio::runtime::{Builder, Runtime};
 
-/// Of loopback addresses; no test has it.
+/// Loopback address block. No test uses it.
 const BLOCK: u8 = 131;
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
-/// A thread for clients. They share the machine with the system, and are to be as if each had one of its own.
-fn thread(turn: Turn) -> Result<Runtime> {
-    let started = move || {
-        if !turn.take() {
-            eprintln!("without `chrt`, or without the right to it, clients hold each other up: times are too long");
+/// Builds a one-thread runtime for clients with the given priority. The priorities approximate clients on separate
+/// machines.
+fn client_runtime(priority: SchedPriority) -> Result<Runtime> {
+    let on_start = move || {
+        if !priority.apply() {
+            eprintln!("`chrt` is missing or not permitted, so clients compete for CPUs and latencies are overstated");
         }
     };
     Ok(Builder::new_multi_thread()
         .worker_threads(1)
-        .on_thread_start(started)
+        .on_thread_start(on_start)
         .enable_all()
         .build()?)
 }
 
-async fn tenant(world: &World, name: String, region: &str, threads: &Runtime) -> Result<Tenant> {
-    let before = world.store_sockets();
-    world.tenant(&name, region)?;
-    let socket = world
+async fn tenant(installation: &Installation, name: String, region: &str, runtime: &Runtime) -> Result<Tenant> {
+    let before = installation.store_sockets();
+    installation.create_tenant(&name, region)?;
+    let socket = installation
         .store_sockets()
         .into_iter()
         .find(|socket| !before.contains(socket));
     let socket = socket.with_context(|| format!("{name} has no API server"))?;
-    let way = Way::Door(
-        threads.spawn(KvClient::connect(socket)).await??,
-        threads.handle().clone(),
+    let transport = Transport::Grpc(
+        runtime.spawn(KvClient::connect(socket)).await??,
+        runtime.handle().clone(),
     );
-    Ok(Tenant { name, way })
+    Ok(Tenant { name, transport })
 }
 
-/// Brings the system up, and does `work` with the quiet tenant and the loud ones.
-pub(crate) async fn with(hanse: &Path, options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) -> Result<()> {
-    let world = World::of(hanse.canonicalize().context("find the program")?, BLOCK)?;
-    world.go_on()?;
-    world.hanse(&["server", "lead", REGIONS[0]])?;
-    let (first, last) = (thread(Turn::First)?, thread(Turn::Last)?);
-    let quiet = tenant(&world, "quiet".to_owned(), REGIONS[0], &first).await?;
-    let mut loud = Vec::new();
+/// Starts the installation and runs `work` with the quiet tenant and the noisy ones.
+pub(crate) async fn run(hanse: &Path, options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) -> Result<()> {
+    let installation = Installation::with_binary(hanse.canonicalize().context("find the program")?, BLOCK)?;
+    installation.ensure_up()?;
+    installation.hanse(&["server", "lead", REGIONS[0]])?;
+    let (quiet_runtime, noisy_runtime) = (
+        client_runtime(SchedPriority::RealTime)?,
+        client_runtime(SchedPriority::Idle)?,
+    );
+    let quiet = tenant(&installation, "quiet".to_owned(), REGIONS[0], &quiet_runtime).await?;
+    let mut noisy = Vec::new();
     for n in 0..options.loud {
-        loud.push(
+        noisy.push(
             tenant(
-                &world,
-                format!("loud-{n}"),
-                REGIONS[options.place(n, REGIONS.len())],
-                &last,
+                &installation,
+                format!("noisy-{n}"),
+                REGIONS[options.server_index(n, REGIONS.len())],
+                &noisy_runtime,
             )
             .await?,
         );
     }
-    // This one takes the times. Not earlier: the system's processes would inherit its place.
-    Turn::First.take();
-    work(quiet, loud).await;
-    first.shutdown_background();
-    last.shutdown_background();
-    world.finish()
+    // This thread measures the latencies. Raise its priority only now, or the installation's processes would inherit
+    // it.
+    SchedPriority::RealTime.apply();
+    work(quiet, noisy).await;
+    quiet_runtime.shutdown_background();
+    noisy_runtime.shutdown_background();
+    installation.finish()
 }

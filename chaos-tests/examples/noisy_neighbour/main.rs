@@ -1,11 +1,15 @@
-//! What one tenant's writes cost another. A quiet tenant writes now and then, alone and beside others that write as fast as they are let, in turns, since the machine's speed
-//! drifts. Before that the servers write for a while, so that their logs are in files that were written before, as on any day but the first.
+//! Noisy neighbour benchmark: measures how one tenant's writes affect the latency of another.
+//!
+//! A quiet tenant writes at a low rate, first alone and then while noisy tenants write as fast as they are admitted.
+//! The two phases alternate, because the machine's speed drifts. Beforehand, the servers write for a while so that
+//! their logs use recycled files, as in steady state.
 //!
 //! ```text
-//! cargo run --release -p hanse-chaos-tests --example noisy_neighbour -- [--hanse target/release/hanse] [--writers 256] [--loud 1] [--bytes 0] [--spread]
+//! cargo run --release -p hanse-chaos-tests --example noisy_neighbour -- [--hanse target/release/hanse] [--writers 256] [--noisy 1] [--bytes 0] [--spread]
 //! ```
 //!
-//! With `--hanse` it is a whole system, else three servers in this process. `--window 1024 --share 1024 --budget 1000000` shows how it is without turns.
+//! With `--hanse`, it runs a complete installation. Otherwise, it runs three servers in this process. `--window 1024
+//! --share 1024 --budget 1000000` effectively disables flow control.
 
 #![allow(
     missing_docs,
@@ -21,7 +25,7 @@ mod tenant;
 
 use bytes::Bytes;
 use clap::Parser;
-use hanse_chaos_tests::bench::pauses::Pauses;
+use hanse_chaos_tests::bench::pauses::PauseDetector;
 use hanse_runtime::lanes::EVENT_INTERVAL;
 use hanse_runtime::rng::SystemRng;
 use std::path::PathBuf;
@@ -30,147 +34,156 @@ use std::time::{Duration, Instant};
 use tenant::Tenant;
 use tokio::time::sleep;
 
-/// Between two writes of the quiet tenant.
-const PAUSE: Duration = Duration::from_millis(10);
-/// Before a loud writer that was refused tries again.
-const BACK_OFF: Duration = Duration::from_millis(250);
-/// After the loud tenant's writes, before the quiet one counts as alone. When they begin, it counts at once.
-const WARM_UP: Duration = Duration::from_secs(2);
-/// For the log writer of each server to have filled its first files.
-const FIRST_FILES: Duration = Duration::from_secs(30);
-/// Writers who fill them.
-const FILLERS: usize = 256;
+/// Delay between two writes of the quiet tenant.
+const QUIET_WRITE_INTERVAL: Duration = Duration::from_millis(10);
+/// Delay before a noisy writer retries a rejected write.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Unmeasured time after the noisy tenants stop. There is no such delay when they start.
+const COOL_DOWN: Duration = Duration::from_secs(2);
+/// Time for each server's log writer to fill its first files.
+const LOG_PREFILL_TIME: Duration = Duration::from_secs(30);
+/// Number of writers that fill those files.
+const PREFILL_WRITERS: usize = 256;
 
 #[derive(Parser)]
 struct Options {
-    /// The hanse program: tenants are real, and write through agent and tunnel
+    /// Path of the hanse binary; runs real tenants that write through the agent and the tunnel
     #[arg(long, conflicts_with_all = ["servers", "apart", "window", "share", "budget"])]
     hanse: Option<PathBuf>,
-    /// Times that the quiet tenant writes alone, and then beside the loud ones
+    /// Number of rounds; in each, the quiet tenant writes alone and then with the noisy ones
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Seconds alone
+    /// Seconds per round in which the quiet tenant writes alone
     #[arg(long, default_value_t = 15)]
     alone: u64,
-    /// Seconds beside them; in all rounds together, the engine should have to write its memory out
+    /// Seconds per round with noisy tenants; the total should be long enough for the engine to flush
     #[arg(long, default_value_t = 40)]
     seconds: u64,
-    /// Writers of each loud tenant
+    /// Writers per noisy tenant
     #[arg(long, default_value_t = 256)]
     writers: usize,
-    /// Loud tenants
+    /// Number of noisy tenants
     #[arg(long, default_value_t = 1)]
     loud: usize,
-    /// Size of their values, which cannot be compressed; 0: like the quiet one's
+    /// Size of their incompressible values; 0 means the same values as the quiet tenant
     #[arg(long, default_value_t = 0)]
     bytes: usize,
-    /// They write through the other servers, in turns; else through the leader, as the quiet one does
+    /// Spread the noisy tenants over the followers; by default all tenants write through the leader
     #[arg(long)]
     spread: bool,
-    /// Servers, all of them in this process
+    /// Number of in-process servers
     #[arg(long, default_value_t = 3)]
     servers: u64,
-    /// Milliseconds of a round trip between two servers
+    /// Round-trip time between servers, in milliseconds
     #[arg(long, default_value_t = 0)]
     apart: u64,
-    /// Writes of all tenants under way
+    /// Limit on writes in flight across all tenants
     #[arg(long)]
     window: Option<usize>,
-    /// Writes of the loud tenant under way
+    /// Limit on writes in flight for a noisy tenant
     #[arg(long)]
     share: Option<usize>,
-    /// KiB per second that the loud ones have at least
+    /// Minimum rate of the throttled tenants, in KiB per second
     #[arg(long)]
     budget: Option<u64>,
 }
 
 impl Options {
-    /// Which of so many servers the `n`th loud tenant writes through; 0 leads.
-    fn place(&self, n: usize, servers: usize) -> usize {
+    /// Returns the index of the server that the `n`th noisy tenant writes through. Server 0 is the leader.
+    fn server_index(&self, n: usize, servers: usize) -> usize {
         n.checked_rem(servers - 1)
             .filter(|_| self.spread)
-            .map_or(0, |at| at + 1)
+            .map_or(0, |index| index + 1)
     }
 }
 
-/// Times of the quiet tenant's writes, sorted, without those in which the machine stood still.
-async fn quiet(tenant: &Tenant, pauses: &Pauses, length: Duration) -> Vec<Duration> {
+/// Runs the quiet tenant for `length` and returns its sorted write latencies, excluding host pauses.
+async fn run_quiet_tenant(tenant: &Tenant, pauses: &PauseDetector, length: Duration) -> Vec<Duration> {
     let end = Instant::now() + length;
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     while Instant::now() < end {
-        let begun = Instant::now();
-        let n = times.len() as u64;
+        let started = Instant::now();
+        let n = latencies.len() as u64;
         assert!(
             tenant.put(format!("k{}", n % 100), n, None).await,
-            "the quiet one is refused"
+            "a write of the quiet tenant was rejected"
         );
-        times.push((begun, begun.elapsed()));
-        sleep(PAUSE).await;
+        latencies.push((started, started.elapsed()));
+        sleep(QUIET_WRITE_INTERVAL).await;
     }
-    let mut times: Vec<_> = times
+    let mut latencies: Vec<_> = latencies
         .into_iter()
-        .map(|(begun, took)| pauses.without(begun, took))
+        .map(|(started, elapsed)| pauses.subtract_pauses(started, elapsed))
         .collect();
-    times.sort();
-    times
+    latencies.sort();
+    latencies
 }
 
-/// The time, in milliseconds, that so many of a hundred were faster than.
-fn at(times: &[Duration], percent: usize) -> f64 {
-    let index = (times.len() * percent / 100).min(times.len().saturating_sub(1));
-    times.get(index).map_or(f64::NAN, |time| time.as_secs_f64() * 1000.0)
+/// Returns a percentile of sorted latencies, in milliseconds.
+fn percentile_ms(latencies: &[Duration], percent: usize) -> f64 {
+    let index = (latencies.len() * percent / 100).min(latencies.len().saturating_sub(1));
+    latencies
+        .get(index)
+        .map_or(f64::NAN, |time| time.as_secs_f64() * 1000.0)
 }
 
-/// Of one round or more.
+/// Results of one or more rounds.
 #[derive(Default)]
-struct Measured {
-    /// The quiet tenant's times, sorted.
+struct RoundStats {
+    /// Sorted latencies of the quiet tenant.
     alone: Vec<Duration>,
-    beside: Vec<Duration>,
-    /// The loud one's writes per second, by round.
+    contended: Vec<Duration>,
+    /// Writes per second of the noisy tenants, by round.
     rates: Vec<f64>,
-    /// Their writes that were refused.
-    refused: u64,
-    /// For how long the machine stood still beside the loud one.
-    still: Duration,
+    /// Number of their writes that were rejected.
+    rejected: u64,
+    /// Duration of host pauses while the noisy tenants ran.
+    paused: Duration,
 }
 
-impl Measured {
+impl RoundStats {
     fn add(&mut self, more: Self) {
-        for (times, more) in [(&mut self.alone, more.alone), (&mut self.beside, more.beside)] {
-            times.extend(more);
-            times.sort();
+        for (latencies, more) in [(&mut self.alone, more.alone), (&mut self.contended, more.contended)] {
+            latencies.extend(more);
+            latencies.sort();
         }
         self.rates.extend(more.rates);
-        self.refused += more.refused;
-        self.still += more.still;
+        self.rejected += more.rejected;
+        self.paused += more.paused;
     }
 
     fn show(&self, name: &str) {
         let [p50, p99] = [50, 99].map(|percent| {
-            let (alone, beside) = (at(&self.alone, percent), at(&self.beside, percent));
-            format!("p{percent} {beside:.2} ms, {:.2} times {alone:.2}", beside / alone)
+            let (alone, contended) = (
+                percentile_ms(&self.alone, percent),
+                percentile_ms(&self.contended, percent),
+            );
+            format!(
+                "p{percent} {contended:.2} ms, {:.2} times {alone:.2}",
+                contended / alone
+            )
         });
         let rate = self.rates.iter().sum::<f64>() / self.rates.len() as f64;
-        let (count, refused, still) = (self.beside.len(), self.refused, self.still);
-        let loud = format!("{rate:.1} loud ones/s, {refused} refused");
-        println!("{name:8} {count:5} writes beside {loud}: {p50}; {p99}; without {still:.1?} of pauses");
+        let (count, rejected, paused) = (self.contended.len(), self.rejected, self.paused);
+        let noisy = format!("{rate:.1} noisy writes/s, {rejected} rejected");
+        println!("{name:8} {count:5} writes alongside {noisy}: {p50}; {p99}; excluding {paused:.1?} of pauses");
     }
 }
 
-/// Tenants that write as fast as they are let.
-struct Noise<'a> {
+/// Tenants that write as fast as they are admitted.
+struct NoisyTenants<'a> {
     tenants: &'a [Tenant],
-    /// Of each.
+    /// Number of writers per tenant.
     writers: usize,
-    /// What they write instead of leases.
+    /// Value to write instead of a Lease.
     value: Option<Bytes>,
 }
 
-impl Noise<'_> {
-    /// Runs `meanwhile` beside their writes, and gives these per second, and how many were refused.
-    async fn beside<T>(&self, meanwhile: impl Future<Output = T>) -> (T, f64, u64) {
-        let (stop, written, refused) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+impl NoisyTenants<'_> {
+    /// Runs `future` while the tenants write. Returns its output, their writes per second, and the number of rejected
+    /// writes.
+    async fn run_during<T>(&self, future: impl Future<Output = T>) -> (T, f64, u64) {
+        let (stop, written, rejected) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
         let write = async |tenant: &Tenant, writer: usize| {
             while !stop.load(Ordering::Relaxed) {
                 let n = written.load(Ordering::Relaxed);
@@ -180,19 +193,19 @@ impl Noise<'_> {
                 {
                     written.fetch_add(1, Ordering::Relaxed);
                 } else {
-                    refused.fetch_add(1, Ordering::Relaxed);
-                    sleep(BACK_OFF).await;
+                    rejected.fetch_add(1, Ordering::Relaxed);
+                    sleep(RETRY_DELAY).await;
                 }
             }
         };
         let writers = (0..self.writers).flat_map(|writer| self.tenants.iter().map(move |tenant| (tenant, writer)));
         let writers = futures::future::join_all(writers.map(|(tenant, writer)| write(tenant, writer)));
         let measured = async {
-            let begun = Instant::now();
-            let done = meanwhile.await;
+            let started = Instant::now();
+            let done = future.await;
             stop.store(true, Ordering::Relaxed);
-            let rate = written.load(Ordering::Relaxed) as f64 / begun.elapsed().as_secs_f64();
-            (done, rate, refused.load(Ordering::Relaxed))
+            let rate = written.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64();
+            (done, rate, rejected.load(Ordering::Relaxed))
         };
         tokio::join!(writers, measured).1
     }
@@ -202,45 +215,45 @@ fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.enable_all().event_interval(EVENT_INTERVAL).build()?;
-    let work = async |quiet, loud: Vec<Tenant>| measure(&options, &quiet, &loud).await;
+    let work = async |quiet, noisy: Vec<Tenant>| measure(&options, &quiet, &noisy).await;
     if let Some(hanse) = &options.hanse {
-        return runtime.block_on(installed::with(hanse, &options, work));
+        return runtime.block_on(installed::run(hanse, &options, work));
     }
-    runtime.block_on(in_process::with(&options, work));
+    runtime.block_on(in_process::run(&options, work));
     Ok(())
 }
 
-async fn measure(options: &Options, other: &Tenant, tenants: &[Tenant]) {
-    let fill = Noise {
+async fn measure(options: &Options, quiet_tenant: &Tenant, tenants: &[Tenant]) {
+    let fill = NoisyTenants {
         tenants: tenants.get(..1).unwrap_or_default(),
-        writers: FILLERS,
+        writers: PREFILL_WRITERS,
         value: None,
     };
-    let ((), rate, _) = fill.beside(sleep(FIRST_FILES)).await;
+    let ((), rate, _) = fill.run_during(sleep(LOG_PREFILL_TIME)).await;
     println!("before: {rate:.0} leases/s of one tenant");
     let mut large = vec![0; options.bytes];
     SystemRng::shared().fill(&mut large);
-    let noise = Noise {
+    let noise = NoisyTenants {
         tenants,
         writers: options.writers,
         value: Some(Bytes::from(large)).filter(|large| !large.is_empty()),
     };
-    let (pauses, mut all) = (Pauses::watch(), Measured::default());
-    let quiet = async |length| quiet(other, &pauses, length).await;
+    let (pauses, mut all) = (PauseDetector::start(), RoundStats::default());
+    let quiet = async |length| run_quiet_tenant(quiet_tenant, &pauses, length).await;
     for round in 1..=options.rounds {
-        quiet(WARM_UP).await;
+        quiet(COOL_DOWN).await;
         let alone = quiet(Duration::from_secs(options.alone)).await;
-        let begun = Instant::now();
-        let (beside, rate, refused) = noise.beside(quiet(Duration::from_secs(options.seconds))).await;
-        let this = Measured {
+        let started = Instant::now();
+        let (contended, rate, rejected) = noise.run_during(quiet(Duration::from_secs(options.seconds))).await;
+        let stats = RoundStats {
             alone,
-            beside,
+            contended,
             rates: vec![rate],
-            refused,
-            still: pauses.lost(begun, Instant::now()),
+            rejected,
+            paused: pauses.lost_time(started, Instant::now()),
         };
-        this.show(&format!("round {round}"));
-        all.add(this);
+        stats.show(&format!("round {round}"));
+        all.add(stats);
     }
     all.show("all");
 }

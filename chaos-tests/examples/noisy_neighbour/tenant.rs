@@ -1,8 +1,8 @@
-//! What a tenant writes, and by which way.
+//! A tenant's write workload and its transport to the store.
 
 use bytes::Bytes;
 use hanse_consensus::ReplicatedStore;
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, Store, StoreError};
@@ -10,9 +10,10 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
-/// What is written: as large as a Lease of Kubernetes, and as much like the next one, since files are compressed.
+/// Builds a value that resembles a Kubernetes Lease in size and compressibility, because the engine compresses its
+/// files.
 fn lease(name: &str, n: u64) -> String {
-    // Uids look random: SplitMix64.
+    // SplitMix64, so that UIDs look random.
     let mixed = |salt: u64| {
         let z = (n + salt).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -25,21 +26,21 @@ fn lease(name: &str, n: u64) -> String {
 }
 
 #[derive(Clone)]
-pub(crate) enum Way {
-    /// As out of a tunnel: each call is a task that counts as the tenant's.
-    Call(Arc<ReplicatedStore>, Lanes),
-    /// By gRPC, from these threads.
-    Door(KvClient<Channel>, Handle),
+pub(crate) enum Transport {
+    /// Direct calls, as from a tunnel. Each call is a task that is attributed to the tenant.
+    InProcess(Arc<ReplicatedStore>, CpuIsolation),
+    /// gRPC calls, made on the given runtime.
+    Grpc(KvClient<Channel>, Handle),
 }
 
 #[derive(Clone)]
 pub(crate) struct Tenant {
     pub(crate) name: String,
-    pub(crate) way: Way,
+    pub(crate) transport: Transport,
 }
 
 impl Tenant {
-    /// Writes `value`, or else the `n`th lease. False: the tenant was told that it has too many requests.
+    /// Writes `value`, or else the `n`th lease. Returns false if the write was rejected with "too many requests".
     pub(crate) async fn put(&self, key: String, n: u64, value: Option<Bytes>) -> bool {
         let put = pb::PutRequest {
             value: value.unwrap_or_else(|| lease(&key, n).into()),
@@ -53,18 +54,20 @@ impl Tenant {
             success: vec![op],
             ..Default::default()
         };
-        let refusal = match self.way.clone() {
-            Way::Call(store, lanes) => {
+        let rejection = match self.transport.clone() {
+            Transport::InProcess(store, lanes) => {
                 let (call, access) = (lanes.connection(), Access::tenant(&self.name));
-                call.is(&self.name);
-                let work = call.keep(async move { store.txn(&access, txn).await });
+                call.set_caller(&self.name);
+                let work = call.run(async move { store.txn(&access, txn).await });
                 tokio::spawn(work).await.unwrap().err().map(|error| error.status())
             }
-            Way::Door(mut client, threads) => threads.spawn(async move { client.txn(txn).await }).await.unwrap().err(),
+            Transport::Grpc(mut client, runtime) => {
+                runtime.spawn(async move { client.txn(txn).await }).await.unwrap().err()
+            }
         };
-        let Some(refusal) = refusal else { return true };
+        let Some(rejection) = rejection else { return true };
         assert_eq!(
-            refusal.message(),
+            rejection.message(),
             StoreError::Overloaded.status().message(),
             "{}",
             self.name

@@ -1,38 +1,39 @@
-//! The works once more by `etcd-load`: a program on the `etcd-client` crate, with which the aims were set. It shares no code with this one.
+//! Repeats the workloads with `etcd-load`, an independent load generator built on the `etcd-client` crate. The targets
+//! were set with it.
 
-use crate::foreign::output;
+use crate::foreign::run_load_generator;
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::{Figures, Window};
-use hanse_chaos_tests::store_cluster::Cluster;
+use hanse_chaos_tests::bench::{RunStats, Window};
+use hanse_chaos_tests::store_cluster::StoreCluster;
 use serde::Deserialize;
 use std::path::Path;
 use tokio::process::Command;
 
-/// Runs `program` on all members; `words` are its subcommand and the options of that.
+/// Runs `program` against all members. `args` are its subcommand and options.
 pub async fn run(
     program: &Path,
-    cluster: &Cluster,
-    words: impl Iterator<Item = &str>,
+    cluster: &StoreCluster,
+    args: impl Iterator<Item = &str>,
     window: Window,
-) -> Result<Figures> {
-    let pids: Vec<String> = cluster.processes().iter().map(u32::to_string).collect();
+) -> Result<RunStats> {
+    let pids: Vec<String> = cluster.pids().iter().map(u32::to_string).collect();
     let mut command = Command::new(program);
-    command.args(words);
+    command.args(args);
     command.arg(format!("--endpoints={}", cluster.urls().join(",")));
     command.arg(format!("--pids={}", pids.join(",")));
-    command.arg(format!("--secs={}", window.counted.as_secs_f64()));
+    command.arg(format!("--secs={}", window.measured.as_secs_f64()));
     command.arg(format!("--warmup={}", window.warm_up.as_secs_f64()));
-    let (text, used) = output(command, cluster).await?;
-    let mut figures = read(&text).with_context(|| format!("etcd-load said: {text}"))?;
-    figures.memory_mib = used.memory_mib;
-    Ok(figures)
+    let (text, usage) = run_load_generator(command, cluster).await?;
+    let mut stats = parse_summary(&text).with_context(|| format!("output of etcd-load: {text}"))?;
+    stats.memory_mib = usage.memory_mib;
+    Ok(stats)
 }
 
-/// What it prints. The aliases and what may be missing are a watch's.
+/// JSON output of `etcd-load`. The aliases and optional fields are for the watch workload.
 #[derive(Deserialize)]
 struct Summary {
     #[serde(alias = "delivery")]
-    lat: Times,
+    lat: Latencies,
     #[serde(alias = "put_errors")]
     errors: u64,
     cpu: Cpu,
@@ -43,7 +44,7 @@ struct Summary {
 }
 
 #[derive(Deserialize)]
-struct Times {
+struct Latencies {
     per_s: f64,
     p50_ms: f64,
     p99_ms: f64,
@@ -55,20 +56,20 @@ struct Cpu {
     server_us_per_op: f64,
 }
 
-fn read(text: &str) -> Result<Figures> {
-    let said: Summary = serde_json::from_str(text)?;
+fn parse_summary(text: &str) -> Result<RunStats> {
+    let summary: Summary = serde_json::from_str(text)?;
     ensure!(
-        said.delivered == said.expected && said.out_of_order == 0,
+        summary.delivered == summary.expected && summary.out_of_order == 0,
         "events were lost, repeated or out of order"
     );
-    Ok(Figures {
-        per_second: said.lat.per_s,
-        p50: said.lat.p50_ms,
-        p99: said.lat.p99_ms,
-        max: said.lat.max_ms,
+    Ok(RunStats {
+        per_second: summary.lat.per_s,
+        p50: summary.lat.p50_ms,
+        p99: summary.lat.p99_ms,
+        max: summary.lat.max_ms,
         silence: 0.0,
-        errors: said.errors,
-        server_micros: said.cpu.server_us_per_op,
+        errors: summary.errors,
+        server_micros: summary.cpu.server_us_per_op,
         memory_mib: 0,
     })
 }

@@ -1,118 +1,131 @@
-//! `kill -9` of the leader of three, and a restart with many keys.
+//! Fault benchmarks: failover after `kill -9` of the leader of three members, and restart with many keys.
 
 use crate::load::closed_loop;
-use crate::works::{Puts, fill, put};
+use crate::works::{Puts, preload, put};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::usage::{Used, during, memory_mib};
-use hanse_chaos_tests::bench::{Figures, Window};
-use hanse_chaos_tests::store_cluster::{Cluster, Peer, Programs};
+use hanse_chaos_tests::bench::usage::{ResourceUsage, measure_usage, memory_mib};
+use hanse_chaos_tests::bench::{RunStats, Window};
+use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::pb::kv_client::KvClient;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
-/// Between two tries of a client that writes during a fault.
-const EVERY: Duration = Duration::from_millis(10);
-/// For one try.
-const TRY: Duration = Duration::from_secs(1);
-/// For writes to resume.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Interval between probe writes during a fault.
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// Timeout of one probe write.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time for writes to resume.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest round trip that the default timing is for.
-pub const APART: Duration = Duration::from_millis(50);
-/// Between any two members: on one machine, and far apart.
-pub const ROUND_TRIPS: [Duration; 2] = [Duration::ZERO, APART];
+/// The longest round-trip time that the default Raft timing is designed for.
+pub const WAN_ROUND_TRIP: Duration = Duration::from_millis(50);
+/// Round-trip times between members: on one machine, and across regions.
+pub const ROUND_TRIPS: [Duration; 2] = [Duration::ZERO, WAN_ROUND_TRIP];
 
-/// From the death of the leader until a surviving member acknowledges a write.
+/// Failover times, from the leader's death until a surviving member acknowledges a write.
 #[derive(Debug, Serialize)]
-pub struct Kills {
+pub struct FailoverStats {
     pub times: usize,
     pub round_trip: Duration,
-    pub etcd: Figures,
-    pub hanse: Figures,
+    pub etcd: RunStats,
+    pub hanse: RunStats,
 }
 
-impl Kills {
-    pub async fn of_both(programs: &Programs, times: usize, round_trip: Duration) -> Result<Self> {
+impl FailoverStats {
+    pub async fn measure(programs: &StorePrograms, times: usize, round_trip: Duration) -> Result<Self> {
         Ok(Self {
             times,
             round_trip,
-            etcd: leader_kills(Peer::Etcd, programs, times, round_trip).await?,
-            hanse: leader_kills(Peer::Hanse, programs, times, round_trip).await?,
+            etcd: leader_kills(StoreKind::Etcd, programs, times, round_trip).await?,
+            hanse: leader_kills(StoreKind::Hanse, programs, times, round_trip).await?,
         })
     }
 }
 
-async fn leader_kills(peer: Peer, programs: &Programs, kills: usize, round_trip: Duration) -> Result<Figures> {
+async fn leader_kills(
+    store: StoreKind,
+    programs: &StorePrograms,
+    kills: usize,
+    round_trip: Duration,
+) -> Result<RunStats> {
     let mut cluster = if round_trip.is_zero() {
-        Cluster::start(peer, programs, 3).await?
+        StoreCluster::start(store, programs, 3).await?
     } else {
-        Cluster::start_with_links(peer, programs, 3, round_trip / 2).await?
+        StoreCluster::start_with_links(store, programs, 3, round_trip / 2).await?
     };
-    // Members that have served: what a new leader has to do may grow with the log.
-    closed_loop(&cluster, 512, Window::of_seconds(5.0), Puts).await?;
-    let mut times = Vec::new();
+    // Fill the log first, because a new leader's work may grow with it.
+    closed_loop(&cluster, 512, Window::from_seconds(5.0), Puts).await?;
+    let mut failover_times = Vec::new();
     for _ in 0..kills {
         let leader = cluster.leader().await?;
         let survivors: Vec<usize> = (0..cluster.nodes()).filter(|n| *n != leader).collect();
-        let begun = Instant::now();
+        let started = Instant::now();
         cluster.kill(leader)?;
-        let writes = survivors.iter().map(|n| Box::pin(resumes(&cluster, *n)));
+        let writes = survivors.iter().map(|n| Box::pin(wait_for_write(&cluster, *n)));
         let (first, _, _) = futures::future::select_all(writes).await;
         first?;
-        times.push(begun.elapsed());
+        failover_times.push(started.elapsed());
         cluster.launch(leader)?;
-        cluster.answers().await?;
+        cluster.wait_ready().await?;
     }
-    Ok(Figures::of(times, Duration::from_secs(1), 0, Used::default()))
+    Ok(RunStats::from_latencies(
+        failover_times,
+        Duration::from_secs(1),
+        0,
+        ResourceUsage::default(),
+    ))
 }
 
-async fn resumes(cluster: &Cluster, member: usize) -> Result<()> {
-    let (channel, begun) = (cluster.channel(member)?, Instant::now());
-    let tries = futures::stream::FuturesUnordered::new();
-    // A try that hangs must not keep the next one from being made: one is sent every 10 ms, as many clients would.
-    let mut ticks = tokio::time::interval(EVERY);
-    let mut tries = std::pin::pin!(tries);
+async fn wait_for_write(cluster: &StoreCluster, member: usize) -> Result<()> {
+    let (channel, started) = (cluster.channel(member)?, Instant::now());
+    let probes = futures::stream::FuturesUnordered::new();
+    // Send a probe every 10 ms, as many clients would, so that a hung probe does not delay the next.
+    let mut ticks = tokio::time::interval(PROBE_INTERVAL);
+    let mut probes = std::pin::pin!(probes);
     loop {
-        ensure!(begun.elapsed() < PATIENCE, "no write for {PATIENCE:?}");
+        ensure!(
+            started.elapsed() < RECOVERY_TIMEOUT,
+            "no write for {RECOVERY_TIMEOUT:?}"
+        );
         tokio::select! {
             _ = ticks.tick() => {
                 let mut kv = KvClient::new(channel.clone());
-                tries.push(async move {
+                probes.push(async move {
                     let put = put("/fault/probe".to_owned(), b"x".to_vec());
-                    tokio::time::timeout(TRY, kv.put(put)).await.is_ok_and(|put| put.is_ok())
+                    tokio::time::timeout(PROBE_TIMEOUT, kv.put(put)).await.is_ok_and(|put| put.is_ok())
                 });
             }
-            Some(done) = futures::StreamExt::next(&mut tries), if !tries.is_empty() => if done {
+            Some(done) = futures::StreamExt::next(&mut probes), if !probes.is_empty() => if done {
                 return Ok(());
             },
         }
     }
 }
 
-/// Memory with many keys, and how long a member takes to answer again.
+/// Memory use and restart time of a member with many keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Bulk {
+pub struct BulkStats {
     pub keys: u64,
     pub memory_mib: u64,
-    /// The most while they were written: what is resident afterwards depends on when memory was last written out.
+    /// Peak memory while the keys were written. Memory afterwards depends on the timing of the last flush.
     pub peak_mib: u64,
     pub restart_seconds: f64,
 }
 
-/// Fills one node, looks at its memory, kills it and starts it again.
-pub async fn bulk(peer: Peer, programs: &Programs, keys: u64) -> Result<Bulk> {
-    let mut cluster = Cluster::start(peer, programs, 1).await?;
-    let (filled, used) = during(&cluster.processes(), fill(&cluster, "/bulk/", keys)).await;
+/// Fills one member, measures its memory, and then kills and restarts it.
+pub async fn measure_bulk(store: StoreKind, programs: &StorePrograms, keys: u64) -> Result<BulkStats> {
+    let mut cluster = StoreCluster::start(store, programs, 1).await?;
+    let (filled, usage) = measure_usage(&cluster.pids(), preload(&cluster, "/bulk/", keys)).await;
     filled?;
-    let memory_mib = memory_mib(&cluster.processes());
+    let memory_mib = memory_mib(&cluster.pids());
     cluster.kill(0)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.launch(0)?;
-    cluster.answers().await.context("after the restart")?;
-    Ok(Bulk {
+    cluster.wait_ready().await.context("after the restart")?;
+    Ok(BulkStats {
         keys,
         memory_mib,
-        peak_mib: used.memory_mib,
-        restart_seconds: begun.elapsed().as_secs_f64(),
+        peak_mib: usage.memory_mib,
+        restart_seconds: started.elapsed().as_secs_f64(),
     })
 }

@@ -1,17 +1,17 @@
-//! A load that nobody here wrote: etcd's own `benchmark`, a program in Go, run as it is.
+//! Runs etcd's own `benchmark` tool, unmodified, as an independent load generator.
 
-use crate::works::VALUE;
+use crate::works::VALUE_BYTES;
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::Figures;
-use hanse_chaos_tests::bench::usage::{Used, during};
-use hanse_chaos_tests::store_cluster::Cluster;
+use hanse_chaos_tests::bench::RunStats;
+use hanse_chaos_tests::bench::usage::{ResourceUsage, measure_usage};
+use hanse_chaos_tests::store_cluster::StoreCluster;
 use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// What it is asked to do.
+/// Subcommand of the `benchmark` tool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum Operation {
     /// Puts of random keys.
     Put,
     /// Transactions of one put.
@@ -20,18 +20,18 @@ pub enum Deed {
     Range,
 }
 
-/// Clients share connections beyond this many.
-const CONNECTIONS: usize = 32;
-/// Keys that it chooses from.
+/// Maximum number of connections. Additional clients share them.
+const MAX_CONNECTIONS: usize = 32;
+/// Size of the key space.
 const KEYS: u32 = 100_000;
-/// Answers in a second that the number of requests is chosen for: it takes a number and no time.
-const EXPECTED: f64 = 5_000.0;
-/// Beyond it something hangs.
-const LIMIT: Duration = Duration::from_secs(300);
+/// Assumed requests per second. The tool takes a request count instead of a duration, and this converts between them.
+const ASSUMED_RATE: f64 = 5_000.0;
+/// Time after which the tool is considered hung.
+const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
-impl Deed {
-    fn words(self) -> Vec<String> {
-        let (keys, value) = (format!("--key-space-size={KEYS}"), format!("--val-size={VALUE}"));
+impl Operation {
+    fn args(self) -> Vec<String> {
+        let (keys, value) = (format!("--key-space-size={KEYS}"), format!("--val-size={VALUE_BYTES}"));
         let key_size = "--key-size=32".to_owned();
         match self {
             Self::Put => vec!["put".to_owned(), key_size, keys, value],
@@ -45,57 +45,63 @@ impl Deed {
     }
 }
 
-/// Runs `program` on all members, for about as long as `counted`.
-pub async fn run(program: &Path, cluster: &Cluster, deed: Deed, clients: usize, counted: Duration) -> Result<Figures> {
-    let total = (EXPECTED * counted.as_secs_f64()) as u64;
+/// Runs `program` against all members, for roughly `duration`.
+pub async fn run(
+    program: &Path,
+    cluster: &StoreCluster,
+    operation: Operation,
+    clients: usize,
+    duration: Duration,
+) -> Result<RunStats> {
+    let total = (ASSUMED_RATE * duration.as_secs_f64()) as u64;
     let mut command = Command::new(program);
-    command.args(deed.words());
+    command.args(operation.args());
     command.arg(format!("--endpoints={}", cluster.urls().join(",")));
     command.arg(format!("--clients={clients}"));
-    command.arg(format!("--conns={}", clients.min(CONNECTIONS)));
+    command.arg(format!("--conns={}", clients.min(MAX_CONNECTIONS)));
     command.arg(format!("--total={total}"));
-    let (text, used) = output(command, cluster).await?;
-    let mut figures = read(&text).with_context(|| format!("etcd's benchmark said:\n{text}"))?;
-    figures.server_micros = used.cpu.as_secs_f64() * 1e6 / total.max(1) as f64;
-    figures.memory_mib = used.memory_mib;
-    Ok(figures)
+    let (text, usage) = run_load_generator(command, cluster).await?;
+    let mut stats = parse_summary(&text).with_context(|| format!("output of etcd's benchmark:\n{text}"))?;
+    stats.server_micros = usage.cpu.as_secs_f64() * 1e6 / total.max(1) as f64;
+    stats.memory_mib = usage.memory_mib;
+    Ok(stats)
 }
 
-/// What a load prints, and what the members use while it runs.
-pub async fn output(mut command: Command, cluster: &Cluster) -> Result<(String, Used)> {
+/// Runs a load generator. Returns its output and the members' resource usage meanwhile.
+pub async fn run_load_generator(mut command: Command, cluster: &StoreCluster) -> Result<(String, ResourceUsage)> {
     let name = command.as_std().get_program().display().to_string();
-    let run = tokio::time::timeout(LIMIT, command.kill_on_drop(true).output());
-    let (output, used) = during(&cluster.processes(), run).await;
+    let run = tokio::time::timeout(RUN_TIMEOUT, command.kill_on_drop(true).output());
+    let (output, usage) = measure_usage(&cluster.pids(), run).await;
     let output = output
-        .with_context(|| format!("{name} does not end"))?
+        .with_context(|| format!("{name} timed out"))?
         .with_context(|| format!("run {name}"))?;
-    let fault = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{name} failed: {}", fault.trim());
-    Ok((String::from_utf8_lossy(&output.stdout).into_owned(), used))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{name} failed: {}", stderr.trim());
+    Ok((String::from_utf8_lossy(&output.stdout).into_owned(), usage))
 }
 
-/// What is in its summary.
-fn read(text: &str) -> Result<Figures> {
-    let after = |word: &str| -> Result<f64> {
-        let found = text.lines().find_map(|line| line.trim_start().strip_prefix(word));
-        let found = found.with_context(|| format!("there is no line that begins with {word:?}"))?;
+/// Parses the tool's summary.
+fn parse_summary(text: &str) -> Result<RunStats> {
+    let after = |prefix: &str| -> Result<f64> {
+        let found = text.lines().find_map(|line| line.trim_start().strip_prefix(prefix));
+        let found = found.with_context(|| format!("no line starts with {prefix:?}"))?;
         let number = found.split_whitespace().next().unwrap_or_default();
         number
             .parse()
-            .with_context(|| format!("{word} is {number:?}, which is no number"))
+            .with_context(|| format!("{prefix} is {number:?}, which is not a number"))
     };
     let errors = text.split_once("Error distribution:").map_or("", |(_, errors)| errors);
     let count = |line: &str| {
         let (count, _) = line.trim_start().strip_prefix('[')?.split_once(']')?;
         count.parse::<u64>().ok()
     };
-    Ok(Figures {
+    Ok(RunStats {
         per_second: after("Requests/sec:")?,
         p50: after("50% in")? * 1000.0,
         p99: after("99% in")? * 1000.0,
         max: after("Slowest:")? * 1000.0,
         errors: errors.lines().filter_map(count).sum(),
-        ..Figures::default()
+        ..RunStats::default()
     })
 }
 
@@ -121,20 +127,20 @@ Latency distribution:
 ";
 
     #[test]
-    fn its_summary_is_read() {
-        let read_figures = read(SUMMARY).unwrap();
-        let wanted = Figures {
+    fn summary_is_parsed() {
+        let parsed = parse_summary(SUMMARY).unwrap();
+        let expected = RunStats {
             per_second: 153.8354,
             p50: 0.0333 * 1000.0,
             p99: 307.5,
             max: 346.1,
-            ..Figures::default()
+            ..RunStats::default()
         };
-        assert_eq!(read_figures, wanted);
+        assert_eq!(parsed, expected);
         let failed = format!("{SUMMARY}\nError distribution:\n  [3]\tetcdserver: too many requests\n  [2]\tother\n");
-        assert_eq!(read(&failed).unwrap().errors, 5);
-        let fault = read("Summary:\n").unwrap_err().to_string();
-        assert!(fault.contains("Requests/sec"), "{fault}");
-        assert!(read(&SUMMARY.replace("153.8354", "many")).is_err());
+        assert_eq!(parse_summary(&failed).unwrap().errors, 5);
+        let error = parse_summary("Summary:\n").unwrap_err().to_string();
+        assert!(error.contains("Requests/sec"), "{error}");
+        assert!(parse_summary(&SUMMARY.replace("153.8354", "many")).is_err());
     }
 }

@@ -1,204 +1,214 @@
-//! Puts while something is in their way: leadership that moves, a follower that stands still or is far, a slow disk.
+//! Put benchmarks under degraded conditions: leadership transfers, a stopped or distant follower, and a slow disk.
 
-use crate::faults::APART;
+use crate::faults::WAN_ROUND_TRIP;
 use crate::load::{Client, closed_loop};
 use crate::works::Puts;
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::{Ask, Figures, Window};
-use hanse_chaos_tests::relay::LongLink;
+use hanse_chaos_tests::bench::{ClientOperation, RunStats, Window};
+use hanse_chaos_tests::relay::SlowLink;
 use hanse_chaos_tests::slow_disk::SlowDisk;
-use hanse_chaos_tests::store_cluster::{Cluster, Peer, Programs};
+use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::pb;
 use hanse_state::pb::maintenance_client::MaintenanceClient;
 use serde::Serialize;
 use std::time::Duration;
 
-/// Members of each cluster.
+/// Number of members per cluster.
 const MEMBERS: usize = 3;
-/// Between two planned hand-overs.
-const BETWEEN: Duration = Duration::from_millis(500);
+/// Interval between leadership transfers.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// One way of the long link.
-const ONE_WAY: Duration = Duration::from_millis(40);
-/// How many times as long an fdatasync of the leader takes on the slow disk.
-const SLOWER: f64 = 10.0;
+/// One-way delay of the slow link.
+const SLOW_LINK_DELAY: Duration = Duration::from_millis(40);
+/// Factor by which the leader's fdatasync is slowed.
+const SLOW_DISK_FACTOR: f64 = 10.0;
 
-/// A put that takes longer has failed: some hang for seconds when their leader goes.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout after which a put counts as failed. Some puts hang for seconds when the leader changes.
+const PUT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is in the way.
+/// The injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Hindrance {
-    /// The leader hands over to another member, again and again.
-    HandOvers,
-    /// The same among members that are far apart.
-    FarHandOvers,
-    /// A follower is stopped; its clients have gone to the others.
+enum Degradation {
+    /// The leader repeatedly transfers leadership to another member.
+    LeadershipTransfers,
+    /// The same, with wide-area latency between members.
+    WanLeadershipTransfers,
+    /// A follower is stopped. Clients use the other members.
     PausedFollower,
-    /// The link between the leader and one follower is long; clients have gone to the other two.
-    LongLink,
-    /// The disk is slow for the leader alone.
+    /// The link between the leader and one follower is slow. Clients use the other two members.
+    SlowLink,
+    /// Only the leader's disk is slow.
     SlowDisk,
 }
 
-impl Hindrance {
+impl Degradation {
     fn moves_leader(self) -> bool {
-        matches!(self, Self::HandOvers | Self::FarHandOvers)
+        matches!(self, Self::LeadershipTransfers | Self::WanLeadershipTransfers)
     }
 }
 
-/// Of them all: its words, its clients, what is in the way.
-const CASES: [(&str, usize, Hindrance); 6] = [
-    ("leader hands over every 500 ms, 1 client", 1, Hindrance::HandOvers),
-    ("leader hands over every 500 ms, 64 clients", 64, Hindrance::HandOvers),
+/// Title, number of clients and fault of each case.
+const CASES: [(&str, usize, Degradation); 6] = [
     (
-        "leader hands over every 500 ms, members 50 ms apart, 64 clients",
-        64,
-        Hindrance::FarHandOvers,
+        "leadership transfer every 500 ms, 1 client",
+        1,
+        Degradation::LeadershipTransfers,
     ),
-    ("one follower stopped, 64 clients", 64, Hindrance::PausedFollower),
-    ("one link at 80 ms, 64 clients", 64, Hindrance::LongLink),
-    ("leader's disk 10x slower, 64 clients", 64, Hindrance::SlowDisk),
+    (
+        "leadership transfer every 500 ms, 64 clients",
+        64,
+        Degradation::LeadershipTransfers,
+    ),
+    (
+        "leadership transfer every 500 ms, members 50 ms apart, 64 clients",
+        64,
+        Degradation::WanLeadershipTransfers,
+    ),
+    ("one follower stopped, 64 clients", 64, Degradation::PausedFollower),
+    ("one link at 80 ms, 64 clients", 64, Degradation::SlowLink),
+    ("leader's disk 10x slower, 64 clients", 64, Degradation::SlowDisk),
 ];
 
-/// One line of the table.
+/// Results of one case.
 #[derive(Debug, Serialize)]
-pub struct Hindered {
+pub struct DegradedResult {
     pub title: &'static str,
-    pub etcd: Figures,
-    pub hanse: Figures,
+    pub etcd: RunStats,
+    pub hanse: RunStats,
 }
 
-/// The lines, and what is to be said about them.
+/// Results of all cases, with notes for the report.
 #[derive(Debug, Default, Serialize)]
-pub struct Table {
-    pub lines: Vec<Hindered>,
+pub struct DegradedReport {
+    pub lines: Vec<DegradedResult>,
     pub notes: Vec<String>,
 }
 
-/// Runs those whose title holds `only`, with both.
-pub async fn all(programs: &Programs, window: Window, only: &str) -> Result<Table> {
-    let mut table = Table::default();
-    for (title, clients, hindrance) in CASES.into_iter().filter(|(title, ..)| title.contains(only)) {
+/// Runs the cases whose title contains `only` on both stores.
+pub async fn run_all(programs: &StorePrograms, window: Window, only: &str) -> Result<DegradedReport> {
+    let mut table = DegradedReport::default();
+    for (title, clients, degradation) in CASES.into_iter().filter(|(title, ..)| title.contains(only)) {
         println!("{title}");
         let mut disk = None;
-        if hindrance == Hindrance::SlowDisk {
-            let (made, note) = slow_disk(programs);
+        if degradation == Degradation::SlowDisk {
+            let (calibrated, note) = slow_disk(programs);
             println!("  {note}");
             table.notes.push(note);
-            disk = made;
+            disk = calibrated;
             if disk.is_none() {
                 continue;
             }
         }
         let case = Case {
             clients,
-            hindrance,
+            degradation,
             disk,
         };
-        let etcd = run(Peer::Etcd, programs, &case, window).await?;
-        let hanse = run(Peer::Hanse, programs, &case, window).await?;
-        table.lines.push(Hindered { title, etcd, hanse });
+        let etcd = run(StoreKind::Etcd, programs, &case, window).await?;
+        let hanse = run(StoreKind::Hanse, programs, &case, window).await?;
+        table.lines.push(DegradedResult { title, etcd, hanse });
     }
     ensure!(
         !table.lines.is_empty() || !table.notes.is_empty(),
-        "nothing that hinders has that title"
+        "no degraded case has that title"
     );
     Ok(table)
 }
 
-/// One limit for both, so both have the same disk; and what the report says of it.
-fn slow_disk(programs: &Programs) -> (Option<SlowDisk>, String) {
-    match SlowDisk::new(&programs.data, SLOWER) {
+/// Calibrates one throttle for both stores, so that they get the same disk. Also returns a note for the report.
+fn slow_disk(programs: &StorePrograms) -> (Option<SlowDisk>, String) {
+    match SlowDisk::new(&programs.data, SLOW_DISK_FACTOR) {
         Ok(Some(disk)) => {
-            let [free, slow] = disk.syncs.map(|sync| sync.as_secs_f64() * 1000.0);
+            let [baseline, slow] = disk.sync_latencies.map(|sync| sync.as_secs_f64() * 1000.0);
             let note = format!(
-                "The slow disk: an fdatasync of the leader takes {slow:.2} ms, of the others {free:.2} ms, on average."
+                "The slow disk: an fdatasync of the leader takes {slow:.2} ms, of the others {baseline:.2} ms, on average."
             );
             (Some(disk), note)
         }
         Ok(None) => {
-            let why = "the throttle of block devices (blkio, cgroup v1) cannot be set on this machine";
-            (None, format!("The leader's slow disk was not tried: {why}."))
+            let reason = "the throttle of block devices (blkio, cgroup v1) cannot be set on this machine";
+            (None, format!("The slow disk case was skipped: {reason}."))
         }
-        Err(error) => (None, format!("The leader's slow disk was not tried: {error:#}.")),
+        Err(error) => (None, format!("The slow disk case was skipped: {error:#}.")),
     }
 }
 
-/// What is in the way of how many.
+/// A fault and the number of clients.
 struct Case {
     clients: usize,
-    hindrance: Hindrance,
+    degradation: Degradation,
     disk: Option<SlowDisk>,
 }
 
-async fn run(peer: Peer, programs: &Programs, case: &Case, window: Window) -> Result<Figures> {
-    let mut cluster = match case.hindrance {
-        Hindrance::LongLink => Cluster::start_with_links(peer, programs, MEMBERS, Duration::ZERO).await?,
-        Hindrance::FarHandOvers => Cluster::start_with_links(peer, programs, MEMBERS, APART / 2).await?,
-        _ => Cluster::start(peer, programs, MEMBERS).await?,
+async fn run(store: StoreKind, programs: &StorePrograms, case: &Case, window: Window) -> Result<RunStats> {
+    let mut cluster = match case.degradation {
+        Degradation::SlowLink => StoreCluster::start_with_links(store, programs, MEMBERS, Duration::ZERO).await?,
+        Degradation::WanLeadershipTransfers => {
+            StoreCluster::start_with_links(store, programs, MEMBERS, WAN_ROUND_TRIP / 2).await?
+        }
+        _ => StoreCluster::start(store, programs, MEMBERS).await?,
     };
     let leader = cluster.leader().await?;
     let follower = (leader + 1) % MEMBERS;
-    match case.hindrance {
-        Hindrance::HandOvers | Hindrance::FarHandOvers => {}
-        Hindrance::PausedFollower => cluster.pause(follower)?,
-        Hindrance::LongLink => {
-            let (ends, one_way) = ([leader, follower], ONE_WAY);
-            let connections = cluster.lengthen(LongLink { ends, one_way })?;
+    match case.degradation {
+        Degradation::LeadershipTransfers | Degradation::WanLeadershipTransfers => {}
+        Degradation::PausedFollower => cluster.pause(follower)?,
+        Degradation::SlowLink => {
+            let (ends, one_way) = ([leader, follower], SLOW_LINK_DELAY);
+            let connections = cluster.set_slow_link(SlowLink { members: ends, one_way })?;
             ensure!(
                 connections > 0,
                 "no connection between the leader and a follower was found"
             );
-            cluster.avoid(follower);
+            cluster.exclude(follower);
         }
-        Hindrance::SlowDisk => {
+        Degradation::SlowDisk => {
             let disk = case.disk.as_ref().context("there is no slow disk")?;
-            disk.take(cluster.process(leader)?)?;
+            disk.add_process(cluster.pid(leader)?)?;
         }
     }
-    let puts = closed_loop(&cluster, case.clients, window, Impatient);
-    let figures = if case.hindrance.moves_leader() {
+    let puts = closed_loop(&cluster, case.clients, window, PutsWithTimeout);
+    let stats = if case.degradation.moves_leader() {
         tokio::select! {
-            figures = puts => figures?,
-            never = hand_over_for_ever(&cluster) => match never? {},
+            stats = puts => stats?,
+            never = transfer_leadership_forever(&cluster) => match never? {},
         }
     } else {
         puts.await?
     };
     println!(
         "  {:<12} {:>9.0}/s  p99 {:>7.2} ms  longest {:>7.2} ms  pause {:>7.2} ms  {} failed",
-        peer.name(),
-        figures.per_second,
-        figures.p99,
-        figures.max,
-        figures.silence,
-        figures.errors
+        store.name(),
+        stats.per_second,
+        stats.p99,
+        stats.max,
+        stats.silence,
+        stats.errors
     );
-    if !case.hindrance.moves_leader() && cluster.leader().await? != leader {
-        println!("    another member leads now");
+    if !case.degradation.moves_leader() && cluster.leader().await? != leader {
+        println!("    the leader has changed");
     }
-    Ok(figures)
+    Ok(stats)
 }
 
-struct Impatient;
+struct PutsWithTimeout;
 
-impl Ask<Client> for Impatient {
+impl ClientOperation<Client> for PutsWithTimeout {
     type Error = tonic::Status;
 
-    async fn ask(&self, client: &mut Client) -> Result<(), tonic::Status> {
-        let asked = tokio::time::timeout(PATIENCE, Puts.ask(client)).await;
-        asked.unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("no answer within a second")))
+    async fn execute(&self, client: &mut Client) -> Result<(), tonic::Status> {
+        let result = tokio::time::timeout(PUT_TIMEOUT, Puts.execute(client)).await;
+        result.unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("no response within a second")))
     }
 }
 
-async fn hand_over_for_ever(cluster: &Cluster) -> Result<std::convert::Infallible> {
+async fn transfer_leadership_forever(cluster: &StoreCluster) -> Result<std::convert::Infallible> {
     loop {
-        tokio::time::sleep(BETWEEN).await;
+        tokio::time::sleep(TRANSFER_INTERVAL).await;
         let leader = cluster.leader().await?;
         let target = cluster.id((leader + 1) % MEMBERS).await?;
         let request = pb::MoveLeaderRequest { target_id: target };
         let mut client = MaintenanceClient::new(cluster.channel(leader)?);
-        client.move_leader(request).await.context("hand leadership over")?;
+        client.move_leader(request).await.context("transfer leadership")?;
     }
 }

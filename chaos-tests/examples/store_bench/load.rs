@@ -1,30 +1,30 @@
-//! Clients of a store: closed loops over its members.
+//! Closed-loop clients of a store cluster.
 
 use anyhow::Result;
-use hanse_chaos_tests::bench::{Ask, Figures, Window};
-use hanse_chaos_tests::store_cluster::Cluster;
+use hanse_chaos_tests::bench::{ClientOperation, RunStats, Window};
+use hanse_chaos_tests::store_cluster::StoreCluster;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tonic::transport::Channel;
 
-/// Clients share connections beyond this many, as the replicas of an API server do.
-pub const CONNECTIONS: usize = 32;
+/// Maximum number of connections. Additional clients share them, as within an API server.
+pub const MAX_CONNECTIONS: usize = 32;
 
-/// One client: its number, its connection, its randomness.
+/// State of one benchmark client.
 pub struct Client {
     pub number: usize,
     pub channel: Channel,
     pub rng: SmallRng,
 }
 
-/// Runs `clients` of them, spread over the members.
+/// Runs `operation` in a closed loop on `clients` clients, spread over the members.
 pub async fn closed_loop(
-    cluster: &Cluster,
+    cluster: &StoreCluster,
     clients: usize,
     window: Window,
-    ask: impl Ask<Client, Error = tonic::Status>,
-) -> Result<Figures> {
-    let channels: Vec<Channel> = (0..clients.min(CONNECTIONS))
+    operation: impl ClientOperation<Client, Error = tonic::Status>,
+) -> Result<RunStats> {
+    let channels: Vec<Channel> = (0..clients.min(MAX_CONNECTIONS))
         .map(|n| cluster.any_channel(n))
         .collect::<Result<_>>()?;
     let client = |number: usize| Client {
@@ -33,5 +33,5 @@ pub async fn closed_loop(
         rng: SmallRng::seed_from_u64(number as u64 + 1),
     };
     let clients = (0..clients).map(client).collect();
-    hanse_chaos_tests::bench::closed_loop(&cluster.processes(), clients, window, ask).await
+    hanse_chaos_tests::bench::closed_loop(&cluster.pids(), clients, window, operation).await
 }

@@ -1,11 +1,11 @@
-//! What is asked of the stores, and what Hanse aims at beside etcd.
+//! Store workloads, and Hanse's targets relative to etcd.
 
-use crate::foreign::{self, Deed};
+use crate::foreign::{self, Operation};
 use crate::load::{Client, closed_loop};
 use crate::{etcd_load, watch};
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::bench::{Aim, Ask, Figures, Window};
-use hanse_chaos_tests::store_cluster::Cluster;
+use hanse_chaos_tests::bench::{ClientOperation, RunStats, TargetRatios, Window};
+use hanse_chaos_tests::store_cluster::StoreCluster;
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::request_op::Request;
@@ -15,44 +15,44 @@ use std::path::Path;
 use std::sync::Mutex;
 use tonic::Status;
 
-/// Bytes of a value.
-pub const VALUE: usize = 256;
-/// Keys that puts, updates and reads choose from.
+/// Size of a value, in bytes.
+pub const VALUE_BYTES: usize = 256;
+/// Size of the key space for puts, updates and reads.
 const KEYS: u64 = 100_000;
-/// Keys that a list finds.
-const LISTED: u64 = 10_000;
-/// Puts in a transaction that fills; etcd's default bound is 128.
-const BATCH: u64 = 100;
-/// Transactions at once while filling.
-const FILLERS: u64 = 8;
+/// Number of keys that a list returns.
+const LISTED_KEYS: u64 = 10_000;
+/// Number of puts per preload transaction. etcd's default limit is 128.
+const PRELOAD_BATCH: u64 = 100;
+/// Number of concurrent preload transactions.
+const PRELOAD_CONCURRENCY: u64 = 8;
 
-/// One line of the table.
+/// A workload, which becomes one row of the report.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Work {
+pub struct Workload {
     pub title: &'static str,
     pub nodes: usize,
-    pub kind: Kind,
+    pub kind: WorkloadKind,
     pub clients: usize,
-    pub aim: Aim,
+    pub aim: TargetRatios,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum WorkloadKind {
     Put,
-    /// The transaction by which kube-apiserver updates an object.
+    /// The transaction with which kube-apiserver updates an object.
     Update,
-    /// One key, linearizable.
+    /// Linearizable read of one key.
     Range,
-    /// 10,000 keys in one answer.
+    /// Range read of 10,000 keys in one response.
     List,
-    /// Watchers of one prefix; events per second are given.
+    /// Watches of one prefix, which is written this many times per second.
     Watch(u32),
-    /// By etcd's own load.
-    Foreign(Deed),
+    /// A workload of etcd's `benchmark` tool.
+    EtcdBenchmark(Operation),
 }
 
-const fn aim(throughput: Option<f64>, p99: Option<f64>, cpu: Option<f64>) -> Aim {
-    Aim {
+const fn aim(throughput: Option<f64>, p99: Option<f64>, cpu: Option<f64>) -> TargetRatios {
+    TargetRatios {
         throughput,
         p99,
         cpu,
@@ -60,8 +60,14 @@ const fn aim(throughput: Option<f64>, p99: Option<f64>, cpu: Option<f64>) -> Aim
     }
 }
 
-const fn work(title: &'static str, nodes: usize, kind: Kind, clients: usize, aim: Aim) -> Work {
-    Work {
+const fn workload(
+    title: &'static str,
+    nodes: usize,
+    kind: WorkloadKind,
+    clients: usize,
+    aim: TargetRatios,
+) -> Workload {
+    Workload {
         title,
         nodes,
         kind,
@@ -70,107 +76,157 @@ const fn work(title: &'static str, nodes: usize, kind: Kind, clients: usize, aim
     }
 }
 
-const NO_AIM: Aim = aim(None, None, None);
-const NO_WORSE: Aim = aim(None, Some(1.0), None);
+const NO_TARGET: TargetRatios = aim(None, None, None);
+const NO_WORSE: TargetRatios = aim(None, Some(1.0), None);
 
-/// All of them, by number of members.
-pub const WORKS: &[Work] = &[
-    work("put, 1 client", 1, Kind::Put, 1, NO_AIM),
-    work("put, 64 clients", 1, Kind::Put, 64, NO_AIM),
-    work("put, 256 clients", 1, Kind::Put, 256, aim(Some(1.5), Some(1.0), None)),
-    work("update, 256 clients", 1, Kind::Update, 256, NO_AIM),
-    work("read, 64 clients", 1, Kind::Range, 64, NO_AIM),
-    work(
+/// All workloads, ordered by cluster size.
+pub const WORKLOADS: &[Workload] = &[
+    workload("put, 1 client", 1, WorkloadKind::Put, 1, NO_TARGET),
+    workload("put, 64 clients", 1, WorkloadKind::Put, 64, NO_TARGET),
+    workload(
+        "put, 256 clients",
+        1,
+        WorkloadKind::Put,
+        256,
+        aim(Some(1.5), Some(1.0), None),
+    ),
+    workload("update, 256 clients", 1, WorkloadKind::Update, 256, NO_TARGET),
+    workload("read, 64 clients", 1, WorkloadKind::Range, 64, NO_TARGET),
+    workload(
         "list of 10,000, 4 clients",
         1,
-        Kind::List,
+        WorkloadKind::List,
         4,
         aim(Some(1.0), Some(1.0), None),
     ),
-    work("100 watchers, 1,000/s", 1, Kind::Watch(1000), 100, NO_WORSE),
-    work("1,000 watchers, 100/s", 1, Kind::Watch(100), 1000, NO_WORSE),
-    work("benchmark put, 256 clients", 1, Kind::Foreign(Deed::Put), 256, NO_AIM),
-    work(
+    workload("100 watchers, 1,000/s", 1, WorkloadKind::Watch(1000), 100, NO_WORSE),
+    workload("1,000 watchers, 100/s", 1, WorkloadKind::Watch(100), 1000, NO_WORSE),
+    workload(
+        "benchmark put, 256 clients",
+        1,
+        WorkloadKind::EtcdBenchmark(Operation::Put),
+        256,
+        NO_TARGET,
+    ),
+    workload(
         "benchmark txn-put, 256 clients",
         1,
-        Kind::Foreign(Deed::TxnPut),
+        WorkloadKind::EtcdBenchmark(Operation::TxnPut),
         256,
-        NO_AIM,
+        NO_TARGET,
     ),
-    work("benchmark range, 64 clients", 1, Kind::Foreign(Deed::Range), 64, NO_AIM),
-    work("put, 1 client", 3, Kind::Put, 1, NO_AIM),
-    work(
+    workload(
+        "benchmark range, 64 clients",
+        1,
+        WorkloadKind::EtcdBenchmark(Operation::Range),
+        64,
+        NO_TARGET,
+    ),
+    workload("put, 1 client", 3, WorkloadKind::Put, 1, NO_TARGET),
+    workload(
         "put, 64 clients",
         3,
-        Kind::Put,
+        WorkloadKind::Put,
         64,
         aim(Some(1.4), Some(0.5), Some(0.6)),
     ),
-    work("put, 256 clients", 3, Kind::Put, 256, aim(Some(1.4), None, Some(0.6))),
-    work("update, 256 clients", 3, Kind::Update, 256, aim(Some(1.5), None, None)),
-    work("read, 64 clients", 3, Kind::Range, 64, aim(Some(1.5), None, None)),
-    work(
+    workload(
+        "put, 256 clients",
+        3,
+        WorkloadKind::Put,
+        256,
+        aim(Some(1.4), None, Some(0.6)),
+    ),
+    workload(
+        "update, 256 clients",
+        3,
+        WorkloadKind::Update,
+        256,
+        aim(Some(1.5), None, None),
+    ),
+    workload(
+        "read, 64 clients",
+        3,
+        WorkloadKind::Range,
+        64,
+        aim(Some(1.5), None, None),
+    ),
+    workload(
         "list of 10,000, 4 clients",
         3,
-        Kind::List,
+        WorkloadKind::List,
         4,
         aim(Some(1.0), Some(1.0), None),
     ),
-    work("100 watchers, 1,000/s", 3, Kind::Watch(1000), 100, NO_WORSE),
-    work("1,000 watchers, 100/s", 3, Kind::Watch(100), 1000, NO_WORSE),
-    work("benchmark put, 256 clients", 3, Kind::Foreign(Deed::Put), 256, NO_AIM),
-    work(
+    workload("100 watchers, 1,000/s", 3, WorkloadKind::Watch(1000), 100, NO_WORSE),
+    workload("1,000 watchers, 100/s", 3, WorkloadKind::Watch(100), 1000, NO_WORSE),
+    workload(
+        "benchmark put, 256 clients",
+        3,
+        WorkloadKind::EtcdBenchmark(Operation::Put),
+        256,
+        NO_TARGET,
+    ),
+    workload(
         "benchmark txn-put, 256 clients",
         3,
-        Kind::Foreign(Deed::TxnPut),
+        WorkloadKind::EtcdBenchmark(Operation::TxnPut),
         256,
-        NO_AIM,
+        NO_TARGET,
     ),
-    work("benchmark range, 64 clients", 3, Kind::Foreign(Deed::Range), 64, NO_AIM),
+    workload(
+        "benchmark range, 64 clients",
+        3,
+        WorkloadKind::EtcdBenchmark(Operation::Range),
+        64,
+        NO_TARGET,
+    ),
 ];
 
-impl Work {
-    /// Whether Hanse is held to anything in it.
-    pub fn has_aim(&self) -> bool {
-        self.aim != NO_AIM
+impl Workload {
+    /// Returns true if Hanse has a target for this workload.
+    pub fn has_target(&self) -> bool {
+        self.aim != NO_TARGET
     }
 
-    /// The same work by `program`, which is etcd-load.
-    pub async fn run_by(&self, program: &Path, cluster: &Cluster, window: Window) -> Result<Figures> {
+    /// Runs the workload with `program`, the `etcd-load` binary.
+    pub async fn run_with_etcd_load(&self, program: &Path, cluster: &StoreCluster, window: Window) -> Result<RunStats> {
         let clients = self.clients;
-        let deed = match self.kind {
-            Kind::Put => "put".to_owned(),
-            Kind::Update => "update".to_owned(),
-            Kind::Range => "range".to_owned(),
-            Kind::List => {
-                fill(cluster, "/list/", LISTED).await?;
+        let operation = match self.kind {
+            WorkloadKind::Put => "put".to_owned(),
+            WorkloadKind::Update => "update".to_owned(),
+            WorkloadKind::Range => "range".to_owned(),
+            WorkloadKind::List => {
+                preload(cluster, "/list/", LISTED_KEYS).await?;
                 "list --prefix=/list/".to_owned()
             }
-            Kind::Watch(rate) => format!("watch --prefix=/watch/ --watchers={clients} --rate={rate}"),
-            Kind::Foreign(_) => bail!("only etcd's benchmark does this"),
+            WorkloadKind::Watch(rate) => format!("watch --prefix=/watch/ --watchers={clients} --rate={rate}"),
+            WorkloadKind::EtcdBenchmark(_) => bail!("only etcd's benchmark does this"),
         };
-        let words = format!("{deed} --clients={clients} --val={VALUE} --keyspace={KEYS}");
-        etcd_load::run(program, cluster, words.split(' '), window).await
+        let args = format!("{operation} --clients={clients} --val={VALUE_BYTES} --keyspace={KEYS}");
+        etcd_load::run(program, cluster, args.split(' '), window).await
     }
 
-    /// `benchmark` is the program of etcd's own load.
-    pub async fn run(&self, cluster: &Cluster, benchmark: &Path, window: Window) -> Result<Figures> {
+    /// Runs the workload. `benchmark` is the path of etcd's `benchmark` tool.
+    pub async fn run(&self, cluster: &StoreCluster, benchmark: &Path, window: Window) -> Result<RunStats> {
         match self.kind {
-            Kind::Foreign(deed) => foreign::run(benchmark, cluster, deed, self.clients, window.counted).await,
-            Kind::Put => closed_loop(cluster, self.clients, window, Puts).await,
-            Kind::Range => closed_loop(cluster, self.clients, window, Ranges).await,
-            Kind::List => {
-                fill(cluster, "/list/", LISTED).await?;
+            WorkloadKind::EtcdBenchmark(operation) => {
+                foreign::run(benchmark, cluster, operation, self.clients, window.measured).await
+            }
+            WorkloadKind::Put => closed_loop(cluster, self.clients, window, Puts).await,
+            WorkloadKind::Range => closed_loop(cluster, self.clients, window, Ranges).await,
+            WorkloadKind::List => {
+                preload(cluster, "/list/", LISTED_KEYS).await?;
                 closed_loop(cluster, self.clients, window, Lists).await
             }
-            Kind::Update => {
+            WorkloadKind::Update => {
                 let updates = Updates {
-                    share: KEYS / self.clients as u64,
-                    seen: (0..self.clients).map(|_| Mutex::default()).collect(),
+                    keys_per_client: KEYS / self.clients as u64,
+                    revisions: (0..self.clients).map(|_| Mutex::default()).collect(),
                 };
                 closed_loop(cluster, self.clients, window, updates).await
             }
-            Kind::Watch(rate) => watch::run(cluster, self.clients, rate, window).await,
+            WorkloadKind::Watch(rate) => watch::run(cluster, self.clients, rate, window).await,
         }
     }
 }
@@ -180,7 +236,7 @@ pub fn key(prefix: &str, number: u64) -> String {
 }
 
 pub fn value(rng: &mut impl rand::RngCore) -> Vec<u8> {
-    let mut value = vec![0; VALUE];
+    let mut value = vec![0; VALUE_BYTES];
     rng.fill_bytes(&mut value);
     value
 }
@@ -202,10 +258,10 @@ fn get(key: &str) -> pb::RangeRequest {
 
 pub struct Puts;
 
-impl Ask<Client> for Puts {
+impl ClientOperation<Client> for Puts {
     type Error = Status;
 
-    async fn ask(&self, client: &mut Client) -> Result<(), Status> {
+    async fn execute(&self, client: &mut Client) -> Result<(), Status> {
         let key = key("/put/", client.rng.random_range(0..KEYS));
         let request = put(key, value(&mut client.rng));
         KvClient::new(client.channel.clone()).put(request).await.map(|_| ())
@@ -214,10 +270,10 @@ impl Ask<Client> for Puts {
 
 struct Ranges;
 
-impl Ask<Client> for Ranges {
+impl ClientOperation<Client> for Ranges {
     type Error = Status;
 
-    async fn ask(&self, client: &mut Client) -> Result<(), Status> {
+    async fn execute(&self, client: &mut Client) -> Result<(), Status> {
         let request = get(&key("/put/", client.rng.random_range(0..KEYS)));
         KvClient::new(client.channel.clone()).range(request).await.map(|_| ())
     }
@@ -225,53 +281,55 @@ impl Ask<Client> for Ranges {
 
 struct Lists;
 
-impl Ask<Client> for Lists {
+impl ClientOperation<Client> for Lists {
     type Error = Status;
 
-    async fn ask(&self, client: &mut Client) -> Result<(), Status> {
+    async fn execute(&self, client: &mut Client) -> Result<(), Status> {
         let request = pb::RangeRequest {
             range_end: "/list0".into(),
             ..get("/list/")
         };
         let mut kv = KvClient::new(client.channel.clone()).max_decoding_message_size(usize::MAX);
         let found = kv.range(request).await?.into_inner().kvs.len();
-        if found as u64 == LISTED {
+        if found as u64 == LISTED_KEYS {
             Ok(())
         } else {
-            Err(Status::data_loss(format!("{found} keys instead of {LISTED}")))
+            Err(Status::data_loss(format!("{found} keys instead of {LISTED_KEYS}")))
         }
     }
 }
 
-/// Each client owns a share of the keys and remembers their revisions, as a controller's cache does.
+/// Update workload. Each client owns a share of the keys and caches their revisions, as a controller does.
 struct Updates {
-    share: u64,
-    seen: Vec<Mutex<BTreeMap<u64, i64>>>,
+    keys_per_client: u64,
+    revisions: Vec<Mutex<BTreeMap<u64, i64>>>,
 }
 
 impl Updates {
-    fn remembered(&self, client: &Client, number: u64) -> Option<i64> {
-        let seen = self.seen[client.number].lock();
-        seen.unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn cached_revision(&self, client: &Client, number: u64) -> Option<i64> {
+        let revisions = self.revisions[client.number].lock();
+        revisions
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
             .get(&number)
             .copied()
     }
 
-    fn remember(&self, client: &Client, number: u64, revision: i64) {
-        let seen = self.seen[client.number].lock();
-        seen.unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn cache_revision(&self, client: &Client, number: u64, revision: i64) {
+        let revisions = self.revisions[client.number].lock();
+        revisions
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
             .insert(number, revision);
     }
 }
 
-impl Ask<Client> for Updates {
+impl ClientOperation<Client> for Updates {
     type Error = Status;
 
-    async fn ask(&self, client: &mut Client) -> Result<(), Status> {
-        let number = client.number as u64 * self.share + client.rng.random_range(0..self.share);
+    async fn execute(&self, client: &mut Client) -> Result<(), Status> {
+        let number = client.number as u64 * self.keys_per_client + client.rng.random_range(0..self.keys_per_client);
         let key = key("/put/", number);
         let mut kv = KvClient::new(client.channel.clone());
-        let revision = match self.remembered(client, number) {
+        let revision = match self.cached_revision(client, number) {
             Some(revision) => revision,
             None => {
                 let found = kv.range(get(&key)).await?.into_inner();
@@ -283,12 +341,12 @@ impl Ask<Client> for Updates {
         if !reply.succeeded {
             return Err(Status::aborted("the key changed although it has one owner"));
         }
-        self.remember(client, number, reply.header.map_or(0, |header| header.revision));
+        self.cache_revision(client, number, reply.header.map_or(0, |header| header.revision));
         Ok(())
     }
 }
 
-/// Put if unchanged since `revision`, else get.
+/// Builds a transaction that puts the key if it is unchanged since `revision`, and otherwise gets it.
 fn update(key: &str, revision: i64, value: Vec<u8>) -> pb::TxnRequest {
     let unchanged = pb::Compare {
         result: pb::compare::CompareResult::Equal as i32,
@@ -305,15 +363,15 @@ fn update(key: &str, revision: i64, value: Vec<u8>) -> pb::TxnRequest {
     }
 }
 
-/// Writes `count` keys below `prefix`.
-pub async fn fill(cluster: &Cluster, prefix: &'static str, count: u64) -> Result<()> {
-    let fillers = (0..FILLERS).map(|filler| {
+/// Writes `count` keys under `prefix`.
+pub async fn preload(cluster: &StoreCluster, prefix: &'static str, count: u64) -> Result<()> {
+    let fillers = (0..PRELOAD_CONCURRENCY).map(|filler| {
         let channel = cluster.any_channel(filler as usize);
         async move {
             let mut kv = KvClient::new(channel?);
             let mut rng: rand::rngs::SmallRng = rand::SeedableRng::seed_from_u64(filler);
-            for first in (filler * BATCH..count).step_by((FILLERS * BATCH) as usize) {
-                let numbers = first..count.min(first + BATCH);
+            for first in (filler * PRELOAD_BATCH..count).step_by((PRELOAD_CONCURRENCY * PRELOAD_BATCH) as usize) {
+                let numbers = first..count.min(first + PRELOAD_BATCH);
                 let puts = numbers.map(|n| pb::RequestOp {
                     request: Some(Request::RequestPut(put(key(prefix, n), value(&mut rng)))),
                 });

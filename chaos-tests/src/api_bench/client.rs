@@ -1,4 +1,4 @@
-//! The one driver for both sides: HTTP/2 over TLS, as client-go speaks, with a bearer token.
+//! Benchmark driver for both systems. Like client-go, it uses HTTP/2 over TLS with a bearer token.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -15,53 +15,54 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Windows for what the server sends. Go's client has the same for a stream; for a connection it has more than anything fills.
+/// HTTP/2 receive windows. The stream window matches Go's client. Go's connection window is large enough never to fill,
+/// and so is this one.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 256 << 20;
-/// For an answer: a request that hangs must show in the figures.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Bytes of a refusal that are shown.
-const SHOWN: usize = 300;
+/// Response timeout. It is long so that a hung request shows in the results.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of bytes of an error response that are shown.
+const MAX_ERROR_BYTES: usize = 300;
 
-/// A server, and who asks it.
+/// A server and the credentials for it.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Where it listens.
+    /// Listen address.
     pub address: SocketAddr,
-    /// Certificate of its authority, PEM.
+    /// CA certificate, in PEM format.
     pub ca_pem: String,
-    /// Who asks.
+    /// Bearer token.
     pub token: String,
-    /// Before all paths of the API.
+    /// Prefix of all API paths.
     pub prefix: &'static str,
 }
 
-/// A request of a client.
+/// An API request.
 #[derive(Clone, Debug)]
-pub struct Call {
-    /// Verb of HTTP.
+pub struct ApiRequest {
+    /// HTTP method.
     pub method: Method,
-    /// Below the prefix, with its query.
+    /// Path after the prefix, including the query.
     pub path: String,
-    /// Of the body.
-    pub media: &'static str,
-    /// Empty for none.
+    /// Content type of the body.
+    pub content_type: &'static str,
+    /// Request body, or empty if there is none.
     pub body: String,
 }
 
-impl Call {
-    /// A read.
+impl ApiRequest {
+    /// Creates a GET request.
     pub fn get(path: String) -> Self {
         Self {
             method: Method::GET,
             path,
-            media: "",
+            content_type: "",
             body: String::new(),
         }
     }
 }
 
-/// A connection; copies share it.
+/// An HTTP/2 connection. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Connection {
     sender: http2::SendRequest<Full<Bytes>>,
@@ -70,11 +71,15 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A new one.
+    /// Connects to `target`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the TCP, TLS or HTTP/2 handshake fails.
     pub async fn open(target: &Target) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         for cert in hanse_runtime::pki::load_certs(&target.ca_pem)? {
-            roots.add(cert).context("take the server's authority")?;
+            roots.add(cert).context("add the server's CA")?;
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)
@@ -90,7 +95,7 @@ impl Connection {
         let stream = stream.context("TLS")?;
         ensure!(
             stream.get_ref().1.alpn_protocol() == Some(b"h2"),
-            "the server speaks no HTTP/2"
+            "the server does not support HTTP/2"
         );
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
@@ -98,7 +103,7 @@ impl Connection {
             .handshake(TokioIo::new(stream))
             .await
             .context("HTTP/2")?;
-        // Its end is seen by those whose requests fail.
+        // If the connection ends, requests on it fail and report that.
         tokio::spawn(connection);
         Ok(Self {
             sender,
@@ -107,46 +112,63 @@ impl Connection {
         })
     }
 
-    /// Sends it; gives the answer before its body, whatever it is.
-    async fn begin(&mut self, call: Call) -> Result<Response<Incoming>> {
+    /// Sends a request and returns the response once its headers arrive, regardless of the status.
+    async fn send_head(&mut self, api_request: ApiRequest) -> Result<Response<Incoming>> {
         let mut request = Request::builder()
-            .method(call.method)
-            .uri(format!("{}{}", self.base, call.path))
+            .method(api_request.method)
+            .uri(format!("{}{}", self.base, api_request.path))
             .header("authorization", &self.authorization)
             .header("accept", "application/json");
-        if !call.media.is_empty() {
-            request = request.header("content-type", call.media);
+        if !api_request.content_type.is_empty() {
+            request = request.header("content-type", api_request.content_type);
         }
-        let request = request.body(Full::new(Bytes::from(call.body))).context("a request")?;
-        let sent = tokio::time::timeout(PATIENCE, self.sender.send_request(request)).await;
-        sent.context("no answer")?.context("send")
+        let request = request
+            .body(Full::new(Bytes::from(api_request.body)))
+            .context("a request")?;
+        let sent = tokio::time::timeout(RESPONSE_TIMEOUT, self.sender.send_request(request)).await;
+        sent.context("response timed out")?.context("send")
     }
 
-    /// Sends it and reads a good answer.
-    pub async fn send(&mut self, call: Call) -> Result<Bytes> {
-        let (code, body) = self.outcome(call).await?;
-        ensure!(code.is_success(), "{code}: {}", shown(&body));
+    /// Sends a request and returns the response body.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request fails or the status is not 2xx.
+    pub async fn send(&mut self, api_request: ApiRequest) -> Result<Bytes> {
+        let (code, body) = self.send_raw(api_request).await?;
+        ensure!(code.is_success(), "{code}: {}", excerpt(&body));
         Ok(body)
     }
 
-    /// Sends it and reads the answer, whatever it is.
-    pub async fn outcome(&mut self, call: Call) -> Result<(StatusCode, Bytes)> {
-        let (head, body) = self.begin(call).await?.into_parts();
-        let body = tokio::time::timeout(PATIENCE, body.collect()).await;
-        Ok((head.status, body.context("half an answer")?.context("read")?.to_bytes()))
+    /// Sends a request and returns the status and body, regardless of the status.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error on a transport failure or timeout.
+    pub async fn send_raw(&mut self, api_request: ApiRequest) -> Result<(StatusCode, Bytes)> {
+        let (head, body) = self.send_head(api_request).await?.into_parts();
+        let body = tokio::time::timeout(RESPONSE_TIMEOUT, body.collect()).await;
+        Ok((
+            head.status,
+            body.context("response body timed out")?.context("read")?.to_bytes(),
+        ))
     }
 
-    /// Begins to watch; gives the stream of events.
+    /// Starts a watch and returns its event stream.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request fails or the status is not 2xx.
     pub async fn watch(&mut self, path: String) -> Result<Incoming> {
-        let (head, body) = self.begin(Call::get(path)).await?.into_parts();
+        let (head, body) = self.send_head(ApiRequest::get(path)).await?.into_parts();
         if head.status.is_success() {
             return Ok(body);
         }
         let body = body.collect().await.context("read")?.to_bytes();
-        anyhow::bail!("{}: {}", head.status, shown(&body))
+        anyhow::bail!("{}: {}", head.status, excerpt(&body))
     }
 }
 
-fn shown(body: &[u8]) -> String {
-    String::from_utf8_lossy(&body[..body.len().min(SHOWN)]).into_owned()
+fn excerpt(body: &[u8]) -> String {
+    String::from_utf8_lossy(&body[..body.len().min(MAX_ERROR_BYTES)]).into_owned()
 }

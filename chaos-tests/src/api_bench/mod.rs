@@ -1,10 +1,13 @@
-//! The management API beside kube-apiserver on etcd that serves the same kind as a custom resource: the same driver, bodies,
-//! connections and clients, in turns. Both answer a write when a majority of the stores has it on disk (fdatasync).
+//! Benchmark of the management API against kube-apiserver on etcd, which serves the same kind as a custom resource.
 //!
-//! The kind is `projects.management.loft.sh/v1`: people and tools write it, nothing is set up or torn down for one, and the
-//! differential tests compare its answers with kube-apiserver's byte by byte. Its schema is the one that Hanse publishes.
+//! Both systems get the same driver, request bodies, connections and clients, in alternating order. Both acknowledge a
+//! write once a majority of the store has synced it to disk (fdatasync).
 //!
-//! - [`works`]: what is asked.
+//! The kind is `projects.management.loft.sh/v1`, with the schema that Hanse publishes. Users and tools write it,
+//! creating or deleting one provisions nothing, and the differential tests compare its responses with kube-apiserver's
+//! byte for byte.
+//!
+//! - [`works`]: the workloads.
 //! - [`client`]: the driver.
 
 pub mod client;
@@ -14,40 +17,40 @@ mod watch;
 pub mod works;
 
 pub use report::Report;
-pub use sides::Peer;
+pub use sides::System;
 
 use crate::bench::table::{machine, version};
 use crate::bench::usage::memory_mib;
-use crate::bench::{Line, Window};
+use crate::bench::{Comparison, Window};
 use anyhow::{Context as _, Result, ensure};
-use report::Rest;
+use report::IdleMemory;
 use serde_json::Value;
-use sides::Side;
+use sides::Deployment;
 use std::fmt::Display;
 use std::path::PathBuf;
-use works::{Work, fill, works};
+use works::{Workload, preload, works};
 
-/// Events that a run may keep the times of.
-const EVENTS: f64 = 2e7;
+/// Maximum number of watch events whose latencies a run may record.
+const MAX_EVENTS: f64 = 2e7;
 
-/// What is to be done.
+/// Benchmark parameters.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How often everything is run; who begins changes from run to run.
+    /// Number of runs. The system that goes first alternates between runs.
     pub runs: usize,
-    /// Seconds that count, of each work.
+    /// Measured seconds per workload.
     pub seconds: f64,
-    /// Clients of get, create, update and apply.
+    /// Number of concurrent clients for get, create, update and apply.
     pub clients: usize,
-    /// Objects that are there.
+    /// Number of preloaded objects.
     pub objects: usize,
-    /// Watches at once.
+    /// Number of concurrent watches.
     pub watchers: usize,
-    /// Writes per second that they are told of.
+    /// Writes per second in the watch workload.
     pub rate: u32,
-    /// Servers on each side: so many `hanse server`, or kube-apiservers and members of etcd.
+    /// Number of servers per system: `hanse server` processes, or kube-apiservers and etcd members.
     pub nodes: usize,
-    /// Only works whose title holds this.
+    /// Runs only the workloads whose title contains this text.
     pub only: String,
 }
 
@@ -67,11 +70,15 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// Fails, with what is possible, where a number is out of bounds.
+    /// Validates the parameters.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error that states the allowed range if a value is out of bounds.
     pub fn check(&self) -> Result<()> {
-        fn within<T: PartialOrd + Display>(name: &str, value: T, least: T, most: T) -> Result<()> {
-            let fits = value >= least && value <= most;
-            ensure!(fits, "--{name} takes {least} to {most}, not {value}");
+        fn within<T: PartialOrd + Display>(name: &str, value: T, min: T, max: T) -> Result<()> {
+            let fits = value >= min && value <= max;
+            ensure!(fits, "--{name} takes {min} to {max}, not {value}");
             Ok(())
         }
         within("runs", self.runs, 1, 20)?;
@@ -83,107 +90,111 @@ impl Plan {
         ensure!([1, 3].contains(&self.nodes), "--nodes takes 1 or 3, not {}", self.nodes);
         ensure!(
             self.clients <= self.objects,
-            "--clients takes at most as many as there are --objects: each changes some of its own"
+            "--clients must not exceed --objects, because each client updates its own objects"
         );
         let events = self.watchers as f64 * f64::from(self.rate) * (self.seconds + 1.0);
         ensure!(
-            events <= EVENTS,
-            "--watchers times --rate times --seconds is {events:.0} events; at most {EVENTS:.0} are possible"
+            events <= MAX_EVENTS,
+            "--watchers times --rate times --seconds is {events:.0} events; at most {MAX_EVENTS:.0} are possible"
         );
-        ensure!(!self.works().is_empty(), "no work has {:?} in its title", self.only);
+        ensure!(!self.works().is_empty(), "no workload has {:?} in its title", self.only);
         Ok(())
     }
 
-    fn works(&self) -> Vec<Work> {
+    fn works(&self) -> Vec<Workload> {
         let mut all = works(self);
-        all.retain(|work| work.title.contains(&self.only));
+        all.retain(|workload| workload.title.contains(&self.only));
         all
     }
 }
 
-/// The programs that are run.
+/// Paths of the binaries and of the data directory.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// Ours.
+    /// The hanse binary.
     pub hanse: PathBuf,
-    /// kube-apiserver.
+    /// The kube-apiserver binary.
     pub kube_apiserver: PathBuf,
-    /// Its store.
+    /// The etcd binary.
     pub etcd: PathBuf,
-    /// Where data goes while it runs: a folder on a real disk.
+    /// Directory for temporary data. It must be on a real disk.
     pub data: PathBuf,
 }
 
-/// Runs all of it.
+/// Runs the benchmark.
+///
+/// # Errors
+///
+/// Returns an error if the plan is invalid, a server fails to start, or a workload fails.
 pub async fn run(plan: &Plan, programs: &Programs) -> Result<Report> {
     plan.check()?;
-    let works = plan.works();
-    let line = |work: &Work| Line {
-        title: work.title.clone(),
+    let workloads = plan.works();
+    let line = |workload: &Workload| Comparison {
+        title: workload.title.clone(),
         nodes: plan.nodes,
-        aim: work.aim,
-        ..Line::default()
+        aim: workload.aim,
+        ..Comparison::default()
     };
     let mut report = Report {
         preface: preface(plan, programs)?,
-        lines: works.iter().map(line).collect(),
+        lines: workloads.iter().map(line).collect(),
         ..Report::default()
     };
     let schema = sides::schema(programs).await?;
     for run in 0..plan.runs {
-        for peer in turn(run) {
-            println!("run {}, {}", run + 1, peer.name());
-            one_side(&mut report, &works, peer, plan, programs, &schema).await?;
+        for system in run_order(run) {
+            println!("run {}, {}", run + 1, system.name());
+            bench_system(&mut report, &workloads, system, plan, programs, &schema).await?;
         }
     }
     Ok(report)
 }
 
-/// The machine warms up: nobody always begins.
-const fn turn(run: usize) -> [Peer; 2] {
+/// Returns the order of the systems for a run. It alternates so that machine warm-up favours neither.
+const fn run_order(run: usize) -> [System; 2] {
     if run.is_multiple_of(2) {
-        [Peer::Kubernetes, Peer::Hanse]
+        [System::Kubernetes, System::Hanse]
     } else {
-        [Peer::Hanse, Peer::Kubernetes]
+        [System::Hanse, System::Kubernetes]
     }
 }
 
-/// All works, on servers that were just started.
-async fn one_side(
+/// Runs all workloads against freshly started servers of one system.
+async fn bench_system(
     report: &mut Report,
-    works: &[Work],
-    peer: Peer,
+    workloads: &[Workload],
+    system: System,
     plan: &Plan,
     programs: &Programs,
     schema: &Value,
 ) -> Result<()> {
-    let window = Window::of_seconds(plan.seconds);
-    let side = Side::start(peer, programs, plan.nodes, schema).await?;
-    let processes = side.processes();
+    let window = Window::from_seconds(plan.seconds);
+    let deployment = Deployment::start(system, programs, plan.nodes, schema).await?;
+    let processes = deployment.pids();
     let empty = memory_mib(&processes);
-    fill(&side, plan).await?;
-    let rest = Rest {
+    preload(&deployment, plan).await?;
+    let idle = IdleMemory {
         empty,
         filled: memory_mib(&processes),
     };
-    println!("  {rest:?} MiB with {} objects", plan.objects);
-    match peer {
-        Peer::Kubernetes => report.peer_rest.push(rest),
-        Peer::Hanse => report.hanse_rest.push(rest),
+    println!("  {idle:?} MiB with {} objects", plan.objects);
+    match system {
+        System::Kubernetes => report.peer_rest.push(idle),
+        System::Hanse => report.hanse_rest.push(idle),
     }
-    for (line, work) in report.lines.iter_mut().zip(works) {
-        let figures = work.run(&side, plan, window).await;
-        let figures = figures.with_context(|| format!("{}, {}", work.title, peer.name()))?;
+    for (line, workload) in report.lines.iter_mut().zip(workloads) {
+        let stats = workload.run(&deployment, plan, window).await;
+        let stats = stats.with_context(|| format!("{}, {}", workload.title, system.name()))?;
         println!(
             "  {:<34} {:>9.1}/s  p50 {:>8.2} ms  p99 {:>8.2} ms  {:>6} MiB",
-            work.title, figures.per_second, figures.p50, figures.p99, figures.memory_mib
+            workload.title, stats.per_second, stats.p50, stats.p99, stats.memory_mib
         );
-        match peer {
-            Peer::Kubernetes => line.peer.push(figures),
-            Peer::Hanse => line.hanse.push(figures),
+        match system {
+            System::Kubernetes => line.peer.push(stats),
+            System::Hanse => line.hanse.push(stats),
         }
     }
-    side.stop().await
+    deployment.stop().await
 }
 
 fn preface(plan: &Plan, programs: &Programs) -> Result<Vec<String>> {
@@ -194,25 +205,26 @@ fn preface(plan: &Plan, programs: &Programs) -> Result<Vec<String>> {
     };
     Ok(vec![
         format!(
-            "- {}, beside {} on {}; {servers}.",
+            "- {}, compared with {} on {}; {servers}.",
             version(&programs.hanse, &["version"])?,
             version(&programs.kube_apiserver, &["--version"])?,
             version(&programs.etcd, &["--version"])?,
         ),
         format!("- {}; one disk for all.", machine()),
         format!(
-            "- {} runs of {} s for each work after {} s of warming up, pauses of the machine left out; {} objects are there.",
+            "- {} runs of {} s per workload after a {} s warm-up, excluding host pauses; {} preloaded objects.",
             plan.runs,
             plan.seconds,
-            Window::of_seconds(plan.seconds).warm_up.as_secs_f64(),
+            Window::from_seconds(plan.seconds).warm_up.as_secs_f64(),
             plan.objects
         ),
-        "- The kind is `projects.management.loft.sh/v1`, for Kubernetes a custom resource with the schema that Hanse publishes. \
-         Same driver, bodies, connections (HTTP/2 over TLS) and clients for both, by the token of a user who may do everything."
+        "- The kind is `projects.management.loft.sh/v1`, which Kubernetes serves as a custom resource with the \
+         schema that Hanse publishes. Both get the same driver, bodies, connections (HTTP/2 over TLS) and clients, \
+         with the token of a user who has full access."
             .to_owned(),
-        "- Both answer a write when it is on disk. Hanse authorizes by its roles, writes an audit event with each change and \
-         collects garbage in the same process; kube-apiserver runs with `AlwaysAllow`, without audit and without a controller \
-         manager."
+        "- Both acknowledge a write once it is on disk. Hanse also authorizes by role, writes an audit event for \
+         each change and collects garbage in the same process; kube-apiserver runs with `AlwaysAllow`, without \
+         auditing and without a controller manager."
             .to_owned(),
     ])
 }
@@ -222,26 +234,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plans_out_of_bounds_are_refused_with_what_is_possible() {
+    fn out_of_range_plans_are_rejected_with_the_allowed_range() {
         Plan::default().check().unwrap();
-        let refused = |change: fn(&mut Plan), words: &str| {
+        let assert_rejected = |change: fn(&mut Plan), expected: &str| {
             let mut plan = Plan::default();
             change(&mut plan);
-            let why = plan.check().unwrap_err().to_string();
-            assert!(why.contains(words), "{why}");
+            let message = plan.check().unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
         };
-        refused(|plan| plan.runs = 0, "--runs takes 1 to 20, not 0");
-        refused(|plan| plan.seconds = f64::NAN, "--seconds takes 0.5 to 600");
-        refused(|plan| plan.clients = 1001, "--clients takes 1 to 1000");
-        refused(|plan| plan.objects = 60, "as many as there are --objects");
-        refused(|plan| plan.objects = 50_000, "--objects takes 1 to 40000");
-        refused(|plan| plan.watchers = 0, "--watchers takes 1 to 5000");
-        refused(|plan| plan.rate = 0, "--rate takes 1 to 1000");
-        refused(|plan| plan.nodes = 2, "--nodes takes 1 or 3, not 2");
-        refused(
+        assert_rejected(|plan| plan.runs = 0, "--runs takes 1 to 20, not 0");
+        assert_rejected(|plan| plan.seconds = f64::NAN, "--seconds takes 0.5 to 600");
+        assert_rejected(|plan| plan.clients = 1001, "--clients takes 1 to 1000");
+        assert_rejected(|plan| plan.objects = 60, "must not exceed --objects");
+        assert_rejected(|plan| plan.objects = 50_000, "--objects takes 1 to 40000");
+        assert_rejected(|plan| plan.watchers = 0, "--watchers takes 1 to 5000");
+        assert_rejected(|plan| plan.rate = 0, "--rate takes 1 to 1000");
+        assert_rejected(|plan| plan.nodes = 2, "--nodes takes 1 or 3, not 2");
+        assert_rejected(
             |plan| (plan.rate, plan.seconds) = (1000, 60.0),
             "61000000 events; at most",
         );
-        refused(|plan| plan.only = "delete".into(), "no work has");
+        assert_rejected(|plan| plan.only = "delete".into(), "no workload has");
     }
 }

@@ -1,30 +1,30 @@
-//! The two sides: kube-apiserver on etcd, which serves our kind as a custom resource, and `hanse server`.
+//! The two systems under test: `hanse server`, and kube-apiserver on etcd serving the same kind as a custom resource.
 
 use super::Programs;
-use super::client::{Call, Connection, Target};
-use crate::api_server::{self, ApiServer, definitions, make};
+use super::client::{ApiRequest, Connection, Target};
+use crate::api_server::{self, ApiServer, crd_resource, create_if_absent};
 use crate::hanse_servers::{self, HanseServers};
-use crate::store_cluster::{self, Cluster};
+use crate::store_cluster::{self, StoreCluster};
 use anyhow::{Context as _, Result, ensure};
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-/// Before the paths of the management API.
-const MANAGEMENT: &str = "/kubernetes/management";
-/// Where both serve the kind.
+/// Path prefix of the management API.
+const MANAGEMENT_PREFIX: &str = "/kubernetes/management";
+/// Path at which both systems serve projects.
 pub(super) const PROJECTS: &str = "/apis/management.loft.sh/v1/projects";
 
-/// Whose servers.
+/// System under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Peer {
+pub enum System {
     /// kube-apiserver and etcd.
     Kubernetes,
     /// `hanse server`.
     Hanse,
 }
 
-impl Peer {
-    /// What tables call it.
+impl System {
+    /// Returns the name used in reports.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Kubernetes => "kube-apiserver",
@@ -33,50 +33,54 @@ impl Peer {
     }
 }
 
-/// What runs; it ends with this. API servers go before their store.
+/// Processes of a system, which are killed on drop. API servers are dropped before their store.
 enum Running {
-    Kubernetes { servers: Vec<ApiServer>, store: Cluster },
+    Kubernetes {
+        servers: Vec<ApiServer>,
+        store: StoreCluster,
+    },
     Hanse(HanseServers),
 }
 
-/// One side, which serves.
-pub(super) struct Side {
+/// A running deployment of one system.
+pub(super) struct Deployment {
     running: Running,
 }
 
-impl Side {
-    /// Starts `nodes` servers of `peer`. Kubernetes gets the schema of the kind.
-    pub(super) async fn start(peer: Peer, programs: &Programs, nodes: usize, schema: &Value) -> Result<Self> {
-        let running = match peer {
-            Peer::Hanse => Running::Hanse(hanse(programs, nodes).await?),
-            Peer::Kubernetes => {
-                let stores = store_cluster::Programs {
+impl Deployment {
+    /// Starts `nodes` servers of `system`. For Kubernetes, also creates a CRD with `schema`.
+    pub(super) async fn start(system: System, programs: &Programs, nodes: usize, schema: &Value) -> Result<Self> {
+        let running = match system {
+            System::Hanse => Running::Hanse(start_hanse(programs, nodes).await?),
+            System::Kubernetes => {
+                let stores = store_cluster::StorePrograms {
                     etcd: programs.etcd.clone(),
                     hanse: programs.hanse.clone(),
                     data: programs.data.clone(),
                 };
-                let store = Cluster::start(store_cluster::Peer::Etcd, &stores, nodes).await?;
+                let store = StoreCluster::start(store_cluster::StoreKind::Etcd, &stores, nodes).await?;
                 let mut servers = Vec::new();
                 for _ in 0..nodes {
                     let mut server = ApiServer::start(&programs.kube_apiserver, &store, &[])?;
-                    define(&mut server, schema).await?;
+                    create_crd(&mut server, schema).await?;
                     servers.push(server);
                 }
                 Running::Kubernetes { servers, store }
             }
         };
-        let side = Self { running };
-        for target in side.targets() {
+        let deployment = Self { running };
+        for target in deployment.targets() {
             let mut connection = Connection::open(&target).await?;
             connection
-                .send(Call::get(format!("{PROJECTS}?limit=1")))
+                .send(ApiRequest::get(format!("{PROJECTS}?limit=1")))
                 .await
                 .context("the first list")?;
         }
-        Ok(side)
+        Ok(deployment)
     }
 
-    /// Stops it. Ours as an operator does: only then does a program that counts what it does write that down.
+    /// Stops the deployment. Hanse is stopped gracefully, because an instrumented build writes its profile only on a
+    /// clean exit.
     pub(super) async fn stop(self) -> Result<()> {
         match self.running {
             Running::Hanse(servers) => servers.stop().await,
@@ -84,7 +88,7 @@ impl Side {
         }
     }
 
-    /// Its servers, for clients.
+    /// Returns the servers for clients to connect to.
     pub(super) fn targets(&self) -> Vec<Target> {
         match &self.running {
             Running::Hanse(servers) => targets(servers),
@@ -100,13 +104,13 @@ impl Side {
         }
     }
 
-    /// Numbers of all its processes, those of the store as well.
-    pub(super) fn processes(&self) -> Vec<u32> {
+    /// Returns the PIDs of all its processes, including those of the store.
+    pub(super) fn pids(&self) -> Vec<u32> {
         match &self.running {
-            Running::Hanse(servers) => servers.processes(),
+            Running::Hanse(servers) => servers.pids(),
             Running::Kubernetes { servers, store } => {
-                let servers = servers.iter().map(ApiServer::process);
-                servers.chain(store.processes()).collect()
+                let servers = servers.iter().map(ApiServer::pid);
+                servers.chain(store.pids()).collect()
             }
         }
     }
@@ -119,31 +123,34 @@ fn targets(servers: &HanseServers) -> Vec<Target> {
             address,
             ca_pem: servers.ca_pem.clone(),
             token: hanse_servers::TOKEN.to_owned(),
-            prefix: MANAGEMENT,
+            prefix: MANAGEMENT_PREFIX,
         })
         .collect()
 }
 
-async fn hanse(programs: &Programs, nodes: usize) -> Result<HanseServers> {
+async fn start_hanse(programs: &Programs, nodes: usize) -> Result<HanseServers> {
     let mut servers = HanseServers::start(&programs.hanse, &programs.data, nodes)?;
     let targets = targets(&servers);
     let ready = async |address| {
         let target = targets.iter().find(|target| target.address == address);
-        let mut connection = Connection::open(target.context("a server of ours")?).await?;
-        connection.send(Call::get(format!("{PROJECTS}?limit=1"))).await?;
+        let mut connection = Connection::open(target.context("unknown server address")?).await?;
+        connection.send(ApiRequest::get(format!("{PROJECTS}?limit=1"))).await?;
         Ok(())
     };
-    servers.settle(ready).await?;
+    servers.wait_ready(ready).await?;
     Ok(servers)
 }
 
-/// The schema of projects as our server publishes it, as a custom resource wants it.
+/// Fetches the project schema that Hanse publishes and adapts it for a CRD.
 pub(super) async fn schema(programs: &Programs) -> Result<Value> {
-    let servers = hanse(programs, 1).await?;
+    let servers = start_hanse(programs, 1).await?;
     let targets = targets(&servers);
     let mut connection = Connection::open(targets.first().context("a server")?).await?;
     let path = "/openapi/v3/apis/management.loft.sh/v1".to_owned();
-    let document = connection.send(Call::get(path)).await.context("read the schemas")?;
+    let document = connection
+        .send(ApiRequest::get(path))
+        .await
+        .context("read the schemas")?;
     let document: Value = serde_json::from_slice(&document).context("read the schemas")?;
     let mut schema = document["components"]["schemas"]["sh.loft.management.v1.Project"].clone();
     ensure!(
@@ -157,16 +164,16 @@ pub(super) async fn schema(programs: &Programs) -> Result<Value> {
     Ok(schema)
 }
 
-async fn define(server: &mut ApiServer, schema: &Value) -> Result<()> {
-    let kind = DynamicObject::new("projects.management.loft.sh", &definitions()).data(json!({ "spec": {
+async fn create_crd(server: &mut ApiServer, schema: &Value) -> Result<()> {
+    let kind = DynamicObject::new("projects.management.loft.sh", &crd_resource()).data(json!({ "spec": {
         "group": "management.loft.sh", "scope": "Cluster",
         "names": { "plural": "projects", "singular": "project", "kind": "Project", "listKind": "ProjectList" },
         "versions": [{ "name": "v1", "served": true, "storage": true, "subresources": { "status": {} },
                        "schema": { "openAPIV3Schema": schema } }],
     } }));
     server
-        .settle(async |client| {
-            make(client, &definitions(), &kind).await?;
+        .wait_ready(async |client| {
+            create_if_absent(client, &crd_resource(), &kind).await?;
             let list = http::Request::get(PROJECTS).body(Vec::new())?;
             client.request_text(list).await?;
             Ok(())

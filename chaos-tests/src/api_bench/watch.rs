@@ -1,41 +1,41 @@
-//! Watchers of all objects while some are changed at a steady rate.
+//! Watch workload: many clients watch all objects while some are updated at a fixed rate.
 
 use super::Plan;
-use super::client::{Call, Connection};
-use super::sides::{PROJECTS, Side};
+use super::client::{ApiRequest, Connection};
+use super::sides::{Deployment, PROJECTS};
 use super::works::{MERGE, connections, name, revision};
-use crate::bench::fan_out::{FanOut, PATIENCE, Watcher};
-use crate::bench::{Figures, Window};
+use crate::bench::fan_out::{FanOut, WATCH_TIMEOUT, WatchRecorder};
+use crate::bench::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
 use http::Method;
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
-/// Of those who write.
+/// Number of connections used for writes.
 const WRITERS: usize = 4;
-/// Most bytes of an event; a line without an end would otherwise fill the memory.
-const LINE: usize = 4 << 20;
-/// How long the servers let a watch be, in seconds: longer than any run.
-const LIFE: u32 = 7200;
-/// Before the stamp of a write, in the field that it changes. The record of who set which field has no such text.
-const MARK: &str = r#""displayName":"@"#;
+/// Maximum size of an event, in bytes. It bounds memory use if a line never ends.
+const MAX_EVENT_BYTES: usize = 4 << 20;
+/// Server-side watch timeout, in seconds. It is longer than any run.
+const WATCH_TIMEOUT_SECONDS: u32 = 7200;
+/// Text that precedes a write's timestamp in the updated field. It does not occur in `managedFields`.
+const STAMP_PREFIX: &str = r#""displayName":"@"#;
 
-/// Runs it.
-pub(super) async fn run(side: &Side, plan: &Plan, window: Window) -> Result<Figures> {
+/// Runs the workload.
+pub(super) async fn run(deployment: &Deployment, plan: &Plan, window: Window) -> Result<RunStats> {
     let (watching, writing) = (
-        connections(side, plan.watchers).await?,
-        connections(side, WRITERS).await?,
+        connections(deployment, plan.watchers).await?,
+        connections(deployment, WRITERS).await?,
     );
     let mut first = writing.first().context("no connection")?.clone();
-    let list = first.send(Call::get(format!("{PROJECTS}?limit=1"))).await?;
+    let list = first.send(ApiRequest::get(format!("{PROJECTS}?limit=1"))).await?;
     let from = revision(&list)?;
     let follow = |n: usize, watcher| follow(watching[n % watching.len()].clone(), from.clone(), watcher);
     let put = |n: usize, stamp: u64| {
         let mut connection = writing[n % writing.len()].clone();
-        let call = Call {
+        let call = ApiRequest {
             method: Method::PATCH,
             path: format!("{PROJECTS}/{}?fieldManager=writer", name(n % plan.objects)),
-            media: MERGE,
+            content_type: MERGE,
             body: json!({ "spec": { "displayName": format!("@{stamp}") } }).to_string(),
         };
         async move { connection.send(call).await.map(|_| ()) }
@@ -45,54 +45,57 @@ pub(super) async fn run(side: &Side, plan: &Plan, window: Window) -> Result<Figu
         rate: plan.rate,
         window,
     };
-    fan_out.run(&side.processes(), follow, put).await
+    fan_out.run(&deployment.pids(), follow, put).await
 }
 
-/// One watcher; it ends with the last write.
-async fn follow(mut connection: Connection, from: String, mut watcher: Watcher) -> Result<Watcher> {
-    let path = format!("{PROJECTS}?watch=true&resourceVersion={from}&timeoutSeconds={LIFE}");
+/// Runs one watcher until it has seen the last write.
+async fn follow(mut connection: Connection, from: String, mut watcher: WatchRecorder) -> Result<WatchRecorder> {
+    let path = format!("{PROJECTS}?watch=true&resourceVersion={from}&timeoutSeconds={WATCH_TIMEOUT_SECONDS}");
     let mut stream = connection.watch(path).await.context("watch")?;
-    watcher.is_on();
-    let mut lines = Lines::default();
+    watcher.mark_established();
+    let mut decoder = EventDecoder::default();
     while !watcher.is_done() {
-        let frame = tokio::time::timeout(PATIENCE, stream.frame()).await;
+        let frame = tokio::time::timeout(WATCH_TIMEOUT, stream.frame()).await;
         let frame = frame.with_context(|| watcher.progress())?;
         let frame = frame.context("the server ended a watch")?.context("a watch broke")?;
         if let Some(data) = frame.data_ref() {
-            lines.take(data, |stamp| watcher.saw(stamp))?;
+            decoder.feed(data, |stamp| watcher.record(stamp))?;
         }
     }
     Ok(watcher)
 }
 
-/// A stream of events, cut anywhere.
+/// Decoder for a stream of newline-delimited events, which may be split at any byte.
 #[derive(Default)]
-struct Lines {
-    rest: Vec<u8>,
+struct EventDecoder {
+    partial: Vec<u8>,
 }
 
-impl Lines {
-    /// Tells `saw` the stamp of each event that is whole by now.
-    fn take(&mut self, data: &[u8], mut saw: impl FnMut(u64)) -> Result<()> {
+impl EventDecoder {
+    /// Consumes `data` and calls `on_stamp` with the timestamp of each completed event.
+    fn feed(&mut self, data: &[u8], mut on_stamp: impl FnMut(u64)) -> Result<()> {
         let mut data = data;
         while let Some(end) = data.iter().position(|byte| *byte == b'\n') {
-            self.rest.extend_from_slice(&data[..end]);
+            self.partial.extend_from_slice(&data[..end]);
             data = &data[end + 1..];
-            let stamp = stamp(&self.rest)?;
-            self.rest.clear();
-            stamp.into_iter().for_each(&mut saw);
+            let stamp = stamp(&self.partial)?;
+            self.partial.clear();
+            stamp.into_iter().for_each(&mut on_stamp);
         }
-        self.rest.extend_from_slice(data);
-        ensure!(self.rest.len() <= LINE, "an event has more than {LINE} bytes");
+        self.partial.extend_from_slice(data);
+        ensure!(
+            self.partial.len() <= MAX_EVENT_BYTES,
+            "an event has more than {MAX_EVENT_BYTES} bytes"
+        );
         Ok(())
     }
 }
 
-/// When the write that an event tells of was sent; none for an event without.
+/// Returns the time at which the write behind an event was sent, or `None` if the event has no timestamp.
 fn stamp(line: &[u8]) -> Result<Option<u64>> {
     let text = std::str::from_utf8(line).context("an event")?;
     ensure!(!text.contains(r#""type":"ERROR""#), "a watch failed: {text}");
-    let Some((_, rest)) = text.split_once(MARK) else {
+    let Some((_, rest)) = text.split_once(STAMP_PREFIX) else {
         return Ok(None);
     };
     let digits = rest.split_once('"').context("an event")?.0;
@@ -104,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_are_found_wherever_the_stream_is_cut() {
+    fn timestamps_are_decoded_wherever_the_stream_is_split() {
         let event = |stamp: u64| {
             let fields = r#"{"fieldsV1":{"f:spec":{"f:displayName":{}}}}"#;
             format!(r#"{{"type":"MODIFIED","object":{{"metadata":{fields},"spec":{{"displayName":"@{stamp}"}}}}}}"#)
@@ -113,18 +116,22 @@ mod tests {
         let other = "{\"type\":\"BOOKMARK\",\"object\":{}}\n";
         let text = [event(7).as_str(), other, &event(12_345)].concat();
         for cut in 0..text.len() {
-            let (mut lines, mut seen) = (Lines::default(), Vec::new());
+            let (mut decoder, mut seen) = (EventDecoder::default(), Vec::new());
             for part in [&text[..cut], &text[cut..]] {
-                lines.take(part.as_bytes(), |stamp| seen.push(stamp)).unwrap();
+                decoder.feed(part.as_bytes(), |stamp| seen.push(stamp)).unwrap();
             }
             assert_eq!(seen, [7, 12_345], "cut at {cut}");
         }
     }
 
     #[test]
-    fn errors_and_endless_events_end_a_watch() {
+    fn error_events_and_oversized_events_fail_the_watch() {
         let error = "{\"type\":\"ERROR\",\"object\":{\"code\":410}}\n";
-        assert!(Lines::default().take(error.as_bytes(), |_| {}).is_err());
-        assert!(Lines::default().take(&vec![b'x'; LINE + 1], |_| {}).is_err());
+        assert!(EventDecoder::default().feed(error.as_bytes(), |_| {}).is_err());
+        assert!(
+            EventDecoder::default()
+                .feed(&vec![b'x'; MAX_EVENT_BYTES + 1], |_| {})
+                .is_err()
+        );
     }
 }

@@ -1,10 +1,10 @@
-//! What is asked of both sides, with the same bodies.
+//! Workloads. Both systems receive the same requests.
 
 use super::Plan;
-use super::client::{Call, Connection};
-use super::sides::{PROJECTS, Side};
+use super::client::{ApiRequest, Connection};
+use super::sides::{Deployment, PROJECTS};
 use super::watch;
-use crate::bench::{Aim, Ask, Figures, Window, closed_loop};
+use crate::bench::{ClientOperation, RunStats, TargetRatios, Window, closed_loop};
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use hanse_runtime::rng::{Rng as _, SeededRng};
@@ -16,110 +16,120 @@ use std::collections::HashMap;
 pub(super) const JSON: &str = "application/json";
 pub(super) const MERGE: &str = "application/merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
-/// Clients share connections beyond this many.
-const CONNECTIONS: usize = 32;
-/// Clients that list at once, at most: a list keeps a server busy for long.
-const LISTERS: usize = 4;
-/// Objects that are made at once, before anything counts.
-const FILLERS: usize = 32;
-/// Objects in a part of a list, as `kubectl` asks for them.
-const CHUNK: usize = 500;
-/// Twice the throughput at half the memory.
-const AIM: Aim = Aim {
+/// Maximum number of connections. Additional clients share them.
+const MAX_CONNECTIONS: usize = 32;
+/// Maximum number of clients in the list workloads, because each list keeps a server busy for a long time.
+const MAX_LIST_CLIENTS: usize = 4;
+/// Number of concurrent creates while preloading.
+const PRELOAD_CONCURRENCY: usize = 32;
+/// Page size of a paginated list, as used by `kubectl`.
+const PAGE_SIZE: usize = 500;
+/// Target: twice the throughput with half the memory.
+const AIM: TargetRatios = TargetRatios {
     throughput: Some(2.0),
     p99: None,
     cpu: None,
     memory: Some(0.5),
 };
-/// The rate is given, so what an event costs is compared.
-const WATCH_AIM: Aim = Aim {
+/// Target of the watch workload. Its rate is fixed, so the cost per event is compared.
+const WATCH_AIM: TargetRatios = TargetRatios {
     throughput: None,
     p99: Some(1.0),
     cpu: Some(0.5),
     memory: Some(0.5),
 };
 
-/// What one request of a load is.
+/// The operation that a workload performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// One object, as it is now.
+pub enum ApiOperation {
+    /// Get the latest version of one object.
     Get,
-    /// All in one answer.
+    /// List all objects in one response.
     List,
-    /// All, by parts of 500; the whole walk counts as one answer.
-    Chunks,
-    /// PUT with the revision that the client knows.
+    /// List all objects in pages of 500. The whole list counts as one operation.
+    PaginatedList,
+    /// PUT with the resource version that the client has cached.
     Update,
     /// Server-side apply that changes a field.
     Apply,
-    /// Watchers of all, told of writes at a steady rate; events per second are given.
+    /// Watch all objects while they are written at a fixed rate. Throughput is in events per second.
     Watch,
     /// POST of a new object.
     Create,
 }
 
-/// One line of the table.
+/// A workload, which becomes one row of the report.
 #[derive(Clone, Debug)]
-pub struct Work {
-    /// What it is called.
+pub struct Workload {
+    /// Title of the row.
     pub title: String,
-    /// What is asked.
-    pub kind: Kind,
-    /// By how many at once.
+    /// The operation performed.
+    pub operation: ApiOperation,
+    /// Number of concurrent clients.
     pub clients: usize,
-    /// What Hanse aims at beside kube-apiserver.
-    pub aim: Aim,
+    /// Hanse's target relative to kube-apiserver.
+    pub aim: TargetRatios,
 }
 
-/// Of a number, with commas.
-fn grouped(number: usize) -> String {
+/// Formats a number with thousands separators.
+fn with_separators(number: usize) -> String {
     match number {
         0..1000 => number.to_string(),
-        _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
+        _ => format!("{},{:03}", with_separators(number / 1000), number % 1000),
     }
 }
 
-/// All works of a plan. Those that make objects come last: all others find as many on both sides.
-pub fn works(plan: &Plan) -> Vec<Work> {
-    let (clients, listers, objects) = (plan.clients, plan.clients.min(LISTERS), grouped(plan.objects));
-    let work = |what: String, kind, clients: usize| {
+/// Returns all workloads of a plan. The create workload runs last, so that the others see the same number of objects in
+/// both systems.
+pub fn works(plan: &Plan) -> Vec<Workload> {
+    let (clients, listers, objects) = (
+        plan.clients,
+        plan.clients.min(MAX_LIST_CLIENTS),
+        with_separators(plan.objects),
+    );
+    let workload = |what: String, operation, clients: usize| {
         let client = if clients == 1 { "client" } else { "clients" };
-        Work {
+        Workload {
             title: format!("{what}, {clients} {client}"),
-            kind,
+            operation,
             clients,
             aim: AIM,
         }
     };
-    let watch = Work {
-        title: format!("{} watchers, {}/s", grouped(plan.watchers), plan.rate),
-        kind: Kind::Watch,
+    let watch = Workload {
+        title: format!("{} watchers, {}/s", with_separators(plan.watchers), plan.rate),
+        operation: ApiOperation::Watch,
         clients: plan.watchers,
         aim: WATCH_AIM,
     };
     vec![
-        work("get".into(), Kind::Get, clients),
-        work(format!("list of {objects}"), Kind::List, listers),
-        work(format!("list of {objects} by {CHUNK}"), Kind::Chunks, listers),
-        work("update".into(), Kind::Update, clients),
-        work("server-side apply".into(), Kind::Apply, clients),
+        workload("get".into(), ApiOperation::Get, clients),
+        workload(format!("list of {objects}"), ApiOperation::List, listers),
+        workload(
+            format!("list of {objects} by {PAGE_SIZE}"),
+            ApiOperation::PaginatedList,
+            listers,
+        ),
+        workload("update".into(), ApiOperation::Update, clients),
+        workload("server-side apply".into(), ApiOperation::Apply, clients),
         watch,
-        work("create".into(), Kind::Create, clients),
+        workload("create".into(), ApiOperation::Create, clients),
     ]
 }
 
-/// `count` connections at most, spread over the servers.
-pub(super) async fn connections(side: &Side, count: usize) -> Result<Vec<Connection>> {
-    let targets = side.targets();
+/// Opens up to `count` connections, spread over the servers.
+pub(super) async fn connections(deployment: &Deployment, count: usize) -> Result<Vec<Connection>> {
+    let targets = deployment.targets();
     let mut all = Vec::new();
-    for n in 0..count.min(CONNECTIONS) {
+    for n in 0..count.min(MAX_CONNECTIONS) {
         let target = targets.get(n % targets.len().max(1)).context("no server")?;
         all.push(Connection::open(target).await?);
     }
     Ok(all)
 }
 
-/// Of an object that all works find. Hanse begins with a project of its own, which is one of them, so both have as many.
+/// Returns the name of a preloaded object. Number 0 is Hanse's built-in default project, so that both systems have the
+/// same count.
 pub(super) fn name(number: usize) -> String {
     match number {
         0 => "default".to_owned(),
@@ -127,9 +137,9 @@ pub(super) fn name(number: usize) -> String {
     }
 }
 
-/// A project as people have them.
+/// Builds a realistic project.
 fn project(name: &str, display: &str, revision: Option<&str>) -> String {
-    let member = |kind: &str, who: &str, role: &str| json!({ "kind": kind, "name": who, "clusterRole": format!("loft-management-project-{role}") });
+    let member = |kind: &str, subject: &str, role: &str| json!({ "kind": kind, "name": subject, "clusterRole": format!("loft-management-project-{role}") });
     let mut metadata = json!({
         "name": name,
         "labels": { "example.com/stage": "production", "example.com/owner": "payments" },
@@ -150,44 +160,48 @@ fn project(name: &str, display: &str, revision: Option<&str>) -> String {
     .to_string()
 }
 
-fn create(name: &str) -> Call {
-    Call {
+fn create(name: &str) -> ApiRequest {
+    ApiRequest {
         method: Method::POST,
         path: format!("{PROJECTS}?fieldManager=bench"),
-        media: JSON,
+        content_type: JSON,
         body: project(name, name, None),
     }
 }
 
-/// Makes the objects that all works find.
-pub(super) async fn fill(side: &Side, plan: &Plan) -> Result<()> {
-    let connections = connections(side, FILLERS).await?;
-    let made = (0..plan.objects).map(|number| {
+/// Preloads the objects that all workloads use.
+pub(super) async fn preload(deployment: &Deployment, plan: &Plan) -> Result<()> {
+    let connections = connections(deployment, PRELOAD_CONCURRENCY).await?;
+    let creates = (0..plan.objects).map(|number| {
         let mut connection = connections[number % connections.len()].clone();
         async move {
-            let (code, body) = connection.outcome(create(&name(number))).await?;
-            let there = number == 0 && code == StatusCode::CONFLICT;
-            ensure!(there || code.is_success(), "{code}: {}", String::from_utf8_lossy(&body));
+            let (code, body) = connection.send_raw(create(&name(number))).await?;
+            let already_exists = number == 0 && code == StatusCode::CONFLICT;
+            ensure!(
+                already_exists || code.is_success(),
+                "{code}: {}",
+                String::from_utf8_lossy(&body)
+            );
             Ok(())
         }
     });
-    let made = iter(made).buffer_unordered(FILLERS);
-    made.try_for_each(|_| async { Ok(()) }).await.context("fill")
+    let creates = iter(creates).buffer_unordered(PRELOAD_CONCURRENCY);
+    creates.try_for_each(|_| async { Ok(()) }).await.context("fill")
 }
 
-/// One client: its connection, its randomness, what it knows.
+/// State of one benchmark client.
 struct Client {
     number: usize,
     connection: Connection,
     rng: SeededRng,
-    /// Revisions of its objects, as a controller's cache has them.
+    /// Resource versions of its objects, as in a controller's cache.
     revisions: HashMap<usize, String>,
-    asked: usize,
+    sent: usize,
 }
 
-/// A client's requests.
-struct Requests {
-    kind: Kind,
+/// Request generator of a workload.
+struct RequestGenerator {
+    operation: ApiOperation,
     clients: usize,
     objects: usize,
 }
@@ -208,135 +222,135 @@ pub(super) fn revision(body: &[u8]) -> Result<String> {
     Ok(object.metadata.resource_version)
 }
 
-impl Work {
-    /// One run on one side.
-    pub(super) async fn run(&self, side: &Side, plan: &Plan, window: Window) -> Result<Figures> {
-        if self.kind == Kind::Watch {
-            return watch::run(side, plan, window).await;
+impl Workload {
+    /// Runs the workload once against one deployment.
+    pub(super) async fn run(&self, deployment: &Deployment, plan: &Plan, window: Window) -> Result<RunStats> {
+        if self.operation == ApiOperation::Watch {
+            return watch::run(deployment, plan, window).await;
         }
-        let connections = connections(side, self.clients).await?;
+        let connections = connections(deployment, self.clients).await?;
         let client = |number: usize| Client {
             number,
             connection: connections[number % connections.len()].clone(),
             rng: SeededRng::new(number as u64 + 1),
             revisions: HashMap::new(),
-            asked: 0,
+            sent: 0,
         };
         let clients: Vec<Client> = (0..self.clients).map(client).collect();
-        let requests = Requests {
-            kind: self.kind,
+        let requests = RequestGenerator {
+            operation: self.operation,
             clients: self.clients,
             objects: plan.objects,
         };
-        closed_loop(&side.processes(), clients, window, requests).await
+        closed_loop(&deployment.pids(), clients, window, requests).await
     }
 }
 
-impl Ask<Client> for Requests {
+impl ClientOperation<Client> for RequestGenerator {
     type Error = String;
 
-    async fn ask(&self, client: &mut Client) -> Result<(), String> {
-        client.asked += 1;
-        self.try_ask(client).await.map_err(|error| format!("{error:#}"))
+    async fn execute(&self, client: &mut Client) -> Result<(), String> {
+        client.sent += 1;
+        self.try_execute(client).await.map_err(|error| format!("{error:#}"))
     }
 }
 
-impl Requests {
-    async fn try_ask(&self, client: &mut Client) -> Result<()> {
-        match self.kind {
-            Kind::Get => {
-                let path = format!("{PROJECTS}/{}", name(below(self.objects, &client.rng)));
-                client.connection.send(Call::get(path)).await.map(|_| ())
+impl RequestGenerator {
+    async fn try_execute(&self, client: &mut Client) -> Result<()> {
+        match self.operation {
+            ApiOperation::Get => {
+                let path = format!("{PROJECTS}/{}", name(random_below(self.objects, &client.rng)));
+                client.connection.send(ApiRequest::get(path)).await.map(|_| ())
             }
-            Kind::List => self.list(client).await,
-            Kind::Chunks => self.chunks(client).await,
-            Kind::Update => self.update(client).await,
-            Kind::Apply => self.apply(client).await,
-            Kind::Create => {
-                let name = format!("made-{}-{}", client.number, client.asked);
+            ApiOperation::List => self.list(client).await,
+            ApiOperation::PaginatedList => self.paginated_list(client).await,
+            ApiOperation::Update => self.update(client).await,
+            ApiOperation::Apply => self.apply(client).await,
+            ApiOperation::Create => {
+                let name = format!("made-{}-{}", client.number, client.sent);
                 client.connection.send(create(&name)).await.map(|_| ())
             }
-            Kind::Watch => anyhow::bail!("watchers are no closed loop"),
+            ApiOperation::Watch => anyhow::bail!("the watch workload is not a closed loop"),
         }
     }
 
     async fn list(&self, client: &mut Client) -> Result<()> {
-        let body = client.connection.send(Call::get(PROJECTS.to_owned())).await?;
-        self.complete(objects_of(&body)?)
+        let body = client.connection.send(ApiRequest::get(PROJECTS.to_owned())).await?;
+        self.check_count(count_objects(&body)?)
     }
 
-    async fn chunks(&self, client: &mut Client) -> Result<()> {
+    async fn paginated_list(&self, client: &mut Client) -> Result<()> {
         let (mut found, mut token) = (0, String::new());
         loop {
-            let mut path = format!("{PROJECTS}?limit={CHUNK}");
+            let mut path = format!("{PROJECTS}?limit={PAGE_SIZE}");
             if !token.is_empty() {
                 path.push_str(&format!("&continue={}", token.replace('+', "%2B")));
             }
-            let body = client.connection.send(Call::get(path)).await?;
-            found += objects_of(&body)?;
-            match resume(&body)? {
+            let body = client.connection.send(ApiRequest::get(path)).await?;
+            found += count_objects(&body)?;
+            match continue_token(&body)? {
                 Some(next) => token = next,
-                None => return self.complete(found),
+                None => return self.check_count(found),
             }
         }
     }
 
-    fn complete(&self, found: usize) -> Result<()> {
+    fn check_count(&self, found: usize) -> Result<()> {
         ensure!(found == self.objects, "{found} objects instead of {}", self.objects);
         Ok(())
     }
 
-    /// The number of one of the objects that only this client changes.
-    fn own(&self, client: &Client) -> usize {
+    /// Picks one of the objects that only this client modifies.
+    fn owned_object(&self, client: &Client) -> usize {
         let share = (self.objects / self.clients).max(1);
-        (client.number * share + below(share, &client.rng)) % self.objects
+        (client.number * share + random_below(share, &client.rng)) % self.objects
     }
 
     async fn update(&self, client: &mut Client) -> Result<()> {
-        let number = self.own(client);
-        let (name, display) = (name(number), format!("update {}", client.asked));
-        let known = match client.revisions.remove(&number) {
-            Some(known) => known,
+        let number = self.owned_object(client);
+        let (name, display) = (name(number), format!("update {}", client.sent));
+        let cached = match client.revisions.remove(&number) {
+            Some(cached) => cached,
             None => {
                 let path = format!("{PROJECTS}/{name}");
-                revision(&client.connection.send(Call::get(path)).await?)?
+                revision(&client.connection.send(ApiRequest::get(path)).await?)?
             }
         };
-        let call = Call {
+        let call = ApiRequest {
             method: Method::PUT,
             path: format!("{PROJECTS}/{name}?fieldManager=bench"),
-            media: JSON,
-            body: project(&name, &display, Some(&known)),
+            content_type: JSON,
+            body: project(&name, &display, Some(&cached)),
         };
-        let answer = client.connection.send(call).await?;
-        client.revisions.insert(number, revision(&answer)?);
+        let response = client.connection.send(call).await?;
+        client.revisions.insert(number, revision(&response)?);
         Ok(())
     }
 
     async fn apply(&self, client: &mut Client) -> Result<()> {
-        let name = name(self.own(client));
-        let call = Call {
+        let name = name(self.owned_object(client));
+        let call = ApiRequest {
             method: Method::PATCH,
             path: format!("{PROJECTS}/{name}?fieldManager=applier&force=true"),
-            media: APPLY,
-            body: project(&name, &format!("apply {}", client.asked), None),
+            content_type: APPLY,
+            body: project(&name, &format!("apply {}", client.sent), None),
         };
         client.connection.send(call).await.map(|_| ())
     }
 }
 
-fn below(count: usize, rng: &SeededRng) -> usize {
+fn random_below(count: usize, rng: &SeededRng) -> usize {
     ((rng.unit() * count as f64) as usize).min(count.saturating_sub(1))
 }
 
-/// How many objects a list holds. Read as text: what the driver costs comes from the servers' processors.
-fn objects_of(body: &[u8]) -> Result<usize> {
+/// Counts the objects in a list by text search. Parsing would take CPU time away from the servers.
+fn count_objects(body: &[u8]) -> Result<usize> {
     let text = std::str::from_utf8(body).context("a list")?;
     Ok(text.matches(r#""uid":""#).count())
 }
 
-/// The token by which a list goes on.
-fn resume(body: &[u8]) -> Result<Option<String>> {
+/// Extracts a list's continue token.
+fn continue_token(body: &[u8]) -> Result<Option<String>> {
     let text = std::str::from_utf8(body).context("a list")?;
     let token = text
         .split_once(r#""continue":""#)
@@ -351,20 +365,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read_as_text() {
+    fn lists_are_scanned_as_text() {
         let managed = r#"{"f:uid":{},"k:{\"uid\":\"1\"}":{}}"#;
         let item = format!(r#"{{"metadata":{{"name":"a","uid":"1","managedFields":[{{"fieldsV1":{managed}}}]}}}}"#);
         let list = format!(r#"{{"items":[{item},{item}],"metadata":{{"continue":"x+y=","resourceVersion":"7"}}}}"#);
-        assert_eq!(objects_of(list.as_bytes()).unwrap(), 2);
-        assert_eq!(resume(list.as_bytes()).unwrap().as_deref(), Some("x+y="));
+        assert_eq!(count_objects(list.as_bytes()).unwrap(), 2);
+        assert_eq!(continue_token(list.as_bytes()).unwrap().as_deref(), Some("x+y="));
         assert_eq!(revision(list.as_bytes()).unwrap(), "7");
         let last = list.replace("x+y=", "");
-        assert_eq!(resume(last.as_bytes()).unwrap(), None);
-        assert_eq!(resume(b"{}").unwrap(), None);
+        assert_eq!(continue_token(last.as_bytes()).unwrap(), None);
+        assert_eq!(continue_token(b"{}").unwrap(), None);
     }
 
     #[test]
-    fn clients_change_objects_of_their_own() {
+    fn clients_modify_disjoint_objects() {
         let plan = Plan {
             clients: 7,
             objects: 100,
@@ -375,16 +389,19 @@ mod tests {
         for number in 0..plan.clients {
             let rng = SeededRng::new(number as u64 + 1);
             for _ in 0..1000 {
-                let own = number * share + below(share, &rng);
-                assert!(seen[own].replace(number).is_none_or(|owner| owner == number));
+                let owned_object = number * share + random_below(share, &rng);
+                assert!(seen[owned_object].replace(number).is_none_or(|owner| owner == number));
             }
         }
         assert!(seen.iter().filter(|owner| owner.is_some()).count() > plan.objects / 2);
     }
 
     #[test]
-    fn titles_say_how_many() {
-        let titles: Vec<String> = works(&Plan::default()).into_iter().map(|work| work.title).collect();
+    fn titles_include_the_counts() {
+        let titles: Vec<String> = works(&Plan::default())
+            .into_iter()
+            .map(|workload| workload.title)
+            .collect();
         assert!(
             titles.contains(&"list of 10,000 by 500, 4 clients".to_owned()),
             "{titles:?}"

@@ -1,4 +1,5 @@
-//! Some processes get a processor to themselves, as if they had a machine of their own: what they take is then not the wait for others' work.
+//! Pins some processes to a dedicated CPU, as if they had their own machine. Their latency then excludes time spent
+//! waiting for other processes.
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::io::Errno;
@@ -6,62 +7,66 @@ use rustix::process::Pid;
 use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
 use std::collections::HashMap;
 
-/// The processors are divided for as long as this is there.
+/// Guard that partitions the CPUs. Dropping it restores the previous affinities.
 #[derive(Debug)]
-pub struct Apart {
+pub struct CpuPartition {
     processes: Vec<u32>,
-    /// Where each thread could run before.
-    before: HashMap<Pid, CpuSet>,
+    /// Previous affinity of each thread.
+    previous: HashMap<Pid, CpuSet>,
     all: CpuSet,
 }
 
-impl Apart {
-    /// Gives the processes `alone` the last processor; `others` and the thread that asks share the rest. Fails where there is but one.
-    pub fn keep(alone: &[u32], others: &[u32]) -> Result<Self> {
-        let all = sched_getaffinity(None).context("ask for the processors")?;
+impl CpuPartition {
+    /// Pins the processes in `isolated` to the last CPU. `others` and the calling thread share the rest.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is only one CPU or an affinity cannot be set.
+    pub fn isolate(isolated: &[u32], others: &[u32]) -> Result<Self> {
+        let all = sched_getaffinity(None).context("get the CPU affinity")?;
         ensure!(all.count() > 1, "there is only one processor");
-        let last = (0..CpuSet::MAX_CPU).rfind(|at| all.is_set(*at)).unwrap_or_default();
+        let last = (0..CpuSet::MAX_CPU).rfind(|cpu| all.is_set(*cpu)).unwrap_or_default();
         let (mut one, mut rest) = (CpuSet::new(), all);
         one.set(last);
         rest.unset(last);
-        let mut apart = Self {
-            processes: [alone, others].concat(),
-            before: HashMap::new(),
+        let mut partition = Self {
+            processes: [isolated, others].concat(),
+            previous: HashMap::new(),
             all,
         };
         let shared = threads(others).chain([gettid()]).map(|thread| (thread, rest));
-        for (thread, place) in threads(alone).map(|thread| (thread, one)).chain(shared) {
-            match apart.shift(thread, &place) {
-                // It has ended meanwhile.
+        for (thread, cpus) in threads(isolated).map(|thread| (thread, one)).chain(shared) {
+            match partition.pin(thread, &cpus) {
+                // The thread has exited in the meantime.
                 Ok(()) | Err(Errno::SRCH) => {}
                 Err(error) => return Err(error).with_context(|| format!("move thread {thread:?}")),
             }
         }
-        Ok(apart)
+        Ok(partition)
     }
 
-    fn shift(&mut self, thread: Pid, place: &CpuSet) -> Result<(), Errno> {
-        self.before.entry(thread).or_insert(sched_getaffinity(Some(thread))?);
-        sched_setaffinity(Some(thread), place)
+    fn pin(&mut self, thread: Pid, cpus: &CpuSet) -> Result<(), Errno> {
+        self.previous.entry(thread).or_insert(sched_getaffinity(Some(thread))?);
+        sched_setaffinity(Some(thread), cpus)
     }
 }
 
-impl Drop for Apart {
+impl Drop for CpuPartition {
     fn drop(&mut self) {
-        // Threads that began meanwhile have inherited their place.
+        // Threads that were created in the meantime have inherited the pinned affinity.
         for thread in threads(&self.processes).chain([gettid()]) {
-            // It may have ended.
-            sched_setaffinity(Some(thread), self.before.get(&thread).unwrap_or(&self.all)).ok();
+            // The thread may have exited.
+            sched_setaffinity(Some(thread), self.previous.get(&thread).unwrap_or(&self.all)).ok();
         }
     }
 }
 
-/// Of those of `processes` that still run.
+/// Returns the threads of those `processes` that are still running.
 fn threads(processes: &[u32]) -> impl Iterator<Item = Pid> {
-    let folders = processes
+    let dirs = processes
         .iter()
         .map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")));
-    let entries = folders.flatten().flatten().flatten();
+    let entries = dirs.flatten().flatten().flatten();
     entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
 }
 
@@ -71,20 +76,20 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
-    fn one_processor_is_left_to_some_until_it_is_over() {
+    fn isolated_process_has_one_cpu_until_the_guard_is_dropped() {
         let all = sched_getaffinity(None).unwrap();
-        // Ends with its input.
+        // `cat` exits when its input is closed.
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        let places = || [Some(Pid::from_child(&child)), None].map(|of| sched_getaffinity(of).unwrap());
-        let apart = Apart::keep(&[child.id()], &[]);
-        assert_eq!(apart.is_ok(), all.count() > 1, "{apart:?}");
-        if apart.is_ok() {
-            let [its, own] = places();
-            assert_eq!((its.count(), own.count()), (1, all.count() - 1));
-            assert!((0..CpuSet::MAX_CPU).all(|at| !(its.is_set(at) && own.is_set(at))));
+        let affinities = || [Some(Pid::from_child(&child)), None].map(|pid| sched_getaffinity(pid).unwrap());
+        let partition = CpuPartition::isolate(&[child.id()], &[]);
+        assert_eq!(partition.is_ok(), all.count() > 1, "{partition:?}");
+        if partition.is_ok() {
+            let [child_cpus, own_cpus] = affinities();
+            assert_eq!((child_cpus.count(), own_cpus.count()), (1, all.count() - 1));
+            assert!((0..CpuSet::MAX_CPU).all(|cpu| !(child_cpus.is_set(cpu) && own_cpus.is_set(cpu))));
         }
-        drop(apart);
-        assert_eq!(places(), [all, all]);
+        drop(partition);
+        assert_eq!(affinities(), [all, all]);
         child.wait().unwrap();
     }
 }

@@ -1,118 +1,132 @@
-//! Closed loops: each client asks, waits for the answer, asks again.
+//! Closed-loop load generator: each client sends a request, waits for the response, and sends the next.
 
-use super::figures::{Figures, Window};
-use super::pauses::Pauses;
-use super::usage::during;
+use super::figures::{RunStats, Window};
+use super::pauses::PauseDetector;
+use super::usage::measure_usage;
 use anyhow::{Context as _, Result, ensure};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-/// For the first answer; a machine that has no time for it makes the run longer, not void.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks at whether it came.
-const PAUSE: Duration = Duration::from_millis(10);
+/// Maximum time to wait for the first result. On an overloaded machine, the run is extended instead of being discarded.
+const FIRST_RESULT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between checks for the first result.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const WARMING: u8 = 0;
-const COUNTING: u8 = 1;
-const OVER: u8 = 2;
+const WARMING_UP: u8 = 0;
+const MEASURING: u8 = 1;
+const FINISHED: u8 = 2;
 
-/// One request of a load by a client; an error is counted and the client goes on.
-pub trait Ask<C>: Send + Sync + 'static {
-    /// Why a request failed.
+/// The operation that a client of type `C` repeats. Errors are counted, and the client continues.
+pub trait ClientOperation<C>: Send + Sync + 'static {
+    /// Error of a failed request.
     type Error: Display + Send;
 
-    /// Sends it and waits for the whole answer.
-    fn ask(&self, client: &mut C) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    /// Sends one request and waits for the complete response.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request fails.
+    fn execute(&self, client: &mut C) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
-/// Lets each of `clients` ask again and again. What `servers` (process numbers) use while it counts is in the figures. Pauses of the
-/// machine are not.
-pub async fn closed_loop<C, A>(servers: &[u32], clients: Vec<C>, window: Window, ask: A) -> Result<Figures>
+/// Runs `operation` repeatedly on each of `clients`. The statistics include the resource usage of the PIDs in
+/// `servers`, and exclude host pauses.
+///
+/// # Errors
+///
+/// Returns an error if no request succeeds or a client task panics.
+pub async fn closed_loop<C, A>(servers: &[u32], clients: Vec<C>, window: Window, operation: A) -> Result<RunStats>
 where
     C: Send + 'static,
-    A: Ask<C>,
+    A: ClientOperation<C>,
 {
-    let loads = Arc::new(Shared {
-        phase: AtomicU8::new(WARMING),
-        outcome: AtomicBool::new(false),
-        ask,
+    let shared = Arc::new(Shared {
+        phase: AtomicU8::new(WARMING_UP),
+        has_result: AtomicBool::new(false),
+        operation,
     });
     let workers: Vec<_> = clients
         .into_iter()
-        .map(|client| tokio::spawn(work(client, Arc::clone(&loads))))
+        .map(|client| tokio::spawn(run_client(client, Arc::clone(&shared))))
         .collect();
-    let pauses = Pauses::watch();
+    let pauses = PauseDetector::start();
     tokio::time::sleep(window.warm_up).await;
-    let begun = Instant::now();
-    loads.phase.store(COUNTING, Ordering::Relaxed);
-    let counted = async {
-        tokio::time::sleep(window.counted).await;
-        while !loads.outcome.load(Ordering::Relaxed) && begun.elapsed() < PATIENCE {
-            tokio::time::sleep(PAUSE).await;
+    let started = Instant::now();
+    shared.phase.store(MEASURING, Ordering::Relaxed);
+    let measurement = async {
+        tokio::time::sleep(window.measured).await;
+        while !shared.has_result.load(Ordering::Relaxed) && started.elapsed() < FIRST_RESULT_TIMEOUT {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let ((), used) = during(servers, counted).await;
-    loads.phase.store(OVER, Ordering::Relaxed);
-    let over = Instant::now();
-    let took = over - begun - pauses.lost(begun, over);
-    let (mut times, mut answers, mut errors, mut why) = (Vec::new(), Vec::new(), 0, None);
+    let ((), used) = measure_usage(servers, measurement).await;
+    shared.phase.store(FINISHED, Ordering::Relaxed);
+    let finished = Instant::now();
+    let elapsed = finished - started - pauses.lost_time(started, finished);
+    let (mut latencies, mut completions, mut errors, mut first_error) = (Vec::new(), Vec::new(), 0, None);
     for worker in workers {
-        let (mine, failed, last) = worker.await.context("a client of the load failed")?;
-        answers.extend(mine.iter().map(|(begun, took)| *begun + *took));
-        times.extend(mine.into_iter().map(|(begun, took)| pauses.without(begun, took)));
+        let (samples, failed, last_error) = worker.await.context("a client of the load failed")?;
+        completions.extend(samples.iter().map(|(started, elapsed)| *started + *elapsed));
+        latencies.extend(
+            samples
+                .into_iter()
+                .map(|(started, elapsed)| pauses.subtract_pauses(started, elapsed)),
+        );
         errors += failed;
-        why = why.or(last);
+        first_error = first_error.or(last_error);
     }
-    ensure!(!times.is_empty(), "no request was answered: {why:?}");
-    if let Some(why) = why {
-        eprintln!("    {errors} requests failed, one with: {why}");
+    ensure!(!latencies.is_empty(), "no request succeeded: {first_error:?}");
+    if let Some(first_error) = first_error {
+        eprintln!("    {errors} requests failed, one with: {first_error}");
     }
-    let silence = gaps(answers).map(|(from, gap)| pauses.without(from, gap)).max();
-    Ok(Figures {
-        silence: silence.unwrap_or_default().as_secs_f64() * 1000.0,
-        ..Figures::of(times, took, errors, used)
+    let longest_gap = gaps(completions)
+        .map(|(from, gap)| pauses.subtract_pauses(from, gap))
+        .max();
+    Ok(RunStats {
+        silence: longest_gap.unwrap_or_default().as_secs_f64() * 1000.0,
+        ..RunStats::from_latencies(latencies, elapsed, errors, used)
     })
 }
 
-/// From each of `moments` to the next.
-fn gaps(mut moments: Vec<Instant>) -> impl Iterator<Item = (Instant, Duration)> {
-    moments.sort_unstable();
-    (1..moments.len()).map(move |next| (moments[next - 1], moments[next] - moments[next - 1]))
+/// Returns the start and length of each gap between consecutive `instants`.
+fn gaps(mut instants: Vec<Instant>) -> impl Iterator<Item = (Instant, Duration)> {
+    instants.sort_unstable();
+    (1..instants.len()).map(move |next| (instants[next - 1], instants[next] - instants[next - 1]))
 }
 
-/// What the clients of a load have in common.
+/// State shared by all clients.
 struct Shared<A> {
     phase: AtomicU8,
-    /// Whether any request ended while it counted.
-    outcome: AtomicBool,
-    ask: A,
+    /// True once any request has completed during the measurement.
+    has_result: AtomicBool,
+    operation: A,
 }
 
-/// When each request began and how long it took, how many failed, and why the last one did.
-type Done = (Vec<(Instant, Duration)>, u64, Option<String>);
+/// Result of one client: the start time and latency of each request, the number of errors, and the last error.
+type ClientResult = (Vec<(Instant, Duration)>, u64, Option<String>);
 
-async fn work<C, A: Ask<C>>(mut client: C, shared: Arc<Shared<A>>) -> Done {
-    /// So that a server that refuses at once does not get all the processor.
-    const AFTER_AN_ERROR: Duration = Duration::from_millis(5);
-    let (mut times, mut errors, mut last) = (Vec::new(), 0, None);
+async fn run_client<C, A: ClientOperation<C>>(mut client: C, shared: Arc<Shared<A>>) -> ClientResult {
+    /// Keeps a server that fails requests immediately from consuming all CPU time.
+    const ERROR_BACKOFF: Duration = Duration::from_millis(5);
+    let (mut latencies, mut errors, mut last_error) = (Vec::new(), 0, None);
     loop {
-        let begun = Instant::now();
-        let outcome = shared.ask.ask(&mut client).await;
+        let started = Instant::now();
+        let result = shared.operation.execute(&mut client).await;
         let phase = shared.phase.load(Ordering::Relaxed);
-        match (phase, outcome) {
-            (OVER, _) => return (times, errors, last),
-            (COUNTING, Ok(())) => times.push((begun, begun.elapsed())),
+        match (phase, result) {
+            (FINISHED, _) => return (latencies, errors, last_error),
+            (MEASURING, Ok(())) => latencies.push((started, started.elapsed())),
             (_, Ok(())) => {}
             (_, Err(error)) => {
                 errors += 1;
-                last = Some(error.to_string());
-                tokio::time::sleep(AFTER_AN_ERROR).await;
+                last_error = Some(error.to_string());
+                tokio::time::sleep(ERROR_BACKOFF).await;
             }
         }
-        if phase == COUNTING {
-            shared.outcome.store(true, Ordering::Relaxed);
+        if phase == MEASURING {
+            shared.has_result.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -121,14 +135,14 @@ async fn work<C, A: Ask<C>>(mut client: C, shared: Arc<Shared<A>>) -> Done {
 mod tests {
     use super::*;
 
-    /// Answers after a time, or fails.
-    struct Slow(Result<Duration, &'static str>);
+    /// Operation that succeeds after a delay, or fails.
+    struct FakeOperation(Result<Duration, &'static str>);
 
-    impl Ask<usize> for Slow {
+    impl ClientOperation<usize> for FakeOperation {
         type Error = &'static str;
 
-        async fn ask(&self, asked: &mut usize) -> Result<(), &'static str> {
-            *asked += 1;
+        async fn execute(&self, calls: &mut usize) -> Result<(), &'static str> {
+            *calls += 1;
             tokio::time::sleep(self.0?).await;
             Ok(())
         }
@@ -137,31 +151,33 @@ mod tests {
     fn window() -> Window {
         Window {
             warm_up: Duration::from_millis(50),
-            counted: Duration::from_millis(100),
+            measured: Duration::from_millis(100),
         }
     }
 
     #[tokio::test]
-    async fn an_answer_that_takes_longer_than_the_window_is_waited_for() {
-        let slow = Slow(Ok(Duration::from_millis(400)));
-        let figures = closed_loop(&[], vec![0, 0], window(), slow).await.unwrap();
-        assert!(figures.per_second > 0.0 && figures.errors == 0, "{figures:?}");
+    async fn run_is_extended_until_the_first_response() {
+        let slow = FakeOperation(Ok(Duration::from_millis(400)));
+        let stats = closed_loop(&[], vec![0, 0], window(), slow).await.unwrap();
+        assert!(stats.per_second > 0.0 && stats.errors == 0, "{stats:?}");
     }
 
     #[test]
-    fn gaps_are_between_the_answers_of_all_clients() {
-        let begun = Instant::now();
-        let answers = [0, 30, 90, 10, 80].map(|millis| begun + Duration::from_millis(millis));
-        let gaps: Vec<u128> = gaps(answers.to_vec()).map(|(_, gap)| gap.as_millis()).collect();
+    fn gaps_are_measured_across_all_clients() {
+        let started = Instant::now();
+        let completions = [0, 30, 90, 10, 80].map(|millis| started + Duration::from_millis(millis));
+        let gaps: Vec<u128> = gaps(completions.to_vec()).map(|(_, gap)| gap.as_millis()).collect();
         assert_eq!(gaps, [10, 20, 50, 10]);
     }
 
     #[tokio::test]
-    async fn without_a_single_answer_there_are_no_figures() {
-        let refused = closed_loop(&[], vec![0], window(), Slow(Err("no"))).await.unwrap_err();
+    async fn run_without_any_success_is_an_error() {
+        let error = closed_loop(&[], vec![0], window(), FakeOperation(Err("no")))
+            .await
+            .unwrap_err();
         assert!(
-            refused.to_string().contains("no request was answered: Some(\"no\")"),
-            "{refused}"
+            error.to_string().contains("no request succeeded: Some(\"no\")"),
+            "{error}"
         );
     }
 }

@@ -1,121 +1,131 @@
-//! Watchers of the same things while writes come at a steady rate: from the moment a write is sent until each watcher has it.
+//! Watch fan-out benchmark. Writes arrive at a fixed rate, and latency is measured from sending a write until each
+//! watcher receives it.
 
-use super::figures::{Figures, Window};
-use super::usage::during;
+use super::figures::{RunStats, Window};
+use super::usage::measure_usage;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// For all watches to be on, and for a watcher between two events.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks at whether all watches are on.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Timeout for all watches to be established, and between two events of a watcher.
+pub const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between checks that all watches are established.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What one watcher saw of one write: when it was sent, counted from the start of the run, and how long it took.
+/// One write as seen by one watcher: its send time relative to the start of the run, and its latency.
 #[derive(Debug)]
-struct Seen {
+struct Sample {
     sent_after: Duration,
-    took: Duration,
+    latency: Duration,
 }
 
-/// The record of one watcher.
+/// Recorder of the events that one watcher receives.
 #[derive(Debug)]
-pub struct Watcher {
+pub struct WatchRecorder {
     origin: Instant,
-    on: Arc<AtomicUsize>,
+    established: Arc<AtomicUsize>,
     expected: usize,
-    seen: Vec<Seen>,
+    samples: Vec<Sample>,
 }
 
-impl Watcher {
-    /// The server answered: from now on it tells of every write.
-    pub fn is_on(&self) {
-        self.on.fetch_add(1, Ordering::Relaxed);
+impl WatchRecorder {
+    /// Records that the watch is established and will receive every later write.
+    pub fn mark_established(&self) {
+        self.established.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// It was told of the write that carries `stamp`.
-    pub fn saw(&mut self, stamp: u64) {
+    /// Records the event of the write that carries `stamp`.
+    pub fn record(&mut self, stamp: u64) {
         let sent_after = Duration::from_nanos(stamp);
-        let took = self.origin.elapsed().saturating_sub(sent_after);
-        self.seen.push(Seen { sent_after, took });
+        let latency = self.origin.elapsed().saturating_sub(sent_after);
+        self.samples.push(Sample { sent_after, latency });
     }
 
-    /// Whether it was told of all writes.
+    /// Returns true once all writes have been received.
     pub fn is_done(&self) -> bool {
-        self.seen.len() >= self.expected
+        self.samples.len() >= self.expected
     }
 
-    /// How many of how many writes it was told of, for failures.
+    /// Describes how many of the expected events have arrived, for error messages.
     pub fn progress(&self) -> String {
-        format!("{} of {} events came", self.seen.len(), self.expected)
+        format!("received {} of {} events", self.samples.len(), self.expected)
     }
 }
 
-/// A load of watchers.
+/// Parameters of a fan-out workload.
 #[derive(Clone, Copy, Debug)]
 pub struct FanOut {
-    /// How many.
+    /// Number of watchers.
     pub watchers: usize,
     /// Writes per second.
     pub rate: u32,
-    /// How long.
+    /// Warm-up and measurement durations.
     pub window: Window,
 }
 
 impl FanOut {
-    /// Runs it. `follow` is one watcher, which ends when it is done; `put` one write (its number, its stamp, which what is
-    /// written must carry). Writes do not wait for each other's answers.
+    /// Runs the workload.
+    ///
+    /// `follow` runs one watcher until it is done. `put` performs one write, given its index and a timestamp that the
+    /// written value must carry. Writes are open loop and do not wait for each other.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a write or watcher fails, or the watches are not established in time.
     pub async fn run<F, P>(
         &self,
         servers: &[u32],
-        follow: impl Fn(usize, Watcher) -> F,
+        follow: impl Fn(usize, WatchRecorder) -> F,
         put: impl Fn(usize, u64) -> P,
-    ) -> Result<Figures>
+    ) -> Result<RunStats>
     where
-        F: Future<Output = Result<Watcher>> + Send + 'static,
+        F: Future<Output = Result<WatchRecorder>> + Send + 'static,
         P: Future<Output = Result<()>> + Send + 'static,
     {
         let Self { watchers, rate, window } = *self;
-        let (origin, on) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
-        let seconds = (window.warm_up + window.counted).as_secs_f64();
+        let (origin, established) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+        let seconds = (window.warm_up + window.measured).as_secs_f64();
         let expected = ((seconds * f64::from(rate)) as usize).max(1);
         let mut tasks = JoinSet::new();
         for n in 0..watchers {
-            let watcher = Watcher {
+            let watcher = WatchRecorder {
                 origin,
-                on: Arc::clone(&on),
+                established: Arc::clone(&established),
                 expected,
-                seen: Vec::with_capacity(expected),
+                samples: Vec::with_capacity(expected),
             };
             tasks.spawn(follow(n, watcher));
         }
-        let begun = Instant::now();
-        while on.load(Ordering::Relaxed) < watchers {
+        let started = Instant::now();
+        while established.load(Ordering::Relaxed) < watchers {
             if let Some(ended) = tasks.try_join_next() {
                 ended.context("a watcher failed")??;
                 bail!("a watcher ended before the first write");
             }
-            ensure!(begun.elapsed() < PATIENCE, "not all watches are on within {PATIENCE:?}");
-            tokio::time::sleep(PAUSE).await;
+            ensure!(
+                started.elapsed() < WATCH_TIMEOUT,
+                "not all watches were established within {WATCH_TIMEOUT:?}"
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let from = origin.elapsed() + window.warm_up;
-        let (times, used) = during(servers, async {
+        let (latencies, used) = measure_usage(servers, async {
             write(origin, rate, expected, put).await?;
-            let mut times = Vec::new();
+            let mut latencies = Vec::new();
             while let Some(watcher) = tasks.join_next().await {
-                let seen = watcher.context("a watcher failed")??.seen;
-                times.extend(seen.iter().filter(|s| s.sent_after >= from).map(|s| s.took));
+                let samples = watcher.context("a watcher failed")??.samples;
+                latencies.extend(samples.iter().filter(|s| s.sent_after >= from).map(|s| s.latency));
             }
-            Ok::<_, anyhow::Error>(times)
+            Ok::<_, anyhow::Error>(latencies)
         })
         .await;
-        Ok(Figures::of(times?, window.counted, 0, used))
+        Ok(RunStats::from_latencies(latencies?, window.measured, 0, used))
     }
 }
 
-/// `count` writes at `rate`. An answer is not waited for before the next one.
+/// Sends `count` writes at `rate`, without waiting for one response before sending the next write.
 async fn write<P>(origin: Instant, rate: u32, count: usize, put: impl Fn(usize, u64) -> P) -> Result<()>
 where
     P: Future<Output = Result<()>> + Send + 'static,

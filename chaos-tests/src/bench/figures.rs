@@ -1,60 +1,60 @@
-//! What one run of a load gives, and all runs of it beside the peer's.
+//! Statistics of one benchmark run, and the comparison of all runs with the baseline system.
 
-use super::usage::Used;
+use super::usage::ResourceUsage;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How long a load runs, and how long before it counts.
+/// Warm-up and measurement durations of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
-    /// Before anything counts: connections are made, caches filled.
+    /// Unmeasured time in which connections are established and caches are filled.
     pub warm_up: Duration,
-    /// What counts.
-    pub counted: Duration,
+    /// Measured time.
+    pub measured: Duration,
 }
 
 impl Window {
-    /// So many seconds that count, after one that does not, or after as many where they are fewer.
-    pub fn of_seconds(seconds: f64) -> Self {
+    /// Measures for `seconds`, after a warm-up of the same length but at most one second.
+    pub fn from_seconds(seconds: f64) -> Self {
         Self {
             warm_up: Duration::from_secs_f64(seconds.min(1.0)),
-            counted: Duration::from_secs_f64(seconds),
+            measured: Duration::from_secs_f64(seconds),
         }
     }
 }
 
-/// What one run of a load gave.
+/// Statistics of one run of a workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Figures {
-    /// Answers per second; of a watch, events delivered.
+pub struct RunStats {
+    /// Responses per second, or delivered events per second for a watch workload.
     pub per_second: f64,
-    /// Milliseconds.
+    /// Median latency, in milliseconds.
     pub p50: f64,
-    /// The same.
+    /// 99th percentile latency, in milliseconds.
     pub p99: f64,
-    /// The same.
+    /// Maximum latency, in milliseconds.
     pub max: f64,
-    /// The longest time in which no client had an answer, milliseconds; 0 where the load does not tell.
+    /// Longest time in which no client got a response, in milliseconds. Zero if the workload does not measure it.
     #[serde(default)]
     pub silence: f64,
-    /// Requests that failed.
+    /// Number of failed requests.
     pub errors: u64,
-    /// Processor time of the servers per answer, microseconds.
+    /// Server CPU time per response, in microseconds.
     pub server_micros: f64,
-    /// The most memory that the servers had resident at one time, MiB.
+    /// Peak resident memory of the servers, in MiB.
     #[serde(default)]
     pub memory_mib: u64,
 }
 
-impl Figures {
-    /// Of all `times`, taken in `window`.
-    pub fn of(mut times: Vec<Duration>, window: Duration, errors: u64, used: Used) -> Self {
-        times.sort_unstable();
-        let millis = |part: f64| {
-            let place = (times.len().saturating_sub(1) as f64 * part).round() as usize;
-            times.get(place).map_or(f64::NAN, |t| t.as_secs_f64() * 1000.0)
+impl RunStats {
+    /// Computes the statistics of `latencies`, which were measured over `window`.
+    pub fn from_latencies(mut latencies: Vec<Duration>, window: Duration, errors: u64, used: ResourceUsage) -> Self {
+        latencies.sort_unstable();
+        let millis = |quantile: f64| {
+            let index = (latencies.len().saturating_sub(1) as f64 * quantile).round() as usize;
+            latencies.get(index).map_or(f64::NAN, |t| t.as_secs_f64() * 1000.0)
         };
-        let count = times.len() as f64;
+        let count = latencies.len() as f64;
         Self {
             per_second: count / window.as_secs_f64(),
             p50: millis(0.5),
@@ -68,37 +68,37 @@ impl Figures {
     }
 }
 
-/// Ratios of Hanse to the peer; none where only the figure is wanted.
+/// Target ratios of Hanse to the baseline. `None` means that the value is only reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Aim {
-    /// At least so many times the throughput.
+pub struct TargetRatios {
+    /// Minimum throughput ratio.
     pub throughput: Option<f64>,
-    /// At most so many times the 99th percentile.
+    /// Maximum ratio of 99th percentile latency.
     pub p99: Option<f64>,
-    /// At most so many times the servers' processor time for each answer.
+    /// Maximum ratio of server CPU time per response.
     pub cpu: Option<f64>,
-    /// At most so many times the servers' memory.
+    /// Maximum ratio of server memory.
     pub memory: Option<f64>,
 }
 
-/// One line of the table: all runs of one load, by both.
+/// One row of a report: all runs of one workload on both systems.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Line {
-    /// What is done.
+pub struct Comparison {
+    /// Title of the workload.
     pub title: String,
-    /// How many servers there are on each side.
+    /// Number of servers per system.
     pub nodes: usize,
-    /// What Hanse aims at.
+    /// Hanse's targets.
     #[serde(skip)]
-    pub aim: Aim,
-    /// The peer's.
-    pub peer: Vec<Figures>,
-    /// Ours.
-    pub hanse: Vec<Figures>,
+    pub aim: TargetRatios,
+    /// Runs of the baseline system.
+    pub peer: Vec<RunStats>,
+    /// Runs of Hanse.
+    pub hanse: Vec<RunStats>,
 }
 
-fn median(runs: &[Figures], of: impl Fn(&Figures) -> f64) -> f64 {
-    let mut all: Vec<f64> = runs.iter().map(of).collect();
+fn median(runs: &[RunStats], metric: impl Fn(&RunStats) -> f64) -> f64 {
+    let mut all: Vec<f64> = runs.iter().map(metric).collect();
     all.sort_by(f64::total_cmp);
     match all.len() {
         0 => f64::NAN,
@@ -107,46 +107,46 @@ fn median(runs: &[Figures], of: impl Fn(&Figures) -> f64) -> f64 {
     }
 }
 
-fn memory(figures: &Figures) -> f64 {
-    figures.memory_mib as f64
+fn memory(stats: &RunStats) -> f64 {
+    stats.memory_mib as f64
 }
 
-impl Line {
-    /// Ours and the peer's, medians of all runs, and their ratio.
-    pub fn both(&self, of: impl Fn(&Figures) -> f64 + Copy) -> (f64, f64, f64) {
-        let (ours, theirs) = (median(&self.hanse, of), median(&self.peer, of));
-        (ours, theirs, ours / theirs)
+impl Comparison {
+    /// Returns the median of `metric` for Hanse, its median for the baseline, and their ratio.
+    pub fn compare(&self, metric: impl Fn(&RunStats) -> f64 + Copy) -> (f64, f64, f64) {
+        let (hanse_median, baseline_median) = (median(&self.hanse, metric), median(&self.peer, metric));
+        (hanse_median, baseline_median, hanse_median / baseline_median)
     }
 
-    /// Answers per second.
+    /// Compares responses per second.
     pub fn throughput(&self) -> (f64, f64, f64) {
-        self.both(|f| f.per_second)
+        self.compare(|f| f.per_second)
     }
 
-    /// MiB.
+    /// Compares memory, in MiB.
     pub fn memory(&self) -> (f64, f64, f64) {
-        self.both(memory)
+        self.compare(memory)
     }
 
-    /// Failed requests of all runs, ours and theirs.
+    /// Returns the total number of failed requests for Hanse and for the baseline.
     pub fn errors(&self) -> (u64, u64) {
-        let sum = |runs: &[Figures]| runs.iter().map(|f| f.errors).sum();
+        let sum = |runs: &[RunStats]| runs.iter().map(|f| f.errors).sum();
         (sum(&self.hanse), sum(&self.peer))
     }
 
-    /// Each aim, with whether it is met.
+    /// Describes each target and whether it was met.
     pub fn verdict(&self) -> String {
-        let p99 = self.both(|f| f.p99).2;
-        let cpu = self.both(|f| f.server_micros).2;
+        let p99 = self.compare(|f| f.p99).2;
+        let cpu = self.compare(|f| f.server_micros).2;
         let (throughput, memory) = (self.throughput().2, self.memory().2);
-        let said = |name: &str, sign: &str, aim: Option<f64>, met: &dyn Fn(f64) -> bool| {
+        let describe = |name: &str, sign: &str, aim: Option<f64>, met: &dyn Fn(f64) -> bool| {
             aim.map(|aim| format!("{name} {sign} {aim}: {}", if met(aim) { "met" } else { "missed" }))
         };
         [
-            said("rate", "≥", self.aim.throughput, &|aim| throughput >= aim),
-            said("p99", "≤", self.aim.p99, &|aim| p99 <= aim),
-            said("CPU", "≤", self.aim.cpu, &|aim| cpu <= aim),
-            said("memory", "≤", self.aim.memory, &|aim| memory <= aim),
+            describe("rate", "≥", self.aim.throughput, &|aim| throughput >= aim),
+            describe("p99", "≤", self.aim.p99, &|aim| p99 <= aim),
+            describe("CPU", "≤", self.aim.cpu, &|aim| cpu <= aim),
+            describe("memory", "≤", self.aim.memory, &|aim| memory <= aim),
         ]
         .into_iter()
         .flatten()
@@ -159,45 +159,48 @@ impl Line {
 mod tests {
     use super::*;
 
-    fn figures(millis: &[u64], memory_mib: u64) -> Figures {
-        let times = millis.iter().map(|ms| Duration::from_millis(*ms)).collect();
-        let used = Used {
+    fn stats_of(millis: &[u64], memory_mib: u64) -> RunStats {
+        let latencies = millis.iter().map(|ms| Duration::from_millis(*ms)).collect();
+        let used = ResourceUsage {
             cpu: Duration::from_millis(10),
             memory_mib,
         };
-        Figures::of(times, Duration::from_secs(2), 3, used)
+        RunStats::from_latencies(latencies, Duration::from_secs(2), 3, used)
     }
 
     #[test]
-    fn figures_are_those_of_the_times() {
-        let times: Vec<u64> = (1..=100).rev().collect();
-        let of = figures(&times, 7);
-        assert_eq!((of.per_second, of.p50, of.p99, of.max), (50.0, 51.0, 99.0, 100.0));
-        assert_eq!((of.errors, of.server_micros, of.memory_mib), (3, 100.0, 7));
-        assert!(figures(&[], 0).p99.is_nan(), "nothing was measured");
+    fn stats_are_computed_from_latencies() {
+        let latencies: Vec<u64> = (1..=100).rev().collect();
+        let result = stats_of(&latencies, 7);
+        assert_eq!(
+            (result.per_second, result.p50, result.p99, result.max),
+            (50.0, 51.0, 99.0, 100.0)
+        );
+        assert_eq!((result.errors, result.server_micros, result.memory_mib), (3, 100.0, 7));
+        assert!(stats_of(&[], 0).p99.is_nan(), "nothing was measured");
     }
 
     #[test]
-    fn a_line_compares_medians_and_says_what_was_missed() {
-        let line = Line {
-            aim: Aim {
+    fn comparison_uses_medians_and_reports_missed_targets() {
+        let comparison = Comparison {
+            aim: TargetRatios {
                 throughput: Some(2.0),
                 p99: Some(1.0),
                 cpu: None,
                 memory: Some(0.5),
             },
-            peer: vec![figures(&[10, 10], 100), figures(&[10, 10, 10], 300)],
-            hanse: vec![figures(&[1; 6], 100), figures(&[1; 5], 90), figures(&[2; 4], 120)],
-            ..Line::default()
+            peer: vec![stats_of(&[10, 10], 100), stats_of(&[10, 10, 10], 300)],
+            hanse: vec![stats_of(&[1; 6], 100), stats_of(&[1; 5], 90), stats_of(&[2; 4], 120)],
+            ..Comparison::default()
         };
-        assert_eq!(line.throughput(), (2.5, 1.25, 2.0));
-        assert_eq!(line.memory(), (100.0, 200.0, 0.5));
-        assert_eq!(line.errors(), (9, 6));
-        assert_eq!(line.verdict(), "rate ≥ 2: met; p99 ≤ 1: met; memory ≤ 0.5: met");
-        let nothing = Line {
-            aim: line.aim,
-            ..Line::default()
+        assert_eq!(comparison.throughput(), (2.5, 1.25, 2.0));
+        assert_eq!(comparison.memory(), (100.0, 200.0, 0.5));
+        assert_eq!(comparison.errors(), (9, 6));
+        assert_eq!(comparison.verdict(), "rate ≥ 2: met; p99 ≤ 1: met; memory ≤ 0.5: met");
+        let empty = Comparison {
+            aim: comparison.aim,
+            ..Comparison::default()
         };
-        assert!(!nothing.verdict().contains(": met"), "{}", nothing.verdict());
+        assert!(!empty.verdict().contains(": met"), "{}", empty.verdict());
     }
 }

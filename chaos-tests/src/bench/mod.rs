@@ -1,12 +1,13 @@
-//! What measurements of Hanse beside a peer have in common.
+//! Shared code for benchmarks that compare Hanse with a baseline system.
 //!
-//! - [`figures`]: what one run of a load gives, and all runs of it beside the peer's.
-//! - [`closed_loop`]: clients of which each asks, waits for the answer and asks again.
-//! - [`fan_out`]: many watchers of what is written at a steady rate.
-//! - [`usage`]: processor time and memory of the servers meanwhile.
-//! - [`pauses`]: moments in which the machine stood still, which are in no figure.
-//! - [`turn`]: who goes first where loads and servers share processors; [`apart`]: or they do not share them.
-//! - [`table`]: the table, the plot, and what the machine is.
+//! - [`figures`]: statistics of one run, and the comparison of all runs with the baseline.
+//! - [`closed_loop`]: clients that each keep one request in flight.
+//! - [`fan_out`]: many watchers of writes at a fixed rate.
+//! - [`usage`]: CPU time and memory of the servers.
+//! - [`pauses`]: detection of host pauses, which are excluded from the results.
+//! - [`turn`]: scheduling priorities for load generators and servers that share CPUs.
+//! - [`apart`]: CPU pinning, so that they do not share CPUs.
+//! - [`table`]: tables, plots and the machine description.
 
 pub mod apart;
 pub mod closed_loop;
@@ -17,5 +18,5 @@ pub mod table;
 pub mod turn;
 pub mod usage;
 
-pub use closed_loop::{Ask, closed_loop};
-pub use figures::{Aim, Figures, Line, Window};
+pub use closed_loop::{ClientOperation, closed_loop};
+pub use figures::{Comparison, RunStats, TargetRatios, Window};

@@ -1,106 +1,108 @@
-//! Pauses of the machine. A host that has promised a virtual machine so much processor time stops it when that is used up: for some
-//! milliseconds in each tenth of a second, one of its processors or all. No server can do anything about that, and a 99th percentile
-//! consists of little else. So times are taken by a clock that stands still meanwhile, as [jHiccup] and its kind show what such pauses cost.
+//! Detects host pauses, so that they can be excluded from latencies.
 //!
-//! On each processor a thread that goes before all others sleeps for half a millisecond, again and again. When it wakes much later, nobody ran
-//! there; the kernel of the machine does not know, and leaves whoever had his turn where he is.
+//! A hypervisor suspends some or all CPUs of a virtual machine that has used up its quota, typically for a few
+//! milliseconds in every 100 ms. Servers cannot prevent this, and it would dominate the 99th percentile. The technique
+//! is similar to that of [jHiccup].
+//!
+//! On each CPU, a thread with the highest priority repeatedly sleeps for half a millisecond. If it wakes up much later,
+//! nothing ran on that CPU in between. The guest kernel is unaware of the pause and does not migrate the running task.
 //!
 //! [jHiccup]: https://www.azul.com/products/components/jhiccup/
 
-use super::turn::Turn;
+use super::turn::SchedPriority;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Between two looks at the clock.
-const STEP: Duration = Duration::from_micros(500);
-/// A look that comes so much later than it should is a pause. Kernels do not keep a thread of the highest priority from running for as long.
-const LATE: Duration = Duration::from_millis(1);
+/// Sleep time of the detector threads.
+const SLEEP_INTERVAL: Duration = Duration::from_micros(500);
+/// Wake-up delay that counts as a pause. The kernel never delays a top-priority thread this long.
+const PAUSE_THRESHOLD: Duration = Duration::from_millis(1);
 
-/// A pause, from the moment at which the thread should have woken to the one at which it did.
+/// A pause, from the time at which a detector should have woken to the time at which it did.
 type Pause = (Instant, Instant);
 
 #[derive(Debug, Default)]
-struct Noted {
-    /// Of each processor, as they ended.
-    each: Vec<Pause>,
-    /// Times in which any processor stood still, in order and apart.
-    any: Vec<Pause>,
+struct PauseLog {
+    /// Pauses of individual CPUs, ordered by their end.
+    per_cpu: Vec<Pause>,
+    /// Sorted, disjoint intervals in which at least one CPU was paused.
+    merged: Vec<Pause>,
 }
 
-impl Noted {
+impl PauseLog {
     fn add(&mut self, (mut due, mut end): Pause) {
-        self.each.push((due, end));
-        while let Some((begin, last)) = self.any.pop_if(|(_, last)| *last >= due) {
+        self.per_cpu.push((due, end));
+        while let Some((begin, last)) = self.merged.pop_if(|(_, last)| *last >= due) {
             (due, end) = (due.min(begin), end.max(last));
         }
-        self.any.push((due, end));
+        self.merged.push((due, end));
     }
 }
 
-/// Notes pauses for as long as it is there.
+/// Detector that records host pauses until it is dropped.
 #[derive(Clone, Debug)]
-pub struct Pauses {
-    noted: Arc<Mutex<Noted>>,
-    processors: u32,
+pub struct PauseDetector {
+    log: Arc<Mutex<PauseLog>>,
+    cpus: u32,
 }
 
-impl Pauses {
-    /// Begins. Where its threads cannot go before others, waiting for them would look like pauses, so none are noted.
-    pub fn watch() -> Self {
+impl PauseDetector {
+    /// Starts the detector threads. If they cannot get real-time priority, nothing is recorded, because scheduling
+    /// delays would look like pauses.
+    pub fn start() -> Self {
         let all = sched_getaffinity(None).unwrap_or_default();
-        let noted = Arc::default();
-        for at in (0..CpuSet::MAX_CPU).filter(|at| all.is_set(*at)) {
-            watch(at, Arc::downgrade(&noted));
+        let log = Arc::default();
+        for cpu in (0..CpuSet::MAX_CPU).filter(|cpu| all.is_set(*cpu)) {
+            spawn_detector(cpu, Arc::downgrade(&log));
         }
         Self {
-            noted,
-            processors: all.count().max(1),
+            log,
+            cpus: all.count().max(1),
         }
     }
 
-    /// What the machine lost between two moments: the time that its processors stood still, on average. A pause is noted right after it: ask about
-    /// what has been over for [`STEP`].
-    pub fn lost(&self, from: Instant, until: Instant) -> Duration {
-        let noted = lock(&self.noted);
-        let each = noted.each.iter().map(|pause| overlap(*pause, from, until));
-        each.sum::<Duration>() / self.processors
+    /// Returns the mean paused time per CPU between `from` and `until`. A pause is recorded just after it ends, so
+    /// `until` should be at least [`SLEEP_INTERVAL`] in the past.
+    pub fn lost_time(&self, from: Instant, until: Instant) -> Duration {
+        let log = lock(&self.log);
+        let per_cpu = log.per_cpu.iter().map(|pause| overlap(*pause, from, until));
+        per_cpu.sum::<Duration>() / self.cpus
     }
 
-    /// `took` from `begun` on, without pauses. What was done before a pause was over did not wait for it.
-    pub fn without(&self, begun: Instant, took: Duration) -> Duration {
-        let (noted, done) = (lock(&self.noted), begun + took);
-        let first = noted.any.partition_point(|(_, end)| *end <= begun);
-        let waited_for = noted.any[first..].iter().take_while(|(_, end)| *end <= done);
-        took.saturating_sub(waited_for.map(|pause| overlap(*pause, begun, done)).sum())
+    /// Subtracts pauses from the latency `elapsed` of an operation that began at `started`. A pause that outlasted the
+    /// operation did not delay it, and is not subtracted.
+    pub fn subtract_pauses(&self, started: Instant, elapsed: Duration) -> Duration {
+        let (log, done) = (lock(&self.log), started + elapsed);
+        let first = log.merged.partition_point(|(_, end)| *end <= started);
+        let waited_for = log.merged[first..].iter().take_while(|(_, end)| *end <= done);
+        elapsed.saturating_sub(waited_for.map(|pause| overlap(*pause, started, done)).sum())
     }
 }
 
-/// Notes pauses of this processor by a thread.
-fn watch(processor: usize, noted: std::sync::Weak<Mutex<Noted>>) {
+/// Spawns the detector thread of one CPU.
+fn spawn_detector(cpu: usize, log: std::sync::Weak<Mutex<PauseLog>>) {
     std::thread::spawn(move || {
-        let mut own = CpuSet::new();
-        own.set(processor);
-        if !Turn::Watch.take() || sched_setaffinity(None, &own).is_err() {
-            eprintln!(
-                "    without `chrt`, or without the right to it, pauses of the machine count as time of the servers"
-            );
+        let mut affinity = CpuSet::new();
+        affinity.set(cpu);
+        if !SchedPriority::Monitor.apply() || sched_setaffinity(None, &affinity).is_err() {
+            eprintln!("    `chrt` is missing or not permitted, so host pauses will count as server latency");
             return;
         }
         let mut last = Instant::now();
-        while let Some(noted) = noted.upgrade() {
-            std::thread::sleep(STEP);
-            let (due, now) = (last + STEP, Instant::now());
-            if now > due + LATE {
-                lock(&noted).add((due, now));
+        while let Some(log) = log.upgrade() {
+            std::thread::sleep(SLEEP_INTERVAL);
+            let (due, now) = (last + SLEEP_INTERVAL, Instant::now());
+            if now > due + PAUSE_THRESHOLD {
+                lock(&log).add((due, now));
             }
             last = now;
         }
     });
 }
 
-fn lock(noted: &Mutex<Noted>) -> std::sync::MutexGuard<'_, Noted> {
-    noted.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(log: &Mutex<PauseLog>) -> std::sync::MutexGuard<'_, PauseLog> {
+    log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn overlap((begin, end): Pause, from: Instant, until: Instant) -> Duration {
@@ -112,19 +114,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waited_for_a_pause_does_so_without_it() {
-        let begun = Instant::now();
-        let (at, millis) = (|millis| begun + Duration::from_millis(millis), Duration::from_millis);
-        let mut noted = Noted::default();
-        // Of two processors: the second one joins a pause of the first, and has one alone.
+    fn pauses_are_subtracted_only_from_operations_that_waited_for_them() {
+        let started = Instant::now();
+        let (at, millis) = (|millis| started + Duration::from_millis(millis), Duration::from_millis);
+        let mut log = PauseLog::default();
+        // Two CPUs: the second overlaps a pause of the first, and later pauses alone.
         for (from, until) in [(10, 20), (14, 24), (110, 118)] {
-            noted.add((at(from), at(until)));
+            log.add((at(from), at(until)));
         }
-        let pauses = Pauses {
-            noted: Arc::new(Mutex::new(noted)),
-            processors: 2,
+        let pauses = PauseDetector {
+            log: Arc::new(Mutex::new(log)),
+            cpus: 2,
         };
-        for (from, until, without, why) in [
+        for (from, until, without, reason) in [
             (0, 10, 10, "before"),
             (0, 23, 23, "done on the other processor"),
             (0, 24, 10, "waited"),
@@ -133,9 +135,13 @@ mod tests {
             (0, 200, 178, "both"),
             (118, 300, 182, "after"),
         ] {
-            assert_eq!(pauses.without(at(from), millis(until - from)), millis(without), "{why}");
+            assert_eq!(
+                pauses.subtract_pauses(at(from), millis(until - from)),
+                millis(without),
+                "{reason}"
+            );
         }
-        assert_eq!(pauses.lost(at(0), at(200)), millis(14));
-        assert_eq!(pauses.lost(at(15), at(16)), millis(1));
+        assert_eq!(pauses.lost_time(at(0), at(200)), millis(14));
+        assert_eq!(pauses.lost_time(at(15), at(16)), millis(1));
     }
 }

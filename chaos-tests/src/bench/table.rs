@@ -1,11 +1,11 @@
-//! The table of lines, the plot of them, what the machine is, and the files.
+//! Renders benchmark results as Markdown tables and SVG plots.
 
-use super::figures::{Figures, Line};
+use super::figures::{Comparison, RunStats};
 use anyhow::{Context as _, Result};
 use std::path::Path;
 use std::process::Command;
 
-/// What the machine is.
+/// Describes the machine's CPUs.
 pub fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -14,7 +14,11 @@ pub fn machine() -> String {
     format!("{cores} cores ({cpu}), shared by load and servers")
 }
 
-/// The first line that `program` says of itself.
+/// Returns the first line that `program` prints when run with `args`.
+///
+/// # Errors
+///
+/// Returns an error if the program cannot be run.
 pub fn version(program: &Path, args: &[&str]) -> Result<String> {
     let output = Command::new(program).args(args).output();
     let output = output.with_context(|| format!("run {}", program.display()))?;
@@ -22,28 +26,28 @@ pub fn version(program: &Path, args: &[&str]) -> Result<String> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// All lines, ours / the peer's. The column of memory is left out where nobody aims at it.
-pub fn markdown(lines: &[Line]) -> String {
+/// Renders a table with Hanse / baseline in each cell. The memory columns are omitted if no row has a memory target.
+pub fn markdown(lines: &[Comparison]) -> String {
     let memory = lines.iter().any(|line| line.aim.memory.is_some());
     let columns = [
         "members",
-        "work",
+        "workload",
         "per second",
         "ratio",
         "p50 ms",
         "p99 ms",
-        "µs of CPU per answer",
+        "µs of CPU per response",
     ];
     let mut columns = columns.to_vec();
     if memory {
         columns.extend(["MiB", "ratio"]);
     }
-    columns.extend(["errors", "aim"]);
+    columns.extend(["errors", "target"]);
     let mut text = format!("| {} |\n|{}\n", columns.join(" | "), "---|".repeat(columns.len()));
     for line in lines {
         let (ours, theirs, ratio) = line.throughput();
-        let pair = |of: fn(&Figures) -> f64| {
-            let (ours, theirs, _) = line.both(of);
+        let pair = |metric: fn(&RunStats) -> f64| {
+            let (ours, theirs, _) = line.compare(metric);
             format!("{ours:.1} / {theirs:.1}")
         };
         let rates = if theirs < 100.0 {
@@ -67,17 +71,17 @@ pub fn markdown(lines: &[Line]) -> String {
 /// One bar of a plot.
 #[derive(Clone, Debug)]
 pub struct Bar {
-    /// What was done.
+    /// Name of the workload.
     pub label: String,
-    /// Ours as a multiple of the peer's.
+    /// Hanse's value as a multiple of the baseline's.
     pub ratio: f64,
-    /// What was aimed at.
+    /// Target ratio.
     pub aim: Option<f64>,
 }
 
-/// Our rates as multiples of the peer's.
-pub fn rates(lines: &[Line]) -> Vec<Bar> {
-    let bar = |line: &Line| Bar {
+/// Returns bars for Hanse's throughput relative to the baseline.
+pub fn rates(lines: &[Comparison]) -> Vec<Bar> {
+    let bar = |line: &Comparison| Bar {
         label: match line.nodes {
             1 => format!("1 member: {}", line.title),
             nodes => format!("{nodes} members: {}", line.title),
@@ -88,24 +92,25 @@ pub fn rates(lines: &[Line]) -> Vec<Bar> {
     lines.iter().map(bar).collect()
 }
 
-/// Bars: our rate as a multiple of the peer's. A line marks the peer, a tick each aim. `ours` and `peer` as titles call them.
-pub fn svg(bars: &[Bar], ours: &str, peer: &str) -> String {
+/// Renders a bar chart of throughput ratios. A dashed line marks the baseline, and a tick marks each target. `ours` and
+/// `baseline` are the systems' names.
+pub fn svg(bars: &[Bar], ours: &str, baseline: &str) -> String {
     const LEFT: usize = 290;
     const WIDTH: f64 = 430.0;
     const ROW: usize = 26;
     const TOP: usize = 46;
     let widest = bars.iter().map(|bar| bar.ratio).filter(|r| r.is_finite());
-    let most = widest.fold(2.0, f64::max) * 1.05;
+    let max_ratio = widest.fold(2.0, f64::max) * 1.05;
     let left = LEFT as f64;
-    let x = |ratio: f64| left + ratio / most * WIDTH;
+    let x = |ratio: f64| left + ratio / max_ratio * WIDTH;
     let height = TOP + bars.len() * ROW + 20;
     let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 800 {height}\" font-family=\"sans-serif\" font-size=\"12\" role=\"img\">\n\
-         <title>Answers per second of {ours} as a multiple of {peer}'s</title>\n\
-         <rect width=\"800\" height=\"{height}\" fill=\"#fff\"/>\n\
-         <text x=\"10\" y=\"20\" font-size=\"14\" font-weight=\"bold\">Answers per second, as a multiple of {peer}'s (tick: aim)</text>\n"
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 800 {height}\" font-family=\"sans-serif\" \
+         font-size=\"12\" role=\"img\">\n<title>Throughput of {ours} as a multiple of {baseline}'s</title>\n<rect \
+         width=\"800\" height=\"{height}\" fill=\"#fff\"/>\n<text x=\"10\" y=\"20\" font-size=\"14\" \
+         font-weight=\"bold\">Throughput as a multiple of {baseline}'s (tick: target)</text>\n"
     );
-    // What was not measured has no bar.
+    // Workloads that were not measured get no bar.
     for (n, bar) in bars.iter().enumerate().filter(|(_, bar)| bar.ratio.is_finite()) {
         let (y, ratio) = (TOP + n * ROW, bar.ratio);
         let colour = if ratio >= 1.0 { "#2f7d4f" } else { "#b4552d" };
@@ -132,7 +137,7 @@ pub fn svg(bars: &[Bar], ours: &str, peer: &str) -> String {
     }
     svg.push_str(&format!(
         "<line x1=\"{0:.1}\" x2=\"{0:.1}\" y1=\"{1}\" y2=\"{2}\" stroke=\"#555\" stroke-dasharray=\"4 3\"/>\n\
-         <text x=\"{0:.1}\" y=\"{1}\" text-anchor=\"middle\" fill=\"#555\">{peer}</text>\n</svg>\n",
+         <text x=\"{0:.1}\" y=\"{1}\" text-anchor=\"middle\" fill=\"#555\">{baseline}</text>\n</svg>\n",
         x(1.0),
         TOP - 8,
         height - 12
@@ -140,11 +145,15 @@ pub fn svg(bars: &[Bar], ours: &str, peer: &str) -> String {
     svg
 }
 
-/// Writes `files` (name and text) into `folder`, and says where they are.
-pub fn write(folder: &Path, files: &[(&str, String)]) -> Result<()> {
-    std::fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+/// Writes `files` (name and contents) to `dir` and prints their paths.
+///
+/// # Errors
+///
+/// Returns an error if the directory or a file cannot be written.
+pub fn write(dir: &Path, files: &[(&str, String)]) -> Result<()> {
+    std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     for (name, text) in files {
-        let path = folder.join(name);
+        let path = dir.join(name);
         std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
         println!("{}", path.display());
     }

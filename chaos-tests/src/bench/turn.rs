@@ -1,29 +1,30 @@
-//! Loads, servers and what watches them share processors. Who of them has his turn first decides what is measured, so it is said here.
+//! Scheduling priorities for benchmark threads. Load generators, servers and monitors share CPUs, so their priorities
+//! determine what is measured.
 
 use rustix::thread::gettid;
 use std::process::{Command, Stdio};
 
-/// When a thread has its turn beside others, in the words of `chrt`.
+/// Scheduling priority of a thread, applied with `chrt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
-    /// Before everybody, for as short as it takes to read a clock.
-    Watch,
-    /// At once, whoever else works: as if on a machine of its own.
-    First,
-    /// When nobody else works, and only until somebody else wakes.
-    Last,
+pub enum SchedPriority {
+    /// Highest real-time priority, for threads that only read the clock.
+    Monitor,
+    /// Real-time priority. The thread runs immediately, as if it had its own machine.
+    RealTime,
+    /// Idle priority. The thread runs only while no other thread is runnable.
+    Idle,
 }
 
-impl Turn {
-    /// Gives the thread that asks its place. False: without `chrt` or the right to it, it stays among the others.
-    pub fn take(self) -> bool {
-        let how = match self {
-            Self::Watch => ["--fifo", "--pid", "2"],
-            Self::First => ["--fifo", "--pid", "1"],
-            Self::Last => ["--idle", "--pid", "0"],
+impl SchedPriority {
+    /// Applies the priority to the calling thread. Returns false if `chrt` is missing or not permitted.
+    pub fn apply(self) -> bool {
+        let args = match self {
+            Self::Monitor => ["--fifo", "--pid", "2"],
+            Self::RealTime => ["--fifo", "--pid", "1"],
+            Self::Idle => ["--idle", "--pid", "0"],
         };
         let mut command = Command::new("chrt");
-        command.args(how).arg(gettid().to_string()).stderr(Stdio::null());
+        command.args(args).arg(gettid().to_string()).stderr(Stdio::null());
         command.status().is_ok_and(|status| status.success())
     }
 }

@@ -1,6 +1,6 @@
-//! Clients of a real store that note what they ask and hear.
+//! Clients that run random operations against a real store and record the history.
 
-use super::{Answer, Call, Operation, State, Value};
+use super::{Model, OpInput, OpOutput, Operation, VersionedValue};
 use anyhow::{Context as _, Result, ensure};
 use hanse_runtime::rng::{Rng as _, SeededRng};
 use hanse_state::pb::kv_client::KvClient;
@@ -13,109 +13,119 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// Keys that all clients share: few, so that they meet.
-const KEYS: u8 = 4;
-/// What the keys begin with, and what comes after all of them.
-const FOLDER: [&str; 2] = ["/linear/", "/linear0"];
-/// For one answer. Whoever waits longer does not know what became of it.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// After a member could not be reached.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Number of keys that all clients share. It is small, so that operations contend.
+const KEY_COUNT: u8 = 4;
+/// Start and end of the key range.
+const KEY_RANGE: [&str; 2] = ["/linear/", "/linear0"];
+/// Timeout of one operation. After it, the outcome is indeterminate.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay after a member refused the connection.
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
-/// What clients have in common.
+/// State shared by all clients.
 #[derive(Debug)]
-pub struct Clients {
+pub struct HistoryClients {
     channels: Vec<Channel>,
-    /// Reads are answered by the member that is asked, whatever others know.
-    stale: bool,
+    /// True if reads are serializable, so that a member serves them from its local state.
+    serializable: bool,
     begun: Instant,
-    values: AtomicU64,
-    answered: AtomicUsize,
+    next_value: AtomicU64,
+    completed: AtomicUsize,
     stop: AtomicBool,
 }
 
-impl Clients {
-    /// Of the members behind `channels`. With `stale` they ask for what a broken read path would give them.
-    pub fn new(channels: Vec<Channel>, stale: bool) -> Arc<Self> {
+impl HistoryClients {
+    /// Creates clients of the members behind `channels`. With `serializable`, reads may be stale, which simulates a
+    /// broken read path.
+    pub fn new(channels: Vec<Channel>, serializable: bool) -> Arc<Self> {
         Arc::new(Self {
             channels,
-            stale,
+            serializable,
             begun: Instant::now(),
-            values: AtomicU64::new(1),
-            answered: AtomicUsize::new(0),
+            next_value: AtomicU64::new(1),
+            completed: AtomicUsize::new(0),
             stop: AtomicBool::new(false),
         })
     }
 
-    /// Operations that were answered so far.
-    pub fn answered(&self) -> usize {
-        self.answered.load(Ordering::SeqCst)
+    /// Returns the number of operations that have completed so far.
+    pub fn completed(&self) -> usize {
+        self.completed.load(Ordering::SeqCst)
     }
 
-    /// Lets everybody finish.
+    /// Makes each client stop after its current operation.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::SeqCst);
     }
 
-    /// The store before anybody writes.
-    pub async fn start(&self) -> Result<State> {
+    /// Reads the initial state of the store.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails or the key range is not empty.
+    pub async fn initial_state(&self) -> Result<Model> {
         let first = self
-            .ask(0, 0, Call::List)
+            .invoke(0, 0, OpInput::List)
             .await
             .context("the first read was not sent")?;
-        let (_, answer) = first.ended.context("the first read failed")?;
-        ensure!(answer.found.is_empty(), "somebody has written before: {answer}");
-        Ok(State {
-            revision: answer.revision,
-            keys: answer.found,
+        let (_, output) = first.completion.context("the first read failed")?;
+        ensure!(output.found.is_empty(), "the key range is not empty: {output}");
+        Ok(Model {
+            revision: output.revision,
+            keys: output.found,
         })
     }
 
-    /// One client: asks one thing after the other of any member, until the end. Answers what it did.
+    /// Runs one client until [`Self::stop`] is called, and returns its operations. It sends one operation at a time to
+    /// a random member.
     pub async fn run(self: Arc<Self>, client: usize, seed: u64) -> Vec<Operation> {
-        let random = Random(SeededRng::new(seed));
-        let mut read = None;
-        let mut all = Vec::new();
+        let generator = Generator(SeededRng::new(seed));
+        let mut last_read = None;
+        let mut operations = Vec::new();
         while !self.stop.load(Ordering::SeqCst) {
-            let member = random.below(self.channels.len());
-            let call = random.call(read.take(), || self.values.fetch_add(1, Ordering::SeqCst));
-            let Some(operation) = self.ask(client, member, call).await else {
-                tokio::time::sleep(PAUSE).await;
+            let member = generator.below(self.channels.len());
+            let input = generator.next_input(last_read.take(), || self.next_value.fetch_add(1, Ordering::SeqCst));
+            let Some(operation) = self.invoke(client, member, input).await else {
+                tokio::time::sleep(RECONNECT_DELAY).await;
                 continue;
             };
-            if let Some((_, answer)) = &operation.ended {
-                self.answered.fetch_add(1, Ordering::SeqCst);
-                let modified = |key: &u8| answer.found.get(key).map_or(0, |value| value.modified);
-                read = match &operation.call {
-                    Call::Get(key) | Call::Swap { key, .. } if !answer.changed => Some((*key, modified(key))),
+            if let Some((_, output)) = &operation.completion {
+                self.completed.fetch_add(1, Ordering::SeqCst);
+                let modified = |key: &u8| output.found.get(key).map_or(0, |value| value.mod_revision);
+                last_read = match &operation.input {
+                    OpInput::Get(key) | OpInput::Swap { key, .. } if !output.changed => Some((*key, modified(key))),
                     _ => None,
                 };
             }
-            all.push(operation);
+            operations.push(operation);
         }
-        all
+        operations
     }
 
-    /// Asks one thing. None: it was never sent.
-    pub async fn ask(&self, client: usize, member: usize, call: Call) -> Option<Operation> {
-        let began = self.begun.elapsed();
-        let asked = tokio::time::timeout(PATIENCE, answer(self.channels[member].clone(), &call, self.stale)).await;
-        let ended = match asked {
-            Ok(Ok(answer)) => Some((self.begun.elapsed(), answer)),
+    /// Invokes one operation. Returns `None` if it was definitely not sent.
+    pub async fn invoke(&self, client: usize, member: usize, input: OpInput) -> Option<Operation> {
+        let call_time = self.begun.elapsed();
+        let result = tokio::time::timeout(
+            OPERATION_TIMEOUT,
+            execute(self.channels[member].clone(), &input, self.serializable),
+        )
+        .await;
+        let completion = match result {
+            Ok(Ok(output)) => Some((self.begun.elapsed(), output)),
             Ok(Err(status)) if never_sent(&status) => return None,
             Ok(Err(_)) | Err(_) => None,
         };
         Some(Operation {
             client,
             member,
-            call,
-            began,
-            ended,
+            input,
+            call_time,
+            completion,
         })
     }
 }
 
-/// Nobody listened.
+/// Returns true if the connection was refused.
 fn never_sent(status: &Status) -> bool {
     let first: &(dyn std::error::Error + 'static) = status;
     let mut causes = std::iter::successors(Some(first), |error| error.source());
@@ -125,9 +135,9 @@ fn never_sent(status: &Status) -> bool {
     })
 }
 
-struct Random(SeededRng);
+struct Generator(SeededRng);
 
-impl Random {
+impl Generator {
     fn below(&self, n: usize) -> usize {
         let mut bytes = [0; 4];
         self.0.fill(&mut bytes);
@@ -135,53 +145,54 @@ impl Random {
     }
 
     fn key(&self) -> u8 {
-        u8::try_from(self.below(usize::from(KEYS))).unwrap_or(0)
+        u8::try_from(self.below(usize::from(KEY_COUNT))).unwrap_or(0)
     }
 
-    /// The next call. After a read mostly a change of what was `read`, at its revision, which others may have changed since.
-    fn call(&self, read: Option<(u8, i64)>, value: impl FnOnce() -> u64) -> Call {
+    /// Generates the next operation. After a read, this is usually a compare-and-swap of the key at the revision in
+    /// `last_read`, which other clients may have changed since.
+    fn next_input(&self, last_read: Option<(u8, i64)>, value: impl FnOnce() -> u64) -> OpInput {
         let key = self.key();
-        match (read, self.below(10)) {
-            (Some((key, at)), 0..7) => Call::Swap {
+        match (last_read, self.below(10)) {
+            (Some((key, revision)), 0..7) => OpInput::Swap {
                 key,
                 other: self.key(),
-                at,
+                expected_revision: revision,
                 value: value(),
             },
-            (_, 0..5) => Call::Get(key),
-            (_, 5 | 6) => Call::List,
-            (_, 7 | 8) => Call::Put(key, value()),
-            _ => Call::Delete(key),
+            (_, 0..5) => OpInput::Get(key),
+            (_, 5 | 6) => OpInput::List,
+            (_, 7 | 8) => OpInput::Put(key, value()),
+            _ => OpInput::Delete(key),
         }
     }
 }
 
-fn name(key: u8) -> bytes::Bytes {
-    format!("{}{key}", FOLDER[0]).into()
+fn key_name(key: u8) -> bytes::Bytes {
+    format!("{}{key}", KEY_RANGE[0]).into()
 }
 
 fn get(key: u8) -> pb::RangeRequest {
     pb::RangeRequest {
-        key: name(key),
+        key: key_name(key),
         ..Default::default()
     }
 }
 
 fn put(key: u8, value: u64) -> pb::PutRequest {
     pb::PutRequest {
-        key: name(key),
+        key: key_name(key),
         value: value.to_string().into(),
         ..Default::default()
     }
 }
 
-fn swap(key: u8, other: u8, at: i64, value: u64) -> pb::TxnRequest {
+fn swap(key: u8, other: u8, revision: i64, value: u64) -> pb::TxnRequest {
     let op = |request| pb::RequestOp { request: Some(request) };
     let unchanged = pb::Compare {
         result: compare::CompareResult::Equal.into(),
         target: compare::CompareTarget::Mod.into(),
-        key: name(key),
-        target_union: Some(compare::TargetUnion::ModRevision(at)),
+        key: key_name(key),
+        target_union: Some(compare::TargetUnion::ModRevision(revision)),
         ..Default::default()
     };
     let mut keys = vec![key, other];
@@ -196,61 +207,72 @@ fn swap(key: u8, other: u8, at: i64, value: u64) -> pb::TxnRequest {
     }
 }
 
-fn found(kvs: Vec<pb::KeyValue>) -> Option<BTreeMap<u8, Value>> {
+fn decode_values(kvs: Vec<pb::KeyValue>) -> Option<BTreeMap<u8, VersionedValue>> {
     let one = |kv: pb::KeyValue| {
-        let key = std::str::from_utf8(&kv.key).ok()?.strip_prefix(FOLDER[0])?;
+        let key = std::str::from_utf8(&kv.key).ok()?.strip_prefix(KEY_RANGE[0])?;
         let value = std::str::from_utf8(&kv.value).ok()?;
         let modified = kv.mod_revision;
         let value = value.parse().ok()?;
-        Some((key.parse().ok()?, Value { value, modified }))
+        Some((
+            key.parse().ok()?,
+            VersionedValue {
+                value,
+                mod_revision: modified,
+            },
+        ))
     };
     kvs.into_iter().map(one).collect()
 }
 
-async fn answer(channel: Channel, call: &Call, serializable: bool) -> Result<Answer, Status> {
+async fn execute(channel: Channel, input: &OpInput, serializable: bool) -> Result<OpOutput, Status> {
     let mut kv = KvClient::new(channel);
-    let (header, changed, kvs) = match *call {
-        Call::Get(key) => {
+    let (header, changed, kvs) = match *input {
+        OpInput::Get(key) => {
             let one = pb::RangeRequest {
                 serializable,
                 ..get(key)
             };
-            let answer = kv.range(one).await?.into_inner();
-            (answer.header, false, answer.kvs)
+            let reply = kv.range(one).await?.into_inner();
+            (reply.header, false, reply.kvs)
         }
-        Call::List => {
+        OpInput::List => {
             let all = pb::RangeRequest {
-                key: FOLDER[0].into(),
-                range_end: FOLDER[1].into(),
+                key: KEY_RANGE[0].into(),
+                range_end: KEY_RANGE[1].into(),
                 serializable,
                 ..Default::default()
             };
-            let answer = kv.range(all).await?.into_inner();
-            (answer.header, false, answer.kvs)
+            let reply = kv.range(all).await?.into_inner();
+            (reply.header, false, reply.kvs)
         }
-        Call::Put(key, value) => (kv.put(put(key, value)).await?.into_inner().header, true, Vec::new()),
-        Call::Delete(key) => {
+        OpInput::Put(key, value) => (kv.put(put(key, value)).await?.into_inner().header, true, Vec::new()),
+        OpInput::Delete(key) => {
             let delete = pb::DeleteRangeRequest {
-                key: name(key),
+                key: key_name(key),
                 ..Default::default()
             };
-            let answer = kv.delete_range(delete).await?.into_inner();
-            (answer.header, answer.deleted > 0, Vec::new())
+            let reply = kv.delete_range(delete).await?.into_inner();
+            (reply.header, reply.deleted > 0, Vec::new())
         }
-        Call::Swap { key, other, at, value } => {
-            let answer = kv.txn(swap(key, other, at, value)).await?.into_inner();
-            let responses = answer.responses.into_iter().filter_map(|op| op.response);
+        OpInput::Swap {
+            key,
+            other,
+            expected_revision: revision,
+            value,
+        } => {
+            let reply = kv.txn(swap(key, other, revision, value)).await?.into_inner();
+            let responses = reply.responses.into_iter().filter_map(|op| op.response);
             let read = responses.filter_map(|response| match response {
                 response_op::Response::ResponseRange(range) => Some(range.kvs),
                 _ => None,
             });
-            (answer.header, answer.succeeded, read.flatten().collect())
+            (reply.header, reply.succeeded, read.flatten().collect())
         }
     };
-    let foreign = || Status::internal("an answer that this store cannot have given");
-    Ok(Answer {
-        revision: header.ok_or_else(foreign)?.revision,
+    let invalid = || Status::internal("malformed response from the store");
+    Ok(OpOutput {
+        revision: header.ok_or_else(invalid)?.revision,
         changed,
-        found: found(kvs).ok_or_else(foreign)?,
+        found: decode_values(kvs).ok_or_else(invalid)?,
     })
 }

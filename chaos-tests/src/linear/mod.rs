@@ -1,63 +1,64 @@
-//! Whether what clients saw of a store fits one order of their operations: linearizability.
+//! Linearizability checker for store histories.
 //!
-//! [`History`] is what each client asked, when, and what it heard; [`check`] looks for an order of all operations that keeps to their
-//! times and in which a store that does one after the other ([`State`]) would have answered the same. The search is Wing and Gong's
-//! ("Testing and verifying concurrent objects", 1993), which never looks twice at the same operations done with the same result
-//! (Lowe, "Testing for linearizability", 2017). An operation whose outcome nobody knows may take effect at any time after its
-//! beginning, or never.
+//! A [`History`] records each operation with its input, output, and call and return times. [`check`] searches for a
+//! linearization: a total order that respects real time and in which the sequential [`Model`] produces the same
+//! outputs. An indeterminate operation may take effect at any time after its call, or never.
 //!
-//! The store answers with revisions, which are part of the state: an order is found quickly, and a wrong revision is a fault like
-//! any other.
+//! The search is that of Wing and Gong ("Testing and verifying concurrent objects", 1993). Like Lowe ("Testing for
+//! linearizability", 2017), it caches visited pairs of linearized operations and model state.
+//!
+//! The store's revisions are part of the model. This prunes the search, and a wrong revision is detected like any other
+//! violation.
 
 mod client;
 mod search;
 mod state;
 
-pub use client::Clients;
-pub use search::{Verdict, check};
-pub use state::{Answer, Call, State, Value};
+pub use client::HistoryClients;
+pub use search::{CheckResult, check};
+pub use state::{Model, OpInput, OpOutput, VersionedValue};
 
 use std::fmt;
 use std::time::Duration;
 
-/// One thing that a client asked.
+/// One operation of a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked.
+    /// Index of the client that invoked it.
     pub client: usize,
-    /// Whom it asked.
+    /// Index of the member that it was sent to.
     pub member: usize,
-    /// What for.
-    pub call: Call,
-    /// When, since the beginning of the history.
-    pub began: Duration,
-    /// When the answer was there, and what it was; nothing: whether it was done is unknown.
-    pub ended: Option<(Duration, Answer)>,
+    /// The request.
+    pub input: OpInput,
+    /// Call time, relative to the start of the history.
+    pub call_time: Duration,
+    /// Return time and response. `None` if the outcome is indeterminate.
+    pub completion: Option<(Duration, OpOutput)>,
 }
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = |time: Duration| format!("{:.6}", time.as_secs_f64());
-        let ended = self.ended.as_ref();
-        let (until, answer) = ended.map_or(("?".to_owned(), "nobody knows".to_owned()), |(time, answer)| {
-            (at(*time), answer.to_string())
+        let seconds = |time: Duration| format!("{:.6}", time.as_secs_f64());
+        let completion = self.completion.as_ref();
+        let (until, output) = completion.map_or(("?".to_owned(), "indeterminate".to_owned()), |(time, output)| {
+            (seconds(*time), output.to_string())
         });
         let Self {
-            client, member, call, ..
+            client, member, input, ..
         } = self;
-        let from = at(self.began);
+        let from = seconds(self.call_time);
         write!(
             f,
-            "{from:>10} to {until:>10}  client {client} at member {member}: {call:<44} -> {answer}"
+            "{from:>10} to {until:>10}  client {client} at member {member}: {input:<44} -> {output}"
         )
     }
 }
 
-/// What clients did.
+/// A history of concurrent operations.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// The store before all of it.
-    pub start: State,
-    /// In any order.
+    /// State of the store before the first operation.
+    pub initial_state: Model,
+    /// The operations, in any order.
     pub operations: Vec<Operation>,
 }

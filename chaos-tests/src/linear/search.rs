@@ -1,109 +1,122 @@
-//! The search for an order.
+//! Backtracking search for a linearization.
 
-use super::{History, Operation, State};
+use super::{History, Model, Operation};
 use std::collections::HashSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Steps after which the search gives up: more than histories of some thousand operations take by far.
+/// Number of steps after which the search gives up. Histories of a few thousand operations need far fewer.
 const MAX_STEPS: usize = 20_000_000;
-/// Operations that a failure shows before the place where no order goes on.
-const SHOWN: usize = 12;
+/// Number of linearized operations that are shown before the point of failure.
+const CONTEXT_OPERATIONS: usize = 12;
 
-/// What came out.
+/// Result of a linearizability check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// There is an order.
-    Fits,
-    /// There is none. The text is for people: how far an order goes, and why it does not go on.
-    Broken(String),
-    /// Too much was tried.
-    Undecided,
+pub enum CheckResult {
+    /// The history is linearizable.
+    Linearizable,
+    /// The history is not linearizable. The text shows the longest partial linearization and why it cannot be extended.
+    Violation(String),
+    /// The search reached its step limit.
+    Unknown,
 }
 
-/// An operation begins or ends.
+/// The call or return of an operation.
 #[derive(Clone, Copy, Debug)]
 struct Event {
     operation: usize,
-    ends: bool,
+    is_return: bool,
 }
 
-/// Events by their times, from which operations are taken out, and put back in the opposite order. Place 0 is before the first.
-struct Line {
+/// Doubly linked list of events in time order. Operations are lifted out and restored in reverse order. Index 0 is a
+/// sentinel head.
+struct EventList {
     events: Vec<Event>,
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// Where each operation begins and ends.
-    places: Vec<(usize, usize)>,
+    /// Indexes of each operation's call and return events.
+    positions: Vec<(usize, usize)>,
 }
 
-/// No event.
-const END: usize = usize::MAX;
+/// Null link.
+const NIL: usize = usize::MAX;
 
-impl Line {
+impl EventList {
     fn new(operations: &[Operation]) -> Self {
         let mut events = Vec::with_capacity(2 * operations.len());
-        for (operation, Operation { began, ended, .. }) in operations.iter().enumerate() {
+        for (
+            operation,
+            Operation {
+                call_time: began,
+                completion: ended,
+                ..
+            },
+        ) in operations.iter().enumerate()
+        {
             let end = ended.as_ref().map_or(Duration::MAX, |(time, _)| *time);
-            // Of two events at the same time the beginning counts as the earlier: then more orders are allowed, not fewer.
+            // At equal times, a call sorts before a return. This treats the operations as concurrent, which allows more
+            // orders.
             events.push((*began, false, operation));
             events.push((end, true, operation));
         }
         events.sort_unstable();
-        let mut places = vec![(0, 0); operations.len()];
-        for (place, (_, ends, operation)) in (1..).zip(&events) {
-            let (begin, end) = &mut places[*operation];
-            *(if *ends { end } else { begin }) = place;
+        let mut positions = vec![(0, 0); operations.len()];
+        for (index, (_, is_return, operation)) in (1..).zip(&events) {
+            let (begin, end) = &mut positions[*operation];
+            *(if *is_return { end } else { begin }) = index;
         }
         let head = Event {
-            operation: END,
-            ends: false,
+            operation: NIL,
+            is_return: false,
         };
         let count = events.len();
-        let rest = events.into_iter().map(|(_, ends, operation)| Event { operation, ends });
+        let rest = events
+            .into_iter()
+            .map(|(_, is_return, operation)| Event { operation, is_return });
         Self {
             events: std::iter::once(head).chain(rest).collect(),
-            next: (1..=count).chain([END]).collect(),
-            previous: std::iter::once(END).chain(0..count).collect(),
-            places,
+            next: (1..=count).chain([NIL]).collect(),
+            previous: std::iter::once(NIL).chain(0..count).collect(),
+            positions,
         }
     }
 
-    fn take(&mut self, operation: usize) {
-        let (begin, end) = self.places[operation];
-        for place in [begin, end] {
-            let (before, after) = (self.previous[place], self.next[place]);
+    fn lift(&mut self, operation: usize) {
+        let (begin, end) = self.positions[operation];
+        for index in [begin, end] {
+            let (before, after) = (self.previous[index], self.next[index]);
             self.next[before] = after;
-            if after != END {
+            if after != NIL {
                 self.previous[after] = before;
             }
         }
     }
 
-    fn put_back(&mut self, operation: usize) {
-        let (begin, end) = self.places[operation];
-        for place in [end, begin] {
-            let (before, after) = (self.previous[place], self.next[place]);
-            self.next[before] = place;
-            if after != END {
-                self.previous[after] = place;
+    fn unlift(&mut self, operation: usize) {
+        let (begin, end) = self.positions[operation];
+        for index in [end, begin] {
+            let (before, after) = (self.previous[index], self.next[index]);
+            self.next[before] = index;
+            if after != NIL {
+                self.previous[after] = index;
             }
         }
     }
 
-    /// Operations that may be next: they began before any other that is left has ended.
+    /// Returns the operations that can be linearized next: those that were called before any remaining operation
+    /// returned.
     fn candidates(&self) -> impl Iterator<Item = usize> + '_ {
-        let after = |place: usize| Some(self.next[place]).filter(|next| *next != END);
-        let events = std::iter::successors(after(0), move |place| after(*place)).map(|place| self.events[place]);
-        events.take_while(|event| !event.ends).map(|event| event.operation)
+        let after = |index: usize| Some(self.next[index]).filter(|next| *next != NIL);
+        let events = std::iter::successors(after(0), move |index| after(*index)).map(|index| self.events[index]);
+        events.take_while(|event| !event.is_return).map(|event| event.operation)
     }
 }
 
-/// Which operations are done.
+/// Bit set of linearized operations.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Done(Vec<u64>);
+struct LinearizedSet(Vec<u64>);
 
-impl Done {
+impl LinearizedSet {
     fn flip(&mut self, operation: usize) {
         self.0[operation / 64] ^= 1 << (operation % 64);
     }
@@ -111,126 +124,133 @@ impl Done {
 
 struct Search<'a> {
     operations: &'a [Operation],
-    line: Line,
-    state: State,
-    done: Done,
-    /// Operations in order, and the state before each.
-    order: Vec<(usize, State)>,
-    /// Known outcomes that are still to come.
-    left: usize,
-    seen: HashSet<(Done, State)>,
-    /// An operation that must come soon was answered at the present revision. Revisions only grow, so nothing that nobody knows of can
-    /// have changed the store before it.
+    event_list: EventList,
+    state: Model,
+    linearized: LinearizedSet,
+    /// Linearized operations, each with the model state before it.
+    order: Vec<(usize, Model)>,
+    /// Number of completed operations that are not linearized yet.
+    remaining: usize,
+    visited: HashSet<(LinearizedSet, Model)>,
+    /// True if a candidate operation observed the current revision or an earlier one. Revisions only grow, so no
+    /// indeterminate write can be linearized before it.
     pinned: bool,
-    /// The longest order so far, and the state after it.
-    best: (Vec<usize>, State),
+    /// The longest partial linearization so far, and the state after it.
+    best: (Vec<usize>, Model),
 }
 
-/// Whether there is an order.
-pub fn check(history: &History) -> Verdict {
-    // A read that nobody heard the answer of says nothing.
-    let told = |operation: &&Operation| operation.ended.is_some() || operation.call.writes();
-    let operations: Vec<Operation> = history.operations.iter().filter(told).cloned().collect();
+/// Checks whether `history` is linearizable.
+pub fn check(history: &History) -> CheckResult {
+    // An indeterminate read constrains nothing.
+    let relevant = |operation: &&Operation| operation.completion.is_some() || operation.input.is_write();
+    let operations: Vec<Operation> = history.operations.iter().filter(relevant).cloned().collect();
     let mut search = Search {
-        line: Line::new(&operations),
-        state: history.start.clone(),
-        done: Done(vec![0; operations.len().div_ceil(64)]),
+        event_list: EventList::new(&operations),
+        state: history.initial_state.clone(),
+        linearized: LinearizedSet(vec![0; operations.len().div_ceil(64)]),
         order: Vec::new(),
-        left: operations.iter().filter(|operation| operation.ended.is_some()).count(),
-        seen: HashSet::new(),
+        remaining: operations
+            .iter()
+            .filter(|operation| operation.completion.is_some())
+            .count(),
+        visited: HashSet::new(),
         pinned: false,
-        best: (Vec::new(), history.start.clone()),
+        best: (Vec::new(), history.initial_state.clone()),
         operations: &operations,
     };
-    search.look();
+    search.update_pinned();
     search.run()
 }
 
 impl Search<'_> {
-    fn run(mut self) -> Verdict {
-        let mut from = self.line.next[0];
+    fn run(mut self) -> CheckResult {
+        let mut cursor = self.event_list.next[0];
         for _ in 0..MAX_STEPS {
-            if self.left == 0 {
-                return Verdict::Fits;
+            if self.remaining == 0 {
+                return CheckResult::Linearizable;
             }
-            let event = self.line.events[from];
-            if event.ends {
-                // It has ended, so it cannot come after what is still to come: something before was wrong.
+            let event = self.event_list.events[cursor];
+            if event.is_return {
+                // This operation returned before being linearized, so an earlier choice was wrong. Backtrack.
                 let Some((operation, state)) = self.order.pop() else {
-                    return Verdict::Broken(self.explain());
+                    return CheckResult::Violation(self.explain());
                 };
                 self.undo(operation, state);
-                from = self.line.next[self.line.places[operation].0];
-            } else if self.take(event.operation) {
-                from = self.line.next[0];
+                cursor = self.event_list.next[self.event_list.positions[operation].0];
+            } else if self.try_linearize(event.operation) {
+                cursor = self.event_list.next[0];
             } else {
-                from = self.line.next[from];
+                cursor = self.event_list.next[cursor];
             }
         }
-        Verdict::Undecided
+        CheckResult::Unknown
     }
 
-    /// Does an operation next, if it fits and leads anywhere new.
-    fn take(&mut self, operation: usize) -> bool {
-        if self.pinned && self.operations[operation].ended.is_none() {
+    /// Linearizes an operation next, if the model agrees with its output and the resulting configuration is new.
+    fn try_linearize(&mut self, operation: usize) -> bool {
+        if self.pinned && self.operations[operation].completion.is_none() {
             return false;
         }
         let mut state = self.state.clone();
-        let answer = state.run(&self.operations[operation].call);
-        let known = self.operations[operation].ended.as_ref();
-        // One that nobody knows of and that changes nothing is as good as never done.
-        let fits = known.map_or(answer.changed, |(_, heard)| *heard == answer);
-        if !fits {
+        let output = state.step(&self.operations[operation].input);
+        let completion = self.operations[operation].completion.as_ref();
+        // An indeterminate operation that changes nothing is equivalent to one that never took effect.
+        let matches = completion.map_or(output.changed, |(_, observed)| *observed == output);
+        if !matches {
             return false;
         }
-        self.done.flip(operation);
-        if !self.seen.insert((self.done.clone(), state.clone())) {
-            self.done.flip(operation);
+        self.linearized.flip(operation);
+        if !self.visited.insert((self.linearized.clone(), state.clone())) {
+            self.linearized.flip(operation);
             return false;
         }
-        self.line.take(operation);
-        self.left -= usize::from(known.is_some());
+        self.event_list.lift(operation);
+        self.remaining -= usize::from(completion.is_some());
         self.order.push((operation, std::mem::replace(&mut self.state, state)));
         if self.order.len() > self.best.0.len() {
             self.best = (self.order.iter().map(|(n, _)| *n).collect(), self.state.clone());
         }
-        self.look();
+        self.update_pinned();
         true
     }
 
-    fn undo(&mut self, operation: usize, state: State) {
-        self.line.put_back(operation);
-        self.done.flip(operation);
-        self.left += usize::from(self.operations[operation].ended.is_some());
+    fn undo(&mut self, operation: usize, state: Model) {
+        self.event_list.unlift(operation);
+        self.linearized.flip(operation);
+        self.remaining += usize::from(self.operations[operation].completion.is_some());
         self.state = state;
-        self.look();
+        self.update_pinned();
     }
 
-    fn look(&mut self) {
-        let candidates = self.line.candidates();
-        let mut answers = candidates.filter_map(|operation| self.operations[operation].ended.as_ref());
-        self.pinned = answers.any(|(_, answer)| answer.revision - i64::from(answer.changed) <= self.state.revision);
+    fn update_pinned(&mut self) {
+        let candidates = self.event_list.candidates();
+        let mut outputs = candidates.filter_map(|operation| self.operations[operation].completion.as_ref());
+        self.pinned = outputs.any(|(_, output)| output.revision - i64::from(output.changed) <= self.state.revision);
     }
 
     fn explain(mut self) -> String {
         let (order, state) = std::mem::take(&mut self.best);
-        order.iter().for_each(|operation| self.line.take(*operation));
+        order.iter().for_each(|operation| self.event_list.lift(*operation));
         let mut text = format!(
-            "not linearizable: of {} operations {} fit into an order, the last ones are:\n",
+            "not linearizable: of {} operations, {} can be linearized; the last of them are:\n",
             self.operations.len(),
             order.len()
         );
         // Writing to a string cannot fail.
-        for operation in &order[order.len().saturating_sub(SHOWN)..] {
+        for operation in &order[order.len().saturating_sub(CONTEXT_OPERATIONS)..] {
             writeln!(text, "  {}", self.operations[*operation]).ok();
         }
-        writeln!(text, "then the store is at {state}\nand none of these can be next:").ok();
-        for operation in self.line.candidates() {
+        writeln!(
+            text,
+            "the store is then at {state}\nand none of these operations can be next:"
+        )
+        .ok();
+        for operation in self.event_list.candidates() {
             let operation = &self.operations[operation];
             writeln!(text, "  {operation}").ok();
-            if operation.ended.is_some() {
-                let answer = state.clone().run(&operation.call);
-                writeln!(text, "      it would be answered: {answer}").ok();
+            if operation.completion.is_some() {
+                let output = state.clone().step(&operation.input);
+                writeln!(text, "      the model would return: {output}").ok();
             }
         }
         text

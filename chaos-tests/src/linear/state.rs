@@ -1,53 +1,53 @@
-//! A store that does one thing after the other, as etcd's rules have it: what the real one must look like.
+//! Sequential model of a store with etcd's semantics. The real store must be linearizable with respect to it.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A key that exists.
+/// The value of an existing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Value {
-    /// What was written; each write writes another number.
+pub struct VersionedValue {
+    /// The written value. Each write uses a unique number.
     pub value: u64,
     /// Revision of that write.
-    pub modified: i64,
+    pub mod_revision: i64,
 }
 
-/// Keys and the revision.
+/// State of the sequential model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct State {
-    /// Grows by one with each change.
+pub struct Model {
+    /// Current revision. Each change increments it.
     pub revision: i64,
-    /// Those that exist.
-    pub keys: BTreeMap<u8, Value>,
+    /// The keys that exist.
+    pub keys: BTreeMap<u8, VersionedValue>,
 }
 
-/// What can be asked.
+/// Input of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Call {
-    /// One key.
+pub enum OpInput {
+    /// Reads one key.
     Get(u8),
-    /// All keys at once.
+    /// Reads all keys atomically.
     List,
     /// Writes a key.
     Put(u8, u64),
     /// Deletes a key.
     Delete(u8),
-    /// Writes two keys if the first is still at a revision (0: if it does not exist), and reads the first if not.
+    /// Compare-and-swap. If `key` is at `expected_revision`, writes both keys. Otherwise, reads `key`.
     Swap {
-        /// The one that is compared.
+        /// The key that is compared and written.
         key: u8,
-        /// Written with it.
+        /// A second key that is written in the same transaction.
         other: u8,
-        /// Revision at which it must be.
-        at: i64,
-        /// For both.
+        /// Required modification revision of `key`. Zero means that it must not exist.
+        expected_revision: i64,
+        /// Value for both keys.
         value: u64,
     },
 }
 
-impl Call {
-    /// Whether it can change anything.
-    pub const fn writes(&self) -> bool {
+impl OpInput {
+    /// Returns true if the operation can modify the store.
+    pub const fn is_write(&self) -> bool {
         match self {
             Self::Get(_) | Self::List => false,
             Self::Put(..) | Self::Delete(_) | Self::Swap { .. } => true,
@@ -55,46 +55,51 @@ impl Call {
     }
 }
 
-/// What is answered.
+/// Output of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
-    /// Revision of the store: after a change that of the change.
+pub struct OpOutput {
+    /// Revision of the store after the operation.
     pub revision: i64,
-    /// Whether the call changed anything.
+    /// True if the operation modified the store.
     pub changed: bool,
     /// Keys that were read.
-    pub found: BTreeMap<u8, Value>,
+    pub found: BTreeMap<u8, VersionedValue>,
 }
 
-impl State {
-    /// Does one thing. Answers what must be answered.
-    pub fn run(&mut self, call: &Call) -> Answer {
+impl Model {
+    /// Applies one operation and returns its expected output.
+    pub fn step(&mut self, input: &OpInput) -> OpOutput {
         let mut found = BTreeMap::new();
-        let changed = match *call {
-            Call::Get(key) => {
+        let changed = match *input {
+            OpInput::Get(key) => {
                 found.extend(self.keys.get(&key).map(|value| (key, *value)));
                 false
             }
-            Call::List => {
+            OpInput::List => {
                 found.clone_from(&self.keys);
                 false
             }
-            Call::Put(key, value) => self.put([key], value),
-            Call::Delete(key) => {
+            OpInput::Put(key, value) => self.put([key], value),
+            OpInput::Delete(key) => {
                 let existed = self.keys.remove(&key).is_some();
                 self.revision += i64::from(existed);
                 existed
             }
-            Call::Swap { key, other, at, value } => {
+            OpInput::Swap {
+                key,
+                other,
+                expected_revision,
+                value,
+            } => {
                 let before = self.keys.get(&key).copied();
-                let holds = before.map_or(0, |before| before.modified) == at;
-                if !holds {
+                let matches = before.map_or(0, |before| before.mod_revision) == expected_revision;
+                if !matches {
                     found.extend(before.map(|before| (key, before)));
                 }
-                holds && self.put([key, other], value)
+                matches && self.put([key, other], value)
             }
         };
-        Answer {
+        OpOutput {
             revision: self.revision,
             changed,
             found,
@@ -103,20 +108,22 @@ impl State {
 
     fn put(&mut self, keys: impl IntoIterator<Item = u8>, value: u64) -> bool {
         self.revision += 1;
-        let modified = self.revision;
-        self.keys
-            .extend(keys.into_iter().map(|key| (key, Value { value, modified })));
+        let mod_revision = self.revision;
+        self.keys.extend(
+            keys.into_iter()
+                .map(|key| (key, VersionedValue { value, mod_revision })),
+        );
         true
     }
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for VersionedValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (of revision {})", self.value, self.modified)
+        write!(f, "{} (of revision {})", self.value, self.mod_revision)
     }
 }
 
-fn keys(keys: &BTreeMap<u8, Value>) -> String {
+fn format_keys(keys: &BTreeMap<u8, VersionedValue>) -> String {
     if keys.is_empty() {
         return "no key".to_owned();
     }
@@ -124,27 +131,32 @@ fn keys(keys: &BTreeMap<u8, Value>) -> String {
     shown.collect::<Vec<_>>().join(", ")
 }
 
-impl fmt::Display for State {
+impl fmt::Display for Model {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "revision {}: {}", self.revision, keys(&self.keys))
+        write!(f, "revision {}: {}", self.revision, format_keys(&self.keys))
     }
 }
 
-impl fmt::Display for Call {
+impl fmt::Display for OpInput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Padded by whoever shows many.
+        // Use `pad`, so that callers can align columns.
         let text = match self {
             Self::Get(key) => format!("get k{key}"),
             Self::List => "get all keys".to_owned(),
             Self::Put(key, value) => format!("put k{key}={value}"),
             Self::Delete(key) => format!("delete k{key}"),
-            Self::Swap { key, other, at, value } => format!("if k{key} is at {at}, put k{key} and k{other}={value}"),
+            Self::Swap {
+                key,
+                other,
+                expected_revision,
+                value,
+            } => format!("if k{key} is at {expected_revision}, put k{key} and k{other}={value}"),
         };
         f.pad(&text)
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for OpOutput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             revision,
@@ -153,7 +165,7 @@ impl fmt::Display for Answer {
         } = self;
         match changed {
             true => write!(f, "done at revision {revision}"),
-            false => write!(f, "revision {revision}: {}", keys(found)),
+            false => write!(f, "revision {revision}: {}", format_keys(found)),
         }
     }
 }

@@ -1,248 +1,267 @@
-//! What was acknowledged, what was seen, and what must hold between the two. Pure.
+//! Histories of acknowledged writes and of watch events, and pure checkers that compare them.
 //!
-//! Every object has one writer, which drives each request to a known end before it sends the next one. So its record is
-//! the whole history of the object, and whatever else is seen of it is a fault.
+//! Each object has a single writer, which resolves the outcome of each request before it sends the next. The writer's
+//! record is therefore the complete history of the object, and any other observation is a violation.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-/// Faults of one check that are told; the rest is counted.
-const TOLD: usize = 10;
+/// Maximum number of violations that a check reports. The rest are only counted.
+const MAX_REPORTED: usize = 10;
 
-/// One object as its writer knows it.
+/// History of one object, as recorded by its writer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Life {
-    /// Told by the server.
+pub struct ObjectHistory {
+    /// UID assigned by the server.
     pub uid: String,
-    /// The revision of its creation, and of each update.
+    /// Revisions of its creation and of each update.
     pub revisions: Vec<u64>,
-    /// Its deletion was acknowledged, or it expired.
-    pub ended: bool,
-    /// When the first request for it was sent.
-    pub born: Option<Instant>,
-    /// A request that would create it failed in a way that leaves open whether it will yet be carried out: another object
-    /// of this name, which nobody was told of, may come late.
-    pub doubtful: bool,
+    /// True if its deletion was acknowledged or it expired.
+    pub deleted: bool,
+    /// Time at which the first create request was sent.
+    pub created_at: Option<Instant>,
+    /// True if a create request had an indeterminate outcome. That request may still take effect later and create
+    /// another object with this name.
+    pub indeterminate_create: bool,
 }
 
-/// Objects of one kind by name.
-pub type Book = BTreeMap<String, Life>;
+/// Histories of the objects of one kind, by name.
+pub type WriteHistory = BTreeMap<String, ObjectHistory>;
 
-/// What a watch tells.
+/// Type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum EventType {
     /// ADDED.
     Added,
     /// MODIFIED.
     Modified,
     /// DELETED.
     Deleted,
-    /// BOOKMARK: everything up to this revision was told.
-    Mark,
+    /// BOOKMARK: all events up to this revision have been delivered.
+    Bookmark,
 }
 
-/// One event of a watch.
+/// A received watch event.
 #[derive(Clone, Debug)]
-pub struct Seen {
-    /// What.
-    pub change: Change,
-    /// Of which object; empty for a bookmark.
+pub struct ObservedEvent {
+    /// Event type.
+    pub change: EventType,
+    /// Name of the object. Empty for a bookmark.
     pub name: String,
-    /// The same.
+    /// UID of the object. Empty for a bookmark.
     pub uid: String,
-    /// At which revision.
+    /// Revision of the event.
     pub revision: u64,
-    /// When it came.
+    /// Arrival time.
     pub at: Instant,
 }
 
-/// The follower was told that its revision is gone (410), and listed anew.
+/// A relist after the watch's revision expired (410 Gone).
 #[derive(Clone, Debug)]
 pub struct Relist {
-    /// The last revision before it.
+    /// The last revision seen before the relist.
     pub from: u64,
     /// The revision of the list.
     pub to: u64,
-    /// What the list held: names and revisions.
+    /// Names and revisions of the listed objects.
     pub present: BTreeMap<String, u64>,
 }
 
-/// All that one follower saw.
+/// History of one reflector.
 #[derive(Clone, Debug, Default)]
-pub struct Log {
-    /// The revision of its first list.
-    pub begun: u64,
-    /// In the order of arrival.
-    pub seen: Vec<Seen>,
-    /// What came last before each break of the stream.
-    pub breaks: Vec<Option<Change>>,
-    /// In the order of time.
+pub struct WatchHistory {
+    /// Revision of its initial list.
+    pub initial_revision: u64,
+    /// Events in order of arrival.
+    pub events: Vec<ObservedEvent>,
+    /// Type of the last event before each disconnect.
+    pub disconnects: Vec<Option<EventType>>,
+    /// Relists in chronological order.
     pub relists: Vec<Relist>,
 }
 
-impl Log {
-    fn gap(&self, revision: u64) -> bool {
+impl WatchHistory {
+    fn is_covered_by_list(&self, revision: u64) -> bool {
         let within = |relist: &Relist| relist.from < revision && revision <= relist.to;
-        revision <= self.begun || self.relists.iter().any(within)
+        revision <= self.initial_revision || self.relists.iter().any(within)
     }
 
-    /// Whether a list between two watches did not hold it any more.
+    /// Returns true if a relist at or after revision `last` did not contain the object.
     fn listed_without(&self, name: &str, last: u64) -> bool {
         let gone = |relist: &Relist| relist.to >= last && !relist.present.contains_key(name);
         self.relists.iter().any(gone)
     }
 }
 
-/// Faults of one check.
+/// Violations found by one check.
 #[derive(Debug, Default)]
-pub struct Faults {
-    told: Vec<String>,
-    more: usize,
+pub struct Violations {
+    reported: Vec<String>,
+    omitted: usize,
 }
 
-impl Faults {
-    fn add(&mut self, fault: String) {
-        if self.told.len() < TOLD {
-            self.told.push(fault);
+impl Violations {
+    fn add(&mut self, violation: String) {
+        if self.reported.len() < MAX_REPORTED {
+            self.reported.push(violation);
         } else {
-            self.more += 1;
+            self.omitted += 1;
         }
     }
 
-    /// As lines; none if all is well.
+    /// Returns one line per violation, or no lines if the check passed.
     pub fn lines(mut self) -> Vec<String> {
-        if self.more > 0 {
-            self.told.push(format!("and {} more", self.more));
+        if self.omitted > 0 {
+            self.reported.push(format!("and {} more", self.omitted));
         }
-        self.told
+        self.reported
     }
 }
 
-/// What is wrong with `present` (name to uid and revision), read when nothing was under way. The names of `book` are all
-/// that may be there.
-pub fn state_faults(book: &Book, present: &BTreeMap<String, (String, u64)>) -> Faults {
-    let mut faults = Faults::default();
-    for (name, life) in book {
+/// Checks `present`, which maps names to UID and revision, against `history`. It must have been read with no write in
+/// flight, and may contain only objects in `history`.
+pub fn check_state(history: &WriteHistory, present: &BTreeMap<String, (String, u64)>) -> Violations {
+    let mut violations = Violations::default();
+    for (name, object) in history {
         match present.get(name) {
-            None if !life.ended => faults.add(format!("{name} was acknowledged and is gone: {life:?}")),
-            Some((uid, _)) if life.ended && !(life.doubtful && *uid != life.uid) => {
-                faults.add(format!("{name} was deleted and is there"));
+            None if !object.deleted => violations.add(format!("{name} was acknowledged but is missing: {object:?}")),
+            Some((uid, _)) if object.deleted && !(object.indeterminate_create && *uid != object.uid) => {
+                violations.add(format!("{name} was deleted but still exists"));
             }
-            Some((uid, revision)) if !life.ended => {
-                let last = life.revisions.last().copied().unwrap_or_default();
-                if (uid, *revision) != (&life.uid, last) {
-                    faults.add(format!(
-                        "{name} is {uid} at {revision}, acknowledged was {} at {last}",
-                        life.uid
+            Some((uid, revision)) if !object.deleted => {
+                let last = object.revisions.last().copied().unwrap_or_default();
+                if (uid, *revision) != (&object.uid, last) {
+                    violations.add(format!(
+                        "{name} has UID {uid} at revision {revision}, but {} at {last} was acknowledged",
+                        object.uid
                     ));
                 }
             }
             _ => {}
         }
     }
-    for name in present.keys().filter(|name| !book.contains_key(*name)) {
-        faults.add(format!("{name} is there and nobody made it"));
+    for name in present.keys().filter(|name| !history.contains_key(*name)) {
+        violations.add(format!("{name} exists but was never created"));
     }
-    faults
+    violations
 }
 
-/// What is wrong with what a follower saw. `expires`: objects end by themselves, many at one revision.
-pub fn watch_faults(book: &Book, log: &Log, expires: bool) -> Faults {
-    let mut faults = Faults::default();
-    order(log, expires, &mut faults);
-    let mut by_name: HashMap<&str, Vec<&Seen>> = HashMap::new();
-    for seen in log.seen.iter().filter(|seen| seen.change != Change::Mark) {
+/// Checks a reflector's events against `history`. `expires` is true for kinds with a TTL, of which many objects can be
+/// deleted at one revision.
+pub fn check_watch(history: &WriteHistory, log: &WatchHistory, expires: bool) -> Violations {
+    let mut violations = Violations::default();
+    check_order(log, expires, &mut violations);
+    let mut by_name: HashMap<&str, Vec<&ObservedEvent>> = HashMap::new();
+    for seen in log.events.iter().filter(|seen| seen.change != EventType::Bookmark) {
         by_name.entry(&seen.name).or_default().push(seen);
     }
-    for (name, life) in book {
+    for (name, object) in history {
         let seen = by_name.remove(name.as_str()).unwrap_or_default();
-        one(name, life, &seen, log, expires, &mut faults);
+        check_object(name, object, &seen, log, expires, &mut violations);
     }
     for (name, seen) in by_name {
-        faults.add(format!("{name} was told and nobody made it: {seen:?}"));
+        violations.add(format!("{name} was delivered but never created: {seen:?}"));
     }
-    faults
+    violations
 }
 
-/// Revisions only rise, and nothing comes after the bookmark that says it came. Only what expired together shares one.
-fn order(log: &Log, expires: bool, faults: &mut Faults) {
-    for pair in log.seen.windows(2) {
+/// Checks that revisions increase and that no event arrives after a bookmark that covers it. Only objects that expire
+/// together may share a revision.
+fn check_order(log: &WatchHistory, expires: bool, violations: &mut Violations) {
+    for pair in log.events.windows(2) {
         let [before, after] = pair else { continue };
-        let both_expired = expires && [before, after].iter().all(|seen| seen.change == Change::Deleted);
-        let fine = if after.change == Change::Mark || both_expired {
+        let both_expired = expires && [before, after].iter().all(|seen| seen.change == EventType::Deleted);
+        let in_order = if after.change == EventType::Bookmark || both_expired {
             before.revision <= after.revision
         } else {
             before.revision < after.revision
         };
-        if !fine {
-            faults.add(format!("out of order: {before:?}, then {after:?}"));
+        if !in_order {
+            violations.add(format!("out of order: {before:?}, then {after:?}"));
         }
     }
 }
 
-fn one(name: &str, life: &Life, seen: &[&Seen], log: &Log, expires: bool, faults: &mut Faults) {
-    let (own, others): (Vec<&Seen>, Vec<&Seen>) = seen.iter().partition(|seen| seen.uid == life.uid);
-    if !others.is_empty() && !life.doubtful {
-        faults.add(format!("{name} came back as another: {others:?}, made was {life:?}"));
+fn check_object(
+    name: &str,
+    object: &ObjectHistory,
+    seen: &[&ObservedEvent],
+    log: &WatchHistory,
+    expires: bool,
+    violations: &mut Violations,
+) {
+    let (own, others): (Vec<&ObservedEvent>, Vec<&ObservedEvent>) =
+        seen.iter().partition(|seen| seen.uid == object.uid);
+    if !others.is_empty() && !object.indeterminate_create {
+        violations.add(format!(
+            "{name} came back with another UID: {others:?}, expected {object:?}"
+        ));
     }
-    let made = life.revisions.iter().copied().filter(|revision| !log.gap(*revision));
-    let first = life.revisions.first().copied();
-    let made: Vec<(Change, u64)> = made
+    let written = object
+        .revisions
+        .iter()
+        .copied()
+        .filter(|revision| !log.is_covered_by_list(*revision));
+    let first = object.revisions.first().copied();
+    let written: Vec<(EventType, u64)> = written
         .map(|revision| match first == Some(revision) {
-            true => (Change::Added, revision),
-            false => (Change::Modified, revision),
+            true => (EventType::Added, revision),
+            false => (EventType::Modified, revision),
         })
         .collect();
-    let deletions = own.iter().filter(|seen| seen.change == Change::Deleted).count();
-    let told: Vec<(Change, u64)> = own
+    let deletions = own.iter().filter(|seen| seen.change == EventType::Deleted).count();
+    let delivered: Vec<(EventType, u64)> = own
         .iter()
-        .filter(|seen| seen.change != Change::Deleted)
+        .filter(|seen| seen.change != EventType::Deleted)
         .map(|seen| (seen.change, seen.revision))
         .collect();
-    if told != made {
-        faults.add(format!("{name}: told {told:?}, made {made:?}"));
+    if delivered != written {
+        violations.add(format!("{name}: delivered {delivered:?}, written {written:?}"));
     }
-    let last = life.revisions.last().copied().unwrap_or_default();
-    // A watch goes on after a revision: of several deletions at one, those behind the break are told to nobody. That is
-    // how Kubernetes' watches are, whatever store is below.
-    let excused = log.listed_without(name, last) || expires && log.breaks.contains(&Some(Change::Deleted));
-    match (life.ended, deletions) {
-        (true, 1) if own.last().is_some_and(|seen| seen.change == Change::Deleted) => {}
+    let last = object.revisions.last().copied().unwrap_or_default();
+    // A watch resumes after a revision. If it breaks between deletions that share one, the rest are never delivered.
+    // Kubernetes watches behave this way on any store.
+    let excused = log.listed_without(name, last) || expires && log.disconnects.contains(&Some(EventType::Deleted));
+    match (object.deleted, deletions) {
+        (true, 1) if own.last().is_some_and(|seen| seen.change == EventType::Deleted) => {}
         (true, 0) if excused => {}
         (false, 0) => {}
-        _ => faults.add(format!("{name}: {deletions} deletions told, made was {life:?}")),
+        _ => violations.add(format!("{name}: {deletions} deletions delivered, expected {object:?}")),
     }
 }
 
-/// Objects that ended before `ttl` was over.
-pub fn early_ends(book: &Book, log: &Log, ttl: Duration) -> Faults {
-    let mut faults = Faults::default();
-    for seen in log.seen.iter().filter(|seen| seen.change == Change::Deleted) {
-        let born = book.get(&seen.name).and_then(|life| life.born);
-        let lived = born.map(|born| seen.at.saturating_duration_since(born));
+/// Checks that no object expired before its `ttl`.
+pub fn check_ttl(history: &WriteHistory, log: &WatchHistory, ttl: Duration) -> Violations {
+    let mut violations = Violations::default();
+    for seen in log.events.iter().filter(|seen| seen.change == EventType::Deleted) {
+        let created_at = history.get(&seen.name).and_then(|object| object.created_at);
+        let lived = created_at.map(|created_at| seen.at.saturating_duration_since(created_at));
         if lived.is_some_and(|lived| lived < ttl) {
-            faults.add(format!("{} was to live {ttl:?} and ended after {lived:?}", seen.name));
+            violations.add(format!(
+                "{} has a TTL of {ttl:?} but expired after {lived:?}",
+                seen.name
+            ));
         }
     }
-    faults
+    violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Change::{Added, Deleted, Mark, Modified};
+    use EventType::{Added, Bookmark, Deleted, Modified};
 
-    fn life(uid: &str, revisions: &[u64], ended: bool) -> Life {
-        Life {
+    fn object(uid: &str, revisions: &[u64], deleted: bool) -> ObjectHistory {
+        ObjectHistory {
             uid: uid.into(),
             revisions: revisions.to_vec(),
-            ended,
-            ..Life::default()
+            deleted,
+            ..ObjectHistory::default()
         }
     }
 
-    fn seen(change: Change, name: &str, uid: &str, revision: u64) -> Seen {
-        Seen {
+    fn event(change: EventType, name: &str, uid: &str, revision: u64) -> ObservedEvent {
+        ObservedEvent {
             change,
             name: name.into(),
             uid: uid.into(),
@@ -251,123 +270,126 @@ mod tests {
         }
     }
 
-    fn book() -> Book {
-        Book::from([
-            ("a".into(), life("1", &[5, 7], true)),
-            ("b".into(), life("2", &[6], false)),
+    fn history() -> WriteHistory {
+        WriteHistory::from([
+            ("a".into(), object("1", &[5, 7], true)),
+            ("b".into(), object("2", &[6], false)),
         ])
     }
 
-    fn log() -> Log {
-        Log {
-            begun: 4,
-            seen: vec![
-                seen(Added, "a", "1", 5),
-                seen(Added, "b", "2", 6),
-                seen(Modified, "a", "1", 7),
-                seen(Mark, "", "", 7),
-                seen(Deleted, "a", "1", 8),
+    fn log() -> WatchHistory {
+        WatchHistory {
+            initial_revision: 4,
+            events: vec![
+                event(Added, "a", "1", 5),
+                event(Added, "b", "2", 6),
+                event(Modified, "a", "1", 7),
+                event(Bookmark, "", "", 7),
+                event(Deleted, "a", "1", 8),
             ],
-            ..Log::default()
+            ..WatchHistory::default()
         }
     }
 
-    fn said(book: &Book, log: &Log) -> String {
-        watch_faults(book, log, false).lines().join("; ")
+    fn watch_violations(history: &WriteHistory, log: &WatchHistory) -> String {
+        check_watch(history, log, false).lines().join("; ")
     }
 
     #[test]
-    fn a_watch_that_tells_everything_once_is_right() {
-        assert_eq!(said(&book(), &log()), "");
+    fn watch_that_delivers_every_event_once_passes() {
+        assert_eq!(watch_violations(&history(), &log()), "");
     }
 
     #[test]
-    fn a_watch_that_skips_repeats_or_reorders_is_wrong() {
+    fn watch_that_skips_repeats_or_reorders_fails() {
         for lost in 0..5 {
-            let mut wrong = log();
-            let gone = wrong.seen.remove(lost);
+            let mut invalid = log();
+            let gone = invalid.events.remove(lost);
             assert_eq!(
-                said(&book(), &wrong).is_empty(),
-                gone.change == Mark,
+                watch_violations(&history(), &invalid).is_empty(),
+                gone.change == Bookmark,
                 "without {gone:?}"
             );
         }
         for twice in 0..5 {
-            let mut wrong = log();
-            wrong.seen.insert(twice, wrong.seen[twice].clone());
-            assert_eq!(said(&book(), &wrong).is_empty(), twice == 3, "{twice}");
+            let mut invalid = log();
+            invalid.events.insert(twice, invalid.events[twice].clone());
+            assert_eq!(watch_violations(&history(), &invalid).is_empty(), twice == 3, "{twice}");
         }
         for at in 0..4 {
-            let mut wrong = log();
-            wrong.seen.swap(at, at + 1);
-            assert!(!said(&book(), &wrong).is_empty(), "{at}");
+            let mut invalid = log();
+            invalid.events.swap(at, at + 1);
+            assert!(!watch_violations(&history(), &invalid).is_empty(), "{at}");
         }
-        let mut wrong = log();
-        wrong.seen.push(seen(Added, "a", "9", 9));
-        assert!(said(&book(), &wrong).contains("came back"));
-        wrong = log();
-        wrong.seen.push(seen(Added, "c", "9", 9));
-        assert!(said(&book(), &wrong).contains("nobody made it"));
+        let mut invalid = log();
+        invalid.events.push(event(Added, "a", "9", 9));
+        assert!(watch_violations(&history(), &invalid).contains("came back"));
+        invalid = log();
+        invalid.events.push(event(Added, "c", "9", 9));
+        assert!(watch_violations(&history(), &invalid).contains("never created"));
     }
 
     #[test]
-    fn what_a_list_covered_need_not_be_told() {
+    fn events_covered_by_a_relist_may_be_missing() {
         let mut log = log();
-        log.seen.drain(2..);
-        assert!(!said(&book(), &log).is_empty());
+        log.events.drain(2..);
+        assert!(!watch_violations(&history(), &log).is_empty());
         log.relists.push(Relist {
             from: 6,
             to: 8,
             present: BTreeMap::from([("b".into(), 6)]),
         });
-        assert_eq!(said(&book(), &log), "");
+        assert_eq!(watch_violations(&history(), &log), "");
     }
 
     #[test]
-    fn a_late_creation_is_excused_only_where_one_is_possible() {
-        let (mut book, mut log) = (book(), log());
-        log.seen.push(seen(Added, "a", "9", 9));
-        assert!(!said(&book, &log).is_empty());
-        book.get_mut("a").unwrap().doubtful = true;
-        assert_eq!(said(&book, &log), "");
+    fn late_creation_is_allowed_only_after_an_indeterminate_create() {
+        let (mut history, mut log) = (history(), log());
+        log.events.push(event(Added, "a", "9", 9));
+        assert!(!watch_violations(&history, &log).is_empty());
+        history.get_mut("a").unwrap().indeterminate_create = true;
+        assert_eq!(watch_violations(&history, &log), "");
     }
 
     #[test]
-    fn the_state_at_the_end_is_what_was_acknowledged() {
+    fn final_state_must_match_the_acknowledged_writes() {
         let present = |entries: &[(&str, &str, u64)]| {
             let entries = entries.iter();
             entries
                 .map(|(name, uid, revision)| ((*name).to_owned(), ((*uid).to_owned(), *revision)))
                 .collect()
         };
-        let faults = |entries: &[(&str, &str, u64)]| state_faults(&book(), &present(entries)).lines();
-        assert!(faults(&[("b", "2", 6)]).is_empty());
-        let wrong = [
+        let violations = |entries: &[(&str, &str, u64)]| check_state(&history(), &present(entries)).lines();
+        assert!(violations(&[("b", "2", 6)]).is_empty());
+        let invalid = [
             &[][..],
             &[("b", "2", 5)],
             &[("b", "3", 6)],
             &[("b", "2", 6), ("a", "1", 7)],
             &[("b", "2", 6), ("c", "1", 7)],
         ];
-        for entries in wrong {
-            assert_eq!(faults(entries).len(), 1, "{entries:?}");
+        for entries in invalid {
+            assert_eq!(violations(entries).len(), 1, "{entries:?}");
         }
     }
 
     #[test]
-    fn what_expired_together_may_share_a_revision_and_not_end_early() {
-        let book = Book::from([("a".into(), life("1", &[5], true)), ("b".into(), life("2", &[6], true))]);
-        let begun = Instant::now();
+    fn expired_objects_may_share_a_revision_but_must_not_expire_early() {
+        let history = WriteHistory::from([
+            ("a".into(), object("1", &[5], true)),
+            ("b".into(), object("2", &[6], true)),
+        ]);
+        let started = Instant::now();
         let mut log = log();
-        log.seen = vec![seen(Added, "a", "1", 5), seen(Added, "b", "2", 6)];
-        log.seen
-            .extend([seen(Deleted, "a", "1", 9), seen(Deleted, "b", "2", 9)]);
-        assert!(watch_faults(&book, &log, true).lines().is_empty());
-        assert!(!watch_faults(&book, &log, false).lines().is_empty());
-        let mut book = book;
-        book.get_mut("a").unwrap().born = Some(begun);
-        assert_eq!(early_ends(&book, &log, Duration::from_secs(9)).lines().len(), 1);
-        log.seen[2].at = begun + Duration::from_secs(9);
-        assert!(early_ends(&book, &log, Duration::from_secs(9)).lines().is_empty());
+        log.events = vec![event(Added, "a", "1", 5), event(Added, "b", "2", 6)];
+        log.events
+            .extend([event(Deleted, "a", "1", 9), event(Deleted, "b", "2", 9)]);
+        assert!(check_watch(&history, &log, true).lines().is_empty());
+        assert!(!check_watch(&history, &log, false).lines().is_empty());
+        let mut history = history;
+        history.get_mut("a").unwrap().created_at = Some(started);
+        assert_eq!(check_ttl(&history, &log, Duration::from_secs(9)).lines().len(), 1);
+        log.events[2].at = started + Duration::from_secs(9);
+        assert!(check_ttl(&history, &log, Duration::from_secs(9)).lines().is_empty());
     }
 }

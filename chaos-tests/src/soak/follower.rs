@@ -1,8 +1,9 @@
-//! One client that follows a kind as controllers do: it lists, watches, and goes on after each break from what it saw last.
+//! Reflector for one kind. Like a controller, it lists, watches, and resumes from the last revision after each
+//! disconnect.
 
-use super::book::{Change, Log, Relist, Seen};
-use super::kinds::Kind;
-use super::tally::{Tally, excuse};
+use super::book::{EventType, ObservedEvent, Relist, WatchHistory};
+use super::kinds::ResourceKind;
+use super::tally::{RequestRecorder, transient_cause};
 use super::writer::revision;
 use anyhow::{Result, bail};
 use futures::TryStreamExt as _;
@@ -11,173 +12,178 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// Between two tries to watch again.
-const AGAIN: Duration = Duration::from_millis(50);
-/// A follower that cannot list for so long has failed.
-const LIST_LIMIT: Duration = Duration::from_secs(120);
+/// Delay before a list or watch is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Time after which a reflector that cannot list fails.
+const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A running follower.
-pub(super) struct Follower {
-    pub(super) kind: Kind,
-    log: Arc<Mutex<Log>>,
-    /// Why it gave up.
-    fault: Arc<Mutex<Option<String>>>,
+/// Handle of a running reflector.
+pub(super) struct Reflector {
+    pub(super) kind: ResourceKind,
+    log: Arc<Mutex<WatchHistory>>,
+    /// The error that stopped it.
+    error: Arc<Mutex<Option<String>>>,
     task: JoinHandle<()>,
 }
 
-struct Task {
-    kind: Kind,
+struct ReflectorTask {
+    kind: ResourceKind,
     api: Api<DynamicObject>,
     params: WatchParams,
-    /// Everything up to here was seen.
-    reached: u64,
-    log: Arc<Mutex<Log>>,
-    tally: Arc<Tally>,
+    /// Revision up to which all events have been received.
+    last_revision: u64,
+    log: Arc<Mutex<WatchHistory>>,
+    recorder: Arc<RequestRecorder>,
 }
 
-/// How a watch ended.
-enum End {
-    /// It goes on from where it was.
-    Break,
-    /// The revision is gone.
+/// Reason why a watch ended.
+enum WatchEnd {
+    /// The stream ended, and the watch can be resumed.
+    Disconnected,
+    /// The revision has expired (410 Gone), so a relist is needed.
     Expired,
 }
 
-impl Follower {
-    /// Lists, and begins to watch; the server ends each watch after `seconds`.
-    pub(super) async fn start(kind: Kind, client: &kube::Client, seconds: u32, tally: &Arc<Tally>) -> Result<Self> {
-        let log: Arc<Mutex<Log>> = Arc::default();
-        let mut task = Task {
+impl Reflector {
+    /// Lists and starts watching. The server ends each watch after `seconds`.
+    pub(super) async fn start(
+        kind: ResourceKind,
+        client: &kube::Client,
+        seconds: u32,
+        recorder: &Arc<RequestRecorder>,
+    ) -> Result<Self> {
+        let log: Arc<Mutex<WatchHistory>> = Arc::default();
+        let mut task = ReflectorTask {
             kind,
             api: kind.api(client),
             params: WatchParams::default().timeout(seconds),
-            reached: 0,
+            last_revision: 0,
             log: log.clone(),
-            tally: tally.clone(),
+            recorder: recorder.clone(),
         };
         task.list().await?;
-        let fault: Arc<Mutex<Option<String>>> = Arc::default();
-        let note = fault.clone();
+        let error: Arc<Mutex<Option<String>>> = Arc::default();
+        let error_slot = error.clone();
         let task = tokio::spawn(async move {
-            if let Err(error) = task.follow().await {
-                *note.lock().unwrap_or_else(PoisonError::into_inner) = Some(format!("{error:#}"));
+            if let Err(error) = task.run().await {
+                *error_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(format!("{error:#}"));
             }
         });
-        Ok(Self { kind, log, fault, task })
+        Ok(Self { kind, log, error, task })
     }
 
-    /// What it saw so far.
-    pub(super) fn log(&self) -> Log {
+    /// Returns the history so far.
+    pub(super) fn log(&self) -> WatchHistory {
         self.log.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Why it had to give up.
-    pub(super) fn fault(&self) -> Option<String> {
-        self.fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns the error that stopped the reflector, if any.
+    pub(super) fn error(&self) -> Option<String> {
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl Drop for Follower {
+impl Drop for Reflector {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Task {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Log> {
+impl ReflectorTask {
+    fn lock(&self) -> std::sync::MutexGuard<'_, WatchHistory> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn failed(&self, error: &kube::Error) -> Result<()> {
-        // A stream that broke tells nothing about requests.
-        let Some(why) = excuse(error) else {
+    fn handle_error(&self, error: &kube::Error) -> Result<()> {
+        // A broken stream is not a failed request.
+        let Some(reason) = transient_cause(error) else {
             if matches!(error, kube::Error::Api(_)) {
                 bail!("watch of {}: {error:?}", self.kind.plural());
             }
             return Ok(());
         };
-        self.tally.failed(why, Instant::now());
+        self.recorder.record_failure(reason, Instant::now());
         Ok(())
     }
 
     async fn list(&mut self) -> Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let list = loop {
             match self.api.list(&ListParams::default()).await {
                 Ok(list) => break list,
-                Err(error) if begun.elapsed() > LIST_LIMIT => bail!("list of {}: {error:?}", self.kind.plural()),
-                Err(error) => self.failed(&error)?,
+                Err(error) if started.elapsed() > LIST_TIMEOUT => bail!("list of {}: {error:?}", self.kind.plural()),
+                Err(error) => self.handle_error(&error)?,
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         };
         let to: u64 = list.metadata.resource_version.as_deref().unwrap_or_default().parse()?;
         let mut present = std::collections::BTreeMap::new();
         for object in &list.items {
             present.insert(object.metadata.name.clone().unwrap_or_default(), revision(object)?);
         }
-        let from = std::mem::replace(&mut self.reached, to);
+        let from = std::mem::replace(&mut self.last_revision, to);
         let mut log = self.lock();
         if from == 0 {
-            log.begun = to;
+            log.initial_revision = to;
         } else {
             log.relists.push(Relist { from, to, present });
         }
         Ok(())
     }
 
-    async fn follow(mut self) -> Result<()> {
+    async fn run(mut self) -> Result<()> {
         loop {
             let end = self.watch().await?;
             {
                 let mut log = self.lock();
-                let last = log.seen.last().map(|seen| seen.change);
-                log.breaks.push(last);
+                let last = log.events.last().map(|event| event.change);
+                log.disconnects.push(last);
             }
-            if matches!(end, End::Expired) {
+            if matches!(end, WatchEnd::Expired) {
                 self.list().await?;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn watch(&mut self) -> Result<End> {
-        let version = self.reached.to_string();
+    async fn watch(&mut self) -> Result<WatchEnd> {
+        let version = self.last_revision.to_string();
         let stream = match self.api.watch(&self.params, &version).await {
             Ok(stream) => stream,
-            Err(kube::Error::Api(status)) if status.code == 410 => return Ok(End::Expired),
+            Err(kube::Error::Api(status)) if status.code == 410 => return Ok(WatchEnd::Expired),
             Err(error) => {
-                self.failed(&error)?;
-                return Ok(End::Break);
+                self.handle_error(&error)?;
+                return Ok(WatchEnd::Disconnected);
             }
         };
         let mut stream = std::pin::pin!(stream);
         loop {
             let event = match stream.try_next().await {
                 Ok(Some(event)) => event,
-                Ok(None) => return Ok(End::Break),
+                Ok(None) => return Ok(WatchEnd::Disconnected),
                 Err(error) => {
-                    self.failed(&error)?;
-                    return Ok(End::Break);
+                    self.handle_error(&error)?;
+                    return Ok(WatchEnd::Disconnected);
                 }
             };
             let (change, object) = match event {
-                WatchEvent::Added(object) => (Change::Added, object),
-                WatchEvent::Modified(object) => (Change::Modified, object),
-                WatchEvent::Deleted(object) => (Change::Deleted, object),
-                WatchEvent::Bookmark(mark) => {
-                    let revision = mark.metadata.resource_version.parse()?;
-                    self.note(Change::Mark, (String::new(), String::new()), revision);
+                WatchEvent::Added(object) => (EventType::Added, object),
+                WatchEvent::Modified(object) => (EventType::Modified, object),
+                WatchEvent::Deleted(object) => (EventType::Deleted, object),
+                WatchEvent::Bookmark(bookmark) => {
+                    let revision = bookmark.metadata.resource_version.parse()?;
+                    self.record_event(EventType::Bookmark, (String::new(), String::new()), revision);
                     continue;
                 }
-                WatchEvent::Error(status) if status.code == 410 => return Ok(End::Expired),
+                WatchEvent::Error(status) if status.code == 410 => return Ok(WatchEnd::Expired),
                 WatchEvent::Error(status) => {
-                    self.failed(&kube::Error::Api(status))?;
-                    return Ok(End::Break);
+                    self.handle_error(&kube::Error::Api(status))?;
+                    return Ok(WatchEnd::Disconnected);
                 }
             };
             let revision = revision(&object)?;
             let meta = object.metadata;
-            self.note(
+            self.record_event(
                 change,
                 (meta.name.unwrap_or_default(), meta.uid.unwrap_or_default()),
                 revision,
@@ -185,15 +191,15 @@ impl Task {
         }
     }
 
-    fn note(&mut self, change: Change, (name, uid): (String, String), revision: u64) {
-        self.reached = self.reached.max(revision);
-        let seen = Seen {
+    fn record_event(&mut self, change: EventType, (name, uid): (String, String), revision: u64) {
+        self.last_revision = self.last_revision.max(revision);
+        let event = ObservedEvent {
             change,
             name,
             uid,
             revision,
             at: Instant::now(),
         };
-        self.lock().seen.push(seen);
+        self.lock().events.push(event);
     }
 }

@@ -1,31 +1,31 @@
-//! The kinds that are written through kube-apiserver.
+//! The resource kinds that the soak test writes through kube-apiserver.
 
-use crate::api_server::{ApiServer, definitions, make};
+use crate::api_server::{ApiServer, crd_resource, create_if_absent};
 use anyhow::Result;
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, ListParams};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Everything is in a namespace of its own.
+/// Namespace of all objects.
 pub(super) const NAMESPACE: &str = "soak";
-/// How long what it makes lives when nobody renews it.
+/// Time to live of Events.
 pub(super) const EVENT_TTL: Duration = Duration::from_secs(20);
-/// Between two compactions of the store's history, much more often than usual.
-pub(super) const COMPACTION: &str = "30s";
+/// Interval between compactions of the store. It is much shorter than the default.
+pub(super) const COMPACTION_INTERVAL: &str = "30s";
 
-/// What is written.
+/// A resource kind of the workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum ResourceKind {
     ConfigMap,
     Lease,
-    /// Of a CustomResourceDefinition that is made for it.
+    /// A custom resource that the test defines.
     Widget,
-    /// With a time to live: nobody deletes them.
+    /// Events are never deleted explicitly. They expire by their TTL.
     Event,
 }
 
-impl Kind {
+impl ResourceKind {
     pub(super) const ALL: [Self; 4] = [Self::ConfigMap, Self::Lease, Self::Widget, Self::Event];
 
     pub(super) const fn plural(self) -> &'static str {
@@ -62,7 +62,7 @@ impl Kind {
         Api::namespaced_with(client.clone(), NAMESPACE, &self.resource())
     }
 
-    /// The object called so by its writer, with content number `n`.
+    /// Builds the object `name` of `writer`, with sequence number `n` as its content.
     pub(super) fn object(self, name: &str, writer: &str, n: u64) -> DynamicObject {
         const FILLER: usize = 256;
         let filler = "x".repeat(FILLER);
@@ -82,8 +82,8 @@ impl Kind {
         object
     }
 
-    /// Content number of an object.
-    pub(super) fn number(self, object: &DynamicObject) -> Option<u64> {
+    /// Extracts the sequence number from an object.
+    pub(super) fn sequence_number(self, object: &DynamicObject) -> Option<u64> {
         match self {
             Self::ConfigMap => object.data["data"]["n"].as_str()?.parse().ok(),
             Self::Lease => object.data["spec"]["leaseTransitions"].as_u64(),
@@ -93,8 +93,8 @@ impl Kind {
     }
 }
 
-/// Makes namespace and kinds, and waits until they are served.
-pub(super) async fn define(server: &mut ApiServer) -> Result<()> {
+/// Creates the namespace and the CRD, and waits until all kinds are served.
+pub(super) async fn set_up(server: &mut ApiServer) -> Result<()> {
     let namespaces = ApiResource {
         group: String::new(),
         version: "v1".into(),
@@ -103,12 +103,12 @@ pub(super) async fn define(server: &mut ApiServer) -> Result<()> {
         plural: "namespaces".into(),
     };
     let namespace = DynamicObject::new(NAMESPACE, &namespaces);
-    let kind = DynamicObject::new("widgets.soak.hanse.dev", &definitions()).data(definition());
+    let kind = DynamicObject::new("widgets.soak.hanse.dev", &crd_resource()).data(widget_crd());
     server
-        .settle(async |client| {
-            make(client, &namespaces, &namespace).await?;
-            make(client, &definitions(), &kind).await?;
-            for kind in Kind::ALL {
+        .wait_ready(async |client| {
+            create_if_absent(client, &namespaces, &namespace).await?;
+            create_if_absent(client, &crd_resource(), &kind).await?;
+            for kind in ResourceKind::ALL {
                 kind.api(client).list(&ListParams::default()).await?;
             }
             Ok(())
@@ -116,7 +116,7 @@ pub(super) async fn define(server: &mut ApiServer) -> Result<()> {
         .await
 }
 
-fn definition() -> Value {
+fn widget_crd() -> Value {
     let schema = json!({
         "type": "object",
         "properties": { "spec": {

@@ -1,12 +1,16 @@
-//! An unmodified kube-apiserver on three members of `hanse store`, under load, while members are killed and started again.
+//! Soak test: an unmodified kube-apiserver runs under load on three `hanse store` members, which are killed and
+//! restarted.
 //!
-//! Writers make, change, read, list and delete objects of four kinds and know what must be there; followers watch. A run
-//! fails when an acknowledged write is missing, a deleted object is back, a watch skips, repeats or reorders, events
-//! outlive or miss their time to live, members' contents differ, or requests fail in a way or at a time that no killed
-//! member explains.
+//! Writers create, update, get, list and delete objects of four kinds and track the expected state, while reflectors
+//! watch. A run fails if:
 //!
-//! - [`book`]: what must hold between records and what was seen. Pure.
-//! - [`report`]: what a run gave, as a table and as JSON.
+//! - an acknowledged write is lost, or a deleted object reappears;
+//! - a watch skips, repeats or reorders events;
+//! - an Event expires too early or too late;
+//! - the members' contents differ;
+//! - a request fails in a way, or at a time, that no killed member explains.
+//!
+//! [`book`] contains the histories and their checkers, and [`report`] renders the results.
 
 pub mod book;
 mod follower;
@@ -15,230 +19,247 @@ pub mod report;
 mod tally;
 mod writer;
 
-pub use tally::Line;
+pub use tally::VerbLatency;
 
 use crate::api_server::ApiServer;
 use crate::standstill::Standstills;
-use crate::store_cluster::{Cluster, Peer, Programs};
+use crate::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use anyhow::{Context as _, Result, bail, ensure};
-use book::{Book, early_ends, state_faults, watch_faults};
-use follower::Follower;
+use book::{WriteHistory, check_state, check_ttl, check_watch};
+use follower::Reflector;
 use futures::future::try_join_all;
 use hanse_runtime::rng::{Rng as _, SeededRng};
-use kinds::{COMPACTION, EVENT_TTL, Kind};
+use kinds::{COMPACTION_INTERVAL, EVENT_TTL, ResourceKind};
 use kube::api::ListParams;
 use report::Report;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tally::{Tally, excuse};
+use tally::{RequestRecorder, transient_cause};
 use tokio::sync::watch;
 use writer::{Writer, revision};
 
 const MEMBERS: usize = 3;
-/// Writers of each kind; each has one request under way.
-const WRITERS: u64 = 3;
-/// Seconds after which the server ends a watch: of a follower that begins anew all the time, and of a patient one.
-const WATCHES: [u32; 2] = [7, 280];
-/// For the last events to be told, and for what expires to be gone after its time: leases start anew with each leader.
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(200);
-/// Between two lines of progress.
-const PROGRESS: Duration = Duration::from_secs(10);
-/// So long after a member is back, requests may still fail: the API server's client notices it only then.
-const AFTERMATH: Duration = Duration::from_secs(30);
-/// The longest time without an acknowledged write. An election takes a second or two; this is where somebody would be woken up.
-const LONGEST: Duration = Duration::from_secs(30);
-/// Errors that one kill may cost each client.
-const ERRORS: usize = 40;
+/// Number of writers per kind. Each has one request in flight.
+const WRITERS_PER_KIND: u64 = 3;
+/// Server-side watch timeouts, in seconds: one reflector per kind reconnects often, and one rarely.
+const WATCH_TIMEOUTS: [u32; 2] = [7, 280];
+/// Time allowed for the last watch events to arrive, and for expired objects to disappear. Each new leader restarts the
+/// lease timers.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between progress lines.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// Time after a member's return during which requests may still fail, because the API server's client is slow to notice
+/// it.
+const RECOVERY_GRACE: Duration = Duration::from_secs(30);
+/// Longest acceptable time without an acknowledged write. An election takes a second or two, and an outage this long
+/// would page an on-call engineer.
+const MAX_WRITE_GAP: Duration = Duration::from_secs(30);
+/// Number of errors that one kill may cause per client.
+const MAX_ERRORS_PER_KILL: usize = 40;
 
-/// What is to be done.
+/// Parameters of a soak run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// How long it is loaded.
+    /// Duration of the load.
     pub duration: Duration,
-    /// From one kill to the next, on average.
-    pub between: Duration,
-    /// Decides who is killed when, and what is written.
+    /// Mean interval between kills.
+    pub kill_interval: Duration,
+    /// Seed for the fault schedule and the workload.
     pub seed: u64,
 }
 
-/// The programs that are run.
+/// Paths of the binaries and of the data directory.
 #[derive(Clone, Debug)]
-pub struct Tools {
-    /// Of the members.
+pub struct SoakPrograms {
+    /// The hanse binary, for the store members.
     pub hanse: PathBuf,
-    /// kube-apiserver.
+    /// The kube-apiserver binary.
     pub api_server: PathBuf,
-    /// Where data goes while it runs.
+    /// Directory for temporary data.
     pub data: PathBuf,
 }
 
-/// Runs it; an error says what did not hold.
-pub async fn run(plan: &Plan, tools: &Tools) -> Result<Report> {
-    let programs = Programs {
+/// Runs the soak test.
+///
+/// # Errors
+///
+/// Returns an error that describes the first violated invariant or setup failure.
+pub async fn run(plan: &Plan, tools: &SoakPrograms) -> Result<Report> {
+    let programs = StorePrograms {
         etcd: PathBuf::new(),
         hanse: tools.hanse.clone(),
         data: tools.data.clone(),
     };
-    let mut cluster = Cluster::start(Peer::Hanse, &programs, MEMBERS).await?;
+    let mut cluster = StoreCluster::start(StoreKind::Hanse, &programs, MEMBERS).await?;
     let flags = [
-        format!("--etcd-compaction-interval={COMPACTION}"),
+        format!("--etcd-compaction-interval={COMPACTION_INTERVAL}"),
         format!("--event-ttl={}s", EVENT_TTL.as_secs()),
     ];
     let mut server = ApiServer::start(&tools.api_server, &cluster, &flags)?;
-    kinds::define(&mut server).await?;
+    kinds::set_up(&mut server).await?;
     let standstills = Standstills::watch();
-    let tally = Arc::new(Tally::new(Instant::now()));
-    println!("kube-apiserver serves; {plan:?}");
-    let mut followers = Vec::new();
-    for kind in Kind::ALL {
-        for seconds in WATCHES {
-            followers.push(Follower::start(kind, &server.client, seconds, &tally).await?);
+    let recorder = Arc::new(RequestRecorder::new(Instant::now()));
+    println!("kube-apiserver is ready; {plan:?}");
+    let mut reflectors = Vec::new();
+    for kind in ResourceKind::ALL {
+        for seconds in WATCH_TIMEOUTS {
+            reflectors.push(Reflector::start(kind, &server.client, seconds, &recorder).await?);
         }
     }
     let (stop, stopped) = watch::channel(false);
-    let writers = (0..).zip(Kind::ALL.iter().flat_map(|kind| (0..WRITERS).map(|_| *kind)));
+    let writers = (0..).zip(
+        ResourceKind::ALL
+            .iter()
+            .flat_map(|kind| (0..WRITERS_PER_KIND).map(|_| *kind)),
+    );
     let writers: Vec<_> = writers
-        .map(|(number, kind)| Writer::new(kind, number, &server.client, plan.seed, &tally))
+        .map(|(number, kind)| Writer::new(kind, number, &server.client, plan.seed, &recorder))
         .map(|writer| tokio::spawn(writer.run(stopped.clone())))
         .collect();
-    let begun = Instant::now();
-    let outages = faults(plan, &mut cluster, &mut server, &tally).await?;
-    let loaded = begun.elapsed();
+    let started = Instant::now();
+    let outages = inject_faults(plan, &mut cluster, &mut server, &recorder).await?;
+    let load_time = started.elapsed();
     stop.send_replace(true);
-    let mut books: BTreeMap<Kind, Book> = BTreeMap::new();
+    let mut histories: BTreeMap<ResourceKind, WriteHistory> = BTreeMap::new();
     for writer in try_join_all(writers).await? {
         let writer = writer?;
-        books.entry(writer.kind).or_default().extend(writer.book);
+        histories.entry(writer.kind).or_default().extend(writer.history);
     }
-    server.runs()?;
-    judge_errors(&tally, &outages, &standstills)?;
-    let events = expire(&server, books.entry(Kind::Event).or_default()).await?;
+    server.ensure_running()?;
+    check_errors(&recorder, &outages, &standstills)?;
+    let events = wait_for_expiry(&server, histories.entry(ResourceKind::Event).or_default()).await?;
     println!("{events} events have expired");
-    states(&server, &books).await?;
-    watches(&followers, &books).await?;
+    check_final_state(&server, &histories).await?;
+    check_watches(&reflectors, &histories).await?;
     let hashes = cluster.hashes().await?;
     ensure!(
         hashes.windows(2).all(|pair| pair[0] == pair[1]),
         "the members' contents differ: hashes {hashes:?}"
     );
-    let (breaks, relists) = followers.iter().fold((0, 0), |(breaks, relists), follower| {
-        let log = follower.log();
-        (breaks + log.breaks.len(), relists + log.relists.len())
+    let (breaks, relists) = reflectors.iter().fold((0, 0), |(breaks, relists), reflector| {
+        let log = reflector.log();
+        (breaks + log.disconnects.len(), relists + log.relists.len())
     });
     Ok(Report {
         seed: plan.seed,
-        seconds: loaded.as_secs_f64(),
-        lines: tally.lines(),
-        errors: tally.errors_by_cause(),
+        seconds: load_time.as_secs_f64(),
+        latencies: recorder.latency_by_verb(),
+        errors: recorder.errors_by_cause(),
         kills: outages.len(),
-        longest: tally.longest().0.as_secs_f64(),
-        objects: books.values().map(BTreeMap::len).sum(),
+        longest_write_gap: recorder.longest_write_gap().0.as_secs_f64(),
+        objects: histories.values().map(BTreeMap::len).sum(),
         events,
-        told: followers.iter().map(|follower| follower.log().seen.len()).sum(),
-        breaks,
+        watch_events: reflectors.iter().map(|reflector| reflector.log().events.len()).sum(),
+        reconnects: breaks,
         relists,
         hash: hashes.first().copied().unwrap_or_default(),
         standstills: standstills.count(),
     })
 }
 
-/// From a kill until the member took a write again.
+/// Interval from a kill until the member accepted a write again.
 #[derive(Debug)]
 struct Outage {
     from: Instant,
     until: Instant,
 }
 
-/// Kills members and starts them again until the time is over; in the end all are there.
-async fn faults(plan: &Plan, cluster: &mut Cluster, server: &mut ApiServer, tally: &Tally) -> Result<Vec<Outage>> {
+/// Kills and restarts members until the plan's duration has passed. All members are running when it returns.
+async fn inject_faults(
+    plan: &Plan,
+    cluster: &mut StoreCluster,
+    server: &mut ApiServer,
+    recorder: &RequestRecorder,
+) -> Result<Vec<Outage>> {
     let rng = SeededRng::new(plan.seed);
-    let begun = Instant::now();
-    let mut said = begun;
+    let started = Instant::now();
+    let mut last_progress = started;
     let mut outages: Vec<Outage> = Vec::new();
-    let mut next = begun + plan.between.mul_f64(0.5);
-    // A member that took long to come back must not leave the run without what it is for.
-    let late = |kills: usize| kills < LEAST_KILLS && begun.elapsed() < plan.duration * 3;
-    while begun.elapsed() < plan.duration || late(outages.len()) {
+    let mut next = started + plan.kill_interval.mul_f64(0.5);
+    // Extend the run if slow restarts have prevented the minimum number of kills.
+    let needs_more_kills = |kills: usize| kills < MIN_KILLS && started.elapsed() < plan.duration * 3;
+    while started.elapsed() < plan.duration || needs_more_kills(outages.len()) {
         if Instant::now() >= next {
             let from = Instant::now();
-            let led = cluster.leader().await?;
-            // Half of the kills hit the leader, the others one of the rest.
+            let leader = cluster.leader().await?;
+            // Half of the kills hit the leader, and the rest hit a follower.
             let victim = match rng.unit() {
-                dice if dice < 0.5 => led,
-                dice if dice < 0.75 => (led + 1) % MEMBERS,
-                _ => (led + 2) % MEMBERS,
+                roll if roll < 0.5 => leader,
+                roll if roll < 0.75 => (leader + 1) % MEMBERS,
+                _ => (leader + 2) % MEMBERS,
             };
             cluster.kill(victim)?;
             tokio::time::sleep(Duration::from_secs_f64(0.2 + 4.8 * rng.unit())).await;
             cluster.launch(victim)?;
-            cluster.answers_at(victim).await?;
+            cluster.wait_member_ready(victim).await?;
             let until = Instant::now();
-            let which = if victim == led { "the leader" } else { "a follower" };
+            let which = if victim == leader { "the leader" } else { "a follower" };
             println!("kill -9 of {which}; it serves again after {:.1?}", until - from);
             outages.push(Outage { from, until });
-            next = until + plan.between.mul_f64(0.5 + rng.unit());
+            next = until + plan.kill_interval.mul_f64(0.5 + rng.unit());
         }
-        server.runs()?;
-        if said.elapsed() >= PROGRESS {
-            said = Instant::now();
-            let (done, failed) = tally.count();
+        server.ensure_running()?;
+        if last_progress.elapsed() >= PROGRESS_INTERVAL {
+            last_progress = Instant::now();
+            let (done, failed) = recorder.count();
             println!(
                 "{:>4.0} s: {done} requests, {failed} errors, {} kills, at most {:.1?} without a write",
-                begun.elapsed().as_secs_f64(),
+                started.elapsed().as_secs_f64(),
                 outages.len(),
-                tally.longest().0
+                recorder.longest_write_gap().0
             );
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(outages)
 }
 
-/// Errors only while a member was away and shortly after, a bounded number of them, and writes that go on soon.
-fn judge_errors(tally: &Tally, outages: &[Outage], standstills: &Standstills) -> Result<()> {
-    let near = |at: Instant| {
+/// Checks that errors occurred only during or shortly after an outage, that their number is bounded, and that writes
+/// resumed in time.
+fn check_errors(recorder: &RequestRecorder, outages: &[Outage], standstills: &Standstills) -> Result<()> {
+    let during_outage = |at: Instant| {
         outages
             .iter()
-            .any(|outage| outage.from <= at && at <= outage.until + AFTERMATH)
+            .any(|outage| outage.from <= at && at <= outage.until + RECOVERY_GRACE)
     };
-    let errors = tally.errors();
+    let errors = recorder.errors();
     let unexplained: Vec<_> = errors
         .iter()
-        .filter(|(at, _)| !near(*at) && !standstills.excuse(*at, AFTERMATH))
-        .map(|(_, why)| why.as_str())
+        .filter(|(at, _)| !during_outage(*at) && !standstills.excuse(*at, RECOVERY_GRACE))
+        .map(|(_, reason)| reason.as_str())
         .collect();
     ensure!(
         unexplained.is_empty(),
-        "requests failed while no member was away: {unexplained:?}"
+        "requests failed while all members were up: {unexplained:?}"
     );
-    let clients = Kind::ALL.len() * (WATCHES.len() + usize::try_from(WRITERS)?);
-    let most = outages.len() * clients * ERRORS;
+    let clients = ResourceKind::ALL.len() * (WATCH_TIMEOUTS.len() + usize::try_from(WRITERS_PER_KIND)?);
+    let max_errors = outages.len() * clients * MAX_ERRORS_PER_KILL;
     ensure!(
-        errors.len() <= most,
-        "{} requests failed, of {} kills at most {most} may come",
+        errors.len() <= max_errors,
+        "{} requests failed, but {} kills allow at most {max_errors}",
         errors.len(),
         outages.len()
     );
-    let (longest, ended) = tally.longest();
+    let (longest, ended) = recorder.longest_write_gap();
     ensure!(
-        longest <= LONGEST || standstills.excuse(ended, longest),
+        longest <= MAX_WRITE_GAP || standstills.excuse(ended, longest),
         "no write was acknowledged for {longest:?}"
     );
     Ok(())
 }
 
-async fn present(server: &ApiServer, kind: Kind) -> Result<BTreeMap<String, (String, u64)>> {
-    let (api, begun) = (kind.api(&server.client), Instant::now());
+async fn list_objects(server: &ApiServer, kind: ResourceKind) -> Result<BTreeMap<String, (String, u64)>> {
+    let (api, started) = (kind.api(&server.client), Instant::now());
     let list = loop {
         match api.list(&ListParams::default()).await {
             Ok(list) => break list,
-            Err(error) if excuse(&error).is_none() || begun.elapsed() > PATIENCE => {
+            Err(error) if transient_cause(&error).is_none() || started.elapsed() > SETTLE_TIMEOUT => {
                 return Err(error).with_context(|| format!("list {}", kind.plural()));
             }
-            Err(_) => tokio::time::sleep(LOOK).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
     let entry = |object: kube::api::DynamicObject| {
@@ -249,73 +270,76 @@ async fn present(server: &ApiServer, kind: Kind) -> Result<BTreeMap<String, (Str
     list.items.into_iter().map(entry).collect()
 }
 
-/// Waits until all events are gone by themselves.
-async fn expire(server: &ApiServer, book: &mut Book) -> Result<usize> {
-    let begun = Instant::now();
+/// Waits until all Events have expired.
+async fn wait_for_expiry(server: &ApiServer, history: &mut WriteHistory) -> Result<usize> {
+    let started = Instant::now();
     loop {
-        let left = present(server, Kind::Event).await?;
-        if left.is_empty() {
+        let remaining = list_objects(server, ResourceKind::Event).await?;
+        if remaining.is_empty() {
             break;
         }
         ensure!(
-            begun.elapsed() < EVENT_TTL + PATIENCE,
-            "{} events outlive their {EVENT_TTL:?} by {PATIENCE:?}, one is {:?}",
-            left.len(),
-            left.first_key_value()
+            started.elapsed() < EVENT_TTL + SETTLE_TIMEOUT,
+            "{} events outlived their TTL of {EVENT_TTL:?} by {SETTLE_TIMEOUT:?}, for example {:?}",
+            remaining.len(),
+            remaining.first_key_value()
         );
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    for life in book.values_mut() {
-        life.ended = true;
+    for object_history in history.values_mut() {
+        object_history.deleted = true;
     }
-    Ok(book.len())
+    Ok(history.len())
 }
 
-async fn states(server: &ApiServer, books: &BTreeMap<Kind, Book>) -> Result<()> {
-    for (kind, book) in books {
-        let present = present(server, *kind).await?;
-        let faults = state_faults(book, &present).lines();
-        ensure!(faults.is_empty(), "{} at the end: {faults:#?}", kind.plural());
-        let live = book.values().filter(|life| !life.ended).count();
+async fn check_final_state(server: &ApiServer, histories: &BTreeMap<ResourceKind, WriteHistory>) -> Result<()> {
+    for (kind, history) in histories {
+        let present = list_objects(server, *kind).await?;
+        let violations = check_state(history, &present).lines();
+        ensure!(violations.is_empty(), "{} at the end: {violations:#?}", kind.plural());
+        let live = history
+            .values()
+            .filter(|object_history| !object_history.deleted)
+            .count();
         println!(
-            "{}: {live} are there as acknowledged, {} are gone",
+            "{}: {live} exist as acknowledged, {} are deleted",
             kind.plural(),
-            book.len() - live
+            history.len() - live
         );
     }
     Ok(())
 }
 
-/// Waits until every follower was told everything, once and in order.
-async fn watches(followers: &[Follower], books: &BTreeMap<Kind, Book>) -> Result<()> {
-    for follower in followers {
-        let kind = follower.kind;
-        let book = books.get(&kind).context("every kind has writers")?;
-        let begun = Instant::now();
+/// Waits until every reflector has received every change exactly once and in order.
+async fn check_watches(reflectors: &[Reflector], histories: &BTreeMap<ResourceKind, WriteHistory>) -> Result<()> {
+    for reflector in reflectors {
+        let kind = reflector.kind;
+        let history = histories.get(&kind).context("every kind has writers")?;
+        let started = Instant::now();
         loop {
-            let log = follower.log();
-            let mut faults = watch_faults(book, &log, kind == Kind::Event).lines();
-            if kind == Kind::Event {
-                faults.extend(early_ends(book, &log, EVENT_TTL).lines());
+            let log = reflector.log();
+            let mut violations = check_watch(history, &log, kind == ResourceKind::Event).lines();
+            if kind == ResourceKind::Event {
+                violations.extend(check_ttl(history, &log, EVENT_TTL).lines());
             }
-            if faults.is_empty() {
+            if violations.is_empty() {
                 break;
             }
-            if let Some(fault) = follower.fault() {
-                bail!("a watch could not go on: {fault}");
+            if let Some(error) = reflector.error() {
+                bail!("a watch could not be resumed: {error}");
             }
-            if begun.elapsed() > PATIENCE {
+            if started.elapsed() > SETTLE_TIMEOUT {
                 bail!(
-                    "a watch of {} over {} breaks and {} lists: {faults:#?}",
+                    "watch of {} after {} reconnects and {} relists: {violations:#?}",
                     kind.plural(),
-                    log.breaks.len(),
+                    log.disconnects.len(),
                     log.relists.len()
                 );
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
 }
-/// Members killed at least, however long they take to come back.
-const LEAST_KILLS: usize = 2;
+/// Minimum number of kills, even if members are slow to restart.
+const MIN_KILLS: usize = 2;

@@ -1,54 +1,54 @@
-//! What a run gave.
+//! Results of a soak run.
 
-use super::Line;
+use super::VerbLatency;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// Figures of a run in which everything held.
+/// Results of a run that passed all checks.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Of the plan.
+    /// Seed of the plan.
     pub seed: u64,
-    /// Under load.
+    /// Duration of the load, in seconds.
     pub seconds: f64,
-    /// By verb.
-    pub lines: Vec<Line>,
-    /// Failed requests by cause. Their fate was found out, and is in the checks.
+    /// Latencies by verb.
+    pub latencies: Vec<VerbLatency>,
+    /// Number of failed requests by cause. Their outcomes were resolved and included in the checks.
     pub errors: BTreeMap<String, usize>,
-    /// Members killed and started again.
+    /// Number of members that were killed and restarted.
     pub kills: usize,
-    /// Seconds without an acknowledged write, at most.
-    pub longest: f64,
-    /// Objects made.
+    /// Longest time without an acknowledged write, in seconds.
+    pub longest_write_gap: f64,
+    /// Number of objects created.
     pub objects: usize,
-    /// Of these, with a time to live.
+    /// Number of those objects that had a TTL.
     pub events: usize,
-    /// Events and bookmarks that followers were told, all together.
-    pub told: usize,
-    /// How often a watch ended and went on.
-    pub breaks: usize,
-    /// How often a follower had to list anew (410).
+    /// Total number of events and bookmarks that the reflectors received.
+    pub watch_events: usize,
+    /// Number of watch reconnects.
+    pub reconnects: usize,
+    /// Number of relists after a 410 Gone.
     pub relists: usize,
-    /// Of the content, on all members.
+    /// Content hash, which is equal on all members.
     pub hash: u32,
-    /// Times at which the machine gave the clients no time.
+    /// Number of host stalls.
     pub standstills: usize,
 }
 
 impl Report {
     fn per_second(&self) -> f64 {
-        let count: usize = self.lines.iter().map(|line| line.count).sum();
+        let count: usize = self.latencies.iter().map(|line| line.count).sum();
         #[expect(clippy::cast_precision_loss, reason = "a count of requests")]
         let count = count as f64;
         count / self.seconds.max(f64::EPSILON)
     }
 
-    /// The closing table.
+    /// Renders the results as a Markdown table and a summary.
     pub fn table(&self) -> String {
         let mut text = String::from("| request | acknowledged | p50 ms | p99 ms | max ms |\n|---|--:|--:|--:|--:|\n");
-        for line in &self.lines {
-            let Line {
+        for line in &self.latencies {
+            let VerbLatency {
                 verb,
                 count,
                 p50,
@@ -61,7 +61,7 @@ impl Report {
         let errors: Vec<String> = self
             .errors
             .iter()
-            .map(|(why, count)| format!("{count} {why}"))
+            .map(|(reason, count)| format!("{count} {reason}"))
             .collect();
         let errors = if errors.is_empty() {
             "none".to_owned()
@@ -70,17 +70,17 @@ impl Report {
         };
         write!(
             text,
-            "\n{:.0} s, {:.0} requests/s, {} kills, at most {:.1} s without an acknowledged write; errors: {errors}.\n\
-             {} objects, {} of them expired; watches told {} events over {} breaks and {} new lists; \
-             content hash {:08x} on all members; seed {}.\n",
+            "\n{:.0} s, {:.0} requests/s, {} kills, at most {:.1} s without an acknowledged write; errors: \
+             {errors}.\n{} objects, {} of them expired; watches delivered {} events across {} reconnects and {} \
+             relists; content hash {:08x} on all members; seed {}.\n",
             self.seconds,
             self.per_second(),
             self.kills,
-            self.longest,
+            self.longest_write_gap,
             self.objects,
             self.events,
-            self.told,
-            self.breaks,
+            self.watch_events,
+            self.reconnects,
             self.relists,
             self.hash,
             self.seed
@@ -89,21 +89,21 @@ impl Report {
         text
     }
 
-    /// The same for programs.
+    /// Renders the results as JSON.
     pub fn json(&self) -> Value {
-        let line = |line: &Line| json!({ "verb": line.verb, "count": line.count, "p50Ms": line.p50, "p99Ms": line.p99, "maxMs": line.max });
+        let line = |line: &VerbLatency| json!({ "verb": line.verb, "count": line.count, "p50Ms": line.p50, "p99Ms": line.p99, "maxMs": line.max });
         json!({
             "seed": self.seed,
             "seconds": self.seconds,
             "requestsPerSecond": self.per_second(),
-            "requests": self.lines.iter().map(line).collect::<Vec<_>>(),
+            "requests": self.latencies.iter().map(line).collect::<Vec<_>>(),
             "errors": self.errors,
             "kills": self.kills,
-            "longestWithoutWriteSeconds": self.longest,
+            "longestWithoutWriteSeconds": self.longest_write_gap,
             "objects": self.objects,
             "expired": self.events,
-            "watchEvents": self.told,
-            "watchBreaks": self.breaks,
+            "watchEvents": self.watch_events,
+            "watchBreaks": self.reconnects,
             "relists": self.relists,
             "hash": format!("{:08x}", self.hash),
             "standstills": self.standstills,

@@ -1,17 +1,19 @@
-//! Figures of a run, and which errors it may have.
+//! Request statistics of a soak run, and the classification of expected errors.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Errors that are kept with their times. A run that reaches it has failed anyway.
-const MOST_ERRORS: usize = 100_000;
+/// Maximum number of recorded errors. A run that reaches it has failed anyway.
+const MAX_ERRORS: usize = 100_000;
 
-/// Why a request may fail while a member goes or comes: kube-apiserver sends no write twice, because it cannot know whether
-/// the first one was carried out, and passes on what its store's client said. `None`: nothing excuses this one.
-pub(super) fn excuse(error: &kube::Error) -> Option<&'static str> {
-    const BROKEN: [&str; 8] = [
-        // Of a watch: etcd's members too cut those off that ask for a leader, while they hear of none.
+/// Returns the cause of `error` if a member's failure or restart can explain it, and `None` otherwise.
+///
+/// kube-apiserver never retries a write, because it cannot know whether the first attempt took effect. It returns its
+/// store client's error instead.
+pub(super) fn transient_cause(error: &kube::Error) -> Option<&'static str> {
+    const CONNECTION_ERRORS: [&str; 8] = [
+        // For watches. etcd members also cancel watches that require a leader while they have none.
         "etcdserver: no leader",
         "code = Unavailable",
         "connection refused",
@@ -23,64 +25,67 @@ pub(super) fn excuse(error: &kube::Error) -> Option<&'static str> {
     ];
     let status = match error {
         kube::Error::Api(status) => status,
-        // So kube-apiserver ends a request that took longer than its limit; that it lives on is looked at otherwise.
+        // kube-apiserver closes the connection of a request that exceeds its timeout. Its liveness is checked
+        // separately.
         kube::Error::Service(_) | kube::Error::HyperError(_) => return Some("the API server closed the connection"),
         _ => return None,
     };
-    let says = |words: &[&str]| words.iter().any(|word| status.message.contains(word));
+    let mentions = |patterns: &[&str]| patterns.iter().any(|pattern| status.message.contains(pattern));
     match status.code {
-        // The connection to the member broke under it.
-        500 | 503 if says(&BROKEN) => Some("the store's connection broke"),
-        500 | 504 if says(&["context deadline exceeded", "request did not complete", "Timeout"]) => {
+        // The connection to the member broke during the request.
+        500 | 503 if mentions(&CONNECTION_ERRORS) => Some("the store's connection broke"),
+        500 | 504 if mentions(&["context deadline exceeded", "request did not complete", "Timeout"]) => {
             Some("the store took too long")
         }
-        // The server's cache has lost its own watch of the store and fills itself anew.
-        429 if says(&["storage is (re)initializing", "please try again"]) => Some("the server's cache fills itself"),
-        503 if says(&["storage is (re)initializing", "unable to handle the request"]) => {
-            Some("the server's cache fills itself")
+        // The watch cache lost its own watch of the store and is reinitializing.
+        429 if mentions(&["storage is (re)initializing", "please try again"]) => {
+            Some("the watch cache is reinitializing")
+        }
+        503 if mentions(&["storage is (re)initializing", "unable to handle the request"]) => {
+            Some("the watch cache is reinitializing")
         }
         _ => None,
     }
 }
 
-/// What came of the requests so far.
+/// Recorder of request outcomes.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(super) struct RequestRecorder {
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug)]
 struct Inner {
-    /// Microseconds of each acknowledged request, by verb.
-    took: BTreeMap<&'static str, Vec<u32>>,
+    /// Latency of each acknowledged request, in microseconds, by verb.
+    latencies: BTreeMap<&'static str, Vec<u32>>,
     errors: Vec<(Instant, String)>,
     last_write: Instant,
     /// The longest time without an acknowledged write, and when it ended.
-    longest: (Duration, Instant),
+    longest_write_gap: (Duration, Instant),
 }
 
-/// A line of the closing table.
+/// Latency statistics of one verb.
 #[derive(Clone, Debug)]
-pub struct Line {
-    /// create, update, ...
+pub struct VerbLatency {
+    /// The verb, such as `create` or `update`.
     pub verb: &'static str,
-    /// Acknowledged.
+    /// Number of acknowledged requests.
     pub count: usize,
-    /// Milliseconds.
+    /// Median latency, in milliseconds.
     pub p50: f64,
-    /// Milliseconds.
+    /// 99th percentile latency, in milliseconds.
     pub p99: f64,
-    /// Milliseconds.
+    /// Maximum latency, in milliseconds.
     pub max: f64,
 }
 
-impl Tally {
+impl RequestRecorder {
     pub(super) fn new(now: Instant) -> Self {
         let inner = Inner {
-            took: BTreeMap::new(),
+            latencies: BTreeMap::new(),
             errors: Vec::new(),
             last_write: now,
-            longest: (Duration::ZERO, now),
+            longest_write_gap: (Duration::ZERO, now),
         };
         Self {
             inner: Mutex::new(inner),
@@ -91,33 +96,33 @@ impl Tally {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn done(&self, verb: &'static str, took: Duration, now: Instant) {
+    pub(super) fn record_success(&self, verb: &'static str, latency: Duration, now: Instant) {
         let mut inner = self.lock();
-        let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-        inner.took.entry(verb).or_default().push(micros);
+        let micros = u32::try_from(latency.as_micros()).unwrap_or(u32::MAX);
+        inner.latencies.entry(verb).or_default().push(micros);
         if matches!(verb, "create" | "update" | "delete") {
             let gap = now.saturating_duration_since(inner.last_write);
-            if gap > inner.longest.0 {
-                inner.longest = (gap, now);
+            if gap > inner.longest_write_gap.0 {
+                inner.longest_write_gap = (gap, now);
             }
             inner.last_write = now;
         }
     }
 
-    pub(super) fn failed(&self, why: &str, now: Instant) {
+    pub(super) fn record_failure(&self, reason: &str, now: Instant) {
         let mut inner = self.lock();
-        if inner.errors.len() < MOST_ERRORS {
-            inner.errors.push((now, why.to_owned()));
+        if inner.errors.len() < MAX_ERRORS {
+            inner.errors.push((now, reason.to_owned()));
         }
     }
 
     pub(super) fn count(&self) -> (usize, usize) {
         let inner = self.lock();
-        (inner.took.values().map(Vec::len).sum(), inner.errors.len())
+        (inner.latencies.values().map(Vec::len).sum(), inner.errors.len())
     }
 
-    pub(super) fn longest(&self) -> (Duration, Instant) {
-        self.lock().longest
+    pub(super) fn longest_write_gap(&self) -> (Duration, Instant) {
+        self.lock().longest_write_gap
     }
 
     pub(super) fn errors(&self) -> Vec<(Instant, String)> {
@@ -126,30 +131,30 @@ impl Tally {
 
     pub(super) fn errors_by_cause(&self) -> BTreeMap<String, usize> {
         let mut causes = BTreeMap::new();
-        for (_, why) in self.errors() {
-            *causes.entry(why).or_default() += 1;
+        for (_, reason) in self.errors() {
+            *causes.entry(reason).or_default() += 1;
         }
         causes
     }
 
-    pub(super) fn lines(&self) -> Vec<Line> {
+    pub(super) fn latency_by_verb(&self) -> Vec<VerbLatency> {
         let inner = self.lock();
-        let line = |(verb, took): (&&'static str, &Vec<u32>)| {
-            let mut took = took.clone();
-            took.sort_unstable();
-            let at = |percent: usize| {
-                let place = (took.len() * percent / 100).min(took.len().saturating_sub(1));
-                f64::from(took.get(place).copied().unwrap_or_default()) / 1000.0
+        let line = |(verb, samples): (&&'static str, &Vec<u32>)| {
+            let mut samples = samples.clone();
+            samples.sort_unstable();
+            let percentile = |percent: usize| {
+                let index = (samples.len() * percent / 100).min(samples.len().saturating_sub(1));
+                f64::from(samples.get(index).copied().unwrap_or_default()) / 1000.0
             };
-            Line {
+            VerbLatency {
                 verb,
-                count: took.len(),
-                p50: at(50),
-                p99: at(99),
-                max: at(100),
+                count: samples.len(),
+                p50: percentile(50),
+                p99: percentile(99),
+                max: percentile(100),
             }
         };
-        inner.took.iter().map(line).collect()
+        inner.latencies.iter().map(line).collect()
     }
 }
 
@@ -167,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_lost_member_explains_is_excused() {
+    fn only_errors_caused_by_a_lost_member_are_transient() {
         for (code, message) in [
             (
                 500,
@@ -178,7 +183,7 @@ mod tests {
             (504, "Timeout: request did not complete within the allotted timeout"),
             (429, "storage is (re)initializing"),
         ] {
-            assert!(excuse(&error(code, message)).is_some(), "{code} {message}");
+            assert!(transient_cause(&error(code, message)).is_some(), "{code} {message}");
         }
         for (code, message) in [
             (500, "etcdserver: mvcc: database space exceeded"),
@@ -187,21 +192,21 @@ mod tests {
             (404, "not found"),
             (429, "slow down"),
         ] {
-            assert!(excuse(&error(code, message)).is_none(), "{code} {message}");
+            assert!(transient_cause(&error(code, message)).is_none(), "{code} {message}");
         }
     }
 
     #[test]
-    fn the_longest_time_without_a_write_counts_writes_only() {
-        let begun = Instant::now();
-        let after = |secs| begun + Duration::from_secs(secs);
-        let tally = Tally::new(begun);
-        tally.done("create", Duration::from_millis(2), after(1));
-        tally.done("get", Duration::from_millis(2), after(3));
-        tally.done("update", Duration::from_millis(4), after(6));
-        tally.done("update", Duration::from_millis(8), after(7));
-        assert_eq!(tally.longest(), (Duration::from_secs(5), after(6)));
-        let lines = tally.lines();
+    fn longest_write_gap_ignores_reads() {
+        let started = Instant::now();
+        let after = |secs| started + Duration::from_secs(secs);
+        let recorder = RequestRecorder::new(started);
+        recorder.record_success("create", Duration::from_millis(2), after(1));
+        recorder.record_success("get", Duration::from_millis(2), after(3));
+        recorder.record_success("update", Duration::from_millis(4), after(6));
+        recorder.record_success("update", Duration::from_millis(8), after(7));
+        assert_eq!(recorder.longest_write_gap(), (Duration::from_secs(5), after(6)));
+        let lines = recorder.latency_by_verb();
         let update = lines.iter().find(|line| line.verb == "update").unwrap();
         assert_eq!((update.count, update.p50, update.max), (2, 8.0, 8.0));
     }

@@ -1,8 +1,8 @@
-//! One client that makes, changes, reads and deletes objects of one kind, and knows at each moment what must be there.
+//! Client that creates, updates, reads and deletes objects of one kind, and always knows their expected state.
 
-use super::book::{Book, Life, state_faults};
-use super::kinds::Kind;
-use super::tally::{Tally, excuse};
+use super::book::{ObjectHistory, WriteHistory, check_state};
+use super::kinds::ResourceKind;
+use super::tally::{RequestRecorder, transient_cause};
 use anyhow::{Result, bail, ensure};
 use hanse_runtime::rng::{Rng as _, SeededRng};
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams, Preconditions};
@@ -11,45 +11,45 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Without an answer for so long a request is given up, and asked about.
-const TRY_LIMIT: Duration = Duration::from_secs(20);
-/// A request that still fails after so long is a fault whatever it says.
-const SETTLE_LIMIT: Duration = Duration::from_secs(300);
-const AGAIN: Duration = Duration::from_millis(100);
-/// Objects that one writer keeps.
-const LIVE: usize = 8;
-/// Of one page of a list, less than [`LIVE`].
-const PAGE: u32 = 3;
+/// Timeout of one request. After it, the outcome is indeterminate and must be resolved.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time after which a request that keeps failing is a violation, regardless of the error.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(300);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum number of live objects per writer.
+const MAX_LIVE_OBJECTS: usize = 8;
+/// Page size of a paginated list. It is less than [`MAX_LIVE_OBJECTS`].
+const PAGE_SIZE: u32 = 3;
 
-/// What came of one request.
+/// Outcome of one request.
 #[derive(Debug)]
-enum Answer<T> {
-    Done(T),
-    /// 404.
-    Missing,
-    /// 409.
+enum RequestOutcome<T> {
+    Success(T),
+    /// 404 Not Found.
+    NotFound,
+    /// 409 Conflict.
     Conflict,
-    /// It failed, and may yet be carried out.
-    Unknown,
+    /// The request failed, but may still take effect.
+    Indeterminate,
 }
 
 /// One writer.
 pub(super) struct Writer {
-    pub(super) kind: Kind,
-    pub(super) book: Book,
+    pub(super) kind: ResourceKind,
+    pub(super) history: WriteHistory,
     name: String,
     api: Api<DynamicObject>,
     rng: SeededRng,
     pause: Duration,
     live: Vec<String>,
-    made: u64,
-    contents: u64,
-    tally: Arc<Tally>,
+    created: u64,
+    sequence: u64,
+    recorder: Arc<RequestRecorder>,
 }
 
 pub(super) fn revision(object: &DynamicObject) -> Result<u64> {
     let text = object.metadata.resource_version.as_deref().unwrap_or_default();
-    text.parse().map_err(|_| anyhow::anyhow!("{text:?} is no revision"))
+    text.parse().map_err(|_| anyhow::anyhow!("{text:?} is not a revision"))
 }
 
 fn uid(object: &DynamicObject) -> String {
@@ -57,24 +57,30 @@ fn uid(object: &DynamicObject) -> String {
 }
 
 impl Writer {
-    pub(super) fn new(kind: Kind, number: u64, client: &kube::Client, seed: u64, tally: &Arc<Tally>) -> Self {
-        // Events are not updated and are many.
-        let pause = if kind == Kind::Event { 20 } else { 2 };
+    pub(super) fn new(
+        kind: ResourceKind,
+        number: u64,
+        client: &kube::Client,
+        seed: u64,
+        recorder: &Arc<RequestRecorder>,
+    ) -> Self {
+        // Event writers only create, so they are paced more slowly.
+        let pause = if kind == ResourceKind::Event { 20 } else { 2 };
         Self {
             kind,
-            book: Book::new(),
+            history: WriteHistory::new(),
             name: format!("w{number}"),
             api: kind.api(client),
             rng: SeededRng::new(seed.wrapping_mul(1000).wrapping_add(number)),
             pause: Duration::from_millis(pause),
             live: Vec::new(),
-            made: 0,
-            contents: 0,
-            tally: tally.clone(),
+            created: 0,
+            sequence: 0,
+            recorder: recorder.clone(),
         }
     }
 
-    /// Writes until it is told to stop. An error is a fault of the store or the API server, never a passing one.
+    /// Runs until `stop` is set. An error is a violation by the store or the API server, never a transient failure.
     pub(super) async fn run(mut self, stop: watch::Receiver<bool>) -> Result<Self> {
         while !*stop.borrow() {
             self.step().await?;
@@ -84,15 +90,15 @@ impl Writer {
     }
 
     async fn step(&mut self) -> Result<()> {
-        let dice = self.rng.unit();
-        if self.kind == Kind::Event {
+        let roll = self.rng.unit();
+        if self.kind == ResourceKind::Event {
             return self.create().await;
         }
         let Some(name) = self.pick() else {
             return self.create().await;
         };
-        match dice {
-            d if d < 0.12 && self.live.len() < LIVE => self.create().await,
+        match roll {
+            d if d < 0.12 && self.live.len() < MAX_LIVE_OBJECTS => self.create().await,
             d if d < 0.22 => self.delete(&name).await,
             d if d < 0.80 => self.update(&name).await,
             d if d < 0.95 => self.get(&name).await,
@@ -107,136 +113,149 @@ impl Writer {
         reason = "a small number"
     )]
     fn pick(&self) -> Option<String> {
-        let place = (self.rng.unit() * self.live.len() as f64) as usize;
-        self.live.get(place).cloned()
+        let index = (self.rng.unit() * self.live.len() as f64) as usize;
+        self.live.get(index).cloned()
     }
 
-    /// Sends one request, once.
-    async fn ask<T>(&self, verb: &'static str, request: impl Future<Output = kube::Result<T>>) -> Result<Answer<T>> {
-        let begun = Instant::now();
-        let why = match tokio::time::timeout(TRY_LIMIT, request).await {
+    /// Sends a request once, without retrying.
+    async fn send<T>(
+        &self,
+        verb: &'static str,
+        request: impl Future<Output = kube::Result<T>>,
+    ) -> Result<RequestOutcome<T>> {
+        let started = Instant::now();
+        let cause = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
             Ok(Ok(done)) => {
-                self.tally.done(verb, begun.elapsed(), Instant::now());
-                return Ok(Answer::Done(done));
+                self.recorder.record_success(verb, started.elapsed(), Instant::now());
+                return Ok(RequestOutcome::Success(done));
             }
-            Ok(Err(kube::Error::Api(status))) if status.code == 404 => return Ok(Answer::Missing),
-            Ok(Err(kube::Error::Api(status))) if status.code == 409 => return Ok(Answer::Conflict),
-            Ok(Err(error)) => match excuse(&error) {
-                Some(why) => why,
+            Ok(Err(kube::Error::Api(status))) if status.code == 404 => return Ok(RequestOutcome::NotFound),
+            Ok(Err(kube::Error::Api(status))) if status.code == 409 => return Ok(RequestOutcome::Conflict),
+            Ok(Err(error)) => match transient_cause(&error) {
+                Some(cause) => cause,
                 None => bail!("{verb} of {} by {}: {error:?}", self.kind.plural(), self.name),
             },
-            Err(_) => "no answer",
+            Err(_) => "no response",
         };
-        self.tally.failed(why, Instant::now());
-        tokio::time::sleep(AGAIN).await;
-        Ok(Answer::Unknown)
+        self.recorder.record_failure(cause, Instant::now());
+        tokio::time::sleep(RETRY_DELAY).await;
+        Ok(RequestOutcome::Indeterminate)
     }
 
     async fn create(&mut self) -> Result<()> {
-        self.made += 1;
-        self.contents += 1;
-        let name = format!("{}-{}", self.name, self.made);
-        let object = self.kind.object(&name, &self.name, self.contents);
-        let begun = Instant::now();
-        let mut life = Life {
-            born: Some(begun),
-            ..Life::default()
+        self.created += 1;
+        self.sequence += 1;
+        let name = format!("{}-{}", self.name, self.created);
+        let object = self.kind.object(&name, &self.name, self.sequence);
+        let started = Instant::now();
+        let mut object_history = ObjectHistory {
+            created_at: Some(started),
+            ..ObjectHistory::default()
         };
         let (api, params) = (self.api.clone(), PostParams::default());
-        let made = loop {
-            ensure!(begun.elapsed() < SETTLE_LIMIT, "{name} cannot be made");
-            match self.ask("create", api.create(&params, &object)).await? {
-                Answer::Done(made) => break made,
-                Answer::Unknown => life.doubtful = true,
-                Answer::Conflict if life.doubtful => match self.read(&name).await? {
-                    Some(made) => break made,
-                    // One that was made at once may have lived its time meanwhile.
-                    None if self.kind == Kind::Event => {}
-                    None => bail!("{name} is there when it is to be made, and is not when it is read"),
+        let created = loop {
+            ensure!(started.elapsed() < RESOLVE_TIMEOUT, "timed out creating {name}");
+            match self.send("create", api.create(&params, &object)).await? {
+                RequestOutcome::Success(created) => break created,
+                RequestOutcome::Indeterminate => object_history.indeterminate_create = true,
+                RequestOutcome::Conflict if object_history.indeterminate_create => match self.read(&name).await? {
+                    Some(created) => break created,
+                    // An Event that an earlier attempt created may already have expired.
+                    None if self.kind == ResourceKind::Event => {}
+                    None => bail!("creating {name} conflicted, but a read does not find it"),
                 },
-                answer => bail!("{name} is to be made: {answer:?}"),
+                outcome => bail!("unexpected outcome of creating {name}: {outcome:?}"),
             }
         };
-        life.uid = uid(&made);
-        life.revisions.push(revision(&made)?);
-        self.book.insert(name.clone(), life);
-        if self.kind != Kind::Event {
+        object_history.uid = uid(&created);
+        object_history.revisions.push(revision(&created)?);
+        self.history.insert(name.clone(), object_history);
+        if self.kind != ResourceKind::Event {
             self.live.push(name);
         }
         Ok(())
     }
 
     async fn update(&mut self, name: &str) -> Result<()> {
-        let Some(life) = self.book.get(name).cloned() else {
+        let Some(object_history) = self.history.get(name).cloned() else {
             return Ok(());
         };
-        self.contents += 1;
-        let before = life.revisions.last().copied().unwrap_or_default();
-        let mut object = self.kind.object(name, &self.name, self.contents);
+        self.sequence += 1;
+        let before = object_history.revisions.last().copied().unwrap_or_default();
+        let mut object = self.kind.object(name, &self.name, self.sequence);
         object.metadata.resource_version = Some(before.to_string());
-        let (begun, mut unknown) = (Instant::now(), false);
+        let (started, mut indeterminate) = (Instant::now(), false);
         let (api, params) = (self.api.clone(), PostParams::default());
-        let changed = loop {
-            ensure!(begun.elapsed() < SETTLE_LIMIT, "{name} cannot be changed");
-            match self.ask("update", api.replace(name, &params, &object)).await? {
-                Answer::Done(changed) => break changed,
-                Answer::Unknown => unknown = true,
-                // An earlier try was carried out.
-                Answer::Conflict if unknown => match self.read(name).await? {
-                    Some(changed) if self.kind.number(&changed) == Some(self.contents) => break changed,
-                    read => bail!("{name} was to become {}: a conflict, and then {read:?}", self.contents),
+        let updated = loop {
+            ensure!(started.elapsed() < RESOLVE_TIMEOUT, "timed out updating {name}");
+            match self.send("update", api.replace(name, &params, &object)).await? {
+                RequestOutcome::Success(updated) => break updated,
+                RequestOutcome::Indeterminate => indeterminate = true,
+                // An earlier attempt took effect.
+                RequestOutcome::Conflict if indeterminate => match self.read(name).await? {
+                    Some(updated) if self.kind.sequence_number(&updated) == Some(self.sequence) => break updated,
+                    read => bail!(
+                        "updating {name} to {} conflicted, and a read then returned {read:?}",
+                        self.sequence
+                    ),
                 },
-                answer => bail!("{name} at {before} is to be changed: {answer:?}"),
+                outcome => bail!("unexpected outcome of updating {name} at revision {before}: {outcome:?}"),
             }
         };
-        let after = revision(&changed)?;
-        ensure!(uid(&changed) == life.uid, "{name} is another one now: {changed:?}");
-        ensure!(after > before, "{name} was changed at {before}, and that was {after}");
-        if let Some(life) = self.book.get_mut(name) {
-            life.revisions.push(after);
+        let after = revision(&updated)?;
+        ensure!(
+            uid(&updated) == object_history.uid,
+            "the UID of {name} has changed: {updated:?}"
+        );
+        ensure!(
+            after > before,
+            "updating {name} at revision {before} returned revision {after}"
+        );
+        if let Some(object_history) = self.history.get_mut(name) {
+            object_history.revisions.push(after);
         }
         Ok(())
     }
 
     async fn delete(&mut self, name: &str) -> Result<()> {
-        let Some(life) = self.book.get(name).cloned() else {
+        let Some(object_history) = self.history.get(name).cloned() else {
             return Ok(());
         };
         let params = DeleteParams {
             preconditions: Some(Preconditions {
-                uid: Some(life.uid.clone()),
-                resource_version: life.revisions.last().map(u64::to_string),
+                uid: Some(object_history.uid.clone()),
+                resource_version: object_history.revisions.last().map(u64::to_string),
             }),
             ..DeleteParams::default()
         };
-        let (begun, mut unknown) = (Instant::now(), false);
+        let (started, mut indeterminate) = (Instant::now(), false);
         let api = self.api.clone();
         loop {
-            ensure!(begun.elapsed() < SETTLE_LIMIT, "{name} cannot be deleted");
-            match self.ask("delete", api.delete(name, &params)).await? {
-                Answer::Done(_) => break,
-                Answer::Unknown => unknown = true,
-                Answer::Missing if unknown => break,
-                answer => bail!("{name} is to be deleted ({life:?}): {answer:?}"),
+            ensure!(started.elapsed() < RESOLVE_TIMEOUT, "{name} cannot be deleted");
+            match self.send("delete", api.delete(name, &params)).await? {
+                RequestOutcome::Success(_) => break,
+                RequestOutcome::Indeterminate => indeterminate = true,
+                RequestOutcome::NotFound if indeterminate => break,
+                outcome => bail!("unexpected outcome of deleting {name} ({object_history:?}): {outcome:?}"),
             }
         }
-        if let Some(life) = self.book.get_mut(name) {
-            life.ended = true;
+        if let Some(object_history) = self.history.get_mut(name) {
+            object_history.deleted = true;
         }
-        self.live.retain(|one| one != name);
+        self.live.retain(|item| item != name);
         Ok(())
     }
 
-    /// The object as a linearizable read finds it.
+    /// Reads the object with a linearizable read.
     async fn read(&self, name: &str) -> Result<Option<DynamicObject>> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            ensure!(begun.elapsed() < SETTLE_LIMIT, "{name} cannot be read");
-            match self.ask("get", self.api.get(name)).await? {
-                Answer::Done(found) => return Ok(Some(found)),
-                Answer::Missing => return Ok(None),
-                Answer::Unknown => {}
-                Answer::Conflict => bail!("{name} is read: a conflict"),
+            ensure!(started.elapsed() < RESOLVE_TIMEOUT, "{name} cannot be read");
+            match self.send("get", self.api.get(name)).await? {
+                RequestOutcome::Success(found) => return Ok(Some(found)),
+                RequestOutcome::NotFound => return Ok(None),
+                RequestOutcome::Indeterminate => {}
+                RequestOutcome::Conflict => bail!("reading {name} returned a conflict"),
             }
         }
     }
@@ -247,36 +266,42 @@ impl Writer {
             .iter()
             .map(|found| Ok((name.to_owned(), (uid(found), revision(found)?))));
         let present = present.collect::<Result<_>>()?;
-        let own = self.book.get_key_value(name).into_iter();
-        let book = own.map(|(name, life)| (name.clone(), life.clone())).collect();
-        let faults = state_faults(&book, &present).lines();
-        ensure!(faults.is_empty(), "a read: {faults:?}");
+        let own = self.history.get_key_value(name).into_iter();
+        let history = own
+            .map(|(name, object_history)| (name.clone(), object_history.clone()))
+            .collect();
+        let violations = check_state(&history, &present).lines();
+        ensure!(violations.is_empty(), "a read: {violations:?}");
         Ok(())
     }
 
-    /// Lists what it wrote, whole or by pages: a list without a revision is linearizable.
+    /// Lists the writer's objects, with or without pagination, and checks them. A list without a resource version is
+    /// linearizable.
     async fn list(&self) -> Result<()> {
-        let limit = (self.rng.unit() < 0.5).then_some(PAGE);
-        let begun = Instant::now();
+        let limit = (self.rng.unit() < 0.5).then_some(PAGE_SIZE);
+        let started = Instant::now();
         let present = loop {
             ensure!(
-                begun.elapsed() < SETTLE_LIMIT,
+                started.elapsed() < RESOLVE_TIMEOUT,
                 "{}'s objects cannot be listed",
                 self.name
             );
-            match self.ask("list", self.pages(limit)).await? {
-                Answer::Done(present) => break present,
-                Answer::Unknown => {}
-                answer => bail!("{}'s objects are listed: {answer:?}", self.name),
+            match self.send("list", self.pages(limit)).await? {
+                RequestOutcome::Success(present) => break present,
+                RequestOutcome::Indeterminate => {}
+                outcome => bail!(
+                    "unexpected outcome of listing the objects of {}: {outcome:?}",
+                    self.name
+                ),
             }
         };
-        let present = present.iter().map(|one| {
-            let name = one.metadata.name.clone().unwrap_or_default();
-            Ok((name, (uid(one), revision(one)?)))
+        let present = present.iter().map(|item| {
+            let name = item.metadata.name.clone().unwrap_or_default();
+            Ok((name, (uid(item), revision(item)?)))
         });
         let present: BTreeMap<_, _> = present.collect::<Result<_>>()?;
-        let faults = state_faults(&self.book, &present).lines();
-        ensure!(faults.is_empty(), "a list (pages: {limit:?}): {faults:?}");
+        let violations = check_state(&self.history, &present).lines();
+        ensure!(violations.is_empty(), "a list (pages: {limit:?}): {violations:?}");
         Ok(())
     }
 
@@ -284,8 +309,8 @@ impl Writer {
         let mut params = ListParams::default().labels(&format!("writer={}", self.name));
         params.limit = limit;
         let mut all = Vec::new();
-        // A writer has few objects.
-        for _ in 0..=LIVE {
+        // A writer has few objects, which bounds the number of pages.
+        for _ in 0..=MAX_LIVE_OBJECTS {
             let page = self.api.list(&params).await?;
             all.extend(page.items);
             match page.metadata.continue_.filter(|token| !token.is_empty()) {

@@ -1,8 +1,8 @@
-//! The management API as the verbs use it: get, list, create, delete, with faults in the user's words.
+//! Management API client: get, list, create, replace and delete, with user-facing errors.
 
-use super::http::{Call, Http, Reply};
+use super::http::{HttpClient, HttpRequest, HttpResponse};
 use super::retry;
-use crate::error::{Error, Kind, Result};
+use crate::error::{Error, ErrorClass, Result};
 use ::http::Method;
 use bytes::Bytes;
 use hanse_api::kinds::KindName;
@@ -10,21 +10,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Objects per page of a list.
-const PAGE: usize = 500;
-/// Pages of one list: a server that never ends one is cut off.
-const PAGES_MAX: usize = 1000;
+/// Number of objects requested per page.
+const PAGE_SIZE: usize = 500;
+/// Maximum number of pages in one list. Guards against a server that never ends a list.
+const MAX_PAGES: usize = 1000;
 
-/// Told each page of a list.
-pub(crate) type EachPage<'a> = dyn FnMut(&mut Value) -> Result<()> + 'a;
+/// Callback that receives each page of a list.
+pub(crate) type PageHandler<'a> = dyn FnMut(&mut Value) -> Result<()> + 'a;
 
-/// A client of the management API.
+/// Client for the management API.
 #[derive(Clone)]
-pub(crate) struct Management {
-    http: Http,
+pub(crate) struct ManagementClient {
+    http: HttpClient,
 }
 
-/// Where objects of `kind` are, or one of them.
+/// Returns the URL path of a collection, or of one object if `name` is given.
 pub(crate) fn path(kind: &KindName, namespace: Option<&str>, name: Option<&str>) -> String {
     let mut path = format!("/kubernetes/management/apis/{}/{}", kind.group, kind.version);
     if let Some(namespace) = namespace {
@@ -39,75 +39,84 @@ pub(crate) fn path(kind: &KindName, namespace: Option<&str>, name: Option<&str>)
     path
 }
 
-impl Management {
-    /// Over `http`.
-    pub(crate) const fn new(http: Http) -> Self {
+impl ManagementClient {
+    /// Creates a client that sends its requests through `http`.
+    pub(crate) const fn new(http: HttpClient) -> Self {
         Self { http }
     }
 
-    /// The client below.
-    pub(crate) const fn http(&self) -> &Http {
+    /// Returns the underlying HTTP client.
+    pub(crate) const fn http(&self) -> &HttpClient {
         &self.http
     }
 
-    /// The object, or `None` when there is none.
+    /// Returns the object, or `None` if it does not exist.
     pub(crate) async fn get<T: DeserializeOwned>(
         &self,
         kind: &KindName,
         namespace: Option<&str>,
         name: &str,
     ) -> Result<Option<T>> {
-        let reply = self.send(&Call::get(path(kind, namespace, Some(name)))).await?;
+        let reply = self.send(&HttpRequest::get(path(kind, namespace, Some(name)))).await?;
         match reply.status.as_u16() {
             404 => Ok(None),
-            _ => self.parse(&self.checked(reply)?).map(Some),
+            _ => self.parse(&self.check_status(reply)?).map(Some),
         }
     }
 
-    /// What is at `path`.
+    /// Gets `path` and deserializes the response.
     pub(crate) async fn fetch<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let reply = self.send(&Call::get(path)).await?;
-        self.parse(&self.checked(reply)?)
+        let reply = self.send(&HttpRequest::get(path)).await?;
+        self.parse(&self.check_status(reply)?)
     }
 
-    /// All objects.
+    /// Lists all objects of `kind`.
     pub(crate) async fn list<T: DeserializeOwned>(&self, kind: &KindName, namespace: Option<&str>) -> Result<Vec<T>> {
         let mut items = Vec::new();
-        let mut each = |list: &mut Value| {
+        let mut on_page = |list: &mut Value| {
             if let Some(Value::Array(page)) = list.get_mut("items").map(Value::take) {
                 for item in page {
-                    items.push(serde_json::from_value(item).map_err(|e| self.not_understood(&e))?);
+                    items.push(serde_json::from_value(item).map_err(|e| self.decode_error(&e))?);
                 }
             }
             Ok(())
         };
-        self.each_page(&path(kind, namespace, None), None, &mut each).await?;
+        self.for_each_page(&path(kind, namespace, None), None, &mut on_page)
+            .await?;
         Ok(items)
     }
 
-    /// All objects of a cluster-scoped kind, page by page; `first` is added to the query of the first page.
-    pub(crate) async fn pages(&self, kind: &KindName, first: Option<&str>, each: &mut EachPage<'_>) -> Result<()> {
-        self.each_page(&path(kind, None, None), first, each).await
+    /// Lists a cluster-scoped kind page by page. `first_query` is appended to the query of the first page.
+    pub(crate) async fn pages(
+        &self,
+        kind: &KindName,
+        first_query: Option<&str>,
+        on_page: &mut PageHandler<'_>,
+    ) -> Result<()> {
+        self.for_each_page(&path(kind, None, None), first_query, on_page).await
     }
 
-    async fn each_page(&self, base: &str, first: Option<&str>, each: &mut EachPage<'_>) -> Result<()> {
-        let mut token = first.map(|query| format!("&{query}")).unwrap_or_default();
-        for _page in 0..PAGES_MAX {
-            let mut list: Value = self.fetch(&format!("{base}?limit={PAGE}{token}")).await?;
-            each(&mut list)?;
+    async fn for_each_page(&self, base: &str, first_query: Option<&str>, on_page: &mut PageHandler<'_>) -> Result<()> {
+        let mut token = first_query.map(|query| format!("&{query}")).unwrap_or_default();
+        for _page in 0..MAX_PAGES {
+            let mut list: Value = self.fetch(&format!("{base}?limit={PAGE_SIZE}{token}")).await?;
+            on_page(&mut list)?;
             match list
                 .pointer("/metadata/continue")
                 .and_then(Value::as_str)
                 .filter(|t| !t.is_empty())
             {
-                Some(next) => token = format!("&continue={}", escape(next)),
+                Some(next) => token = format!("&continue={}", percent_encode(next)),
                 None => return Ok(()),
             }
         }
-        Err(Error::failed(format!("{} sent a list without end", self.http.base())))
+        Err(Error::failed(format!(
+            "the list from {} has too many pages",
+            self.http.base()
+        )))
     }
 
-    /// Creates `object` and gives back what the server made of it.
+    /// Creates `object` and returns the server's version of it.
     pub(crate) async fn create<T: DeserializeOwned>(
         &self,
         kind: &KindName,
@@ -118,23 +127,24 @@ impl Management {
         self.parse(&reply)
     }
 
-    /// Posts `body` to `path`, such as a subresource's.
-    pub(crate) async fn post(&self, path: String, body: &impl Serialize) -> Result<Reply> {
-        let body = serde_json::to_vec(body).map_err(|e| Error::failed(format!("cannot write a request: {e}")))?;
-        let call = Call {
+    /// Posts `body` to `path`, for example to a subresource.
+    pub(crate) async fn post(&self, path: String, body: &impl Serialize) -> Result<HttpResponse> {
+        let body = serde_json::to_vec(body).map_err(|e| Error::failed(format!("cannot serialize the request: {e}")))?;
+        let request = HttpRequest {
             method: Method::POST,
             path,
             body: Some(Bytes::from(body)),
         };
-        let reply = self.send(&call).await.map_err(|error| match error.kind() {
-            Kind::Unreachable if error.to_string().contains("no whole answer") => error
-                .hint("it is not known whether the request had an effect: look with `hanse list` before trying again"),
+        let reply = self.send(&request).await.map_err(|error| match error.kind() {
+            ErrorClass::Unreachable if error.to_string().contains("incomplete response from") => {
+                error.hint("the request may or may not have been applied: check with `hanse list` before retrying")
+            }
             _ => error,
         })?;
-        self.checked(reply)
+        self.check_status(reply)
     }
 
-    /// Writes an object back that was read before; a conflict when it changed since.
+    /// Replaces an object that was read earlier. Fails with a conflict if it has changed since.
     pub(crate) async fn replace(
         &self,
         kind: &KindName,
@@ -142,73 +152,76 @@ impl Management {
         name: &str,
         object: &impl Serialize,
     ) -> Result<()> {
-        let body = serde_json::to_vec(object).map_err(|e| Error::failed(format!("cannot write a request: {e}")))?;
-        let call = Call {
+        let body =
+            serde_json::to_vec(object).map_err(|e| Error::failed(format!("cannot serialize the request: {e}")))?;
+        let request = HttpRequest {
             method: Method::PUT,
             path: path(kind, namespace, Some(name)),
             body: Some(Bytes::from(body)),
         };
-        let reply = self.send(&call).await?;
-        self.checked(reply).map(|_| ())
+        let reply = self.send(&request).await?;
+        self.check_status(reply).map(|_| ())
     }
 
-    /// Asks for the object's deletion; `false` when there was none.
+    /// Deletes the object. Returns `false` if it did not exist.
     pub(crate) async fn delete(&self, kind: &KindName, namespace: Option<&str>, name: &str) -> Result<bool> {
-        let call = Call {
+        let request = HttpRequest {
             method: Method::DELETE,
             path: path(kind, namespace, Some(name)),
             body: None,
         };
-        let (outcome, repeated) = retry::send(&self.http, &call).await;
-        let reply = outcome.map_err(|fault| self.http.explain(&fault))?;
+        let (outcome, retried) = retry::send(&self.http, &request).await;
+        let reply = outcome.map_err(|failure| self.http.to_user_error(&failure))?;
         if reply.status.as_u16() == 404 {
-            // The first try may have deleted it and lost only its answer.
-            return Ok(repeated);
+            // An earlier attempt may have deleted the object and lost only the response.
+            return Ok(retried);
         }
-        self.checked(reply).map(|_| true)
+        self.check_status(reply).map(|_| true)
     }
 
-    /// An exchange with safe repeats.
-    pub(crate) async fn send(&self, call: &Call) -> Result<Reply> {
-        let (outcome, _repeated) = retry::send(&self.http, call).await;
-        outcome.map_err(|fault| self.http.explain(&fault))
+    /// Sends a request, and retries it when that is safe.
+    pub(crate) async fn send(&self, request: &HttpRequest) -> Result<HttpResponse> {
+        let (outcome, _retried) = retry::send(&self.http, request).await;
+        outcome.map_err(|failure| self.http.to_user_error(&failure))
     }
 
-    /// The reply if it is a success, otherwise what it says.
-    pub(crate) fn checked(&self, reply: Reply) -> Result<Reply> {
+    /// Returns the response if its status is a success, and the corresponding error otherwise.
+    pub(crate) fn check_status(&self, reply: HttpResponse) -> Result<HttpResponse> {
         if reply.status.is_success() {
             Ok(reply)
         } else {
-            Err(refusal(&self.http.base().to_string(), &reply))
+            Err(status_error(&self.http.base().to_string(), &reply))
         }
     }
 
-    /// The body as a value.
-    pub(crate) fn parse<T: DeserializeOwned>(&self, reply: &Reply) -> Result<T> {
-        serde_json::from_slice(&reply.body).map_err(|e| self.not_understood(&e))
+    /// Deserializes the response body.
+    pub(crate) fn parse<T: DeserializeOwned>(&self, reply: &HttpResponse) -> Result<T> {
+        serde_json::from_slice(&reply.body).map_err(|e| self.decode_error(&e))
     }
 
-    fn not_understood(&self, error: &serde_json::Error) -> Error {
-        Error::failed(format!(
-            "{} sent an answer that this version does not understand: {error}",
-            self.http.base()
-        ))
-        .hint("compare the versions with `hanse version`")
+    fn decode_error(&self, error: &serde_json::Error) -> Error {
+        Error::failed(format!("cannot decode the response from {}: {error}", self.http.base()))
+            .hint("compare the client and server versions with `hanse version`")
     }
 }
 
-/// What a refusal says, in the words of its Status where it has one.
-pub(crate) fn refusal(server: &str, reply: &Reply) -> Error {
-    /// Of an answer that is no Status, as much as fits a line.
-    const EXCERPT: usize = 200;
+/// Converts an error response into a user-facing error, using the message of its `Status` if it has one.
+pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
+    /// Maximum number of characters shown from a body that is not a `Status`.
+    const MAX_EXCERPT_CHARS: usize = 200;
     let status: Option<Value> = serde_json::from_slice(&reply.body).ok();
-    let said = status.as_ref().and_then(|s| s.get("message")).and_then(Value::as_str);
+    let status_message = status.as_ref().and_then(|s| s.get("message")).and_then(Value::as_str);
     let code = reply.status.as_u16();
-    let message = match said {
+    let message = match status_message {
         Some(text) if !text.is_empty() => text.to_owned(),
         _ => {
             let text = String::from_utf8_lossy(&reply.body);
-            let text: String = text.trim().chars().filter(|c| !c.is_control()).take(EXCERPT).collect();
+            let text: String = text
+                .trim()
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(MAX_EXCERPT_CHARS)
+                .collect();
             if text.is_empty() {
                 format!("HTTP {code}")
             } else {
@@ -218,30 +231,33 @@ pub(crate) fn refusal(server: &str, reply: &Reply) -> Error {
     };
     match code {
         401 => Error::new(
-            Kind::Denied,
-            format!("{server} does not accept the access key: {message}"),
+            ErrorClass::Denied,
+            format!("{server} rejected the access key: {message}"),
         )
-        .hint("log in again: `hanse login URL`"),
+        .hint("log in again with `hanse login URL`"),
         403 => {
-            let error = Error::new(Kind::Denied, format!("{server}: {message}"));
-            // What is forbidden to everybody says why itself.
+            let error = Error::new(ErrorClass::Denied, format!("{server}: {message}"));
+            // No permission would allow this action, and the message already explains why.
             if message.contains(" is forbidden: ") && !message.contains(" cannot ") {
                 error
             } else {
-                error.hint("ask an administrator for the right")
+                error.hint("ask an administrator to grant you the permission")
             }
         }
         404 => Error::not_found(format!("{server}: {message}")),
-        409 => Error::new(Kind::Conflict, message),
+        409 => Error::new(ErrorClass::Conflict, message),
         400 | 413 | 415 | 422 => Error::usage(message),
-        429 | 502..=504 => Error::new(Kind::Unreachable, format!("{server} cannot serve it now: {message}"))
-            .hint("try again; `hanse status` shows which regions answer"),
+        429 | 502..=504 => Error::new(
+            ErrorClass::Unreachable,
+            format!("{server} is temporarily unavailable: {message}"),
+        )
+        .hint("try again, or run `hanse status` to see which regions are available"),
         _ => Error::failed(format!("{server}: {message}")),
     }
 }
 
-/// `text` for a query string: everything outside the unreserved characters of RFC 3986 as `%XX`.
-fn escape(text: &str) -> String {
+/// Percent-encodes `text` for a query string. Only the unreserved characters of RFC 3986 are left as they are.
+fn percent_encode(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
@@ -258,15 +274,15 @@ mod tests {
     use super::*;
     use hanse_api::{Status, kinds};
 
-    fn reply(code: u16, body: &str) -> Reply {
-        Reply {
+    fn reply(code: u16, body: &str) -> HttpResponse {
+        HttpResponse {
             status: ::http::StatusCode::from_u16(code).unwrap(),
             body: Bytes::from(body.to_owned()),
         }
     }
 
     #[test]
-    fn paths() {
+    fn builds_resource_paths() {
         assert_eq!(
             path(&kinds::VIRTUAL_CLUSTER_INSTANCES, Some("p-default"), Some("demo")),
             "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/demo"
@@ -278,40 +294,40 @@ mod tests {
     }
 
     #[test]
-    fn refusals_keep_the_words_of_the_status() {
+    fn errors_keep_the_status_message() {
         let status = Status::not_found("management.loft.sh", "projects", "x");
         let body = serde_json::to_string(&status).unwrap();
-        let error = refusal("https://a", &reply(404, &body));
-        assert_eq!(error.kind(), Kind::NotFound);
+        let error = status_error("https://a", &reply(404, &body));
+        assert_eq!(error.kind(), ErrorClass::NotFound);
         assert!(
             error
                 .to_string()
                 .contains("projects.management.loft.sh \"x\" not found")
         );
         for (code, kind) in [
-            (401, Kind::Denied),
-            (403, Kind::Denied),
-            (409, Kind::Conflict),
-            (422, Kind::Usage),
-            (500, Kind::Failed),
-            (503, Kind::Unreachable),
+            (401, ErrorClass::Denied),
+            (403, ErrorClass::Denied),
+            (409, ErrorClass::Conflict),
+            (422, ErrorClass::Usage),
+            (500, ErrorClass::Failed),
+            (503, ErrorClass::Unreachable),
         ] {
-            assert_eq!(refusal("https://a", &reply(code, "")).kind(), kind, "{code}");
+            assert_eq!(status_error("https://a", &reply(code, "")).kind(), kind, "{code}");
         }
         assert!(
-            refusal("https://a", &reply(401, ""))
+            status_error("https://a", &reply(401, ""))
                 .remedy()
                 .unwrap()
                 .contains("hanse login")
         );
         assert_eq!(
-            refusal("https://a", &reply(500, "<b>\u{1b}x")).to_string(),
+            status_error("https://a", &reply(500, "<b>\u{1b}x")).to_string(),
             "https://a: HTTP 500: <b>x"
         );
     }
 
     #[test]
-    fn continue_tokens_survive_the_query() {
-        assert_eq!(escape("a+/=&b"), "a%2B%2F%3D%26b");
+    fn continue_tokens_are_percent_encoded() {
+        assert_eq!(percent_encode("a+/=&b"), "a%2B%2F%3D%26b");
     }
 }

@@ -1,4 +1,5 @@
-//! The HTTPS client of the user's verbs: one request per connection, the authority pinned, repeats only where safe.
+//! HTTPS client for user commands. It uses one connection per request, supports a pinned CA, and retries only when that
+//! is safe.
 
 pub(crate) mod http;
 pub(crate) mod management;
@@ -6,6 +7,6 @@ pub(crate) mod retry;
 pub(crate) mod tls;
 pub(crate) mod url;
 
-pub(crate) use http::{Http, Stage};
-pub(crate) use management::Management;
+pub(crate) use http::{FailureStage, HttpClient};
+pub(crate) use management::ManagementClient;
 pub(crate) use url::BaseUrl;

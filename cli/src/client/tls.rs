@@ -1,4 +1,4 @@
-//! Whom the client trusts: one given authority, the system's, or (on demand) anybody.
+//! Client TLS configuration: trusts a pinned CA or the system trust store, or skips verification on request.
 
 use crate::error::{Error, Result};
 use hanse_runtime::pki;
@@ -9,33 +9,33 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use std::path::Path;
 use std::sync::Arc;
 
-/// Where trusted authorities come from.
+/// Source of trusted CA certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// Only the authorities in this PEM text.
+    /// Only the CA certificates in this PEM text.
     Pinned(String),
-    /// The system's.
+    /// The system trust store.
     System,
-    /// Everybody: the caller asked for it.
-    Anybody,
+    /// No verification, as requested with `--insecure`.
+    Insecure,
 }
 
-/// Bundles of the common distributions.
-const BUNDLES: &[&str] = &[
+/// Paths of the CA bundle on common Linux distributions.
+const CA_BUNDLE_PATHS: &[&str] = &[
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
 
-/// TLS settings for `trust`.
+/// Builds the TLS client configuration for `trust`.
 pub(crate) fn client_config(trust: &Trust) -> Result<Arc<ClientConfig>> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
-        .map_err(|e| Error::failed(format!("TLS cannot be set up: {e}")))?;
+        .map_err(|e| Error::failed(format!("cannot configure TLS: {e}")))?;
     let mut config = match trust {
-        Trust::Anybody => builder
+        Trust::Insecure => builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(NoVerifier { provider }))
             .with_no_client_auth(),
@@ -48,35 +48,34 @@ pub(crate) fn client_config(trust: &Trust) -> Result<Arc<ClientConfig>> {
     Ok(Arc::new(config))
 }
 
-/// The authorities in `pem`; certificates that rustls does not take are passed over, as long as one remains.
+/// Parses the CA certificates in `pem`. Certificates that rustls rejects are skipped, but at least one must be usable.
 fn roots(pem: &str) -> Result<RootCertStore> {
     let certs = pki::load_certs(pem).map_err(|e| Error::usage(format!("CA certificates: {e}")))?;
     let mut store = RootCertStore::empty();
-    let (added, _passed_over) = store.add_parsable_certificates(certs);
+    let (added, _skipped) = store.add_parsable_certificates(certs);
     if added == 0 {
-        return Err(Error::usage(
-            "CA certificates: none of them can be used as an authority",
-        ));
+        return Err(Error::usage("CA certificates: no usable certificate found"));
     }
     Ok(store)
 }
 
 fn system_bundle() -> Result<String> {
-    let named = std::env::var_os("SSL_CERT_FILE").map(std::path::PathBuf::from);
-    let paths = named
+    let from_env = std::env::var_os("SSL_CERT_FILE").map(std::path::PathBuf::from);
+    let paths = from_env
         .iter()
         .map(std::path::PathBuf::as_path)
-        .chain(BUNDLES.iter().map(Path::new));
+        .chain(CA_BUNDLE_PATHS.iter().map(Path::new));
     for path in paths {
         if let Some(text) = crate::files::read(path)? {
             return Ok(text);
         }
     }
-    Err(Error::failed("no bundle of trusted authorities on this machine")
-        .hint("name the authority of the installation with --ca-file, or set SSL_CERT_FILE"))
+    Err(Error::failed("no system CA bundle found")
+        .hint("specify the installation's CA with --ca-file, or set SSL_CERT_FILE"))
 }
 
-/// Takes every certificate. Signatures are still checked: the peer must hold the key of what it shows.
+/// Verifier that accepts any certificate. Handshake signatures are still checked, so the peer must have the
+/// certificate's key.
 #[derive(Debug)]
 struct NoVerifier {
     provider: Arc<CryptoProvider>,
@@ -122,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ca_file_without_certificates_is_named_as_such() {
+    fn ca_file_without_certificates_is_reported() {
         for text in [
             "",
             "nonsense",
@@ -131,6 +130,6 @@ mod tests {
             let error = client_config(&Trust::Pinned(text.into())).unwrap_err();
             assert!(error.to_string().starts_with("CA certificates"), "{error}");
         }
-        assert!(client_config(&Trust::Anybody).is_ok());
+        assert!(client_config(&Trust::Insecure).is_ok());
     }
 }

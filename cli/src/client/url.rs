@@ -1,12 +1,13 @@
-//! The address of an installation: `https://host[:port]`, nothing else.
+//! Base URL of an installation, in the form `https://host[:port]`.
 
 use crate::error::{Error, Result};
 use std::fmt;
 
-/// Port of HTTPS.
-const HTTPS: u16 = 443;
+/// Default HTTPS port.
+const HTTPS_PORT: u16 = 443;
 
-/// Scheme, host and port of a gateway. Kubeconfigs and the `vcluster` CLI read the path by position, so there is none.
+/// Scheme, host and port of a gateway. A path is not allowed, because kubeconfigs and the `vcluster` CLI parse paths by
+/// position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BaseUrl {
     host: String,
@@ -14,36 +15,39 @@ pub(crate) struct BaseUrl {
 }
 
 impl BaseUrl {
-    /// Reads `text`; a missing scheme means HTTPS, one slash at the end is dropped.
+    /// Parses `text`. The scheme defaults to HTTPS, and one trailing slash is ignored.
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let wrong = |why: &str| {
-            Err(Error::usage(format!("server address {text:?}: {why}")).hint("write it as https://HOST[:PORT]"))
+        let invalid = |reason: &str| {
+            Err(Error::usage(format!("invalid server address {text:?}: {reason}"))
+                .hint("use the form https://HOST[:PORT]"))
         };
         let rest = match text.split_once("://") {
             Some(("https", rest)) => rest,
-            Some(("http", _)) => return wrong("plain http is refused, the access key would travel in clear"),
-            Some(_) => return wrong("the scheme must be https"),
+            Some(("http", _)) => {
+                return invalid("plain http is not allowed, because it would send the access key unencrypted");
+            }
+            Some(_) => return invalid("the scheme must be https"),
             None => text,
         };
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         if authority.contains('@') {
-            return wrong("it must not hold a user or password");
+            return invalid("it must not contain a user name or password");
         }
         if authority.contains(['/', '?', '#']) {
-            return wrong("it must not have a path");
+            return invalid("it must not have a path");
         }
         let Ok(parsed) = authority.parse::<::http::uri::Authority>() else {
-            return wrong("that is no host name or address");
+            return invalid("it is not a valid host name or IP address");
         };
         let bare = parsed.host();
         let after = &authority[bare.len()..];
         let port = match after.strip_prefix(':').map(str::parse::<u16>) {
-            None if after.is_empty() => HTTPS,
+            None if after.is_empty() => HTTPS_PORT,
             Some(Ok(port)) if port != 0 => port,
-            _ => return wrong("the port must be a number from 1 to 65535"),
+            _ => return invalid("the port must be a number from 1 to 65535"),
         };
         if bare.is_empty() {
-            return wrong("the host is missing");
+            return invalid("the host is missing");
         }
         Ok(Self {
             host: bare.to_ascii_lowercase(),
@@ -51,19 +55,19 @@ impl BaseUrl {
         })
     }
 
-    /// Host name or address, without the brackets of IPv6.
+    /// Returns the host name or IP address, without IPv6 brackets.
     pub(crate) fn host(&self) -> &str {
         self.host.trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// Port.
+    /// Returns the port.
     pub(crate) const fn port(&self) -> u16 {
         self.port
     }
 
-    /// `host[:port]`, as in the Host header.
+    /// Returns `host[:port]`, as used in the `Host` header.
     pub(crate) fn authority(&self) -> String {
-        if self.port == HTTPS {
+        if self.port == HTTPS_PORT {
             self.host.clone()
         } else {
             format!("{}:{}", self.host, self.port)
@@ -82,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
+    fn parses_and_normalizes_urls() {
         for (text, shown) in [
             ("https://127.0.0.1:8443", "https://127.0.0.1:8443"),
             ("https://Hanse.example/", "https://hanse.example"),
@@ -95,8 +99,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_says_why() {
-        for (text, why) in [
+    fn invalid_urls_are_rejected_with_a_reason() {
+        for (text, reason) in [
             ("http://a", "plain http"),
             ("ftp://a", "scheme"),
             ("https://a/b", "path"),
@@ -110,7 +114,7 @@ mod tests {
             ("https://a b", ""),
         ] {
             let error = BaseUrl::parse(text).unwrap_err();
-            assert!(error.to_string().contains(why), "{text}: {error}");
+            assert!(error.to_string().contains(reason), "{text}: {error}");
             assert!(error.remedy().unwrap().contains("https://HOST"), "{text}");
         }
     }

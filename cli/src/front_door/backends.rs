@@ -1,64 +1,64 @@
-//! Which gateways there are, how they are, and in which order a connection tries them.
+//! Backend pool: the gateways, their health, and the order in which a connection tries them.
 
-use hanse_api::members::Place;
+use hanse_api::members::ServerEndpoint;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What the last health check of a gateway found.
+/// Result of a gateway's latest health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Health {
-    /// It answers and is ready.
+    /// The gateway responds and is ready.
     Ready,
     /// Not checked yet.
     Unknown,
-    /// It answers, and says that it is not ready: only as a last resort.
+    /// The gateway responds but is not ready. It is used only as a last resort.
     NotReady,
-    /// It does not answer. Its connections are closed.
+    /// The gateway does not respond. Its connections are closed.
     Dead,
 }
 
-/// One gateway. Cheap to clone.
+/// Handle to one gateway. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Backend(Arc<Inner>);
+pub(crate) struct Backend(Arc<BackendState>);
 
 #[derive(Debug)]
-pub(crate) struct Inner {
+pub(crate) struct BackendState {
     pub(crate) name: String,
     /// Host and port.
     pub(crate) address: String,
     health: watch::Sender<Health>,
-    /// Cancelled when it is none of the gateways any more.
-    pub(crate) gone: CancellationToken,
+    /// Cancelled when the gateway is removed from the pool.
+    pub(crate) removed: CancellationToken,
 }
 
 impl std::ops::Deref for Backend {
-    type Target = Inner;
+    type Target = BackendState;
 
-    fn deref(&self) -> &Inner {
+    fn deref(&self) -> &BackendState {
         &self.0
     }
 }
 
 impl Backend {
-    fn new(place: &Place) -> Self {
-        Self(Arc::new(Inner {
-            name: place.name.clone(),
-            address: place.gateway.clone(),
+    fn new(endpoint: &ServerEndpoint) -> Self {
+        Self(Arc::new(BackendState {
+            name: endpoint.name.clone(),
+            address: endpoint.gateway.clone(),
             health: watch::Sender::new(Health::Unknown),
-            gone: CancellationToken::new(),
+            removed: CancellationToken::new(),
         }))
     }
 
-    /// What the last check found.
+    /// Returns the result of the latest health check.
     pub(crate) fn health(&self) -> Health {
         *self.health.borrow()
     }
 
-    /// Notes what a check or a connection found.
-    pub(crate) fn found(&self, health: Health) {
+    /// Records the health observed by a probe or a connection attempt.
+    pub(crate) fn set_health(&self, health: Health) {
         let changed = self
             .health
             .send_if_modified(|old| std::mem::replace(old, health) != health);
@@ -67,69 +67,73 @@ impl Backend {
         }
     }
 
-    /// Completes when the gateway is found dead.
+    /// Completes when the gateway is marked dead.
     pub(crate) async fn died(&self) {
         let mut changes = self.health.subscribe();
         if changes.wait_for(|health| *health == Health::Dead).await.is_err() {
-            // The sender lives in this very struct, so this cannot be reached; never ending is then the safe answer.
+            // Unreachable, because `self` owns the sender. Never completing is the safe fallback.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// All of them. Cheap to clone.
+/// Pool of gateways. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Backends {
     list: Arc<RwLock<Vec<Backend>>>,
-    turn: Arc<AtomicUsize>,
+    next_index: Arc<AtomicUsize>,
 }
 
 impl Backends {
-    /// None of them checked yet.
-    pub(crate) fn new(places: &[Place]) -> Self {
+    /// Creates a pool whose backends have not been checked yet.
+    pub(crate) fn new(endpoints: &[ServerEndpoint]) -> Self {
         let backends = Self {
             list: Arc::default(),
-            turn: Arc::default(),
+            next_index: Arc::default(),
         };
-        backends.replace(places);
+        backends.replace(endpoints);
         backends
     }
 
-    /// Passes to these from now on; gives those that are new. Those that stay keep their health, and those that go keep the
-    /// connections that they have for as long as they are alive.
-    pub(crate) fn replace(&self, places: &[Place]) -> Vec<Backend> {
+    /// Replaces the set of backends and returns the newly added ones.
+    ///
+    /// Backends that remain keep their health. Removed backends keep their open connections for as long as they are
+    /// alive.
+    pub(crate) fn replace(&self, endpoints: &[ServerEndpoint]) -> Vec<Backend> {
         let mut list = self.list.write();
         list.retain(|backend| {
-            let stays = places.iter().any(|place| place.gateway == backend.address);
+            let stays = endpoints.iter().any(|endpoint| endpoint.gateway == backend.address);
             if !stays {
-                tracing::info!(backend = %backend.name, address = %backend.address, "no gateway any more");
-                backend.gone.cancel();
+                tracing::info!(backend = %backend.name, address = %backend.address, "backend removed");
+                backend.removed.cancel();
             }
             stays
         });
         let mut new: Vec<Backend> = Vec::new();
-        for place in places {
-            let mut known = list.iter().chain(&new);
-            if !known.any(|backend| backend.address == place.gateway) {
-                new.push(Backend::new(place));
+        for endpoint in endpoints {
+            let mut existing = list.iter().chain(&new);
+            if !existing.any(|backend| backend.address == endpoint.gateway) {
+                new.push(Backend::new(endpoint));
             }
         }
         list.extend(new.iter().cloned());
         new
     }
 
-    /// All of them.
+    /// Returns all backends.
     pub(crate) fn all(&self) -> Vec<Backend> {
         self.list.read().clone()
     }
 
-    /// All, in the order in which the next connection tries them: the healthiest first, taking turns among equals. Dead
-    /// ones come last but are not left out: a check may be late.
+    /// Returns all backends in the order in which the next connection should try them: healthiest first, round-robin
+    /// among equals.
+    ///
+    /// Dead backends come last but are included, because their health may be out of date.
     pub(crate) fn order(&self) -> Vec<Backend> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let next_index = self.next_index.fetch_add(1, Ordering::Relaxed);
         let mut order = self.all();
-        let begin = turn % order.len().max(1);
-        order.rotate_left(begin);
+        let offset = next_index % order.len().max(1);
+        order.rotate_left(offset);
         order.sort_by_key(Backend::health);
         order
     }
@@ -140,14 +144,14 @@ mod tests {
     use super::*;
 
     fn three() -> Backends {
-        Backends::new(&[place(1), place(2), place(3)])
+        Backends::new(&[endpoint(1), endpoint(2), endpoint(3)])
     }
 
-    fn place(n: u8) -> Place {
-        Place {
+    fn endpoint(n: u8) -> ServerEndpoint {
+        ServerEndpoint {
             name: format!("b{n}"),
             gateway: format!("127.0.{n}.1:8443"),
-            ..Place::default()
+            ..ServerEndpoint::default()
         }
     }
 
@@ -156,42 +160,42 @@ mod tests {
     }
 
     #[test]
-    fn equals_take_turns() {
+    fn equally_healthy_backends_rotate() {
         let backends = three();
         let firsts: Vec<String> = (0..6).map(|_| backends.order()[0].name.clone()).collect();
         assert_eq!(firsts, ["b1", "b2", "b3", "b1", "b2", "b3"]);
     }
 
     #[test]
-    fn the_healthy_come_first_and_the_dead_last() {
+    fn backends_are_ordered_by_health() {
         let backends = three();
-        backends.all()[0].found(Health::Dead);
-        backends.all()[1].found(Health::NotReady);
-        backends.all()[2].found(Health::Ready);
+        backends.all()[0].set_health(Health::Dead);
+        backends.all()[1].set_health(Health::NotReady);
+        backends.all()[2].set_health(Health::Ready);
         for _ in 0..4 {
             assert_eq!(names(&backends.order()), ["b3", "b2", "b1"]);
         }
     }
 
     #[tokio::test]
-    async fn death_is_told_to_those_who_wait_and_to_those_who_come_later() {
+    async fn died_completes_for_current_and_later_waiters() {
         let backend = three().all().remove(0);
         let mut waiting = std::pin::pin!(backend.died());
         assert!(futures::poll!(&mut waiting).is_pending());
-        backend.found(Health::NotReady);
+        backend.set_health(Health::NotReady);
         assert!(futures::poll!(&mut waiting).is_pending(), "not ready is not dead");
-        backend.found(Health::Dead);
+        backend.set_health(Health::Dead);
         waiting.await;
         backend.died().await;
     }
     #[test]
-    fn those_that_stay_keep_their_health_and_those_that_go_are_told() {
+    fn replace_keeps_health_and_cancels_removed_backends() {
         let backends = three();
         let first = backends.all();
-        first[1].found(Health::Ready);
-        let new = backends.replace(&[place(2), place(4), place(4)]);
+        first[1].set_health(Health::Ready);
+        let new = backends.replace(&[endpoint(2), endpoint(4), endpoint(4)]);
         assert_eq!(names(&new), ["b4"], "each address once");
         assert_eq!(names(&backends.order()), ["b2", "b4"]);
-        assert!(first[0].gone.is_cancelled() && !first[1].gone.is_cancelled());
+        assert!(first[0].removed.is_cancelled() && !first[1].removed.is_cancelled());
     }
 }

@@ -1,51 +1,55 @@
-//! `front-door.toml`.
+//! Configuration file of the load balancer.
 
 use hanse_runtime::config::{ConfigErrors, Validate};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The whole file.
+/// Load balancer configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct FrontDoorConfig {
+pub(crate) struct LoadBalancerConfig {
     /// Address to listen on.
     pub(crate) listen: SocketAddr,
-    /// Certificate of the authority of the gateways, PEM.
+    /// Path of the gateways' CA certificate, in PEM.
     pub(crate) ca: PathBuf,
-    /// File with an access key by which it may list the servers. With it, the front door follows who they are.
+    /// File with an access key that may list servers. If set, the load balancer discovers gateways dynamically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) access_key_file: Option<PathBuf>,
-    /// Where it keeps the last list of them.
+    /// File in which the latest list of servers is cached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) servers_file: Option<PathBuf>,
-    /// Gateways behind it at first.
+    /// Initial gateways.
     #[serde(rename = "backend", default)]
     pub(crate) backends: Vec<BackendConfig>,
 }
 
-/// One gateway.
+/// A statically configured gateway.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BackendConfig {
-    /// For people.
+    /// Name used in logs.
     pub(crate) name: String,
-    /// Its address.
+    /// Address of the gateway.
     pub(crate) address: SocketAddr,
 }
 
-/// Most gateways of one front door.
-const BACKENDS_MAX: usize = 64;
+/// Maximum number of configured gateways.
+const MAX_BACKENDS: usize = 64;
 
-impl Validate for FrontDoorConfig {
+impl Validate for LoadBalancerConfig {
     fn validate(&self, errors: &mut ConfigErrors) {
         errors.require(!self.backends.is_empty(), "backend", "needs at least one [[backend]]");
         errors.require(
-            self.backends.len() <= BACKENDS_MAX,
+            self.backends.len() <= MAX_BACKENDS,
             "backend",
             "has more than 64 entries",
         );
-        let own = self.backends.iter().any(|b| b.address == self.listen);
-        errors.require(!own, "backend", "one has the front door's own address");
+        let has_own_address = self.backends.iter().any(|b| b.address == self.listen);
+        errors.require(
+            !has_own_address,
+            "backend",
+            "must not contain the load balancer's own address",
+        );
     }
 }

@@ -15,11 +15,12 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// The gateway that is in a list of servers.
-const LISTED: &str = "127.0.0.1:1";
+/// Gateway address returned in the fake server list.
+const LISTED_GATEWAY: &str = "127.0.0.1:1";
 
-/// A gateway that answers `/readyz` over TLS and `name` to everybody else who says `?`, in clear. Asked for the servers, only `b` answers.
-struct Gateway {
+/// Fake gateway. It serves `/readyz` over TLS, and responds to a plaintext `?` with its name. Only the gateway named
+/// `b` responds to server list requests.
+struct FakeGateway {
     address: SocketAddr,
     ready: Arc<AtomicBool>,
     task: JoinHandle<()>,
@@ -47,7 +48,7 @@ fn acceptor(ca: &Ca, now: Timestamp) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-impl Gateway {
+impl FakeGateway {
     async fn start(ca: &Ca, name: &'static str, address: &str) -> Self {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -55,7 +56,7 @@ impl Gateway {
         let acceptor = acceptor(ca, SystemClock::shared().wall());
         let seen = ready.clone();
         let task = tokio::spawn(async move {
-            // Ends all connections with the task.
+            // Dropping the set with the task closes all connections.
             let mut connections = tokio::task::JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
@@ -87,7 +88,8 @@ async fn serve(mut stream: TcpStream, acceptor: TlsAcceptor, name: &'static str,
             let body = if is_check {
                 "ok".to_owned()
             } else {
-                let server = json!({ "metadata": { "name": "c" }, "spec": { "gateway": format!("https://{LISTED}") } });
+                let server =
+                    json!({ "metadata": { "name": "c" }, "spec": { "gateway": format!("https://{LISTED_GATEWAY}") } });
                 json!({ "metadata": { "resourceVersion": "7" }, "items": [server] }).to_string()
             };
             let status = if ready.load(Ordering::SeqCst) {
@@ -95,8 +97,8 @@ async fn serve(mut stream: TcpStream, acceptor: TlsAcceptor, name: &'static str,
             } else {
                 "503 Not Ready"
             };
-            let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-            if tls.write_all(answer.as_bytes()).await.is_err() {
+            let response = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            if tls.write_all(response.as_bytes()).await.is_err() {
                 return;
             }
         }
@@ -104,30 +106,30 @@ async fn serve(mut stream: TcpStream, acceptor: TlsAcceptor, name: &'static str,
     }
     let mut byte = [0];
     while stream.read(&mut byte).await.is_ok_and(|n| n > 0) {
-        let answer = if byte[0] == b'?' { name.as_bytes() } else { &byte[..] };
-        if stream.write_all(answer).await.is_err() {
+        let response = if byte[0] == b'?' { name.as_bytes() } else { &byte[..] };
+        if stream.write_all(response).await.is_err() {
             return;
         }
     }
-    // The client has ended its side; this side still speaks.
+    // The client has half-closed the connection. This side can still write.
     let _sent = stream.write_all(b"goodbye").await.is_ok();
 }
 
-struct Door {
+struct TestBalancer {
     address: SocketAddr,
     backends: Backends,
     _supervisor: Supervisor,
 }
 
-async fn door(ca: &Ca, gateways: &[SocketAddr]) -> Door {
-    door_with(ca, gateways, None).await
+async fn start_balancer(ca: &Ca, gateways: &[SocketAddr]) -> TestBalancer {
+    start_balancer_with_key(ca, gateways, None).await
 }
 
-/// With a file of an access key it follows the list of servers.
-async fn door_with(ca: &Ca, gateways: &[SocketAddr], access_key_file: Option<PathBuf>) -> Door {
+/// Starts a load balancer. With an access key file, it also discovers gateways.
+async fn start_balancer_with_key(ca: &Ca, gateways: &[SocketAddr], access_key_file: Option<PathBuf>) -> TestBalancer {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let config = FrontDoorConfig {
+    let config = LoadBalancerConfig {
         listen: address,
         ca: "unused".into(),
         access_key_file,
@@ -142,28 +144,28 @@ async fn door_with(ca: &Ca, gateways: &[SocketAddr], access_key_file: Option<Pat
     };
     let supervisor = Supervisor::default();
     let backends = start(listener, &config, ca.cert_pem(), &supervisor, &SystemClock::shared()).unwrap();
-    Door {
+    TestBalancer {
         address,
         backends,
         _supervisor: supervisor,
     }
 }
 
-impl Door {
-    async fn becomes(&self, number: usize, health: Health) {
+impl TestBalancer {
+    async fn wait_for_health(&self, index: usize, health: Health) {
         let clock = SystemClock::shared();
-        let end = clock.mono() + Duration::from_secs(10);
-        while self.backends.all()[number].health() != health {
+        let deadline = clock.mono() + Duration::from_secs(10);
+        while self.backends.all()[index].health() != health {
             assert!(
-                clock.mono() < end,
-                "backend {number} is {:?}, not {health:?}",
-                self.backends.all()[number].health()
+                clock.mono() < deadline,
+                "backend {index} is {:?}, not {health:?}",
+                self.backends.all()[index].health()
             );
             clock.sleep(Duration::from_millis(5)).await;
         }
     }
 
-    async fn ask(&self) -> std::io::Result<String> {
+    async fn backend_name(&self) -> std::io::Result<String> {
         let mut stream = TcpStream::connect(self.address).await?;
         stream.write_all(b"?").await?;
         let mut name = [0; 1];
@@ -173,62 +175,68 @@ impl Door {
 }
 
 #[tokio::test]
-async fn requests_go_on_when_a_gateway_dies_and_spread_again_when_it_is_back() {
+async fn fails_over_and_rebalances_when_gateway_returns() {
     let ca = ca();
     let (a, b) = (
-        Gateway::start(&ca, "a", "127.0.0.1:0").await,
-        Gateway::start(&ca, "b", "127.0.0.1:0").await,
+        FakeGateway::start(&ca, "a", "127.0.0.1:0").await,
+        FakeGateway::start(&ca, "b", "127.0.0.1:0").await,
     );
-    let door = door(&ca, &[a.address, b.address]).await;
-    door.becomes(0, Health::Ready).await;
-    door.becomes(1, Health::Ready).await;
-    let mut both: Vec<String> = vec![door.ask().await.unwrap(), door.ask().await.unwrap()];
+    let balancer = start_balancer(&ca, &[a.address, b.address]).await;
+    balancer.wait_for_health(0, Health::Ready).await;
+    balancer.wait_for_health(1, Health::Ready).await;
+    let mut both: Vec<String> = vec![
+        balancer.backend_name().await.unwrap(),
+        balancer.backend_name().await.unwrap(),
+    ];
     both.sort();
     assert_eq!(both, ["a", "b"]);
     let address = a.kill().await;
     for _ in 0..8 {
-        assert_eq!(door.ask().await.unwrap(), "b", "not one request is lost");
+        assert_eq!(balancer.backend_name().await.unwrap(), "b", "not one request is lost");
     }
-    door.becomes(0, Health::Dead).await;
-    let _again = Gateway::start(&ca, "a", &address.to_string()).await;
-    door.becomes(0, Health::Ready).await;
-    let mut both: Vec<String> = vec![door.ask().await.unwrap(), door.ask().await.unwrap()];
+    balancer.wait_for_health(0, Health::Dead).await;
+    let _again = FakeGateway::start(&ca, "a", &address.to_string()).await;
+    balancer.wait_for_health(0, Health::Ready).await;
+    let mut both: Vec<String> = vec![
+        balancer.backend_name().await.unwrap(),
+        balancer.backend_name().await.unwrap(),
+    ];
     both.sort();
     assert_eq!(both, ["a", "b"]);
 }
 
 #[tokio::test]
-async fn a_gateway_that_is_not_ready_gets_nothing_new_but_keeps_what_it_has() {
+async fn unready_gateway_keeps_connections_but_gets_no_new_ones() {
     let ca = ca();
     let (a, b) = (
-        Gateway::start(&ca, "a", "127.0.0.1:0").await,
-        Gateway::start(&ca, "b", "127.0.0.1:0").await,
+        FakeGateway::start(&ca, "a", "127.0.0.1:0").await,
+        FakeGateway::start(&ca, "b", "127.0.0.1:0").await,
     );
-    let door = door(&ca, &[a.address, b.address]).await;
+    let balancer = start_balancer(&ca, &[a.address, b.address]).await;
     b.ready.store(false, Ordering::SeqCst);
-    door.becomes(0, Health::Ready).await;
-    door.becomes(1, Health::NotReady).await;
-    let mut held = TcpStream::connect(door.address).await.unwrap();
+    balancer.wait_for_health(0, Health::Ready).await;
+    balancer.wait_for_health(1, Health::NotReady).await;
+    let mut held = TcpStream::connect(balancer.address).await.unwrap();
     held.write_all(b"?").await.unwrap();
     let mut byte = [0];
     held.read_exact(&mut byte).await.unwrap();
     assert_eq!(&byte, b"a");
     a.ready.store(false, Ordering::SeqCst);
     b.ready.store(true, Ordering::SeqCst);
-    door.becomes(0, Health::NotReady).await;
-    door.becomes(1, Health::Ready).await;
-    assert_eq!(door.ask().await.unwrap(), "b");
+    balancer.wait_for_health(0, Health::NotReady).await;
+    balancer.wait_for_health(1, Health::Ready).await;
+    assert_eq!(balancer.backend_name().await.unwrap(), "b");
     held.write_all(b"?").await.unwrap();
     held.read_exact(&mut byte).await.unwrap();
     assert_eq!(&byte, b"a");
 }
 
 #[tokio::test]
-async fn an_end_of_one_side_is_passed_on_and_the_other_side_still_speaks() {
+async fn half_close_is_forwarded() {
     let ca = ca();
-    let a = Gateway::start(&ca, "a", "127.0.0.1:0").await;
-    let door = door(&ca, &[a.address]).await;
-    let mut stream = TcpStream::connect(door.address).await.unwrap();
+    let a = FakeGateway::start(&ca, "a", "127.0.0.1:0").await;
+    let balancer = start_balancer(&ca, &[a.address]).await;
+    let mut stream = TcpStream::connect(balancer.address).await.unwrap();
     stream.write_all(b"xyz").await.unwrap();
     stream.shutdown().await.unwrap();
     let mut all = String::new();
@@ -237,60 +245,65 @@ async fn an_end_of_one_side_is_passed_on_and_the_other_side_still_speaks() {
 }
 
 #[tokio::test]
-async fn connections_of_a_gateway_that_hangs_are_closed() {
+async fn connections_to_hung_gateway_are_closed() {
     let ca = ca();
-    let a = Gateway::start(&ca, "a", "127.0.0.1:0").await;
-    // Takes connections, as the kernel does for a stopped process, and never answers.
+    let a = FakeGateway::start(&ca, "a", "127.0.0.1:0").await;
+    // Accepts connections but never responds, like the kernel does for a stopped process.
     let hung = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let door = door(&ca, &[hung.local_addr().unwrap()]).await;
-    let mut stream = TcpStream::connect(door.address).await.unwrap();
+    let balancer = start_balancer(&ca, &[hung.local_addr().unwrap()]).await;
+    let mut stream = TcpStream::connect(balancer.address).await.unwrap();
     stream.write_all(b"?").await.unwrap();
     let mut byte = [0];
     let got = stream.read(&mut byte).await;
     assert!(matches!(got, Ok(0) | Err(_)), "{got:?}");
-    door.becomes(0, Health::Dead).await;
+    balancer.wait_for_health(0, Health::Dead).await;
     drop(a);
 }
 
 #[tokio::test]
-async fn gateways_that_leave_a_question_open_keep_nobody_from_the_list() {
+async fn unresponsive_gateways_do_not_block_discovery() {
     let ca = ca();
     let mut gateways = Vec::new();
     for name in ["a", "a", "b"] {
-        gateways.push(Gateway::start(&ca, name, "127.0.0.1:0").await);
+        gateways.push(FakeGateway::start(&ca, name, "127.0.0.1:0").await);
     }
     let addresses: Vec<_> = gateways.iter().map(|gateway| gateway.address).collect();
     let key = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(key.path(), "key").unwrap();
-    let door = door_with(&ca, &addresses, Some(key.path().to_owned())).await;
+    let balancer = start_balancer_with_key(&ca, &addresses, Some(key.path().to_owned())).await;
     let follows = async {
-        while door.backends.all().iter().all(|backend| backend.address != LISTED) {
+        while balancer
+            .backends
+            .all()
+            .iter()
+            .all(|backend| backend.address != LISTED_GATEWAY)
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     let followed = tokio::time::timeout(Duration::from_secs(10), follows).await;
-    assert!(followed.is_ok(), "{:?}", door.backends);
+    assert!(followed.is_ok(), "{:?}", balancer.backends);
 }
 
 #[tokio::test]
-async fn nobody_there_means_closed_not_hanging() {
+async fn connection_is_closed_when_no_backend_is_available() {
     let ca = ca();
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let door = door(&ca, &[gone]).await;
-    assert!(door.ask().await.is_err());
+    let closed_address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let balancer = start_balancer(&ca, &[closed_address]).await;
+    assert!(balancer.backend_name().await.is_err());
 }
 
 #[tokio::test]
-async fn a_gateway_of_another_authority_is_not_used() {
+async fn gateway_with_untrusted_certificate_is_not_used() {
     let (ours, theirs) = (ca(), ca());
     let (a, b) = (
-        Gateway::start(&theirs, "a", "127.0.0.1:0").await,
-        Gateway::start(&ours, "b", "127.0.0.1:0").await,
+        FakeGateway::start(&theirs, "a", "127.0.0.1:0").await,
+        FakeGateway::start(&ours, "b", "127.0.0.1:0").await,
     );
-    let door = door(&ours, &[a.address, b.address]).await;
-    door.becomes(0, Health::Dead).await;
-    door.becomes(1, Health::Ready).await;
+    let balancer = start_balancer(&ours, &[a.address, b.address]).await;
+    balancer.wait_for_health(0, Health::Dead).await;
+    balancer.wait_for_health(1, Health::Ready).await;
     for _ in 0..4 {
-        assert_eq!(door.ask().await.unwrap(), "b");
+        assert_eq!(balancer.backend_name().await.unwrap(), "b");
     }
 }

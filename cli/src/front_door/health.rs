@@ -1,8 +1,9 @@
-//! Asks one gateway for `/readyz`, four times a second over one kept connection. The connection's end is the fastest
-//! sign of a death, so it is checked again at once.
+//! Health check of one gateway: polls `/readyz` four times per second over a persistent connection.
+//!
+//! A closed connection is the earliest sign that the process has died, so it triggers another check right away.
 
 use super::backends::{Backend, Health};
-use crate::client::http::{Fault, Http, Stage};
+use crate::client::http::{FailureStage, HttpClient, TransportError};
 use crate::client::tls::Trust;
 use crate::client::url::BaseUrl;
 use crate::error::Result;
@@ -13,28 +14,28 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use std::time::Duration;
 
-/// Between two checks.
+/// Interval between checks.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// For one check. A process that hangs is found after two.
-const LIMIT: Duration = Duration::from_secs(1);
-/// Between tries while nobody listens.
-const RETRY: Duration = Duration::from_millis(100);
-/// Checks that must fail in a row before a gateway that does not refuse counts as dead.
-const PATIENCE: u32 = 2;
-/// Of the answer's body, which is not looked at.
-const BODY_MAX: usize = 64 * 1024;
+/// Timeout of one check. A hung process is detected after two timeouts.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay before reconnecting after a failure.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Consecutive failures after which a gateway is marked dead. A refused connection marks it dead immediately.
+const FAILURE_THRESHOLD: u32 = 2;
+/// Maximum size of the response body, which is discarded.
+const MAX_BODY_BYTES: usize = 64 * 1024;
 
-/// The health check of one gateway.
+/// Health probe for one gateway.
 pub(super) struct Probe {
     backend: Backend,
-    http: Http,
+    http: HttpClient,
     clock: SharedClock,
 }
 
 impl Probe {
     pub(super) fn new(backend: Backend, ca: &str, clock: &SharedClock) -> Result<Self> {
         let base = BaseUrl::parse(&format!("https://{}", backend.address))?;
-        let http = Http::new(base, &Trust::Pinned(ca.to_owned()), None, clock.clone())?;
+        let http = HttpClient::new(base, &Trust::Pinned(ca.to_owned()), None, clock.clone())?;
         Ok(Self {
             backend,
             http,
@@ -42,53 +43,53 @@ impl Probe {
         })
     }
 
-    /// Until the gateway is none any more, and its process has ended: its connections go then.
+    /// Probes the gateway until it has been removed from the pool and is dead. Marking it dead closes its connections.
     pub(super) async fn run(self) {
         let mut failures = 0;
         loop {
-            let fault = self.connection(&mut failures).await;
+            let failure = self.check_until_failure(&mut failures).await;
             failures += 1;
-            if fault.stage == Stage::Refused || failures >= PATIENCE {
-                self.backend.found(Health::Dead);
-                if self.backend.gone.is_cancelled() {
+            if failure.stage == FailureStage::Refused || failures >= FAILURE_THRESHOLD {
+                self.backend.set_health(Health::Dead);
+                if self.backend.removed.is_cancelled() {
                     return;
                 }
             }
-            tracing::debug!(backend = %self.backend.name, fault = %fault.why, "health check failed");
-            self.clock.sleep(RETRY).await;
+            tracing::debug!(backend = %self.backend.name, fault = %failure.reason, "health check failed");
+            self.clock.sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Checks over one connection until it ends.
-    async fn connection(&self, failures: &mut u32) -> Fault {
-        let fault = |stage, why: String| Fault { stage, why };
-        let stream = match timeout(&*self.clock, LIMIT, self.http.connect()).await {
+    /// Runs checks over one connection until it fails, and returns the error.
+    async fn check_until_failure(&self, failures: &mut u32) -> TransportError {
+        let failure = |stage, reason: String| TransportError { stage, reason };
+        let stream = match timeout(&*self.clock, TIMEOUT, self.http.connect()).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(fault)) => return fault,
-            Err(late) => return fault(Stage::Connect, late.to_string()),
+            Ok(Err(failure)) => return failure,
+            Err(elapsed) => return failure(FailureStage::Connect, elapsed.to_string()),
         };
         let (mut sender, connection) = match http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await {
             Ok(parts) => parts,
-            Err(error) => return fault(Stage::Exchange, error.to_string()),
+            Err(error) => return failure(FailureStage::Exchange, error.to_string()),
         };
         let checks = async {
             loop {
-                match timeout(&*self.clock, LIMIT, self.check(&mut sender)).await {
+                match timeout(&*self.clock, TIMEOUT, self.check(&mut sender)).await {
                     Ok(Ok(health)) => {
                         *failures = 0;
-                        self.backend.found(health);
+                        self.backend.set_health(health);
                     }
-                    Ok(Err(why)) => return fault(Stage::Exchange, why),
-                    Err(late) => return fault(Stage::Exchange, late.to_string()),
+                    Ok(Err(reason)) => return failure(FailureStage::Exchange, reason),
+                    Err(elapsed) => return failure(FailureStage::Exchange, elapsed.to_string()),
                 }
                 self.clock.sleep(INTERVAL).await;
             }
         };
         tokio::select! {
-            fault = checks => fault,
+            failure = checks => failure,
             ended = connection => {
-                let why = ended.err().map_or_else(|| "closed".to_owned(), |e| e.to_string());
-                fault(Stage::Exchange, why)
+                let reason = ended.err().map_or_else(|| "closed".to_owned(), |e| e.to_string());
+                failure(FailureStage::Exchange, reason)
             }
         }
     }
@@ -100,8 +101,8 @@ impl Probe {
             .map_err(|e| e.to_string())?;
         let response = sender.send_request(request).await.map_err(|e| e.to_string())?;
         let ready = response.status().is_success();
-        // Read to its end, or the connection cannot be used again.
-        Limited::new(response.into_body(), BODY_MAX)
+        // Drain the body so that the connection can be reused.
+        Limited::new(response.into_body(), MAX_BODY_BYTES)
             .collect()
             .await
             .map_err(|e| e.to_string())?;

@@ -1,31 +1,31 @@
-//! Which gateways there are: those of the configuration at first, and from then on those of the servers that there are, as a gateway
-//! tells somebody with an access key. The last list is kept on disk, for a start when all that the configuration names are gone.
+//! Gateway discovery. It starts with the configured gateways and then polls the server list with an access key. The
+//! latest list is cached on disk, so that the load balancer can start even if all configured gateways are gone.
 //!
-//! Each answer comes over a connection to a gateway of the system's authority, and a gateway that is named has to show a certificate
-//! of it, too, before it is ready: a list leads to no stranger.
+//! The list is fetched only from gateways with a certificate from the installation's CA, and a listed gateway must
+//! present such a certificate before it becomes ready. A list therefore cannot redirect traffic to an untrusted host.
 
 use super::backends::{Backend, Backends, Health};
-use super::config::FrontDoorConfig;
-use crate::client::management::{Management, path};
+use super::config::LoadBalancerConfig;
+use crate::client::management::{ManagementClient, path};
 use crate::client::tls::Trust;
-use crate::client::{BaseUrl, Http};
+use crate::client::{BaseUrl, HttpClient};
 use crate::error::{Error, Result};
 use crate::files;
 use futures::FutureExt as _;
 use futures::future::select_ok;
 use hanse_api::kinds::SERVERS;
-use hanse_api::members::{Kept, Members, Place, authority};
+use hanse_api::members::{Members, SavedMembers, ServerEndpoint, authority};
 use hanse_runtime::clock::SharedClock;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Between two questions.
+/// Interval between polls of the server list.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// What follows the list.
-pub(super) struct Following {
-    kept: Kept,
+/// Keeps the backend pool in sync with the server list.
+pub(super) struct Discovery {
+    cache: SavedMembers,
     file: Option<PathBuf>,
     key_file: Option<PathBuf>,
     listen: String,
@@ -33,116 +33,122 @@ pub(super) struct Following {
     clock: SharedClock,
 }
 
-impl Following {
-    /// With what was kept; and whom to pass to at first.
-    pub(super) fn begin(config: &FrontDoorConfig, ca: &str, clock: &SharedClock) -> Result<(Self, Vec<Place>)> {
+impl Discovery {
+    /// Loads the cached list. Returns the discovery and the initial endpoints.
+    pub(super) fn load(
+        config: &LoadBalancerConfig,
+        ca: &str,
+        clock: &SharedClock,
+    ) -> Result<(Self, Vec<ServerEndpoint>)> {
         let file = config.servers_file.clone();
         let text = file.as_deref().map(files::read).transpose()?.flatten();
-        let mut kept: Kept = match text.as_deref().map(serde_json::from_str) {
-            None => Kept::default(),
-            Some(Ok(kept)) => kept,
+        let mut cache: SavedMembers = match text.as_deref().map(serde_json::from_str) {
+            None => SavedMembers::default(),
+            Some(Ok(cache)) => cache,
             Some(Err(error)) => {
-                tracing::warn!(%error, "the list of gateways is damaged; those of the configuration count");
-                Kept::default()
+                tracing::warn!(%error, "the cached gateway list is corrupt; using the configured gateways");
+                SavedMembers::default()
             }
         };
-        let configured = config.backends.iter().map(|backend| Place {
+        let configured = config.backends.iter().map(|backend| ServerEndpoint {
             name: backend.name.clone(),
             gateway: backend.address.to_string(),
-            ..Place::default()
+            ..ServerEndpoint::default()
         });
-        let places = kept.begin(configured.collect());
-        let following = Self {
-            kept,
+        let endpoints = cache.initial_servers(configured.collect());
+        let discovery = Self {
+            cache,
             file,
             key_file: config.access_key_file.clone(),
             listen: config.listen.to_string(),
             ca: ca.to_owned(),
             clock: clock.clone(),
         };
-        let places = following.usable(&places);
-        Ok((following, places))
+        let endpoints = discovery.usable(&endpoints);
+        Ok((discovery, endpoints))
     }
 
-    /// Those that can be passed to. One that stands behind this very door would make a ring.
-    fn usable(&self, places: &[Place]) -> Vec<Place> {
-        let other = |place: &&Place| !place.gateway.is_empty() && place.gateway != self.listen;
-        places.iter().filter(other).cloned().collect()
+    /// Returns the endpoints that can be used as backends. The load balancer's own address is excluded, because it
+    /// would form a loop.
+    fn usable(&self, endpoints: &[ServerEndpoint]) -> Vec<ServerEndpoint> {
+        let is_usable = |endpoint: &&ServerEndpoint| !endpoint.gateway.is_empty() && endpoint.gateway != self.listen;
+        endpoints.iter().filter(is_usable).cloned().collect()
     }
 
-    /// Asks again and again; `start` is given each gateway that is new.
+    /// Polls the server list forever, and calls `start` for each new backend.
     pub(super) async fn run(mut self, backends: Backends, start: impl Fn(Backend) + Send) {
-        // Where there is no key, the configuration alone counts.
+        // Without an access key, only the configured gateways are used.
         let Some(key_file) = self.key_file.clone() else { return };
-        let mut silent = false;
+        let mut warned = false;
         loop {
-            match self.ask(&backends, &key_file).await {
+            match self.fetch_members(&backends, &key_file).await {
                 Ok(members) => {
-                    silent = false;
-                    self.take(members, &backends, &start);
+                    warned = false;
+                    self.apply(members, &backends, &start);
                 }
-                Err(error) if !silent => {
-                    silent = true;
-                    tracing::warn!(%error, "no gateway says which there are; those that are known count");
+                Err(error) if !warned => {
+                    warned = true;
+                    tracing::warn!(%error, "cannot fetch the server list; keeping the current gateways");
                 }
-                Err(error) => tracing::debug!(%error, "no gateway says which there are"),
+                Err(error) => tracing::debug!(%error, "cannot fetch the server list"),
             }
             self.clock.sleep(INTERVAL).await;
         }
     }
 
-    /// Asks all that are ready at once: one that is about to go may leave the question open until the others have gone, too.
-    async fn ask(&self, backends: &Backends, key_file: &std::path::Path) -> Result<Members> {
-        // Read each time: it may be replaced.
+    /// Queries all ready gateways concurrently, because one that is shutting down may not respond until the others are
+    /// gone too.
+    async fn fetch_members(&self, backends: &Backends, key_file: &std::path::Path) -> Result<Members> {
+        // Read the key on every poll, because it may be rotated.
         let key = files::read_required(key_file)?;
         let ready = backends.all().into_iter();
         let ready = ready.filter(|backend| backend.health() == Health::Ready);
-        let questions: Vec<_> = ready
-            .map(|backend| self.question(backend, key.trim()).boxed())
+        let requests: Vec<_> = ready
+            .map(|backend| self.fetch_from(backend, key.trim()).boxed())
             .collect();
-        if questions.is_empty() {
+        if requests.is_empty() {
             return Err(Error::failed("no gateway is ready"));
         }
-        select_ok(questions).await.map(|(members, _)| members)
+        select_ok(requests).await.map(|(members, _)| members)
     }
 
-    async fn question(&self, asked: Backend, key: &str) -> Result<Members> {
-        let base = BaseUrl::parse(&format!("https://{}", asked.address))?;
-        let http = Http::new(base, &Trust::Pinned(self.ca.clone()), Some(key), self.clock.clone())?;
-        let list: Value = Management::new(http).fetch(&path(&SERVERS, None, None)).await?;
-        members(&list).ok_or_else(|| Error::failed(format!("{} sent no list of servers", asked.name)))
+    async fn fetch_from(&self, backend: Backend, key: &str) -> Result<Members> {
+        let base = BaseUrl::parse(&format!("https://{}", backend.address))?;
+        let http = HttpClient::new(base, &Trust::Pinned(self.ca.clone()), Some(key), self.clock.clone())?;
+        let list: Value = ManagementClient::new(http).fetch(&path(&SERVERS, None, None)).await?;
+        parse_members(&list).ok_or_else(|| Error::failed(format!("{} sent an invalid server list", backend.name)))
     }
 
-    fn take(&mut self, members: Members, backends: &Backends, start: &impl Fn(Backend)) {
-        let before = self.kept.members.servers.clone();
-        if !self.kept.take(members) {
+    fn apply(&mut self, members: Members, backends: &Backends, start: &impl Fn(Backend)) {
+        let before = self.cache.members.servers.clone();
+        if !self.cache.update(members) {
             return;
         }
-        for new in backends.replace(&self.usable(&self.kept.members.servers)) {
+        for new in backends.replace(&self.usable(&self.cache.members.servers)) {
             start(new);
         }
-        if before != self.kept.members.servers {
-            self.keep();
+        if before != self.cache.members.servers {
+            self.save_cache();
         }
     }
 
-    fn keep(&self) {
+    fn save_cache(&self) {
         let Some(file) = &self.file else { return };
-        let written = serde_json::to_vec(&self.kept)
+        let written = serde_json::to_vec(&self.cache)
             .map_err(|e| Error::failed(e.to_string()))
             .and_then(|text| files::write(file, &text, files::PUBLIC));
         if let Err(error) = written {
-            tracing::error!(%error, "the list of gateways cannot be kept; after a restart an older one counts");
+            tracing::error!(%error, "cannot cache the gateway list; a restart will use an older one");
         }
     }
 }
 
-/// The servers in a list of the management API. Pure.
-fn members(list: &Value) -> Option<Members> {
+/// Extracts the members from a `Server` list of the management API.
+fn parse_members(list: &Value) -> Option<Members> {
     let revision = list.pointer("/metadata/resourceVersion")?.as_str()?.parse().ok()?;
     let text = |server: &Value, pointer: &str| server.pointer(pointer).and_then(Value::as_str).map(str::to_owned);
-    let place = |server: &Value| {
-        Some(Place {
+    let endpoint = |server: &Value| {
+        Some(ServerEndpoint {
             name: text(server, "/metadata/name")?,
             region: text(server, "/spec/region").unwrap_or_default(),
             gateway: authority(&text(server, "/spec/gateway")?)?,
@@ -151,7 +157,7 @@ fn members(list: &Value) -> Option<Members> {
     };
     Some(Members {
         revision,
-        servers: list["items"].as_array()?.iter().filter_map(place).collect(),
+        servers: list["items"].as_array()?.iter().filter_map(endpoint).collect(),
         refused_keys: Vec::new(),
     })
 }
@@ -162,15 +168,15 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn gateways_are_read_from_the_servers() {
+    fn gateways_are_parsed_from_server_list() {
         let server = |name: &str, gateway: &str| json!({ "metadata": { "name": name }, "spec": { "region": "eu", "gateway": gateway } });
         let list = json!({
             "metadata": { "resourceVersion": "42" },
             "items": [server("eu-1", "https://127.0.1.1:8443"), server("odd", "ftp://x")],
         });
-        let read = members(&list).unwrap();
-        assert_eq!((read.revision, read.servers.len()), (42, 1));
-        assert_eq!(read.servers[0].gateway, "127.0.1.1:8443");
-        assert!(members(&json!({ "kind": "Status" })).is_none());
+        let parsed = parse_members(&list).unwrap();
+        assert_eq!((parsed.revision, parsed.servers.len()), (42, 1));
+        assert_eq!(parsed.servers[0].gateway, "127.0.1.1:8443");
+        assert!(parse_members(&json!({ "kind": "Status" })).is_none());
     }
 }

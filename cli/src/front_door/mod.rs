@@ -1,6 +1,7 @@
-//! The front door of an installation on one machine: a TCP pass-through in front of the gateways. It stands in for the
-//! load balancer or the DNS of a real installation, ends no TLS, and knows nothing but which gateways there are and which of them
-//! answers `/readyz`.
+//! TCP load balancer in front of the gateways of a local installation.
+//!
+//! It replaces the load balancer or DNS of a production installation. It does not terminate TLS, and tracks only the
+//! set of gateways and their `/readyz` status.
 
 pub(crate) mod backends;
 pub(crate) mod config;
@@ -9,78 +10,83 @@ mod members;
 mod pass;
 
 use crate::error::{Error, Result};
-use crate::role::asked_to_end;
+use crate::role::shutdown_signal;
 use backends::{Backend, Backends};
-use config::FrontDoorConfig;
+use config::LoadBalancerConfig;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::config::load;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use members::Following;
+use members::Discovery;
 use std::path::Path;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Connections are cut when the process ends; nothing takes long.
-const PHASE_LIMIT: Duration = Duration::from_secs(1);
+/// Timeout for each shutdown phase. It is short because open connections are simply closed.
+const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until SIGTERM or SIGINT.
 pub(crate) async fn run(path: &Path, clock: SharedClock) -> Result<()> {
-    let config: FrontDoorConfig = load(path).map_err(|e| Error::usage(e.to_string()))?;
+    let config: LoadBalancerConfig = load(path).map_err(|e| Error::usage(e.to_string()))?;
     let ca = crate::files::read_required(&config.ca)?;
     let listener = TcpListener::bind(config.listen)
         .await
         .map_err(|e| Error::failed(format!("cannot listen on {}: {e}", config.listen)))?;
     let supervisor = Supervisor::default();
     start(listener, &config, &ca, &supervisor, &clock)?;
-    tracing::info!(listen = %config.listen, backends = config.backends.len(), "front door is open");
+    tracing::info!(listen = %config.listen, backends = config.backends.len(), "load balancer is listening");
     let shutdown = supervisor.shutdown_token();
     tokio::select! {
-        asked = asked_to_end() => asked?,
+        signalled = shutdown_signal() => signalled?,
         () = shutdown.cancelled() => {}
     }
-    supervisor.shut_down(PHASE_LIMIT).await;
-    supervisor.failure().map_or(Ok(()), |why| Err(Error::failed(why)))
+    supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
+    supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
 }
 
-/// Starts the health checks and takes connections from `listener`.
+/// Starts the health checks and the backend discovery, and accepts connections from `listener`.
 pub(crate) fn start(
     listener: TcpListener,
-    config: &FrontDoorConfig,
+    config: &LoadBalancerConfig,
     ca: &str,
     supervisor: &Supervisor,
     clock: &SharedClock,
 ) -> Result<Backends> {
-    let (following, places) = Following::begin(config, ca, clock)?;
-    let backends = Backends::new(&places);
-    let check = {
+    let (discovery, endpoints) = Discovery::load(config, ca, clock)?;
+    let backends = Backends::new(&endpoints);
+    let start_probe = {
         let (ca, supervisor, clock) = (ca.to_owned(), supervisor.clone(), clock.clone());
         move |backend: Backend| {
-            let name = format!("health of {}", backend.name);
+            let name = format!("health check of {}", backend.name);
             match health::Probe::new(backend, &ca, &clock) {
-                Ok(probe) => until_the_end(&supervisor, TaskKind::Session, name, probe.run()),
-                Err(error) => tracing::error!(%error, "a gateway cannot be checked"),
+                Ok(probe) => spawn_until_shutdown(&supervisor, TaskKind::Session, name, probe.run()),
+                Err(error) => tracing::error!(%error, "cannot start the health check of a gateway"),
             }
         }
     };
-    backends.all().into_iter().for_each(&check);
-    let follow = following.run(backends.clone(), check);
-    until_the_end(supervisor, TaskKind::BestEffort, "list of gateways".to_owned(), follow);
+    backends.all().into_iter().for_each(&start_probe);
+    let discover = discovery.run(backends.clone(), start_probe);
+    spawn_until_shutdown(
+        supervisor,
+        TaskKind::BestEffort,
+        "gateway discovery".to_owned(),
+        discover,
+    );
     let accept = pass::accept(listener, backends.clone(), supervisor.clone(), clock.clone());
-    supervisor.spawn(TaskKind::Listener, "front door", accept);
+    supervisor.spawn(TaskKind::Listener, "load balancer", accept);
     Ok(backends)
 }
 
-fn until_the_end(
+fn spawn_until_shutdown(
     supervisor: &Supervisor,
     kind: TaskKind,
     name: String,
     work: impl Future<Output = ()> + Send + 'static,
 ) {
-    let end = supervisor.shutdown_token();
+    let shutdown = supervisor.shutdown_token();
     supervisor.spawn(kind, name, async move {
         tokio::select! {
             () = work => {}
-            () = end.cancelled() => {}
+            () = shutdown.cancelled() => {}
         }
         Ok(())
     });

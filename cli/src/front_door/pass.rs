@@ -1,4 +1,4 @@
-//! Takes connections and passes bytes both ways.
+//! TCP proxy: accepts connections and copies bytes in both directions.
 
 use super::backends::{Backend, Backends, Health};
 use hanse_runtime::BoxError;
@@ -11,14 +11,14 @@ use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-/// Connections at one time. Further ones wait in the listener's backlog.
-const CONNECTIONS_MAX: usize = 4096;
-/// For the way to one gateway: they are on this machine.
-const CONNECT_LIMIT: Duration = Duration::from_millis(500);
-/// Buffer for each direction.
-const BUFFER: usize = 16 * 1024;
-/// After a failed accept, such as for want of descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of concurrent connections. Further ones wait in the listen backlog.
+const MAX_CONNECTIONS: usize = 4096;
+/// Timeout for connecting to one gateway. It is short because the gateways are local.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Size of the copy buffer for each direction.
+const BUFFER_SIZE: usize = 16 * 1024;
+/// Delay after a failed accept, for example when file descriptors are exhausted.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) async fn accept(
     listener: TcpListener,
@@ -26,71 +26,73 @@ pub(super) async fn accept(
     supervisor: Supervisor,
     clock: SharedClock,
 ) -> Result<(), BoxError> {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let end = supervisor.shutdown_token();
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let shutdown = supervisor.shutdown_token();
     loop {
-        let place = places.clone().acquire_owned().await?;
+        let permit = permits.clone().acquire_owned().await?;
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            () = end.cancelled() => return Ok(()),
+            () = shutdown.cancelled() => return Ok(()),
         };
         match accepted {
             Ok((client, _)) => {
-                let (backends, clock, end) = (backends.clone(), clock.clone(), end.clone());
+                let (backends, clock, shutdown) = (backends.clone(), clock.clone(), shutdown.clone());
                 supervisor.spawn(TaskKind::Request, "connection", async move {
-                    let _place = place;
+                    let _permit = permit;
                     tokio::select! {
-                        () = pass(client, &backends, &clock) => {}
-                        () = end.cancelled() => {}
+                        () = proxy_connection(client, &backends, &clock) => {}
+                        () = shutdown.cancelled() => {}
                     }
                     Ok(())
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot take a connection");
-                clock.sleep(PAUSE).await;
+                tracing::warn!(%error, "cannot accept a connection");
+                clock.sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
-/// Finds a gateway for `client` and passes bytes until one side is gone. A client that nobody serves is closed.
-async fn pass(mut client: TcpStream, backends: &Backends, clock: &SharedClock) {
+/// Connects `client` to a gateway and copies bytes until both sides close or the gateway dies. If no gateway accepts,
+/// the client's connection is closed.
+async fn proxy_connection(mut client: TcpStream, backends: &Backends, clock: &SharedClock) {
     for backend in backends.order() {
         let Some(mut server) = connect(&backend, clock).await else {
             continue;
         };
         for stream in [&client, &server] {
-            // Small messages must not wait; a socket that refuses the option still works.
-            let _quick = stream.set_nodelay(true).is_ok();
+            // Disable Nagle's algorithm for small messages. The socket still works if this fails.
+            let _nodelay = stream.set_nodelay(true).is_ok();
         }
         tokio::select! {
-            // An end of one direction is passed on, and the other goes on.
-            _ended = copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER, BUFFER) => {}
+            // A half-close is forwarded, and the other direction stays open.
+            _ended = copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER_SIZE, BUFFER_SIZE) => {}
             () = backend.died() => {
-                tracing::info!(backend = %backend.name, "closed a connection of a dead gateway");
+                tracing::info!(backend = %backend.name, "closed a connection to a dead gateway");
             }
         }
         return;
     }
-    tracing::warn!("no gateway takes connections");
+    tracing::warn!("no gateway is accepting connections");
 }
 
 async fn connect(backend: &Backend, clock: &SharedClock) -> Option<TcpStream> {
-    match timeout(&**clock, CONNECT_LIMIT, TcpStream::connect(&backend.address)).await {
+    match timeout(&**clock, CONNECT_TIMEOUT, TcpStream::connect(&backend.address)).await {
         Ok(Ok(stream)) => {
             if backend.health() == Health::Dead {
-                // It is back before the next check found out; its connections must not be closed as a dead one's.
-                backend.found(Health::Unknown);
+                // The gateway recovered before the probe noticed. Reset its health, or this connection would be closed
+                // at once.
+                backend.set_health(Health::Unknown);
             }
             Some(stream)
         }
         Ok(Err(error)) => {
             if error.kind() == ErrorKind::ConnectionRefused {
-                backend.found(Health::Dead);
+                backend.set_health(Health::Dead);
             }
             None
         }
-        Err(_late) => None,
+        Err(_elapsed) => None,
     }
 }

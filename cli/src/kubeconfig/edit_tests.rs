@@ -56,9 +56,9 @@ fn everything_else_stays_byte_for_byte() {
         current: Some("hanse_demo".into()),
     };
     let after = apply(KIND, &changes).unwrap();
-    let mut kept = after.lines();
+    let mut retained = after.lines();
     for line in KIND.lines().filter(|l| !l.starts_with("current-context")) {
-        assert!(kept.any(|l| l == line), "lost or moved {line:?} in\n{after}");
+        assert!(retained.any(|l| l == line), "lost or moved {line:?} in\n{after}");
     }
     assert!(after.contains("current-context: hanse_demo\n"), "{after}");
     assert!(after.contains("token: \"0123\""), "{after}");

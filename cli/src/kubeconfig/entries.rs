@@ -1,67 +1,68 @@
-//! The entries that `connect` writes: a context through the front door, one per region, and one shared user per server.
+//! Kubeconfig entries that `connect` writes: one context through the load balancer, one per region, and one shared user
+//! per server.
 
 use super::edit::{self, Changes, Section, object};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-/// Names of our entries start with it. Object names cannot hold `_`, so the parts can be told apart.
+/// Name prefix of Hanse's entries. Object names cannot contain `_`, so it is an unambiguous separator.
 pub(crate) const PREFIX: &str = "hanse_";
-/// Name of the context of the management API.
-pub(crate) const MANAGEMENT: &str = "hanse_management";
-/// Name of the extension that remembers the context before ours.
-const PREVIOUS: &str = "hanse.dev/previous-context";
+/// Name of the management API context.
+pub(crate) const MANAGEMENT_CONTEXT: &str = "hanse_management";
+/// Name of the context extension that records the previously current context.
+const PREVIOUS_CONTEXT_EXTENSION: &str = "hanse.dev/previous-context";
 
-/// How a server is reached.
+/// Endpoints, TLS settings and credentials of an installation.
 #[derive(Clone)]
-pub(crate) struct Access {
-    /// `https://host:port` of the front door.
+pub(crate) struct ConnectionInfo {
+    /// URL of the load balancer, as `https://host:port`.
     pub(crate) server: String,
-    /// CA certificates, PEM; `None` for the system's.
+    /// CA certificates in PEM, or `None` for the system trust store.
     pub(crate) ca: Option<String>,
-    /// No check of the server's certificate.
+    /// Skips verification of the server's certificate.
     pub(crate) insecure: bool,
-    /// The user entry: an access key, or whom kubectl asks for a token.
+    /// Contents of the user entry: an access key or an exec credential plugin.
     pub(crate) credentials: Value,
-    /// Region names with their gateways' `https://host:port`.
+    /// Name and gateway URL of each region.
     pub(crate) regions: Vec<(String, String)>,
 }
 
-/// What a context leads to.
+/// The API that a context points to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Names {
+pub(crate) enum ContextTarget {
     /// A tenant cluster.
     Tenant {
-        /// Its project.
+        /// Name of the project.
         project: String,
-        /// Its name.
+        /// Name of the tenant cluster.
         name: String,
     },
-    /// A connected cluster itself.
+    /// A connected cluster.
     Cluster {
-        /// Its name.
+        /// Name of the connected cluster.
         name: String,
     },
     /// The management API.
     Management,
 }
 
-impl Names {
-    /// Name of the context through the front door.
+impl ContextTarget {
+    /// Returns the name of the context that uses the load balancer.
     pub(crate) fn context(&self) -> String {
         match self {
             Self::Tenant { project, name } => format!("{PREFIX}{name}_{project}"),
             Self::Cluster { name } => format!("{PREFIX}_{name}"),
-            Self::Management => MANAGEMENT.to_owned(),
+            Self::Management => MANAGEMENT_CONTEXT.to_owned(),
         }
     }
 
-    /// Name of the context through one region.
-    pub(crate) fn in_region(&self, region: &str) -> String {
+    /// Returns the name of the context that uses the gateway of `region`.
+    pub(crate) fn region_context(&self, region: &str) -> String {
         format!("{}_{region}", self.context())
     }
 
-    /// Path below the gateway.
+    /// Returns the URL path of the target on a gateway.
     pub(crate) fn path(&self) -> String {
         match self {
             Self::Tenant { project, name } => format!("/kubernetes/project/{project}/virtualcluster/{name}"),
@@ -70,7 +71,7 @@ impl Names {
         }
     }
 
-    /// Whether `context` is ours and leads there, by whatever region.
+    /// Returns true if `context` is one of Hanse's contexts for this target, in any region.
     pub(crate) fn owns(&self, context: &str) -> bool {
         let own = self.context();
         context
@@ -79,13 +80,13 @@ impl Names {
     }
 }
 
-/// Name of the user entry of `server`: one per server, so that logging out leaves no key behind.
+/// Returns the name of the user entry for `server`. There is one entry per server, so logging out leaves no key behind.
 pub(crate) fn user_name(server: &str) -> String {
     format!("{PREFIX}{}", server.trim_start_matches("https://"))
 }
 
-/// The changes that connect to `names`. `config` is what is there now.
-pub(crate) fn connect(config: &Value, access: &Access, names: &Names, switch: bool) -> Changes {
+/// Returns the changes that add contexts for `target` to the existing `config`.
+pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextTarget, switch: bool) -> Changes {
     let mut changes = Changes::default();
     let user = user_name(&access.server);
     changes
@@ -93,27 +94,27 @@ pub(crate) fn connect(config: &Value, access: &Access, names: &Names, switch: bo
         .push((Section::Users, user.clone(), access.credentials.clone()));
     let previous = previous_for(config);
     let mut add = |context: String, server: &str| {
-        let cluster = cluster_entry(access, &format!("{server}{}", names.path()));
+        let cluster = cluster_entry(access, &format!("{server}{}", target.path()));
         changes.set.push((Section::Clusters, context.clone(), cluster));
         let mut content = object([("cluster", json!(context)), ("user", json!(user))]);
         if let (Some(previous), Some(map)) = (&previous, content.as_object_mut()) {
             let extension = json!({ "context": previous });
             map.insert(
                 "extensions".to_owned(),
-                json!([{ "name": PREVIOUS, "extension": extension }]),
+                json!([{ "name": PREVIOUS_CONTEXT_EXTENSION, "extension": extension }]),
             );
         }
         changes.set.push((Section::Contexts, context, content));
     };
-    add(names.context(), &access.server);
+    add(target.context(), &access.server);
     for (region, server) in &access.regions {
-        add(names.in_region(region), server);
+        add(target.region_context(region), server);
     }
-    changes.current = switch.then(|| names.context());
+    changes.current = switch.then(|| target.context());
     changes
 }
 
-fn cluster_entry(access: &Access, server: &str) -> Value {
+fn cluster_entry(access: &ConnectionInfo, server: &str) -> Value {
     let mut cluster = object([("server", json!(server))]);
     if let Some(map) = cluster.as_object_mut() {
         if access.insecure {
@@ -125,49 +126,51 @@ fn cluster_entry(access: &Access, server: &str) -> Value {
     cluster
 }
 
-/// The context to return to: the current one, or the one that it itself remembers when it is ours.
+/// Returns the context to go back to later: the current one or, if Hanse created that, the one it records.
 fn previous_for(config: &Value) -> Option<String> {
     let current = edit::current(config)?;
     if current.starts_with(PREFIX) {
-        remembered(config, current)
+        recorded_previous(config, current)
     } else {
         Some(current.to_owned())
     }
 }
 
-/// The context that `context` remembers.
-pub(crate) fn remembered(config: &Value, context: &str) -> Option<String> {
+/// Returns the previous context that is recorded in `context`.
+pub(crate) fn recorded_previous(config: &Value, context: &str) -> Option<String> {
     let extensions = edit::entry(config, Section::Contexts, context)?
         .get("extensions")?
         .as_array()?;
-    let ours = extensions
+    let extension = extensions
         .iter()
-        .find(|e| e.get("name").and_then(Value::as_str) == Some(PREVIOUS))?;
-    Some(ours.pointer("/extension/context")?.as_str()?.to_owned())
+        .find(|e| e.get("name").and_then(Value::as_str) == Some(PREVIOUS_CONTEXT_EXTENSION))?;
+    Some(extension.pointer("/extension/context")?.as_str()?.to_owned())
 }
 
-/// The context that `disconnect` goes to; `None` when the current context is not ours. The empty text means none.
+/// Returns the context that `disconnect` switches to, or `None` if Hanse did not create the current context. An empty
+/// string unsets the current context.
 pub(crate) fn disconnect_target(config: &Value) -> Option<String> {
     let current = edit::current(config).filter(|c| c.starts_with(PREFIX))?;
-    let known = edit::names(config, Section::Contexts);
+    let contexts = edit::names(config, Section::Contexts);
     Some(
-        remembered(config, current)
-            .filter(|p| known.contains(p))
+        recorded_previous(config, current)
+            .filter(|p| contexts.contains(p))
             .unwrap_or_default(),
     )
 }
 
-/// Whether `context` uses the user entry `user`.
-pub(crate) fn uses(config: &Value, context: &str, user: &str) -> bool {
+/// Returns true if `context` refers to the user entry `user`.
+pub(crate) fn uses_user(config: &Value, context: &str, user: &str) -> bool {
     edit::entry(config, Section::Contexts, context)
         .and_then(|c| c.get("user"))
         .is_some_and(|u| u == user)
 }
 
-/// The changes that take out every entry of ours that `gone` names, with users and clusters that nothing needs any more.
-pub(crate) fn forget(config: &Value, gone: impl Fn(&str, &Value) -> bool) -> Changes {
+/// Returns the changes that remove Hanse's contexts for which `should_remove` is true, and the users and clusters that
+/// become unused.
+pub(crate) fn remove_contexts(config: &Value, should_remove: impl Fn(&str, &Value) -> bool) -> Changes {
     let mut changes = Changes::default();
-    let mut kept_users = Vec::new();
+    let mut used_users = Vec::new();
     for context in edit::names(config, Section::Contexts) {
         let Some(content) = edit::entry(config, Section::Contexts, &context) else {
             continue;
@@ -176,20 +179,20 @@ pub(crate) fn forget(config: &Value, gone: impl Fn(&str, &Value) -> bool) -> Cha
         let cluster = edit::entry(config, Section::Clusters, &text("cluster"))
             .cloned()
             .unwrap_or(Value::Null);
-        if context.starts_with(PREFIX) && gone(&context, &cluster) {
+        if context.starts_with(PREFIX) && should_remove(&context, &cluster) {
             if text("cluster").starts_with(PREFIX) {
                 changes.remove.push((Section::Clusters, text("cluster")));
             }
             changes.remove.push((Section::Contexts, context));
         } else {
-            kept_users.push(text("user"));
+            used_users.push(text("user"));
         }
     }
     if changes.remove.is_empty() {
         return changes;
     }
     for user in edit::names(config, Section::Users) {
-        if user.starts_with(PREFIX) && !kept_users.contains(&user) {
+        if user.starts_with(PREFIX) && !used_users.contains(&user) {
             changes.remove.push((Section::Users, user));
         }
     }
@@ -199,12 +202,12 @@ pub(crate) fn forget(config: &Value, gone: impl Fn(&str, &Value) -> bool) -> Cha
         .iter()
         .any(|(s, name)| *s == Section::Contexts && name == current)
     {
-        let back = disconnect_target(config).unwrap_or_default();
-        let stays = !changes
+        let fallback = disconnect_target(config).unwrap_or_default();
+        let fallback_remains = !changes
             .remove
             .iter()
-            .any(|(s, name)| *s == Section::Contexts && *name == back);
-        changes.current = Some(if stays { back } else { String::new() });
+            .any(|(s, name)| *s == Section::Contexts && *name == fallback);
+        changes.current = Some(if fallback_remains { fallback } else { String::new() });
     }
     changes
 }
@@ -213,8 +216,8 @@ pub(crate) fn forget(config: &Value, gone: impl Fn(&str, &Value) -> bool) -> Cha
 mod tests {
     use super::*;
 
-    fn access() -> Access {
-        Access {
+    fn access() -> ConnectionInfo {
+        ConnectionInfo {
             server: "https://127.0.0.1:8443".into(),
             ca: Some("PEM".into()),
             insecure: false,
@@ -223,30 +226,30 @@ mod tests {
         }
     }
 
-    fn tenant(name: &str) -> Names {
-        Names::Tenant {
+    fn tenant(name: &str) -> ContextTarget {
+        ContextTarget::Tenant {
             project: "default".into(),
             name: name.into(),
         }
     }
 
-    fn with(config: &str, names: &Names) -> String {
+    fn connected(config: &str, target: &ContextTarget) -> String {
         let value = edit::parse(config).unwrap();
-        edit::apply(config, &connect(&value, &access(), names, true)).unwrap()
+        edit::apply(config, &connect(&value, &access(), target, true)).unwrap()
     }
 
-    const KIND: &str = "apiVersion: v1\nkind: Config\ncontexts:\n- name: kind-a\n  context: {cluster: a, user: a}\ncurrent-context: kind-a\n";
+    const KIND_CONFIG: &str = "apiVersion: v1\nkind: Config\ncontexts:\n- name: kind-a\n  context: {cluster: a, user: a}\ncurrent-context: kind-a\n";
 
     #[test]
-    fn a_connection_holds_the_front_door_and_each_region() {
-        let config = edit::parse(&with("", &tenant("demo"))).unwrap();
+    fn connect_adds_load_balancer_and_region_contexts() {
+        let config = edit::parse(&connected("", &tenant("demo"))).unwrap();
         assert_eq!(edit::current(&config), Some("hanse_demo_default"));
-        let door = edit::entry(&config, Section::Clusters, "hanse_demo_default").unwrap();
+        let balanced = edit::entry(&config, Section::Clusters, "hanse_demo_default").unwrap();
         assert_eq!(
-            door["server"],
+            balanced["server"],
             "https://127.0.0.1:8443/kubernetes/project/default/virtualcluster/demo"
         );
-        assert_eq!(door["certificate-authority-data"], "UEVN");
+        assert_eq!(balanced["certificate-authority-data"], "UEVN");
         let region = edit::entry(&config, Section::Clusters, "hanse_demo_default_eu").unwrap();
         assert_eq!(
             region["server"],
@@ -256,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn disconnect_leads_out_of_a_chain_of_our_contexts() {
-        let first = with(KIND, &tenant("a"));
-        let second = with(&first, &tenant("b"));
-        let again = with(&second, &tenant("b"));
+    fn disconnect_skips_chained_hanse_contexts() {
+        let first = connected(KIND_CONFIG, &tenant("a"));
+        let second = connected(&first, &tenant("b"));
+        let again = connected(&second, &tenant("b"));
         let config = edit::parse(&again).unwrap();
         assert_eq!(disconnect_target(&config), Some("kind-a".into()));
-        assert_eq!(disconnect_target(&edit::parse(KIND).unwrap()), None);
+        assert_eq!(disconnect_target(&edit::parse(KIND_CONFIG).unwrap()), None);
         let without = edit::apply(
             &again,
             &Changes {
@@ -277,10 +280,10 @@ mod tests {
     }
 
     #[test]
-    fn forgetting_a_tenant_keeps_the_others_and_the_key_they_need() {
-        let both = with(&with(KIND, &tenant("a")), &tenant("a-b"));
+    fn removing_a_tenant_keeps_other_contexts_and_their_user() {
+        let both = connected(&connected(KIND_CONFIG, &tenant("a")), &tenant("a-b"));
         let config = edit::parse(&both).unwrap();
-        let changes = forget(&config, |context, _| tenant("a").owns(context));
+        let changes = remove_contexts(&config, |context, _| tenant("a").owns(context));
         assert_eq!(changes.current, None, "a-b is current and stays");
         let left = edit::apply(&both, &changes).unwrap();
         let config = edit::parse(&left).unwrap();
@@ -289,7 +292,7 @@ mod tests {
             ["kind-a", "hanse_a-b_default", "hanse_a-b_default_eu"]
         );
         assert_eq!(edit::names(&config, Section::Users).len(), 1);
-        let changes = forget(&config, |_, cluster| cluster["certificate-authority-data"] == "UEVN");
+        let changes = remove_contexts(&config, |_, cluster| cluster["certificate-authority-data"] == "UEVN");
         assert_eq!(changes.current.as_deref(), Some("kind-a"));
         let none = edit::apply(&left, &changes).unwrap();
         let config = edit::parse(&none).unwrap();

@@ -1,10 +1,10 @@
-//! kubeconfig files: what the verbs put into them, and how that is done without touching anything else.
+//! Kubeconfig support: builds Hanse's entries and writes them without changing other entries.
 //!
-//! `edit` is pure (text in, text out), `store` finds, locks and writes the files.
+//! `edit` transforms the text and does no I/O. `store` locates, locks and writes the files.
 
 pub(crate) mod edit;
 pub(crate) mod entries;
 pub(crate) mod store;
 
 pub(crate) use edit::Changes;
-pub(crate) use entries::{Access, Names};
+pub(crate) use entries::{ConnectionInfo, ContextTarget};

@@ -1,7 +1,7 @@
-//! The kubeconfig files of the user: found as kubectl finds them, locked as kubectl locks them, replaced in one step.
+//! Access to the user's kubeconfig files. They are located and locked as kubectl does it, and replaced atomically.
 
 use super::edit::{self, Changes, Section};
-use crate::error::{Error, Kind, Result};
+use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use hanse_runtime::clock::SharedClock;
 use serde_json::Value;
@@ -10,18 +10,18 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long another writer is waited for.
-const LOCK_WAIT: Duration = Duration::from_secs(5);
+/// Maximum time to wait for another writer's lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
-/// The files, the first one being where new entries go.
+/// The kubeconfig files in use. New entries go to the first one.
 #[derive(Clone, Debug)]
-pub(crate) struct Store {
+pub(crate) struct KubeconfigStore {
     paths: Vec<PathBuf>,
     clock: SharedClockDebug,
 }
 
-/// A clock has no `Debug` of its own.
+/// Wrapper that implements `Debug` for the clock.
 #[derive(Clone)]
 struct SharedClockDebug(SharedClock);
 
@@ -31,11 +31,11 @@ impl std::fmt::Debug for SharedClockDebug {
     }
 }
 
-impl Store {
-    /// `given`, else the files of `$KUBECONFIG`, else `~/.kube/config`.
-    pub(crate) fn find(given: Option<&Path>, clock: &SharedClock) -> Result<Self> {
+impl KubeconfigStore {
+    /// Uses `explicit` if set, otherwise the files in `$KUBECONFIG`, otherwise `~/.kube/config`.
+    pub(crate) fn find(explicit: Option<&Path>, clock: &SharedClock) -> Result<Self> {
         let clock = SharedClockDebug(clock.clone());
-        if let Some(path) = given {
+        if let Some(path) = explicit {
             return Ok(Self {
                 paths: vec![path.to_owned()],
                 clock,
@@ -47,19 +47,19 @@ impl Store {
             .collect();
         if paths.is_empty() {
             let home = std::env::var_os("HOME").filter(|h| !h.is_empty()).ok_or_else(|| {
-                Error::failed("neither KUBECONFIG nor HOME is set").hint("name the file with --kubeconfig FILE")
+                Error::failed("neither KUBECONFIG nor HOME is set").hint("specify the file with --kubeconfig FILE")
             })?;
             paths.push(PathBuf::from(home).join(".kube/config"));
         }
         Ok(Self { paths, clock })
     }
 
-    /// The file that new entries go to.
-    pub(crate) fn main(&self) -> &Path {
+    /// Returns the file that receives new entries.
+    pub(crate) fn primary_path(&self) -> &Path {
         &self.paths[0]
     }
 
-    /// The merged configuration, as kubectl merges it: the first file that has a thing wins.
+    /// Loads and merges the files as kubectl does: the first file that defines an entry wins.
     pub(crate) fn load(&self) -> Result<Value> {
         let mut merged = serde_json::Map::new();
         for path in &self.paths {
@@ -72,9 +72,10 @@ impl Store {
                 };
                 let list = merged.entry(section.key()).or_insert_with(|| Value::Array(Vec::new()));
                 if let Value::Array(list) = list {
-                    let known = |list: &[Value], item: &Value| list.iter().any(|i| i.get("name") == item.get("name"));
+                    let contains =
+                        |list: &[Value], item: &Value| list.iter().any(|i| i.get("name") == item.get("name"));
                     for item in items {
-                        if !known(list, item) {
+                        if !contains(list, item) {
                             list.push(item.clone());
                         }
                     }
@@ -88,16 +89,16 @@ impl Store {
     }
 
     fn read(path: &Path) -> Result<Value> {
-        edit::parse(&files::read(path)?.unwrap_or_default()).map_err(|why| Self::refused(path, &why))
+        edit::parse(&files::read(path)?.unwrap_or_default()).map_err(|reason| Self::invalid_file(path, &reason))
     }
 
-    fn refused(path: &Path, why: &str) -> Error {
-        Error::failed(format!("kubeconfig {}: {why}", path.display()))
-            .hint("it was left as it is; correct it, or name another file with --kubeconfig FILE")
+    fn invalid_file(path: &Path, reason: &str) -> Error {
+        Error::failed(format!("kubeconfig {}: {reason}", path.display()))
+            .hint("the file was not modified; fix it, or use another file with --kubeconfig FILE")
     }
 
-    /// Makes the changes that `plan` wants, each in the file that owns the entry. All files are locked meanwhile, so
-    /// that `plan` sees what is there when it is written.
+    /// Applies the changes that `plan` returns, each to the file that contains the entry. All files stay locked from
+    /// the read to the write.
     pub(crate) async fn change(&self, plan: impl Fn(&Value) -> Changes) -> Result<Changes> {
         let mut locks = Vec::new();
         for path in &self.paths {
@@ -110,18 +111,21 @@ impl Store {
         let mut texts = Vec::new();
         for path in &self.paths {
             let text = files::read(path)?.unwrap_or_default();
-            let value = edit::parse(&text).map_err(|why| Self::refused(path, &why))?;
+            let value = edit::parse(&text).map_err(|reason| Self::invalid_file(path, &reason))?;
             texts.push((path, text, value));
         }
         let values: Vec<&Value> = texts.iter().map(|(_, _, value)| value).collect();
         let mut writes = Vec::new();
         for ((path, text, _), part) in texts.iter().zip(distribute(&values, &changes)) {
             if !part.is_empty() {
-                writes.push((path, edit::apply(text, &part).map_err(|why| Self::refused(path, &why))?));
+                writes.push((
+                    path,
+                    edit::apply(text, &part).map_err(|reason| Self::invalid_file(path, &reason))?,
+                ));
             }
         }
         for (path, text) in writes {
-            // A link is followed, so that it stays a link.
+            // Write to the target of a symlink, so that the link is preserved.
             let target = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
             files::write(&target, text.as_bytes(), files::PRIVATE)?;
         }
@@ -129,8 +133,8 @@ impl Store {
         Ok(changes)
     }
 
-    /// The lock of client-go: a file beside the configuration, made exclusively.
-    async fn lock(&self, path: &Path) -> Result<Lock> {
+    /// Takes the lock that client-go uses: a `.lock` file next to the kubeconfig, created exclusively.
+    async fn lock(&self, path: &Path) -> Result<LockGuard> {
         if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
             files::create_dir(dir, false)?;
         }
@@ -138,25 +142,27 @@ impl Store {
         name.push(".lock");
         let lock = path.with_file_name(name);
         let clock = &self.clock.0;
-        let end = clock.mono() + LOCK_WAIT;
+        let deadline = clock.mono() + LOCK_TIMEOUT;
         loop {
             match OpenOptions::new().create_new(true).write(true).open(&lock) {
-                Ok(_) => return Ok(Lock(lock)),
-                Err(error) if error.kind() == ErrorKind::AlreadyExists && clock.mono() < end => {
+                Ok(_) => return Ok(LockGuard(lock)),
+                Err(error) if error.kind() == ErrorKind::AlreadyExists && clock.mono() < deadline => {
                     clock.sleep(LOCK_POLL).await;
                 }
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                     let message = format!("kubeconfig {} is locked by {}", path.display(), lock.display());
-                    return Err(Error::new(Kind::Conflict, message)
-                        .hint("another program writes it, or one crashed: when none runs, remove the lock file"));
+                    return Err(Error::new(ErrorClass::Conflict, message).hint(
+                        "another program is writing to it or has crashed; if none is running, remove the lock \
+                             file",
+                    ));
                 }
-                Err(error) => return Err(Error::io("make", &lock, &error)),
+                Err(error) => return Err(Error::io("create", &lock, &error)),
             }
         }
     }
 }
 
-/// Which changes go to which file: to the one that has the entry, otherwise to the first.
+/// Splits `changes` by file. Each change goes to the file that has the entry, or else to the first file.
 fn distribute(configs: &[&Value], changes: &Changes) -> Vec<Changes> {
     let mut parts = vec![Changes::default(); configs.len()];
     for change in &changes.set {
@@ -180,10 +186,10 @@ fn distribute(configs: &[&Value], changes: &Changes) -> Vec<Changes> {
     parts
 }
 
-/// Removes the lock file when it goes.
-struct Lock(PathBuf);
+/// Guard that removes the lock file when dropped.
+struct LockGuard(PathBuf);
 
-impl Drop for Lock {
+impl Drop for LockGuard {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
             eprintln!("warning: cannot remove the lock {}: {error}", self.0.display());
@@ -199,8 +205,8 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
     use std::sync::Arc;
 
-    fn store(paths: Vec<PathBuf>) -> Store {
-        Store {
+    fn store(paths: Vec<PathBuf>) -> KubeconfigStore {
+        KubeconfigStore {
             paths,
             clock: SharedClockDebug(SystemClock::shared()),
         }
@@ -214,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_file_is_private_and_the_lock_is_gone() {
+    async fn new_file_is_private_and_lock_is_released() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/config");
         store(vec![path.clone()]).change(|_| token("u")).await.unwrap();
@@ -223,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_entry_is_replaced_in_the_file_that_has_it() {
+    async fn entry_is_replaced_in_the_file_that_has_it() {
         let dir = tempfile::tempdir().unwrap();
         let (a, b) = (dir.path().join("a"), dir.path().join("b"));
         std::fs::write(&a, "apiVersion: v1\nkind: Config\n").unwrap();
@@ -250,19 +256,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lock_that_stays_is_named() {
+    async fn stale_lock_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config");
         std::fs::write(dir.path().join("config.lock"), "").unwrap();
         let clock = ManualClock::default();
-        let store = Store {
+        let store = KubeconfigStore {
             paths: vec![path],
             clock: SharedClockDebug(Arc::new(clock.clone())),
         };
         let change = store.change(|_| token("u"));
         let advance = async {
             loop {
-                clock.advance(LOCK_WAIT);
+                clock.advance(LOCK_TIMEOUT);
                 tokio::task::yield_now().await;
             }
         };
@@ -275,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn two_writers_lose_nothing() {
+    async fn concurrent_writers_lose_no_updates() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config");
         let writers = (0..8).map(|i| {

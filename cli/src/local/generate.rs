@@ -1,5 +1,6 @@
-//! Keys, certificates and configurations of a new installation. The plan is written last: as long as it is missing,
-//! nothing has been started and everything may be made again.
+//! Generates the keys, certificates and configuration files of a new installation.
+//!
+//! The plan is written last. While it is missing, no process has been started and everything can be regenerated.
 
 use super::installation::Installation;
 use super::layout::{Layout, Plan, Region};
@@ -12,38 +13,34 @@ use hanse_runtime::seal::Sealer;
 use std::net::IpAddr;
 use std::path::Path;
 
-/// Ten years: an installation on one machine outlives none of its certificates.
-const DAYS: u32 = 3650;
-/// Public id of the administrator's access key.
+/// Certificate lifetime of ten years, longer than any local installation lives.
+const CERT_VALIDITY_DAYS: u32 = 3650;
+/// Public ID of the administrator's access key.
 const ADMIN_KEY_ID: &str = "admin";
-/// What every access key begins with (gateway/src/authn/bearer.rs).
+/// Prefix of every access key (see gateway/src/authn/bearer.rs).
 pub(crate) const ACCESS_KEY_PREFIX: &str = "hak1";
 
-/// Where randomness and time come from.
-pub(crate) struct Source<'a> {
+/// Randomness and current time for generating keys and certificates.
+pub(crate) struct GenerateDeps<'a> {
     pub(crate) rng: &'a dyn Rng,
     pub(crate) now: Timestamp,
 }
 
-fn pki_fault(error: PkiError) -> Error {
-    Error::failed(format!("cannot make certificates: {error}"))
+fn pki_error(error: PkiError) -> Error {
+    Error::failed(format!("cannot generate certificates: {error}"))
 }
 
-/// Makes everything that `plan` needs.
-pub(crate) fn generate(layout: &Layout, plan: &Plan, source: &Source<'_>) -> Result<Installation> {
-    refuse_data_without_plan(layout, plan)?;
+/// Generates all files that `plan` needs.
+pub(crate) fn generate(layout: &Layout, plan: &Plan, deps: &GenerateDeps<'_>) -> Result<Installation> {
+    reject_data_without_plan(layout, plan)?;
     files::create_dir(layout.home(), true)?;
     files::remove_dir(&layout.pki(""))?;
     files::create_dir(&layout.pki(""), true)?;
-    let ca = Ca::generate("Hanse", DAYS, source.now).map_err(pki_fault)?;
+    let ca = Ca::generate("Hanse", CERT_VALIDITY_DAYS, deps.now).map_err(pki_error)?;
     files::write(&layout.pki("ca.pem"), ca.cert_pem().as_bytes(), PUBLIC)?;
     files::write(&layout.pki("ca-key.pem"), ca.key_pair().key.as_bytes(), PRIVATE)?;
-    files::write(
-        &layout.pki("seal.key"),
-        Sealer::generate(source.rng).as_slice(),
-        PRIVATE,
-    )?;
-    let secret = source.rng.token();
+    files::write(&layout.pki("seal.key"), Sealer::generate(deps.rng).as_slice(), PRIVATE)?;
+    let secret = deps.rng.token();
     let key = format!("{ACCESS_KEY_PREFIX}.{ADMIN_KEY_ID}.{secret}\n");
     files::write(&layout.pki("admin.key"), key.as_bytes(), PRIVATE)?;
     files::write(
@@ -52,7 +49,7 @@ pub(crate) fn generate(layout: &Layout, plan: &Plan, source: &Source<'_>) -> Res
         PUBLIC,
     )?;
     for region in plan.regions() {
-        let leaf = ca.issue(&server_leaf(plan, &region), source.now).map_err(pki_fault)?;
+        let leaf = ca.issue(&server_leaf(plan, &region), deps.now).map_err(pki_error)?;
         let name = region.server();
         files::write(&layout.pki(&format!("{name}.pem")), leaf.cert.as_bytes(), PUBLIC)?;
         files::write(&layout.pki(&format!("{name}-key.pem")), leaf.key.as_bytes(), PRIVATE)?;
@@ -61,31 +58,32 @@ pub(crate) fn generate(layout: &Layout, plan: &Plan, source: &Source<'_>) -> Res
         layout: layout.clone(),
         plan: plan.clone(),
     };
-    forget_configurations(&installation)?;
-    complete(&installation)?;
+    remove_stale_configs(&installation)?;
+    write_missing_configs(&installation)?;
     let text = toml::to_string(plan).map_err(|e| Error::failed(format!("cannot write the plan: {e}")))?;
     files::write(&layout.plan(), text.as_bytes(), PUBLIC)?;
     Ok(installation)
 }
 
-/// An interrupted start may have written configurations that name the keys of its own, which are gone. Without a plan nothing
-/// was ever started, so nobody has edited them.
-fn forget_configurations(installation: &Installation) -> Result<()> {
+/// Removes configuration files from an interrupted start, which refer to keys that no longer exist.
+///
+/// Without a plan the installation never ran, so the user has not edited them.
+fn remove_stale_configs(installation: &Installation) -> Result<()> {
     let Installation { layout, plan } = installation;
     for region in &plan.regions {
         files::remove(&layout.region(region, "server.toml"))?;
         files::remove(&layout.region(region, "agent.toml"))?;
     }
-    files::remove(&layout.front_door())
+    files::remove(&layout.load_balancer_config())
 }
 
-/// New keys over old data would make it unreadable.
-fn refuse_data_without_plan(layout: &Layout, plan: &Plan) -> Result<()> {
+/// Fails if server data exists, because new keys would make it unreadable.
+fn reject_data_without_plan(layout: &Layout, plan: &Plan) -> Result<()> {
     for region in &plan.regions {
         let data = layout.region(region, "server");
         if std::fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_some()) {
             let message = format!(
-                "{} holds data, but {} is missing",
+                "{} contains data, but {} is missing",
                 data.display(),
                 layout.plan().display()
             );
@@ -97,13 +95,16 @@ fn refuse_data_without_plan(layout: &Layout, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// Writes the configurations that are missing; those that are there stay, they may have been edited.
-pub(crate) fn complete(installation: &Installation) -> Result<()> {
+/// Writes the configuration files that are missing. Existing ones are left alone, because they may have been edited.
+pub(crate) fn write_missing_configs(installation: &Installation) -> Result<()> {
     let Installation { layout, plan } = installation;
     for file in ["ca.pem", "ca-key.pem", "seal.key", "admin.key", "admin.sha256"] {
         if !layout.pki(file).is_file() {
-            return Err(Error::failed(format!("{} is missing", layout.pki(file).display()))
-                .hint("restore it; without it the data cannot be used (`hanse down --delete` removes all)"));
+            return Err(
+                Error::failed(format!("{} is missing", layout.pki(file).display())).hint(
+                    "restore it: the data cannot be used without it (`hanse down --delete` removes the installation)",
+                ),
+            );
         }
     }
     let hash = files::read_required(&layout.pki("admin.sha256"))?;
@@ -121,7 +122,7 @@ pub(crate) fn complete(installation: &Installation) -> Result<()> {
     for dir in ["run", "log"] {
         files::create_dir(&layout.home().join(dir), false)?;
     }
-    write_missing(&layout.front_door(), || front_door_toml(layout, plan))
+    write_missing(&layout.load_balancer_config(), || load_balancer_toml(layout, plan))
 }
 
 fn write_missing(path: &Path, text: impl FnOnce() -> String) -> Result<()> {
@@ -136,32 +137,32 @@ fn server_leaf(plan: &Plan, region: &Region) -> LeafSpec {
     LeafSpec {
         common_name: region.server(),
         dns: vec!["localhost".to_owned()],
-        ips: vec![IpAddr::V4(region.ip), plan.front_door().ip()],
+        ips: vec![IpAddr::V4(region.ip), plan.load_balancer().ip()],
         uris: vec![format!("hanse://server/{}", region.server())],
         client: true,
         server: true,
-        days: DAYS,
+        days: CERT_VALIDITY_DAYS,
         ..LeafSpec::default()
     }
 }
 
-/// A string as TOML.
+/// Quotes a string for TOML.
 fn quote(text: &str) -> String {
     toml::Value::from(text).to_string()
 }
 
 fn path(path: &Path) -> String {
-    // `Layout::find` takes only homes that are UTF-8.
+    // `Layout::find` accepts only UTF-8 paths.
     quote(&path.to_string_lossy())
 }
 
-const HEAD: &str =
+const FILE_HEADER: &str =
     "# Written by `hanse up` when it was missing; edits are kept. Check it with `hanse config check FILE`.\n";
 
 fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str) -> String {
     let name = region.server();
     let mut text = format!(
-        "{HEAD}name = {}\nid = {}\nregion = {}\ndata_dir = {}\nlog_format = \"json\"\n",
+        "{FILE_HEADER}name = {}\nid = {}\nregion = {}\ndata_dir = {}\nlog_format = \"json\"\n",
         quote(&name),
         region.id,
         quote(&region.name),
@@ -204,7 +205,7 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
 
 fn agent_toml(layout: &Layout, plan: &Plan, region: &Region) -> String {
     let mut text = format!(
-        "{HEAD}cluster = {name}\ndata_dir = {}\nregion = {name}\nca_file = {}\nenrolment_token_file = {}\n\
+        "{FILE_HEADER}cluster = {name}\ndata_dir = {}\nregion = {name}\nca_file = {}\nenrolment_token_file = {}\n\
          listen_address = \"{}\"\nlog_format = \"json\"\n\n[simulation]\n\
          # `kubectl exec` in a simulated pod runs on this machine, without a sandbox: for development only.\n\
          exec_on_host = true\n",
@@ -225,15 +226,16 @@ fn agent_toml(layout: &Layout, plan: &Plan, region: &Region) -> String {
     text
 }
 
-/// Where the agent of `region` finds its one-time token.
+/// Returns the path of the enrolment token for the agent of `region`.
 pub(crate) fn enrolment_token(layout: &Layout, region: &str) -> std::path::PathBuf {
     layout.region(region, "run/enrolment.token")
 }
 
-fn front_door_toml(layout: &Layout, plan: &Plan) -> String {
+fn load_balancer_toml(layout: &Layout, plan: &Plan) -> String {
     let mut text = format!(
-        "{HEAD}listen = \"{}\"\nca = {}\n# With these it follows who the servers are.\naccess_key_file = {}\nservers_file = {}\n",
-        plan.front_door(),
+        "{FILE_HEADER}listen = \"{}\"\nca = {}\n# These two settings enable discovery of servers.\naccess_key_file \
+         = {}\nservers_file = {}\n",
+        plan.load_balancer(),
         path(&layout.pki("ca.pem")),
         path(&layout.pki("admin.key")),
         path(&layout.run("front-door.servers")),
@@ -251,7 +253,7 @@ fn front_door_toml(layout: &Layout, plan: &Plan) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::front_door::config::FrontDoorConfig;
+    use crate::front_door::config::LoadBalancerConfig;
     use hanse_agent::config::AgentConfig;
     use hanse_runtime::config::load;
     use hanse_runtime::rng::SeededRng;
@@ -266,7 +268,7 @@ mod tests {
         generate(
             &layout,
             &plan,
-            &Source {
+            &GenerateDeps {
                 rng: &SeededRng::new(1),
                 now: NOW,
             },
@@ -275,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn every_process_takes_its_configuration() {
+    fn generated_configs_are_valid() {
         let dir = tempfile::tempdir().unwrap();
         let installation = generated(dir.path());
         let layout = &installation.layout;
@@ -296,26 +298,26 @@ mod tests {
             assert_eq!((agent.cluster, agent.servers.len()), (region.name.clone(), 3));
             assert_eq!(agent.listen_address, IpAddr::V4(region.ip));
         }
-        let door: FrontDoorConfig = load(&layout.front_door()).unwrap();
-        assert_eq!(door.backends.len(), 3);
+        let balancer: LoadBalancerConfig = load(&layout.load_balancer_config()).unwrap();
+        assert_eq!(balancer.backends.len(), 3);
         assert!(Installation::load(layout).unwrap().is_some());
     }
 
     #[test]
-    fn configurations_of_an_interrupted_start_do_not_outlive_its_keys() {
+    fn configs_of_interrupted_start_are_regenerated() {
         let dir = tempfile::tempdir().unwrap();
         let layout = generated(dir.path()).layout;
         std::fs::remove_file(layout.plan()).unwrap();
         let plan = Plan::new(&["eu".into(), "us".into(), "ap".into()], 3).unwrap();
         let rng = SeededRng::new(2);
-        generate(&layout, &plan, &Source { rng: &rng, now: NOW }).unwrap();
+        generate(&layout, &plan, &GenerateDeps { rng: &rng, now: NOW }).unwrap();
         let hash = files::read_required(&layout.pki("admin.sha256")).unwrap();
         let server: ServerConfig = load(&layout.region("eu", "server.toml")).unwrap();
         assert_eq!(server.bootstrap.admin_key_sha256.unwrap(), hash.trim());
     }
 
     #[test]
-    fn secrets_are_private_and_in_no_configuration() {
+    fn secrets_are_private_and_not_in_configs() {
         let dir = tempfile::tempdir().unwrap();
         let installation = generated(dir.path());
         let layout = &installation.layout;
@@ -327,7 +329,7 @@ mod tests {
         for path in [
             layout.region("eu", "server.toml"),
             layout.region("eu", "agent.toml"),
-            layout.front_door(),
+            layout.load_balancer_config(),
         ] {
             assert!(
                 !std::fs::read_to_string(&path)
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_made_installation_is_made_again_but_never_over_data() {
+    fn partial_installation_is_regenerated_unless_it_has_data() {
         let dir = tempfile::tempdir().unwrap();
         let installation = generated(dir.path());
         let layout = &installation.layout;
@@ -352,28 +354,36 @@ mod tests {
         let error = generate(
             layout,
             &plan,
-            &Source {
+            &GenerateDeps {
                 rng: &SeededRng::new(2),
                 now: NOW,
             },
         )
         .unwrap_err();
-        assert!(error.to_string().contains("holds data"), "{error}");
+        assert!(error.to_string().contains("contains data"), "{error}");
     }
 
     #[test]
-    fn edited_configurations_stay_and_missing_ones_come_back() {
+    fn edited_configs_are_preserved_and_missing_ones_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let installation = generated(dir.path());
         let layout = &installation.layout;
-        std::fs::write(layout.front_door(), "# mine\n").unwrap();
+        std::fs::write(layout.load_balancer_config(), "# mine\n").unwrap();
         let server = layout.region("eu", "server.toml");
         let before = std::fs::read_to_string(&server).unwrap();
         std::fs::remove_file(&server).unwrap();
-        complete(&installation).unwrap();
-        assert_eq!(std::fs::read_to_string(layout.front_door()).unwrap(), "# mine\n");
+        write_missing_configs(&installation).unwrap();
+        assert_eq!(
+            std::fs::read_to_string(layout.load_balancer_config()).unwrap(),
+            "# mine\n"
+        );
         assert_eq!(std::fs::read_to_string(&server).unwrap(), before);
         std::fs::remove_file(layout.pki("seal.key")).unwrap();
-        assert!(complete(&installation).unwrap_err().to_string().contains("seal.key"));
+        assert!(
+            write_missing_configs(&installation)
+                .unwrap_err()
+                .to_string()
+                .contains("seal.key")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Paths and addresses of an installation, as functions of its home and plan (docs/design/0001-first-slice.md).
+//! Paths and addresses of a local installation, derived from its home directory and plan
+//! (docs/design/0001-crate-interfaces.md).
 
 use super::ports::Protocol;
 use crate::error::{Error, Result};
@@ -6,112 +7,115 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// HTTPS, of gateways and of the front door.
+/// HTTPS port of the gateways and the load balancer.
 pub(crate) const GATEWAY_PORT: u16 = 8443;
-/// Raft between servers.
+/// Port for Raft traffic between servers.
 pub(crate) const RAFT_PORT: u16 = 8444;
-/// QUIC for agents.
+/// QUIC port for agent tunnels.
 pub(crate) const TUNNEL_PORT: u16 = 8445;
-/// TCP port of a server for operators.
+/// TCP port of a server's etcd endpoint for administrators.
 pub(crate) const STORE_PORT: u16 = 8446;
-/// Regions of one installation: each takes an address `127.<block>.<n>.1`.
-const REGIONS_MAX: usize = 9;
-/// Longest path of an agent's folder: its sockets (`/s/` and 17 bytes more) must stay within the 107 bytes that
-/// unix(7) allows.
-const AGENT_DIR_MAX: usize = 107 - 20;
-/// Of the plan's own form.
-pub(crate) const FORMAT: u32 = 1;
+/// Maximum number of regions. Each uses the address `127.<block>.<n>.1`.
+const MAX_REGIONS: usize = 9;
+/// Maximum path length of an agent's directory. Its socket paths add 20 bytes and must fit the 107-byte limit of
+/// unix(7).
+const MAX_AGENT_DIR_LEN: usize = 107 - 20;
+/// Format version of the plan file.
+pub(crate) const PLAN_FORMAT: u32 = 1;
 
-/// What was decided at the first `up` and never changes: `installation.toml`.
+/// Settings that are fixed by the first `up`, stored in `installation.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Plan {
-    /// Of this file.
+    /// Format version of this file.
     pub(crate) format: u32,
-    /// Names, in the order of their addresses.
+    /// Region names, in address order.
     pub(crate) regions: Vec<String>,
-    /// Second byte of every address.
+    /// Second octet of every address.
     pub(crate) address_block: u8,
 }
 
 /// One region of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Region {
-    /// Name.
+    /// Name of the region.
     pub(crate) name: String,
-    /// Raft node id of its server, from 1.
+    /// Raft node ID of the region's server, starting at 1.
     pub(crate) id: u64,
-    /// Address of its server.
+    /// IP address of the region's server.
     pub(crate) ip: Ipv4Addr,
 }
 
 impl Region {
-    /// Name of its server.
+    /// Returns the name of the region's server.
     pub(crate) fn server(&self) -> String {
         format!("{}-1", self.name)
     }
 
-    /// Address of its gateway.
+    /// Returns the gateway address.
     pub(crate) const fn gateway(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), GATEWAY_PORT)
     }
 
-    /// Address of its Raft service.
+    /// Returns the Raft address.
     pub(crate) const fn raft(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), RAFT_PORT)
     }
 
-    /// What a server listens on.
+    /// Returns the address, protocol and description of each port that the server listens on.
     pub(crate) const fn ports(&self) -> [(SocketAddr, Protocol, &'static str); 4] {
         [
             (self.gateway(), Protocol::Tcp, "the gateway"),
             (self.raft(), Protocol::Tcp, "the Raft service"),
             (self.tunnel(), Protocol::Udp, "the tunnel"),
-            (self.store(), Protocol::Tcp, "the operators' port"),
+            (self.store(), Protocol::Tcp, "the admin etcd endpoint"),
         ]
     }
 
-    /// Address of its tunnel endpoint.
+    /// Returns the tunnel address.
     pub(crate) const fn tunnel(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), TUNNEL_PORT)
     }
 
-    /// Address of its operators' port.
+    /// Returns the address of the etcd endpoint for administrators.
     pub(crate) const fn store(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), STORE_PORT)
     }
 
-    /// Base of its gateway.
+    /// Returns the base URL of the gateway.
     pub(crate) fn url(&self) -> String {
         format!("https://{}", self.gateway())
     }
 }
 
 impl Plan {
-    /// A plan for `regions`, checked.
+    /// Validates `regions` and creates a plan.
     pub(crate) fn new(regions: &[String], address_block: u8) -> Result<Self> {
-        if regions.is_empty() || regions.len() > REGIONS_MAX {
-            return Err(Error::usage(format!("--regions names {} regions", regions.len()))
-                .hint(format!("name 1 to {REGIONS_MAX}, such as --regions eu,us,ap")));
+        if regions.is_empty() || regions.len() > MAX_REGIONS {
+            return Err(
+                Error::usage(format!("--regions lists {} regions", regions.len())).hint(format!(
+                    "specify 1 to {MAX_REGIONS} regions, such as --regions eu,us,ap"
+                )),
+            );
         }
         for (i, name) in regions.iter().enumerate() {
-            if let Err(why) = hanse_api::name::check_label(name) {
+            if let Err(reason) = hanse_api::name::check_label(name) {
                 return Err(Error::usage(format!(
-                    "--regions: {name:?} is no name for a region: {why}"
+                    "--regions: {name:?} is not a valid region name: {reason}"
                 )));
             }
             if regions[..i].contains(name) {
-                return Err(Error::usage(format!("--regions names {name:?} twice")));
+                return Err(Error::usage(format!("--regions lists {name:?} twice")));
             }
         }
         Ok(Self {
-            format: FORMAT,
+            format: PLAN_FORMAT,
             regions: regions.to_vec(),
             address_block,
         })
     }
 
-    /// Its regions with their addresses.
+    /// Returns the regions with their addresses.
     pub(crate) fn regions(&self) -> Vec<Region> {
         let numbered = self.regions.iter().zip(1u8..);
         numbered
@@ -123,7 +127,7 @@ impl Plan {
             .collect()
     }
 
-    /// The region called `name`.
+    /// Returns the region called `name`.
     pub(crate) fn region(&self, name: &str) -> Result<Region> {
         self.regions().into_iter().find(|r| r.name == name).ok_or_else(|| {
             Error::not_found(format!("there is no region {name:?} in this installation"))
@@ -131,97 +135,99 @@ impl Plan {
         })
     }
 
-    /// Address of the front door.
-    pub(crate) const fn front_door(&self) -> SocketAddr {
+    /// Returns the address of the load balancer.
+    pub(crate) const fn load_balancer(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, self.address_block, 0, 1)), GATEWAY_PORT)
     }
 
-    /// What clients use.
+    /// Returns the URL that clients use.
     pub(crate) fn url(&self) -> String {
-        format!("https://{}", self.front_door())
+        format!("https://{}", self.load_balancer())
     }
 }
 
-/// Paths below one home.
+/// Paths inside an installation's home directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     home: PathBuf,
 }
 
 impl Layout {
-    /// Of `given`, else of the user's data folder.
-    pub(crate) fn find(given: Option<&Path>) -> Result<Self> {
+    /// Uses `explicit` as the home directory if set, otherwise the user's data directory.
+    pub(crate) fn find(explicit: Option<&Path>) -> Result<Self> {
         let variable = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
-        let home = match given {
+        let home = match explicit {
             Some(path) => path.to_owned(),
             None => match variable("XDG_DATA_HOME").filter(|p| p.is_absolute()) {
                 Some(data) => data.join("hanse"),
                 None => variable("HOME")
-                    .ok_or_else(|| Error::failed("HOME is not set").hint("name a folder with --home DIR"))?
+                    .ok_or_else(|| Error::failed("HOME is not set").hint("specify a directory with --home DIR"))?
                     .join(".local/share/hanse"),
             },
         };
-        let home = std::path::absolute(&home).map_err(|e| Error::io("find", &home, &e))?;
+        let home = std::path::absolute(&home).map_err(|e| Error::io("resolve", &home, &e))?;
         if home.to_str().is_none() {
-            return Err(Error::usage("the path of the home is no valid UTF-8").hint("choose another --home"));
+            return Err(
+                Error::usage("the path of the installation directory is not valid UTF-8").hint("choose another --home"),
+            );
         }
         Ok(Self { home })
     }
 
-    /// Fails when sockets below would get too long a name.
-    pub(crate) fn fits(&self, plan: &Plan) -> Result<()> {
+    /// Checks that the agents' socket paths do not exceed the length limit.
+    pub(crate) fn check_path_lengths(&self, plan: &Plan) -> Result<()> {
         for region in &plan.regions {
             let path = self.region(region, "agent");
-            if path.as_os_str().len() > AGENT_DIR_MAX {
-                let message = format!("the path {} is longer than {AGENT_DIR_MAX} bytes", path.display());
+            if path.as_os_str().len() > MAX_AGENT_DIR_LEN {
+                let message = format!("the path {} is longer than {MAX_AGENT_DIR_LEN} bytes", path.display());
                 return Err(Error::usage(message)
-                    .hint("sockets below it would get too long a name: choose a shorter --home or region name"));
+                    .hint("socket paths inside it would be too long: choose a shorter --home or region name"));
             }
         }
         Ok(())
     }
 
-    /// All of it.
+    /// Returns the home directory.
     pub(crate) fn home(&self) -> &Path {
         &self.home
     }
 
-    /// The plan; its presence says that everything was generated.
+    /// Returns the path of the plan. If the file exists, all other files have been generated.
     pub(crate) fn plan(&self) -> PathBuf {
         self.home.join("installation.toml")
     }
 
-    /// Held by whoever changes what runs.
+    /// Returns the path of the installation's lock file.
     pub(crate) fn lock(&self) -> PathBuf {
         self.home.join("run/hanse.lock")
     }
 
-    /// Keys and certificates.
+    /// Returns the path of a key or certificate.
     pub(crate) fn pki(&self, file: &str) -> PathBuf {
         self.home.join("pki").join(file)
     }
 
-    /// Pid and lock files that belong to no region.
+    /// Returns the path of a PID or lock file that belongs to no region.
     pub(crate) fn run(&self, file: &str) -> PathBuf {
         self.home.join("run").join(file)
     }
 
-    /// Logs that belong to no region.
+    /// Returns the path of a log file that belongs to no region.
     pub(crate) fn log(&self, file: &str) -> PathBuf {
         self.home.join("log").join(file)
     }
 
-    /// Configuration of the front door.
-    pub(crate) fn front_door(&self) -> PathBuf {
+    /// Returns the path of the load balancer's configuration.
+    pub(crate) fn load_balancer_config(&self) -> PathBuf {
         self.home.join("front-door.toml")
     }
 
-    /// Something of a region.
+    /// Returns a path inside the directory of `region`.
     pub(crate) fn region(&self, region: &str, path: &str) -> PathBuf {
         self.home.join("regions").join(region).join(path)
     }
 
-    /// All regions.
+    /// Returns the directory that contains all regions.
     pub(crate) fn regions(&self) -> PathBuf {
         self.home.join("regions")
     }
@@ -249,13 +255,13 @@ mod tests {
             ]
         );
         let other = Plan::new(&names(&["eu"]), 7).unwrap();
-        assert_eq!(other.front_door().to_string(), "127.7.0.1:8443");
+        assert_eq!(other.load_balancer().to_string(), "127.7.0.1:8443");
         assert_eq!(other.regions()[0].raft().to_string(), "127.7.1.1:8444");
         assert_eq!(other.regions()[0].server(), "eu-1");
     }
 
     #[test]
-    fn bad_regions_are_refused_and_unknown_ones_answered_with_the_known() {
+    fn invalid_regions_are_rejected_and_hint_lists_valid_ones() {
         for bad in [&[][..], &["EU"], &["eu", "eu"], &["a b"], &["a"; 10]] {
             assert!(Plan::new(&names(bad), 0).is_err(), "{bad:?}");
         }
@@ -264,14 +270,15 @@ mod tests {
     }
 
     #[test]
-    fn a_home_that_is_too_deep_for_sockets_is_refused() {
+    fn home_too_long_for_sockets_is_rejected() {
         let plan = Plan::new(&names(&["eu"]), 0).unwrap();
-        let below = |length: usize| Layout::find(Some(&PathBuf::from(format!("/{}", "x".repeat(length))))).unwrap();
-        let most = AGENT_DIR_MAX - "//regions/eu/agent".len();
-        assert!(below(most).fits(&plan).is_ok());
+        let layout_of_length =
+            |length: usize| Layout::find(Some(&PathBuf::from(format!("/{}", "x".repeat(length))))).unwrap();
+        let max_len = MAX_AGENT_DIR_LEN - "//regions/eu/agent".len();
+        assert!(layout_of_length(max_len).check_path_lengths(&plan).is_ok());
         assert!(
-            below(most + 1)
-                .fits(&plan)
+            layout_of_length(max_len + 1)
+                .check_path_lengths(&plan)
                 .unwrap_err()
                 .remedy()
                 .unwrap()

@@ -1,7 +1,7 @@
-//! The installation of this machine: where its files are, what its processes are called, how they start and end.
+//! The local installation: its files, its processes, and how they start and stop.
 //!
-//! `layout` names paths and addresses, `generate` makes keys and configurations once, `process` knows who a process id
-//! belongs to, `service` starts and stops one process; `up`, `down` and `region` are the verbs.
+//! `layout` defines paths and addresses, `generate` creates keys and configuration files, `process` identifies
+//! processes safely, and `service` starts and stops one process. `up`, `down` and `region` implement the commands.
 
 pub(crate) mod checks;
 pub(crate) mod down;

@@ -1,10 +1,10 @@
-//! Whether an address is free, and who has it.
+//! Checks whether a port is free, and finds the process that uses it.
 
-use crate::error::{Error, Kind, Result};
+use crate::error::{Error, ErrorClass, Result};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
-/// How the port is used.
+/// Transport protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     /// TCP.
@@ -13,8 +13,8 @@ pub(crate) enum Protocol {
     Udp,
 }
 
-/// Fails when `address` cannot be listened on, with who holds it if that can be found out.
-pub(crate) fn check(address: SocketAddr, protocol: Protocol, wanted_for: &str) -> Result<()> {
+/// Checks that `address` can be bound. If it is in use, the error names the owning process when possible.
+pub(crate) fn check(address: SocketAddr, protocol: Protocol, purpose: &str) -> Result<()> {
     let bound = match protocol {
         Protocol::Tcp => TcpListener::bind(address).map(drop),
         Protocol::Udp => UdpSocket::bind(address).map(drop),
@@ -27,22 +27,22 @@ pub(crate) fn check(address: SocketAddr, protocol: Protocol, wanted_for: &str) -
     match error.kind() {
         ErrorKind::AddrInUse => {
             let owner = owner(address, protocol)
-                .map(|who| format!(" by {who}"))
+                .map(|process| format!(" by {process}"))
                 .unwrap_or_default();
-            let message = format!("{name} {address} (for {wanted_for}) is in use{owner}");
-            Err(Error::new(Kind::Conflict, message).hint(
-                "stop that program, or choose other addresses for a new installation: --address-block N --home DIR",
+            let message = format!("{name} {address} (for {purpose}) is in use{owner}");
+            Err(Error::new(ErrorClass::Conflict, message).hint(
+                "stop that process, or create a new installation on other addresses with --address-block N --home DIR",
             ))
         }
         ErrorKind::AddrNotAvailable => Err(Error::failed(format!("this machine has no address {}", address.ip()))
-            .hint("Linux has all of 127.0.0.0/8; elsewhere add it to the loopback interface")),
+            .hint("Linux routes all of 127.0.0.0/8; on other systems, add the address to the loopback interface")),
         _ => Err(Error::failed(format!(
-            "cannot listen on {address} (for {wanted_for}): {error}"
+            "cannot listen on {address} (for {purpose}): {error}"
         ))),
     }
 }
 
-/// Process that listens there, as `name (pid N)`.
+/// Returns the process that listens on `address`, formatted as `name (pid N)`.
 fn owner(address: SocketAddr, protocol: Protocol) -> Option<String> {
     let (v4, v6) = match protocol {
         Protocol::Tcp => ("/proc/net/tcp", "/proc/net/tcp6"),
@@ -65,7 +65,7 @@ fn owner(address: SocketAddr, protocol: Protocol) -> Option<String> {
             };
             let target = target.to_string_lossy();
             let inode = target.strip_prefix("socket:[").and_then(|t| t.strip_suffix(']'));
-            if inode.is_some_and(|i| inodes.iter().any(|known| known == i)) {
+            if inode.is_some_and(|i| inodes.iter().any(|candidate| candidate == i)) {
                 let name = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
                 return Some(format!("{} (pid {pid})", name.trim()));
             }
@@ -74,11 +74,12 @@ fn owner(address: SocketAddr, protocol: Protocol) -> Option<String> {
     None
 }
 
-/// Socket inodes in the text of `/proc/net/{tcp,udp}{,6}` that listen on `address` or on its port at every address.
+/// Parses `/proc/net/{tcp,udp}{,6}` and returns the inodes of sockets that listen on `address`, or on its port with a
+/// wildcard address.
 fn inodes(text: &str, address: SocketAddr, protocol: Protocol) -> Vec<String> {
     /// TCP_LISTEN in the kernel's include/net/tcp_states.h.
     const LISTEN: &str = "0A";
-    let mut found = Vec::new();
+    let mut matches = Vec::new();
     for line in text.lines() {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (Some(local), Some(state), Some(inode)) = (fields.get(1), fields.get(3), fields.get(9)) else {
@@ -88,14 +89,14 @@ fn inodes(text: &str, address: SocketAddr, protocol: Protocol) -> Vec<String> {
             continue;
         };
         let same_port = u16::from_str_radix(port, 16).is_ok_and(|p| p == address.port());
-        let every = host.bytes().all(|b| b == b'0');
-        // The kernel prints an IPv4 address as a number in its own byte order.
+        let wildcard = host.bytes().all(|b| b == b'0');
+        // The kernel prints an IPv4 address as a number in native byte order.
         let exact = u32::from_str_radix(host, 16).is_ok_and(|n| Ipv4Addr::from(n.to_ne_bytes()) == address.ip());
-        if same_port && (every || exact) && (protocol == Protocol::Udp || *state == LISTEN) {
-            found.push((*inode).to_owned());
+        if same_port && (wildcard || exact) && (protocol == Protocol::Udp || *state == LISTEN) {
+            matches.push((*inode).to_owned());
         }
     }
-    found
+    matches
 }
 
 #[cfg(test)]
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_names_itself_and_the_process() {
+    fn port_in_use_error_names_port_and_process() {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
         for (address, protocol) in [
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_no_listeners() {
+    fn established_connections_are_not_listeners() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   \
                      0: 0100007F:20FB 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 11 1\n   \
                      1: 0100007F:20FB 0100007F:9999 01 00000000:00000000 00:00000000 00000000     0        0 12 1\n   \

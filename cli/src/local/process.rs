@@ -1,54 +1,56 @@
-//! Who a process id belongs to. A number alone is worth nothing after a crash: another process may have it by then, so
-//! a process is named by number, start time and boot, and signals go through a descriptor of just that process.
+//! Process identity that is safe against PID reuse.
+//!
+//! After a crash, another process may have the same PID. A process is therefore identified by PID, start time and boot
+//! ID, and signals are sent through a pidfd.
 
-use crate::error::{Error, Kind, Result};
+use crate::error::{Error, ErrorClass, Result};
 use hanse_runtime::clock::Clock;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How often the end of a process is looked for.
-const POLL: Duration = Duration::from_millis(20);
-/// After SIGKILL only the kernel stands in the way.
-const KILL_LIMIT: Duration = Duration::from_secs(10);
+/// Interval for polling whether a process has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time to wait for a process to exit after SIGKILL. Only the kernel can delay it.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A process that ran at one time.
+/// Unique identity of a process, which may have exited since.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
-    /// Number.
+pub(crate) struct ProcessIdentity {
+    /// Process ID.
     pub(crate) pid: i32,
-    /// Start time in clock ticks since the boot: field 22 of `/proc/PID/stat`, proc(5).
+    /// Start time in clock ticks since boot: field 22 of `/proc/PID/stat`, see proc(5).
     pub(crate) start: u64,
-    /// `/proc/sys/kernel/random/boot_id`.
+    /// Contents of `/proc/sys/kernel/random/boot_id`.
     pub(crate) boot: String,
 }
 
-/// How far a process has come.
+/// Lifecycle state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum ProcessState {
     Running,
-    /// It was killed, and its first thread is a zombie; another one still writes to the disk, say. Until that one has
-    /// ended too, the process keeps its ports and its locks.
-    Ending,
-    /// Nothing is left but its number.
-    Ended,
+    /// The main thread is a zombie, but another thread is still running, for example in a disk write. The process keeps
+    /// its ports and locks until that thread exits.
+    Exiting,
+    /// All threads have exited. Only the PID remains.
+    Exited,
 }
 
-/// What state it is in, and its start time, in the text of `/proc/PID/stat`. The command, in brackets, may hold anything.
-fn parse_stat(text: &str) -> Option<(Life, u64)> {
+/// Parses the state and start time from `/proc/PID/stat`. The command name, in parentheses, may contain any characters.
+fn parse_stat(text: &str) -> Option<(ProcessState, u64)> {
     let (_, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_whitespace();
     let state = fields.next()?.chars().next()?;
     // `state` is field 3, `num_threads` field 20, `starttime` field 22.
     let threads: u64 = fields.nth(16)?.parse().ok()?;
     let start = fields.nth(1)?.parse().ok()?;
-    let life = match state {
-        'Z' | 'X' if threads > 1 => Life::Ending,
-        'Z' | 'X' => Life::Ended,
-        _ => Life::Running,
+    let lifecycle = match state {
+        'Z' | 'X' if threads > 1 => ProcessState::Exiting,
+        'Z' | 'X' => ProcessState::Exited,
+        _ => ProcessState::Running,
     };
-    Some((life, start))
+    Some((lifecycle, start))
 }
 
 fn boot_id() -> String {
@@ -57,52 +59,53 @@ fn boot_id() -> String {
         .unwrap_or_default()
 }
 
-impl Identity {
-    /// Of the process that has the number `pid` now, unless it has ended (zombies have).
-    pub(crate) fn of(pid: i32) -> Option<Self> {
-        let (life, identity) = Self::look(pid)?;
-        (life != Life::Ended).then_some(identity)
+impl ProcessIdentity {
+    /// Returns the identity of the process that currently has `pid`, or `None` if there is none or it is a zombie.
+    pub(crate) fn from_pid(pid: i32) -> Option<Self> {
+        let (lifecycle, identity) = Self::inspect(pid)?;
+        (lifecycle != ProcessState::Exited).then_some(identity)
     }
 
-    fn look(pid: i32) -> Option<(Life, Self)> {
+    fn inspect(pid: i32) -> Option<(ProcessState, Self)> {
         let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let (life, start) = parse_stat(&text)?;
+        let (lifecycle, start) = parse_stat(&text)?;
         let boot = boot_id();
-        Some((life, Self { pid, start, boot }))
+        Some((lifecycle, Self { pid, start, boot }))
     }
 
-    /// Of this process.
-    pub(crate) fn own() -> Option<Self> {
-        i32::try_from(std::process::id()).ok().and_then(Self::of)
+    /// Returns the identity of the current process.
+    pub(crate) fn current() -> Option<Self> {
+        i32::try_from(std::process::id()).ok().and_then(Self::from_pid)
     }
 
-    /// Whether this very process was killed and keeps its ports for a moment yet.
-    pub(crate) fn is_ending(&self) -> bool {
-        Self::look(self.pid).is_some_and(|(life, found)| life == Life::Ending && found == *self)
+    /// Returns true if the process is exiting and still holds its ports.
+    pub(crate) fn is_exiting(&self) -> bool {
+        Self::inspect(self.pid)
+            .is_some_and(|(lifecycle, current)| lifecycle == ProcessState::Exiting && current == *self)
     }
 
-    /// Waits while it [is ending](Self::is_ending): for the kernel only, and not for long.
-    pub(crate) async fn ended(&self, clock: &dyn Clock) {
-        if self.is_ending() {
-            let _whoever_wants_its_ports_is_told = self.wait(clock, KILL_LIMIT).await;
+    /// Waits, for a bounded time, while the process [is exiting](Self::is_exiting).
+    pub(crate) async fn wait_while_exiting(&self, clock: &dyn Clock) {
+        if self.is_exiting() {
+            let _exited = self.wait(clock, KILL_TIMEOUT).await;
         }
     }
 
-    /// Whether anything of this very process is left, its ports for instance.
+    /// Returns true if the process has not fully exited, and so may still hold ports.
     pub(crate) fn is_alive(&self) -> bool {
-        Self::of(self.pid).as_ref() == Some(self)
+        Self::from_pid(self.pid).as_ref() == Some(self)
     }
 
-    /// Sends `signal`; `false` when the process is gone.
+    /// Sends `signal`. Returns `false` if the process no longer exists.
     pub(crate) fn signal(&self, signal: Signal) -> Result<bool> {
         let Some(pid) = Pid::from_raw(self.pid) else {
             return Ok(false);
         };
         let sent = match pidfd_open(pid, PidfdFlags::empty()) {
-            // The descriptor names whoever has the number now: check after it was opened, not before.
+            // The pidfd refers to whichever process has the PID now, so verify the identity after opening it.
             Ok(fd) if self.is_alive() => pidfd_send_signal(fd, signal),
             Ok(_) | Err(Errno::SRCH) => return Ok(false),
-            // A kernel without pidfd: a short race remains.
+            // The kernel has no pidfd support, so a short race remains.
             Err(Errno::NOSYS) if self.is_alive() => kill_process(pid, signal),
             Err(Errno::NOSYS) => return Ok(false),
             Err(error) => Err(error),
@@ -111,11 +114,11 @@ impl Identity {
             Ok(()) => Ok(true),
             Err(Errno::SRCH) => Ok(false),
             Err(error) => Err(Error::failed(format!("cannot signal process {}: {error}", self.pid))
-                .hint("it belongs to another user? try as that user")),
+                .hint("if it belongs to another user, run the command as that user")),
         }
     }
 
-    /// Ends it: asks, waits for `grace`, then kills. `false` when it was gone before.
+    /// Sends SIGTERM, waits for `grace`, and then sends SIGKILL. Returns `false` if the process had already exited.
     pub(crate) async fn stop(&self, clock: &dyn Clock, grace: Duration) -> Result<bool> {
         if !self.signal(Signal::TERM)? {
             return Ok(false);
@@ -126,26 +129,26 @@ impl Identity {
         self.kill(clock).await
     }
 
-    /// Kills it. `false` when it was gone before.
+    /// Sends SIGKILL and waits for the exit. Returns `false` if the process had already exited.
     pub(crate) async fn kill(&self, clock: &dyn Clock) -> Result<bool> {
         if !self.signal(Signal::KILL)? {
             return Ok(false);
         }
-        if self.wait(clock, KILL_LIMIT).await {
+        if self.wait(clock, KILL_TIMEOUT).await {
             return Ok(true);
         }
-        let message = format!("process {} does not end after SIGKILL", self.pid);
-        Err(Error::new(Kind::TimedOut, message).hint("it hangs in the kernel: look at the disk and at `dmesg`"))
+        let message = format!("process {} did not exit after SIGKILL", self.pid);
+        Err(Error::new(ErrorClass::TimedOut, message).hint("it is blocked in the kernel: check the disk and `dmesg`"))
     }
 
-    /// Waits until it has ended; `false` when it has not within `limit`.
-    pub(crate) async fn wait(&self, clock: &dyn Clock, limit: Duration) -> bool {
-        let end = clock.mono() + limit;
+    /// Waits for the process to exit. Returns `false` if it is still alive after `timeout`.
+    pub(crate) async fn wait(&self, clock: &dyn Clock, timeout: Duration) -> bool {
+        let deadline = clock.mono() + timeout;
         while self.is_alive() {
-            if clock.mono() >= end {
+            if clock.mono() >= deadline {
                 return false;
             }
-            clock.sleep(POLL).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
         true
     }
@@ -159,12 +162,12 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
-    fn a_command_name_cannot_forge_fields() {
+    fn command_name_cannot_forge_stat_fields() {
         let tail = "R 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 1 18 4711 20";
         for command in ["(a)", "(a b)", "() Z 1)", "(a) R 1 2)"] {
             assert_eq!(
                 parse_stat(&format!("12 {command} {tail}")),
-                Some((Life::Running, 4711)),
+                Some((ProcessState::Running, 4711)),
                 "{command}"
             );
         }
@@ -174,40 +177,40 @@ mod tests {
     }
 
     #[test]
-    fn a_process_has_ended_when_its_last_thread_has() {
-        for (state, threads, life) in [
-            ("R", 1, Life::Running),
-            ("S", 9, Life::Running),
-            ("Z", 2, Life::Ending),
-            ("Z", 1, Life::Ended),
+    fn process_exits_with_its_last_thread() {
+        for (state, threads, lifecycle) in [
+            ("R", 1, ProcessState::Running),
+            ("S", 9, ProcessState::Running),
+            ("Z", 2, ProcessState::Exiting),
+            ("Z", 1, ProcessState::Exited),
         ] {
             let line = format!("12 (a) {state} 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 {threads} 18 4711 20");
-            assert_eq!(parse_stat(&line), Some((life, 4711)), "{line}");
+            assert_eq!(parse_stat(&line), Some((lifecycle, 4711)), "{line}");
         }
     }
 
     #[test]
-    fn another_start_time_or_boot_is_another_process() {
-        let own = Identity::own().unwrap();
+    fn identity_depends_on_start_time_and_boot_id() {
+        let own = ProcessIdentity::current().unwrap();
         assert!(own.is_alive());
         for other in [
-            Identity {
+            ProcessIdentity {
                 start: own.start + 1,
                 ..own.clone()
             },
-            Identity {
+            ProcessIdentity {
                 boot: "x".into(),
                 ..own.clone()
             },
         ] {
             assert!(!other.is_alive());
-            // If this went by number alone, the test would end here.
+            // If only the PID were compared, this would kill the test.
             assert!(!other.signal(Signal::KILL).unwrap());
         }
     }
 
     #[tokio::test]
-    async fn a_stubborn_process_is_killed_and_a_zombie_counts_as_gone() {
+    async fn process_ignoring_sigterm_is_killed_and_zombie_is_not_alive() {
         let mut child = Command::new("sh")
             .args(["-c", "trap '' TERM; echo ready; while :; do sleep 1; done"])
             .stdout(Stdio::piped())
@@ -216,7 +219,7 @@ mod tests {
             .unwrap();
         let mut line = String::new();
         std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.take().unwrap()), &mut line).unwrap();
-        let identity = Identity::of(i32::try_from(child.id()).unwrap()).unwrap();
+        let identity = ProcessIdentity::from_pid(i32::try_from(child.id()).unwrap()).unwrap();
         let clock = SystemClock::new();
         assert!(identity.stop(&clock, Duration::from_millis(100)).await.unwrap());
         assert!(!identity.is_alive(), "not yet reaped, and gone all the same");

@@ -1,7 +1,7 @@
-//! `kill REGION` and `start REGION`: a region's death and return, for demonstrations and drills.
+//! `hanse kill` and `hanse start`: simulate the failure and recovery of a region, for demos and drills.
 
 use super::down::require_region;
-use super::installation::Lock;
+use super::installation::InstallationLock;
 use super::ports;
 use super::service::{Role, Service};
 use super::{tenants, up};
@@ -10,11 +10,11 @@ use crate::error::Result;
 use crate::output::progress::Step;
 use std::time::Duration;
 
-/// `kill REGION`: SIGKILL to everything in it, tenants' processes included.
+/// Runs `hanse kill`: sends SIGKILL to all processes of the region, including tenant control planes.
 pub(crate) async fn kill(app: &App, region: &str) -> Result<()> {
     let layout = app.layout()?;
     require_region(&layout, region)?;
-    let _lock = Lock::take(&layout, &*app.clock).await?;
+    let _lock = InstallationLock::acquire(&layout, &*app.clock).await?;
     let step = Step::start(app.output, &app.clock, &format!("kill -9 of region {region}"));
     let (server, agent) = (
         Service::in_region(&layout, region, Role::Server),
@@ -22,39 +22,39 @@ pub(crate) async fn kill(app: &App, region: &str) -> Result<()> {
     );
     let (server, agent) = futures::try_join!(server.kill(&*app.clock), agent.kill(&*app.clock))?;
     let processes = tenants::stop(&layout, region, Duration::ZERO, &*app.clock).await?;
-    let yes = |was: bool, what: &str| {
-        if was {
-            format!("{what} killed")
+    let describe = |killed: bool, label: &str| {
+        if killed {
+            format!("{label} killed")
         } else {
-            format!("{what} did not run")
+            format!("{label} was not running")
         }
     };
     step.done(&format!(
-        "{}, {}, {processes} processes of tenants killed",
-        yes(server, "server"),
-        yes(agent, "agent")
+        "{}, {}, {processes} tenant processes killed",
+        describe(server, "server"),
+        describe(agent, "agent")
     ));
     app.output.note(&format!(
-        "`hanse status` shows how the others go on; `hanse start {region}` brings it back"
+        "run `hanse status` to check the remaining regions, and `hanse start {region}` to restart this one"
     ));
     Ok(())
 }
 
-/// `start REGION`.
+/// Runs `hanse start`: restarts a region.
 pub(crate) async fn start(app: &App, region: &str) -> Result<()> {
     let layout = app.layout()?;
     let installation = require_region(&layout, region)?;
-    let lock = Lock::take(&layout, &*app.clock).await?;
-    let place = installation.plan.region(region)?;
+    let lock = InstallationLock::acquire(&layout, &*app.clock).await?;
+    let planned = installation.plan.region(region)?;
     let server = Service::in_region(&layout, region, Role::Server);
-    server.settled(&*app.clock).await;
+    server.wait_while_exiting(&*app.clock).await;
     if server.running().is_none() {
-        for (address, protocol, what) in place.ports() {
-            ports::check(address, protocol, &format!("{what} of {region}"))?;
+        for (address, protocol, label) in planned.ports() {
+            ports::check(address, protocol, &format!("{label} of {region}"))?;
         }
     }
-    let up = up::Up::new(app, &installation, &lock)?;
-    up.servers(std::slice::from_ref(&place)).await?;
-    up.agents(std::slice::from_ref(&place)).await?;
-    up.tenants_of(std::slice::from_ref(&place)).await
+    let up = up::Launcher::new(app, &installation, &lock)?;
+    up.start_servers(std::slice::from_ref(&planned)).await?;
+    up.start_agents(std::slice::from_ref(&planned)).await?;
+    up.wait_for_tenants_in(std::slice::from_ref(&planned)).await
 }

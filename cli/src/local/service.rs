@@ -1,12 +1,12 @@
-//! One detached process of the installation: its files, its start and its end.
+//! Lifecycle of one detached process of the local installation.
 //!
-//! The process itself writes its pid file and holds a lock as long as it lives (`enter`), so no crash of the starter can
-//! leave a process that nobody knows, and none can run twice.
+//! The process writes its own PID file and holds a lock for as long as it runs (see `register_process`). A crash of the
+//! parent therefore cannot leave an untracked process, and no process can run twice.
 
-use super::installation::Lock;
+use super::installation::InstallationLock;
 use super::layout::{Layout, Plan};
-use super::process::Identity;
-use crate::error::{Error, Kind, Result};
+use super::process::ProcessIdentity;
+use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use hanse_runtime::clock::{Clock, SharedClock};
 use std::fs::{File, OpenOptions};
@@ -14,41 +14,41 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-/// A new process writes its pid file at once; a busy machine may take its time.
-const ENTER_LIMIT: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(20);
-/// A log that is larger when its process starts is put aside; one old log is kept.
-const LOG_MAX: u64 = 32 * 1024 * 1024;
-/// For an orderly end.
-pub(crate) const GRACE: Duration = Duration::from_secs(15);
+/// Time to wait for a new process to write its PID file. That is normally immediate, but the machine may be busy.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Size above which a log is rotated when its process starts. One old log is retained.
+const MAX_LOG_BYTES: u64 = 32 * 1024 * 1024;
+/// Time allowed for a graceful shutdown.
+pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(15);
 
-/// What a process does.
+/// Role of a local process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// `hanse server`.
     Server,
     /// `hanse agent`.
     Agent,
-    /// `hanse front-door`.
-    FrontDoor,
+    /// `hanse load-balancer`.
+    LoadBalancer,
 }
 
 impl Role {
-    /// Its subcommand.
+    /// Returns the subcommand that runs this role.
     pub(crate) const fn command(self) -> &'static str {
         match self {
             Self::Server => "server",
             Self::Agent => "agent",
-            Self::FrontDoor => "front-door",
+            Self::LoadBalancer => "front-door",
         }
     }
 }
 
-/// A process of the installation, whether it runs or not.
+/// A process of the local installation, which may or may not be running.
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
     pub(crate) role: Role,
-    /// Empty for the front door.
+    /// Name of the region. Empty for the load balancer.
     pub(crate) region: String,
     pub(crate) config: PathBuf,
     pub(crate) pid_file: PathBuf,
@@ -56,7 +56,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// The server or agent of `region`.
+    /// Returns the server or agent of `region`.
     pub(crate) fn in_region(layout: &Layout, region: &str, role: Role) -> Self {
         let name = role.command();
         Self {
@@ -68,97 +68,100 @@ impl Service {
         }
     }
 
-    /// The front door.
-    pub(crate) fn front_door(layout: &Layout) -> Self {
+    /// Returns the load balancer.
+    pub(crate) fn load_balancer(layout: &Layout) -> Self {
         Self {
-            role: Role::FrontDoor,
+            role: Role::LoadBalancer,
             region: String::new(),
-            config: layout.front_door(),
+            config: layout.load_balancer_config(),
             pid_file: layout.run("front-door.pid"),
             log: layout.log("front-door.log"),
         }
     }
 
-    /// All of `plan`, in the order in which they are to stop.
+    /// Returns all services of `plan`, in shutdown order.
     pub(crate) fn all(layout: &Layout, plan: &Plan) -> Vec<Self> {
-        let of = |role| {
+        let with_role = |role| {
             plan.regions
                 .iter()
                 .map(move |region| Self::in_region(layout, region, role))
         };
-        of(Role::Agent)
-            .chain(of(Role::Server))
-            .chain([Self::front_door(layout)])
+        with_role(Role::Agent)
+            .chain(with_role(Role::Server))
+            .chain([Self::load_balancer(layout)])
             .collect()
     }
 
-    /// What people call it.
+    /// Returns the name shown in messages.
     pub(crate) fn title(&self) -> String {
         match self.role {
-            Role::FrontDoor => "front door".to_owned(),
+            Role::LoadBalancer => "load balancer".to_owned(),
             role => format!("{} {}", role.command(), self.region),
         }
     }
 
-    /// The process, if it runs.
-    pub(crate) fn running(&self) -> Option<Identity> {
-        self.known()
-            .filter(|identity| identity.is_alive() && !identity.is_ending())
+    /// Returns the process identity if the service is running.
+    pub(crate) fn running(&self) -> Option<ProcessIdentity> {
+        self.read_pid_file()
+            .filter(|identity| identity.is_alive() && !identity.is_exiting())
     }
 
-    /// Waits while a killed process still has its ports and its locks.
-    pub(crate) async fn settled(&self, clock: &dyn Clock) {
-        if let Some(identity) = self.known() {
-            identity.ended(clock).await;
+    /// Waits until a killed process has released its ports and locks.
+    pub(crate) async fn wait_while_exiting(&self, clock: &dyn Clock) {
+        if let Some(identity) = self.read_pid_file() {
+            identity.wait_while_exiting(clock).await;
         }
     }
 
-    fn known(&self) -> Option<Identity> {
+    fn read_pid_file(&self) -> Option<ProcessIdentity> {
         let text = std::fs::read_to_string(&self.pid_file).ok()?;
-        // What is left of a crash or of another program is as good as no file.
+        // Treat a corrupt or foreign PID file as missing.
         serde_json::from_str(&text).ok()
     }
 
-    /// Starts it, unless it runs. `None` when it did.
-    pub(crate) async fn start(&self, lock: &Lock, clock: &SharedClock) -> Result<Option<Started>> {
-        self.settled(&**clock).await;
+    /// Starts the service. Returns `None` if it was already running.
+    pub(crate) async fn start(&self, lock: &InstallationLock, clock: &SharedClock) -> Result<Option<StartedService>> {
+        self.wait_while_exiting(&**clock).await;
         if self.running().is_some() {
             return Ok(None);
         }
         let child = self.spawn(lock)?;
-        let mut started = Started {
+        let mut started = StartedService {
             service: self.clone(),
             child,
         };
-        let end = clock.mono() + ENTER_LIMIT;
+        let deadline = clock.mono() + START_TIMEOUT;
         loop {
             started.check()?;
             let pid = i32::try_from(started.child.id()).unwrap_or(0);
             if self.running().is_some_and(|identity| identity.pid == pid) {
                 return Ok(Some(started));
             }
-            if clock.mono() >= end {
-                return Err(Error::new(Kind::TimedOut, format!("{} does not come up", self.title()))
-                    .hint(format!("its log: {}", self.log.display())));
+            if clock.mono() >= deadline {
+                return Err(
+                    Error::new(ErrorClass::TimedOut, format!("{} did not start in time", self.title()))
+                        .hint(format!("see the log at {}", self.log.display())),
+                );
             }
-            clock.sleep(POLL).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn spawn(&self, lock: &Lock) -> Result<Child> {
+    fn spawn(&self, lock: &InstallationLock) -> Result<Child> {
         for path in [&self.pid_file, &self.log] {
             if let Some(dir) = path.parent() {
                 files::create_dir(dir, false)?;
             }
         }
-        if std::fs::metadata(&self.log).is_ok_and(|m| m.len() > LOG_MAX) {
+        if std::fs::metadata(&self.log).is_ok_and(|m| m.len() > MAX_LOG_BYTES) {
             let old = self.log.with_extension("log.1");
-            std::fs::rename(&self.log, &old).map_err(|e| Error::io("move", &self.log, &e))?;
+            std::fs::rename(&self.log, &old).map_err(|e| Error::io("rotate", &self.log, &e))?;
         }
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.map_err(|e| Error::io("open", &self.log, &e))?;
-        let second = log.try_clone().map_err(|e| Error::io("open", &self.log, &e))?;
-        let program = std::env::current_exe().map_err(|e| Error::failed(format!("cannot find my own program: {e}")))?;
+        let log_copy = log.try_clone().map_err(|e| Error::io("open", &self.log, &e))?;
+        let program =
+            std::env::current_exe().map_err(|e| Error::failed(format!("cannot locate the hanse binary: {e}")))?;
         let mut command = Command::new(&program);
         command
             .arg(self.role.command())
@@ -167,94 +170,102 @@ impl Service {
             .arg("--pid-file")
             .arg(&self.pid_file);
         command
-            .stdin(lock.hand_on()?)
+            .stdin(lock.inherit()?)
             .stdout(log)
-            .stderr(second)
+            .stderr(log_copy)
             .current_dir("/");
         command.spawn().map_err(|e| Error::io("start", &program, &e))
     }
 
-    /// Ends it in order. `false` when it did not run.
+    /// Stops the service gracefully. Returns `false` if it was not running.
     pub(crate) async fn stop(&self, clock: &dyn Clock) -> Result<bool> {
         let Some(identity) = self.running() else {
             return Ok(false);
         };
-        let stopped = identity.stop(clock, GRACE).await.map_err(|e| e.within(&self.title()))?;
+        let stopped = identity
+            .stop(clock, SHUTDOWN_GRACE)
+            .await
+            .map_err(|e| e.context(&self.title()))?;
         files::remove(&self.pid_file)?;
         Ok(stopped)
     }
 
-    /// Kills it. `false` when it did not run.
+    /// Kills the service. Returns `false` if it was not running.
     pub(crate) async fn kill(&self, clock: &dyn Clock) -> Result<bool> {
         let Some(identity) = self.running() else {
             return Ok(false);
         };
-        identity.kill(clock).await.map_err(|e| e.within(&self.title()))
+        identity.kill(clock).await.map_err(|e| e.context(&self.title()))
     }
 }
 
-/// A process that this one started: its early end can be told with the reason.
+/// A child process that this command started. It allows an early exit to be reported with its cause.
 #[derive(Debug)]
-pub(crate) struct Started {
+pub(crate) struct StartedService {
     service: Service,
     child: Child,
 }
 
-impl Started {
-    /// The region that it belongs to; empty for the front door.
+impl StartedService {
+    /// Returns the service's region, which is empty for the load balancer.
     pub(crate) fn region(&self) -> &str {
         &self.service.region
     }
 
-    /// Fails when the process has ended, with the end of its log.
+    /// Fails if the process has exited. The error includes the end of its log.
     pub(crate) fn check(&mut self) -> Result<()> {
-        /// Lines of the log that the message shows.
+        /// Number of log lines in the error message.
         const LINES: usize = 4;
         let title = self.service.title();
-        let ended = self
+        let exited = self
             .child
             .try_wait()
-            .map_err(|e| Error::failed(format!("cannot watch {title}: {e}")))?;
-        let Some(status) = ended else { return Ok(()) };
-        let said = files::tail(&self.service.log, LINES);
-        let said = if said.is_empty() {
+            .map_err(|e| Error::failed(format!("cannot check the status of {title}: {e}")))?;
+        let Some(status) = exited else { return Ok(()) };
+        let log_tail = files::tail(&self.service.log, LINES);
+        let log_tail = if log_tail.is_empty() {
             String::new()
         } else {
-            format!("; it said last:\n{said}")
+            format!("; last log lines:\n{log_tail}")
         };
-        Err(Error::failed(format!("{title} ended while starting ({status}){said}"))
-            .hint(format!("its log: {}", self.service.log.display())))
+        Err(
+            Error::failed(format!("{title} exited during startup ({status}){log_tail}"))
+                .hint(format!("see the log at {}", self.service.log.display())),
+        )
     }
 }
 
-/// What a process of the installation holds while it lives.
+/// Lock that a process of the installation holds for as long as it runs.
 #[derive(Debug)]
-pub(crate) struct Entered {
+pub(crate) struct PidFileGuard {
     _lock: File,
 }
 
-/// Called first by a process of the installation: leaves the terminal's session, makes sure that it is the only one, and
-/// says who it is.
-pub(crate) fn enter(pid_file: &Path) -> Result<Entered> {
-    // Fails only where this process leads a session already.
-    let _led = rustix::process::setsid().is_err();
+/// Detaches the current process from the terminal, ensures that it is the only instance, and writes its PID file.
+///
+/// A process of the local installation calls this first.
+pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
+    // This fails only if the process is already a session leader.
+    let _already_leader = rustix::process::setsid().is_err();
     let path = pid_file.with_extension("lock");
     let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
     let lock = lock.map_err(|e| Error::io("open", &path, &e))?;
     if lock.try_lock().is_err() {
-        return Err(
-            Error::new(Kind::Conflict, format!("another process holds {}", path.display()))
-                .hint("it runs already: `hanse status` shows it, `hanse down` stops it"),
-        );
+        return Err(Error::new(
+            ErrorClass::Conflict,
+            format!("another process holds {}", path.display()),
+        )
+        .hint("the service is already running: see `hanse status`, or stop it with `hanse down`"));
     }
-    let identity = Identity::own().ok_or_else(|| Error::failed("cannot read /proc/self/stat: is /proc mounted?"))?;
+    let identity =
+        ProcessIdentity::current().ok_or_else(|| Error::failed("cannot read /proc/self/stat: is /proc mounted?"))?;
     let text =
         serde_json::to_string(&identity).map_err(|e| Error::failed(format!("cannot write the pid file: {e}")))?;
     files::write(pid_file, text.as_bytes(), files::PUBLIC)?;
-    // From here on it can be found: let go of the starter's lock.
-    let nothing = File::open("/dev/null").map_err(|e| Error::io("open", Path::new("/dev/null"), &e))?;
-    rustix::stdio::dup2_stdin(&nothing).map_err(|e| Error::failed(format!("cannot close standard input: {e}")))?;
-    Ok(Entered { _lock: lock })
+    // The PID file now exists, so release the installation lock inherited from the parent.
+    let dev_null = File::open("/dev/null").map_err(|e| Error::io("open", Path::new("/dev/null"), &e))?;
+    rustix::stdio::dup2_stdin(&dev_null).map_err(|e| Error::failed(format!("cannot close standard input: {e}")))?;
+    Ok(PidFileGuard { _lock: lock })
 }
 
 #[cfg(test)]
@@ -272,12 +283,12 @@ mod tests {
     }
 
     #[test]
-    fn stale_and_broken_pid_files_mean_that_nothing_runs() {
+    fn stale_or_corrupt_pid_file_means_not_running() {
         let dir = tempfile::tempdir().unwrap();
         let service = service(dir.path());
         assert!(service.running().is_none());
-        let own = Identity::own().unwrap();
-        let stale = Identity {
+        let own = ProcessIdentity::current().unwrap();
+        let stale = ProcessIdentity {
             start: own.start + 1,
             ..own.clone()
         };
@@ -295,20 +306,23 @@ mod tests {
     }
 
     #[test]
-    fn a_second_process_of_the_same_service_is_refused() {
+    fn second_instance_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let pid_file = dir.path().join("x.pid");
-        let first = enter(&pid_file).unwrap();
-        assert_eq!(enter(&pid_file).unwrap_err().kind(), Kind::Conflict);
+        let first = register_process(&pid_file).unwrap();
+        assert_eq!(register_process(&pid_file).unwrap_err().kind(), ErrorClass::Conflict);
         drop(first);
-        assert!(enter(&pid_file).is_ok());
+        assert!(register_process(&pid_file).is_ok());
     }
 
     #[test]
-    fn agents_stop_before_servers_and_the_front_door_last() {
+    fn shutdown_order_is_agents_servers_load_balancer() {
         let layout = Layout::find(Some(Path::new("/tmp/h"))).unwrap();
         let plan = Plan::new(&["eu".into(), "us".into()], 0).unwrap();
         let titles: Vec<String> = Service::all(&layout, &plan).iter().map(Service::title).collect();
-        assert_eq!(titles, ["agent eu", "agent us", "server eu", "server us", "front door"]);
+        assert_eq!(
+            titles,
+            ["agent eu", "agent us", "server eu", "server us", "load balancer"]
+        );
     }
 }

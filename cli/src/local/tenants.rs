@@ -1,30 +1,35 @@
-//! Processes of tenants on this machine. They outlive their agent, so `down` and `kill` end them by the agent's records.
+//! Local tenant control plane processes. They outlive their agent, so `down` and `kill` find them through the agent's
+//! records.
 
 use super::layout::Layout;
 use crate::error::{Error, Result};
 use crate::files;
 use hanse_runtime::clock::Clock;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// For kube-apiserver to end its requests. Its store is gone by then, so it cannot end much; its data is safe elsewhere.
-pub(crate) const GRACE: Duration = Duration::from_secs(3);
+/// Time for kube-apiserver to finish its requests. It is short, because its store is already unreachable and it has no
+/// local data.
+pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 
-/// Ends all processes of tenants in `region`, with `grace` to end by themselves; gives their number.
+/// Stops all tenant processes in `region`, allowing `grace` for a clean exit. Returns the number of processes.
 pub(crate) async fn stop(layout: &Layout, region: &str, grace: Duration, clock: &dyn Clock) -> Result<usize> {
     let data = layout.region(region, "agent");
     hanse_agent::stop_all(&data, grace, clock)
         .await
-        .map_err(|e| fault(region, &e))
+        .map_err(|e| stop_error(region, &e))
 }
 
-fn fault(region: &str, error: &(dyn std::error::Error + 'static)) -> Error {
-    Error::failed(format!("processes of tenants in {region}: {}", chain(error)))
-        .hint("look for them with `ps`, then run the command again")
+fn stop_error(region: &str, error: &(dyn std::error::Error + 'static)) -> Error {
+    Error::failed(format!(
+        "cannot stop the tenant processes in {region}: {}",
+        error_chain(error)
+    ))
+    .hint("check for them with `ps`, then run the command again")
 }
 
-/// Regions that have files, whether or not the plan can be read.
+/// Returns the regions that have a directory, even if the plan is unreadable.
 pub(crate) fn regions_on_disk(layout: &Layout) -> Result<Vec<String>> {
     let path = layout.regions();
     let entries = match std::fs::read_dir(&path) {
@@ -44,13 +49,13 @@ pub(crate) fn regions_on_disk(layout: &Layout) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Removes what an installation consists of, and its home when nothing else is in it.
+/// Removes the installation's files, and its home directory if that is then empty.
 pub(crate) fn remove_all(layout: &Layout) -> Result<()> {
-    // The plan last: as long as it is there, the removal can be taken up again.
+    // Remove the plan last, so that an interrupted removal can be resumed.
     for dir in ["regions", "log", "pki"] {
         files::remove_dir(&layout.home().join(dir))?;
     }
-    files::remove_with_leftovers(&layout.front_door())?;
+    files::remove_with_leftovers(&layout.load_balancer_config())?;
     files::remove_with_leftovers(&layout.plan())?;
     files::remove_dir(&layout.home().join("run"))?;
     match std::fs::remove_dir(layout.home()) {
@@ -67,7 +72,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn only_what_is_ours_is_removed() {
+    fn only_installation_files_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let home = dir.path().join("h");
         let layout = Layout::find(Some(&home)).unwrap();
@@ -83,8 +88,8 @@ mod tests {
         }
         assert_eq!(regions_on_disk(&layout).unwrap(), ["eu", "us"]);
         std::fs::write(home.join("notes.txt"), "mine").unwrap();
-        // Of an `up` that was killed while it wrote.
-        for path in [layout.front_door(), layout.plan()] {
+        // Temporary files of an `up` that was killed while writing.
+        for path in [layout.load_balancer_config(), layout.plan()] {
             let name = path.file_name().unwrap().to_str().unwrap();
             std::fs::write(home.join(format!("{name}.5404.tmp")), "ha").unwrap();
         }

@@ -1,100 +1,101 @@
-//! Where the Kubernetes programs are (docs/design/0002-build-and-tools.md): the same rules as the agent's.
+//! Locates the Kubernetes binaries, by the same rules as the agent (docs/design/0002-build-and-tools.md).
 
 use crate::error::{Error, Result};
 use std::path::{Path, PathBuf};
 
-/// What a tenant's control plane consists of.
-const PROGRAMS: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"];
-/// Names the folder, or says `PATH`.
-pub(crate) const VARIABLE: &str = "HANSE_KUBE_TOOLS";
+/// Binaries of a tenant control plane.
+const BINARIES: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"];
+/// Environment variable that names the tools directory. The value `PATH` selects the search path.
+pub(crate) const TOOLS_ENV_VAR: &str = "HANSE_KUBE_TOOLS";
 
-/// Where they were found.
+/// Location of the binaries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Tools {
-    /// In a folder with `bin/` and `kwok-stages/`.
-    Folder(PathBuf),
-    /// On PATH.
+pub(crate) enum ToolsLocation {
+    /// A directory with `bin/` and `kwok-stages/`.
+    Directory(PathBuf),
+    /// The directories in `PATH`.
     Path,
 }
 
-/// Finds them, or says what is missing and how to get it.
-pub(crate) fn find() -> Result<Tools> {
+/// Locates the binaries. The error lists the missing ones and how to get them.
+pub(crate) fn find() -> Result<ToolsLocation> {
     let variable = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
     let cache = variable("XDG_CACHE_HOME")
         .filter(|p| p.is_absolute())
         .or_else(|| variable("HOME").map(|home| home.join(".cache")))
         .map(|cache| cache.join("hanse/kube-tools/current"));
     choose(
-        variable(VARIABLE).as_deref(),
+        variable(TOOLS_ENV_VAR).as_deref(),
         cache.as_deref(),
         &variable("PATH").unwrap_or_default(),
     )
 }
 
-fn choose(named: Option<&Path>, cache: Option<&Path>, path: &Path) -> Result<Tools> {
+fn choose(configured: Option<&Path>, cache: Option<&Path>, path: &Path) -> Result<ToolsLocation> {
     let on_path = || missing(&std::env::split_paths(path.as_os_str()).collect::<Vec<_>>());
-    let named = named
+    let configured = configured
         .filter(|n| *n != Path::new("PATH"))
         .map(|n| (n, true))
-        .or(named.map(|n| (n, false)));
-    match named {
-        Some((folder, true)) => match &missing(&[folder.join("bin")])[..] {
-            [] => Ok(Tools::Folder(folder.to_owned())),
-            lacks => Err(Error::failed(format!(
-                "{VARIABLE} names {}, which lacks {}",
-                folder.display(),
-                lacks.join(", ")
+        .or(configured.map(|n| (n, false)));
+    match configured {
+        Some((directory, true)) => match &missing(&[directory.join("bin")])[..] {
+            [] => Ok(ToolsLocation::Directory(directory.to_owned())),
+            absent => Err(Error::failed(format!(
+                "{TOOLS_ENV_VAR} is set to {}, which lacks {}",
+                directory.display(),
+                absent.join(", ")
             ))
-            .hint("complete the folder, or unset the variable")),
+            .hint("add the missing binaries, or unset the variable")),
         },
         None if cache.is_some_and(|c| missing(&[c.join("bin")]).is_empty()) => {
-            Ok(Tools::Folder(cache.unwrap_or(Path::new("")).to_owned()))
+            Ok(ToolsLocation::Directory(cache.unwrap_or(Path::new("")).to_owned()))
         }
         Some((_, false)) | None => match &on_path()[..] {
-            [] => Ok(Tools::Path),
-            lacks => Err(
-                Error::failed(format!("the Kubernetes programs are missing: {}", lacks.join(", "))).hint(format!(
-                    "`cargo xtask kube-tools` builds them; or set {VARIABLE} to a folder that has them in bin/"
+            [] => Ok(ToolsLocation::Path),
+            absent => Err(
+                Error::failed(format!("Kubernetes binaries not found: {}", absent.join(", "))).hint(format!(
+                    "build them with `cargo xtask kube-tools`, or set {TOOLS_ENV_VAR} to a directory that has them \
+                     in bin/"
                 )),
             ),
         },
     }
 }
 
-/// Programs that none of `folders` has.
-fn missing(folders: &[PathBuf]) -> Vec<&'static str> {
-    let there = |name: &str| folders.iter().any(|folder| folder.join(name).is_file());
-    PROGRAMS.iter().copied().filter(|name| !there(name)).collect()
+/// Returns the binaries that are in none of `dirs`.
+fn missing(dirs: &[PathBuf]) -> Vec<&'static str> {
+    let exists = |name: &str| dirs.iter().any(|directory| directory.join(name).is_file());
+    BINARIES.iter().copied().filter(|name| !exists(name)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn folder(programs: &[&str]) -> tempfile::TempDir {
+    fn tools_dir(binaries: &[&str]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("bin")).unwrap();
-        for name in programs {
+        for name in binaries {
             std::fs::write(dir.path().join("bin").join(name), "").unwrap();
         }
         dir
     }
 
     #[test]
-    fn first_match_wins_and_what_lacks_is_named() {
-        let (full, part, none) = (folder(PROGRAMS), folder(&["kwok"]), folder(&[]));
+    fn first_match_wins_and_missing_binaries_are_listed() {
+        let (full, part, none) = (tools_dir(BINARIES), tools_dir(&["kwok"]), tools_dir(&[]));
         let bin = full.path().join("bin");
         let nowhere = Path::new("");
-        let found = |p: &tempfile::TempDir| Tools::Folder(p.path().to_owned());
+        let found = |p: &tempfile::TempDir| ToolsLocation::Directory(p.path().to_owned());
         assert_eq!(
             choose(Some(full.path()), Some(none.path()), nowhere).unwrap(),
             found(&full)
         );
         assert_eq!(choose(None, Some(full.path()), nowhere).unwrap(), found(&full));
-        assert_eq!(choose(None, Some(none.path()), &bin).unwrap(), Tools::Path);
+        assert_eq!(choose(None, Some(none.path()), &bin).unwrap(), ToolsLocation::Path);
         assert_eq!(
             choose(Some(Path::new("PATH")), Some(full.path()), &bin).unwrap(),
-            Tools::Path
+            ToolsLocation::Path
         );
         let error = choose(Some(part.path()), Some(full.path()), &bin).unwrap_err();
         assert!(

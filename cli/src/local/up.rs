@@ -1,141 +1,142 @@
-//! `up`: everything that an installation on this machine needs, from whatever state it is in.
+//! `hanse up`: brings the local installation to a running state from any current state.
 
 use super::checks;
-use super::generate::{self, Source};
-use super::installation::{Installation, Lock};
+use super::generate::{self, GenerateDeps};
+use super::installation::{Installation, InstallationLock};
 use super::layout::{Layout, Plan, Region};
-use super::service::{Role, Service, Started};
+use super::service::{Role, Service, StartedService};
 use super::tenants;
 use crate::app::App;
-use crate::client::http::Call;
+use crate::client::http::HttpRequest;
 use crate::client::management::path;
 use crate::client::tls::Trust;
-use crate::client::{BaseUrl, Http, Management, Stage};
-use crate::error::{Error, Kind, Result};
+use crate::client::{BaseUrl, FailureStage, HttpClient, ManagementClient};
+use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use crate::logins::{Login, Logins};
-use crate::output::progress::{Step, seconds};
-use crate::verbs::create::{Wanted, submit};
+use crate::output::progress::{Step, format_duration};
+use crate::verbs::create::{NewTenant, create_instance};
 use crate::verbs::status::is_revoked;
 use crate::verbs::tenant;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::Seat;
+use hanse_api::resources::MemberRole;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Regions of a new installation.
-const REGIONS: [&str; 3] = ["eu", "us", "ap"];
-/// Between two looks.
-const POLL: Duration = Duration::from_millis(100);
-/// For servers to elect leaders and answer.
-const SERVERS_LIMIT: Duration = Duration::from_secs(90);
-/// For agents to enrol and connect.
-const AGENTS_LIMIT: Duration = Duration::from_secs(90);
-/// For servers to say that they reach the agents; more than they themselves wait for those.
-const REACHED_LIMIT: Duration = Duration::from_secs(30);
-/// For the first tenant's API server.
-const TENANT_LIMIT: Duration = Duration::from_secs(180);
-/// For each tenant that was there before.
-const REVIVAL_LIMIT: Duration = Duration::from_secs(60);
-/// For the first administrator to be entered after the first election.
-const ADMIN_LIMIT: Duration = Duration::from_secs(20);
-/// The first tenant.
-const DEMO: &str = "demo";
-/// Its project.
-const PROJECT: &str = "default";
-/// Tenants that are waited for when they are restarted.
-const TENANTS_WAITED_MAX: usize = 16;
+/// Default regions of a new installation.
+const DEFAULT_REGIONS: [&str; 3] = ["eu", "us", "ap"];
+/// Interval between status polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for the servers to elect leaders and become ready.
+const SERVERS_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for the agents to enrol and connect.
+const AGENTS_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for the servers to report that they reach the agents. It is longer than the servers' own wait for agents.
+const AGENT_REACHABILITY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for the API server of the initial tenant cluster to become ready.
+const NEW_TENANT_TIMEOUT: Duration = Duration::from_secs(180);
+/// Time for each existing tenant cluster to become ready after a restart.
+const TENANT_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for the initial administrator to be created after the first election.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Name of the initial tenant cluster.
+const DEMO_TENANT: &str = "demo";
+/// Project of the initial tenant cluster.
+const DEFAULT_PROJECT: &str = "default";
+/// Maximum number of existing tenant clusters to wait for after a restart.
+const MAX_TENANTS_TO_AWAIT: usize = 16;
 
-/// How `up` is wanted.
+/// Options of `hanse up`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Options {
+pub(crate) struct UpOptions {
     pub(crate) regions: Option<Vec<String>>,
     pub(crate) address_block: Option<u8>,
     pub(crate) tenant: bool,
 }
 
-/// `up`.
-pub(crate) async fn up(app: &App, options: &Options) -> Result<()> {
-    let begun = app.clock.mono();
+/// Runs `hanse up`.
+pub(crate) async fn up(app: &App, options: &UpOptions) -> Result<()> {
+    let start = app.clock.mono();
     let layout = app.layout()?;
-    let (plan, known) = plan(&layout, options)?;
-    let fresh = !layout.home().exists();
-    checks::all(&layout, &plan, &*app.clock).await?;
-    let prepared = prepare(app, &layout, &plan, known).await;
-    if prepared.is_err() && fresh {
-        // Nothing was started yet: leave the machine as it was.
+    let (plan, existing) = resolve_plan(&layout, options)?;
+    let is_new = !layout.home().exists();
+    checks::preflight(&layout, &plan, &*app.clock).await?;
+    let prepared = prepare(app, &layout, &plan, existing).await;
+    if prepared.is_err() && is_new {
+        // Nothing has started yet, so leave the machine as it was.
         tenants::remove_all(&layout)?;
     }
     let (installation, lock) = prepared?;
     let regions = installation.plan.regions();
-    let up = Up::new(app, &installation, &lock)?;
-    up.servers(&regions).await?;
-    up.agents(&regions).await?;
+    let up = Launcher::new(app, &installation, &lock)?;
+    up.start_servers(&regions).await?;
+    up.start_agents(&regions).await?;
     log_in(&installation)?;
-    let named = up.tenants(options.tenant).await?;
-    let took = seconds(app.clock.mono().saturating_sub(begun));
-    app.output.line(&farewell(&installation.plan, named.as_deref(), &took))
+    let suggested = up.ensure_tenants(options.tenant).await?;
+    let took = format_duration(app.clock.mono().saturating_sub(start));
+    app.output
+        .line(&summary(&installation.plan, suggested.as_deref(), &took))
 }
 
-/// The plan that is there, or a new one; the flag says which.
-fn plan(layout: &Layout, options: &Options) -> Result<(Plan, bool)> {
+/// Returns the existing plan or a new one. The flag is true if the plan already existed.
+fn resolve_plan(layout: &Layout, options: &UpOptions) -> Result<(Plan, bool)> {
     let Some(installation) = Installation::load(layout)? else {
         let regions = options
             .regions
             .clone()
-            .unwrap_or_else(|| REGIONS.map(str::to_owned).to_vec());
+            .unwrap_or_else(|| DEFAULT_REGIONS.map(str::to_owned).to_vec());
         return Ok((Plan::new(&regions, options.address_block.unwrap_or(0))?, false));
     };
     let plan = installation.plan;
-    let other = |what: &str, is: &str, wanted: &str| {
+    let mismatch = |what: &str, actual: &str, requested: &str| {
         Error::usage(format!(
-            "the installation in {} has {what} {is}, not {wanted}",
+            "the installation in {} has {what} {actual}, not {requested}",
             layout.home().display()
         ))
-        .hint("leave the option out, or make another installation with --home DIR and --address-block N")
+        .hint("omit the flag, or create another installation with --home DIR and --address-block N")
     };
     match &options.regions {
-        Some(wanted) if *wanted != plan.regions => {
-            return Err(other("the regions", &plan.regions.join(","), &wanted.join(",")));
+        Some(requested) if *requested != plan.regions => {
+            return Err(mismatch("the regions", &plan.regions.join(","), &requested.join(",")));
         }
         Some(_) | None => {}
     }
     match options.address_block {
-        Some(wanted) if wanted != plan.address_block => Err(other(
+        Some(requested) if requested != plan.address_block => Err(mismatch(
             "the address block",
             &plan.address_block.to_string(),
-            &wanted.to_string(),
+            &requested.to_string(),
         )),
         Some(_) | None => Ok((plan, true)),
     }
 }
 
-async fn prepare(app: &App, layout: &Layout, plan: &Plan, known: bool) -> Result<(Installation, Lock)> {
+async fn prepare(app: &App, layout: &Layout, plan: &Plan, existing: bool) -> Result<(Installation, InstallationLock)> {
     files::create_dir(layout.home(), true)?;
-    let lock = Lock::take(layout, &*app.clock).await?;
+    let lock = InstallationLock::acquire(layout, &*app.clock).await?;
     let step = Step::start(app.output, &app.clock, "configuration");
     let installation = match Installation::load(layout)? {
         Some(installation) => {
-            generate::complete(&installation)?;
+            generate::write_missing_configs(&installation)?;
             installation
         }
         None => generate::generate(
             layout,
             plan,
-            &Source {
+            &GenerateDeps {
                 rng: &*app.rng,
                 now: app.clock.wall(),
             },
         )?,
     };
-    let what = if known { "found in" } else { "made in" };
+    let what = if existing { "found in" } else { "created in" };
     step.done(&format!("{what} {}", layout.home().display()));
     Ok((installation, lock))
 }
 
-/// Makes this user's verbs go to the installation.
+/// Logs the user in to the installation, so that later commands use it.
 fn log_in(installation: &Installation) -> Result<()> {
     let mut logins = Logins::load()?;
     logins.set(Login {
@@ -147,9 +148,9 @@ fn log_in(installation: &Installation) -> Result<()> {
     logins.save()
 }
 
-fn farewell(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
+fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
     let mut text = format!(
-        "\nHanse runs with {} region{} ({}) at {}; you are logged in. It took {took}.\n\n",
+        "\nHanse is running with {} region{} ({}) at {}, and you are logged in. Startup took {took}.\n\n",
         plan.regions.len(),
         if plan.regions.len() == 1 { "" } else { "s" },
         plan.regions.join(", "),
@@ -157,55 +158,60 @@ fn farewell(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
     );
     let mut line = |command: &str, what: &str| text.push_str(&format!("  {command:<34} # {what}\n"));
     match tenant {
-        Some(name) => line(&format!("hanse connect {name}"), "kubectl in a tenant cluster"),
-        None => line(&format!("hanse create {DEMO}"), "a tenant cluster, then: hanse connect"),
+        Some(name) => line(&format!("hanse connect {name}"), "point kubectl at a tenant cluster"),
+        None => line(
+            &format!("hanse create {DEMO_TENANT}"),
+            "create a tenant cluster, then run hanse connect",
+        ),
     }
-    line("kubectl get nodes", "after connect");
+    line("kubectl get nodes", "list its nodes, once connected");
     let elsewhere = plan.regions.get(1).map(|region| format!(" --region {region}"));
     let another = format!("hanse create team-b{}", elsewhere.unwrap_or_default());
-    line(&another, "another tenant cluster");
-    line("hanse status", "regions, servers, agents, tenants");
+    line(&another, "create another tenant cluster");
+    line("hanse status", "show regions, servers, agents and tenants");
     if let [first, _, ..] = &plan.regions[..] {
         line(
             &format!("hanse kill {first}"),
-            "kill -9 of a region; hanse start brings it back",
+            "kill a region (hanse start restarts it)",
         );
     }
-    line("hanse down", "stop all; up goes on, --delete removes");
+    line("hanse down", "stop everything (--delete also removes the data)");
     text.truncate(text.trim_end().len());
     text
 }
 
-/// Whether none of these servers is of `region`; nothing where they do not tell yet. The entry of a server that removed itself stays
-/// without a seat until the council's leader takes it out, and so does that of one that is about to come.
-fn has_left(servers: &[Value], region: &str) -> Option<bool> {
+/// Returns whether `region` has no server left in `servers`, or `None` if that cannot be determined yet.
+///
+/// An entry without a role is ambiguous. It belongs either to a server that removed itself and that the management
+/// group's leader has not cleaned up yet, or to one that is about to join.
+fn is_removed(servers: &[Value], region: &str) -> Option<bool> {
     let own = || servers.iter().filter(|one| tenant::text(one, "/spec/region") == region);
-    let seated = |server: &Value| tenant::text(server, "/status/seat") != Seat::None.as_str();
-    if region.is_empty() || own().any(seated) {
+    let has_role = |server: &Value| tenant::text(server, "/status/seat") != MemberRole::None.as_str();
+    if region.is_empty() || own().any(has_role) {
         return Some(false);
     }
     (!servers.is_empty() && own().next().is_none()).then_some(true)
 }
 
-/// An installation being brought up.
-pub(crate) struct Up<'a> {
+/// Starts the parts of an installation and waits for them to become ready.
+pub(crate) struct Launcher<'a> {
     app: &'a App,
     installation: &'a Installation,
-    lock: &'a Lock,
-    management: Management,
+    lock: &'a InstallationLock,
+    management: ManagementClient,
 }
 
-impl<'a> Up<'a> {
-    /// With the administrator's key, through the front door.
-    pub(crate) fn new(app: &'a App, installation: &'a Installation, lock: &'a Lock) -> Result<Self> {
+impl<'a> Launcher<'a> {
+    /// Creates a launcher that uses the administrator's key and the load balancer.
+    pub(crate) fn new(app: &'a App, installation: &'a Installation, lock: &'a InstallationLock) -> Result<Self> {
         let key = installation.admin_key()?;
         let base = BaseUrl::parse(&installation.plan.url())?;
-        let http = Http::new(base, &Trust::Pinned(installation.ca()?), Some(&key), app.clock.clone())?;
+        let http = HttpClient::new(base, &Trust::Pinned(installation.ca()?), Some(&key), app.clock.clone())?;
         Ok(Self {
             app,
             installation,
             lock,
-            management: Management::new(http),
+            management: ManagementClient::new(http),
         })
     }
 
@@ -213,8 +219,8 @@ impl<'a> Up<'a> {
         Step::start(self.app.output, &self.app.clock, name)
     }
 
-    /// Starts the servers of `regions` and the front door, and waits until each gateway is ready.
-    pub(crate) async fn servers(&self, regions: &[Region]) -> Result<()> {
+    /// Starts the servers of `regions` and the load balancer, and waits until each gateway is ready.
+    pub(crate) async fn start_servers(&self, regions: &[Region]) -> Result<()> {
         let mut step = self.step("servers");
         let layout = &self.installation.layout;
         let services: Vec<Service> = regions
@@ -222,23 +228,23 @@ impl<'a> Up<'a> {
             .map(|region| Service::in_region(layout, &region.name, Role::Server))
             .collect();
         let mut started = start_all(self.app, self.lock, &services).await?;
-        let fresh = started.len();
-        started.extend(start_all(self.app, self.lock, &[Service::front_door(layout)]).await?);
+        let newly_started = started.len();
+        started.extend(start_all(self.app, self.lock, &[Service::load_balancer(layout)]).await?);
         let ca = Trust::Pinned(self.installation.ca()?);
         let mut waiting = Vec::new();
         for (region, service) in regions.iter().zip(&services) {
-            let http = Http::new(BaseUrl::parse(&region.url())?, &ca, None, self.app.clock.clone())?;
+            let http = HttpClient::new(BaseUrl::parse(&region.url())?, &ca, None, self.app.clock.clone())?;
             waiting.push((region.name.clone(), http, service.log.clone()));
         }
         let clock = &self.app.clock;
-        let end = clock.mono() + SERVERS_LIMIT;
+        let deadline = clock.mono() + SERVERS_TIMEOUT;
         loop {
             let mut left = Vec::new();
-            let mut why = String::new();
+            let mut last_reason = String::new();
             for (name, http, log) in waiting {
-                // Without the agents: those that it waits for may be the next to start.
-                if let Err(reason) = ready(&http, "/readyz?exclude=agents").await {
-                    why = reason;
+                // Exclude the agents check, because the agents may not have been started yet.
+                if let Err(reason) = check_ready(&http, "/readyz?exclude=agents").await {
+                    last_reason = reason;
                     left.push((name, http, log));
                 }
             }
@@ -246,42 +252,44 @@ impl<'a> Up<'a> {
                 break;
             }
             waiting = left;
-            let mut ended = 0;
+            let mut exited = 0;
             for one in &mut started {
                 let Err(error) = one.check() else { continue };
-                ended += 1;
-                let undecided = !one.region().is_empty() && ended < regions.len() && clock.mono() < end;
-                match self.has_left(one.region()).await {
+                exited += 1;
+                let undecided = !one.region().is_empty() && exited < regions.len() && clock.mono() < deadline;
+                match self.is_removed(one.region()).await {
                     Some(true) => waiting.retain(|(name, ..)| name != one.region()),
-                    // One that was removed may end before the others have elected a leader and can say so.
+                    // A removed server may exit before the others have elected a leader that can confirm the removal.
                     None if undecided => {}
                     Some(false) | None => return Err(error),
                 }
             }
             let names: Vec<&str> = waiting.iter().map(|(name, ..)| name.as_str()).collect();
-            if clock.mono() >= end {
+            if clock.mono() >= deadline {
                 let message = format!(
-                    "servers not ready after {}: {} ({why})",
-                    seconds(SERVERS_LIMIT),
+                    "servers not ready after {}: {} ({last_reason})",
+                    format_duration(SERVERS_TIMEOUT),
                     names.join(", ")
                 );
                 let log = waiting
                     .first()
                     .map(|(.., log)| log.display().to_string())
                     .unwrap_or_default();
-                return Err(Error::new(Kind::TimedOut, message).hint(format!("the log of the first: {log}")));
+                return Err(
+                    Error::new(ErrorClass::TimedOut, message).hint(format!("see the first server's log at {log}"))
+                );
             }
-            step.say(&format!("waiting for {}", names.join(", ")));
-            clock.sleep(POLL).await;
+            step.set_status(&format!("waiting for {}", names.join(", ")));
+            clock.sleep(POLL_INTERVAL).await;
         }
-        step.done(&counted(regions.len(), fresh));
+        step.done(&start_summary(regions.len(), newly_started));
         Ok(())
     }
 
-    /// Enters the clusters of `regions`, starts their agents, and waits until they are connected.
-    pub(crate) async fn agents(&self, regions: &[Region]) -> Result<()> {
+    /// Registers the clusters of `regions`, starts their agents, and waits until they are connected.
+    pub(crate) async fn start_agents(&self, regions: &[Region]) -> Result<()> {
         let mut step = self.step("agents");
-        self.admin_works().await?;
+        self.wait_for_admin().await?;
         let layout = &self.installation.layout;
         let services: Vec<Service> = regions
             .iter()
@@ -289,18 +297,18 @@ impl<'a> Up<'a> {
             .collect();
         for (region, service) in regions.iter().zip(&services) {
             if service.running().is_none() {
-                self.cluster(region).await?;
-                self.enrolment(region).await?;
+                self.ensure_cluster(region).await?;
+                self.ensure_enrolment_token(region).await?;
             }
         }
         let mut started = start_all(self.app, self.lock, &services).await?;
-        let fresh = started.len();
+        let newly_started = started.len();
         let clock = &self.app.clock;
-        let end = clock.mono() + AGENTS_LIMIT;
+        let deadline = clock.mono() + AGENTS_TIMEOUT;
         loop {
             let clusters: Vec<Value> = self.management.list(&CLUSTERS, None).await?;
             let online = |region: &&Region| {
-                // What the control plane saw may be from before; an agent that is to enrol is not connected yet.
+                // The cluster's status may be stale. An agent that has yet to enrol cannot be connected.
                 let enrolled = agent_cert(layout, &region.name).is_file();
                 let own = clusters.iter().find(|c| tenant::name(c) == region.name);
                 enrolled && own.and_then(|c| c.pointer("/status/online")).and_then(Value::as_bool) == Some(true)
@@ -309,76 +317,87 @@ impl<'a> Up<'a> {
             if waiting.is_empty() {
                 break;
             }
-            started.iter_mut().try_for_each(Started::check)?;
-            if let Some(region) = waiting.iter().find(|region| refused(layout, &clusters, region)) {
-                return Err(revoked(layout, region));
+            started.iter_mut().try_for_each(StartedService::check)?;
+            if let Some(region) = waiting
+                .iter()
+                .find(|region| is_agent_revoked(layout, &clusters, region))
+            {
+                return Err(revoked_error(layout, region));
             }
-            if clock.mono() >= end {
+            if clock.mono() >= deadline {
                 let message = format!(
                     "agents not connected after {}: {}",
-                    seconds(AGENTS_LIMIT),
+                    format_duration(AGENTS_TIMEOUT),
                     waiting.join(", ")
                 );
                 let log = layout.region(waiting.first().unwrap_or(&""), "log/agent.log");
-                return Err(
-                    Error::new(Kind::TimedOut, message).hint(format!("the log of the first: {}", log.display()))
-                );
+                return Err(Error::new(ErrorClass::TimedOut, message)
+                    .hint(format!("see the first agent's log at {}", log.display())));
             }
-            step.say(&format!("waiting for {}", waiting.join(", ")));
-            clock.sleep(POLL).await;
+            step.set_status(&format!("waiting for {}", waiting.join(", ")));
+            clock.sleep(POLL_INTERVAL).await;
         }
         for region in regions {
-            // It was good for one enrolment, which is done.
+            // The one-time token has been used.
             files::remove(&generate::enrolment_token(layout, &region.name))?;
         }
-        self.reached(regions, &mut step).await?;
-        step.done(&counted(regions.len(), fresh));
+        self.wait_agents_reachable(regions, &mut step).await?;
+        step.done(&start_summary(regions.len(), newly_started));
         Ok(())
     }
 
-    /// Waits until the servers of `regions` reach the agents that others hold: whoever is told that a region is back may go
-    /// to it at once. A server gives that up by itself after a while, for agents that cannot reach it.
-    async fn reached(&self, regions: &[Region], step: &mut Step) -> Result<()> {
+    /// Waits until the servers of `regions` can reach all connected agents, so that a region is usable as soon as it is
+    /// reported ready.
+    ///
+    /// A server eventually stops waiting for agents that cannot reach it.
+    async fn wait_agents_reachable(&self, regions: &[Region], step: &mut Step) -> Result<()> {
         let ca = Trust::Pinned(self.installation.ca()?);
         let clock = &self.app.clock;
-        let end = clock.mono() + REACHED_LIMIT;
+        let deadline = clock.mono() + AGENT_REACHABILITY_TIMEOUT;
         for region in regions {
-            let http = Http::new(BaseUrl::parse(&region.url())?, &ca, None, clock.clone())?;
+            let http = HttpClient::new(BaseUrl::parse(&region.url())?, &ca, None, clock.clone())?;
             let server = Service::in_region(&self.installation.layout, &region.name, Role::Server);
-            while let Err(why) = ready(&http, "/readyz").await {
-                if server.running().is_none() && self.has_left(&region.name).await == Some(true) {
-                    let text = "has no server of its own any more: it was removed from the system";
+            while let Err(last_reason) = check_ready(&http, "/readyz").await {
+                if server.running().is_none() && self.is_removed(&region.name).await == Some(true) {
+                    let text = "no longer has a server: it was removed from the installation";
                     self.app.output.note(&format!("region {} {text}", region.name));
                     break;
                 }
-                if clock.mono() >= end {
-                    let limit = seconds(REACHED_LIMIT);
-                    let message = format!("the server of {} is not ready after {limit}: {why}", region.name);
+                if clock.mono() >= deadline {
+                    let limit = format_duration(AGENT_REACHABILITY_TIMEOUT);
+                    let message = format!(
+                        "the server of {} is not ready after {limit}: {last_reason}",
+                        region.name
+                    );
                     let log = self.installation.layout.region(&region.name, "log/server.log");
-                    return Err(Error::new(Kind::TimedOut, message).hint(format!("its log: {}", log.display())));
+                    return Err(
+                        Error::new(ErrorClass::TimedOut, message).hint(format!("see the log at {}", log.display()))
+                    );
                 }
-                step.say(&format!("waiting until {} reaches all of them", region.name));
-                clock.sleep(POLL).await;
+                step.set_status(&format!("waiting for {} to reach all agents", region.name));
+                clock.sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// Whether the system has no server of this region any more, by what the others say; nothing while they say nothing. Such a
-    /// server stops by itself.
-    async fn has_left(&self, region: &str) -> Option<bool> {
+    /// Returns whether the other servers report that the server of `region` was removed, or `None` if that is not known
+    /// yet. A removed server exits by itself.
+    async fn is_removed(&self, region: &str) -> Option<bool> {
         let servers: Vec<Value> = self.management.list(&SERVERS, None).await.ok()?;
-        has_left(&servers, region)
+        is_removed(&servers, region)
     }
 
-    /// Waits until the administrator's key is known: it is entered after the first election.
-    async fn admin_works(&self) -> Result<()> {
+    /// Waits until the administrator's key is accepted. It is created after the first election.
+    async fn wait_for_admin(&self) -> Result<()> {
         let clock = &self.app.clock;
-        let end = clock.mono() + ADMIN_LIMIT;
+        let deadline = clock.mono() + ADMIN_TIMEOUT;
         loop {
             match self.management.list::<Value>(&PROJECTS, None).await {
                 Ok(_) => return Ok(()),
-                Err(error) if error.kind() == Kind::Denied && clock.mono() < end => clock.sleep(POLL).await,
+                Err(error) if error.kind() == ErrorClass::Denied && clock.mono() < deadline => {
+                    clock.sleep(POLL_INTERVAL).await
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -390,8 +409,9 @@ impl<'a> Up<'a> {
         }
         let created = self.management.create::<Value>(kind, None, object).await;
         match created {
-            // Made meanwhile, such as by the first try of a repeated request? A conflict may have other reasons too.
-            Err(error) if error.kind() == Kind::Conflict => {
+            // The object may have been created concurrently, for example by an earlier attempt of this request. A
+            // conflict can have other causes, so check.
+            Err(error) if error.kind() == ErrorClass::Conflict => {
                 let found: Option<Value> = self.management.get(kind, None, name).await?;
                 found.map(|_| ()).ok_or(error)
             }
@@ -400,7 +420,7 @@ impl<'a> Up<'a> {
         }
     }
 
-    async fn cluster(&self, region: &Region) -> Result<()> {
+    async fn ensure_cluster(&self, region: &Region) -> Result<()> {
         let object = json!({
             "apiVersion": CLUSTERS.api_version(),
             "kind": CLUSTERS.kind,
@@ -410,21 +430,21 @@ impl<'a> Up<'a> {
         self.ensure(&CLUSTERS, &region.name, &object).await
     }
 
-    /// Fetches a one-time token for an agent that has no certificate yet.
-    async fn enrolment(&self, region: &Region) -> Result<()> {
+    /// Obtains an enrolment token for an agent that has no certificate yet.
+    async fn ensure_enrolment_token(&self, region: &Region) -> Result<()> {
         let layout = &self.installation.layout;
         if agent_cert(layout, &region.name).is_file() {
             return Ok(());
         }
         let path = format!("{}/enrolmenttoken", path(&CLUSTERS, None, Some(&region.name)));
         let reply = self.management.post(path, &json!({})).await?;
-        let answer: Value = self.management.parse(&reply)?;
-        let token = find_token(&answer).ok_or_else(|| {
+        let response: Value = self.management.parse(&reply)?;
+        let token = find_token(&response).ok_or_else(|| {
             Error::failed(format!(
-                "the server gave no enrolment token for cluster {}",
+                "the server returned no enrolment token for cluster {}",
                 region.name
             ))
-            .hint("compare the versions with `hanse version`")
+            .hint("compare the client and server versions with `hanse version`")
         })?;
         files::write(
             &generate::enrolment_token(layout, &region.name),
@@ -433,56 +453,69 @@ impl<'a> Up<'a> {
         )
     }
 
-    /// Makes the first tenant when there is none, else waits until those that there are answer again. Gives one to use.
-    pub(crate) async fn tenants(&self, wanted: bool) -> Result<Option<String>> {
+    /// Creates the initial tenant cluster if there is none, or waits for the existing ones. Returns the name of one to
+    /// suggest to the user.
+    pub(crate) async fn ensure_tenants(&self, create_initial: bool) -> Result<Option<String>> {
         let all: Vec<Value> = self.management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?;
-        if all.is_empty() && wanted {
-            self.project().await?;
-            let demo = Wanted {
-                name: DEMO.to_owned(),
-                project: PROJECT.to_owned(),
-                ..Wanted::default()
+        if all.is_empty() && create_initial {
+            self.ensure_project().await?;
+            let demo = NewTenant {
+                name: DEMO_TENANT.to_owned(),
+                project: DEFAULT_PROJECT.to_owned(),
+                ..NewTenant::default()
             };
-            submit(&self.management, &demo).await?;
-            let mut step = self.step(&format!("tenant {DEMO}"));
-            tenant::wait_ready(&self.management, PROJECT, DEMO, &mut step, TENANT_LIMIT).await?;
-            step.done("its API answers");
-            return Ok(Some(DEMO.to_owned()));
+            create_instance(&self.management, &demo).await?;
+            let mut step = self.step(&format!("tenant {DEMO_TENANT}"));
+            tenant::wait_ready(
+                &self.management,
+                DEFAULT_PROJECT,
+                DEMO_TENANT,
+                &mut step,
+                NEW_TENANT_TIMEOUT,
+            )
+            .await?;
+            step.done("API server is ready");
+            return Ok(Some(DEMO_TENANT.to_owned()));
         }
-        let known = self.revived(&all).await;
-        let usable = |name: &&String| *name == DEMO;
-        let here: Vec<&String> = known
+        let existing = self.wait_for_tenants(&all).await;
+        let is_demo = |name: &&String| *name == DEMO_TENANT;
+        let in_default_project: Vec<&String> = existing
             .iter()
-            .filter(|(p, _)| p == PROJECT)
+            .filter(|(p, _)| p == DEFAULT_PROJECT)
             .map(|(_, name)| name)
             .collect();
-        Ok(here.iter().copied().find(usable).or(here.first().copied()).cloned())
+        Ok(in_default_project
+            .iter()
+            .copied()
+            .find(is_demo)
+            .or(in_default_project.first().copied())
+            .cloned())
     }
 
-    /// Waits until the tenants that the clusters of `regions` host answer again.
-    pub(crate) async fn tenants_of(&self, regions: &[Region]) -> Result<()> {
+    /// Waits until the tenant clusters hosted in `regions` are ready.
+    pub(crate) async fn wait_for_tenants_in(&self, regions: &[Region]) -> Result<()> {
         let mut all: Vec<Value> = self.management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?;
         all.retain(|vci| {
             regions
                 .iter()
                 .any(|r| r.name == tenant::text(vci, "/spec/clusterRef/cluster"))
         });
-        self.revived(&all).await;
+        self.wait_for_tenants(&all).await;
         Ok(())
     }
 
-    /// Waits for the tenants in `all` that are to run; gives those that answer. One tenant's trouble is told, and is not
-    /// the installation's.
-    async fn revived(&self, all: &[Value]) -> Vec<(String, String)> {
-        let wanted = |vci: &&Value| !matches!(tenant::phase(vci), "Sleeping" | "Terminating" | "Failed");
-        let mut well = Vec::new();
-        for vci in all.iter().filter(wanted).take(TENANTS_WAITED_MAX) {
+    /// Waits for the tenant clusters in `all` that should be running, and returns the ready ones. A failure of one is
+    /// reported but does not fail the command.
+    async fn wait_for_tenants(&self, all: &[Value]) -> Vec<(String, String)> {
+        let should_run = |vci: &&Value| !matches!(tenant::phase(vci), "Sleeping" | "Terminating" | "Failed");
+        let mut ready_tenants = Vec::new();
+        for vci in all.iter().filter(should_run).take(MAX_TENANTS_TO_AWAIT) {
             let (project, name) = project_and_name(vci);
             let mut step = self.step(&format!("tenant {name}"));
-            match tenant::wait_ready(&self.management, &project, &name, &mut step, REVIVAL_LIMIT).await {
+            match tenant::wait_ready(&self.management, &project, &name, &mut step, TENANT_RESTART_TIMEOUT).await {
                 Ok(()) => {
-                    step.done("its API answers");
-                    well.push((project, name));
+                    step.done("API server is ready");
+                    ready_tenants.push((project, name));
                 }
                 Err(error) => {
                     drop(step);
@@ -490,39 +523,39 @@ impl<'a> Up<'a> {
                 }
             }
         }
-        well
+        ready_tenants
     }
 
-    async fn project(&self) -> Result<()> {
+    async fn ensure_project(&self) -> Result<()> {
         let object = json!({
             "apiVersion": PROJECTS.api_version(),
             "kind": PROJECTS.kind,
-            "metadata": { "name": PROJECT },
+            "metadata": { "name": DEFAULT_PROJECT },
             "spec": { "displayName": "Default", "allowedClusters": [{ "name": "*" }] },
         });
-        self.ensure(&PROJECTS, PROJECT, &object).await
+        self.ensure(&PROJECTS, DEFAULT_PROJECT, &object).await
     }
 }
 
-/// The certificate that the agent of `region` gets by enrolment.
+/// Returns the path of the certificate that the agent of `region` receives at enrolment.
 fn agent_cert(layout: &Layout, region: &str) -> PathBuf {
     hanse_agent::paths::Layout::new(&layout.region(region, "agent")).cert()
 }
 
-/// Whether the agent of `region` was revoked and has no new token.
-fn refused(layout: &Layout, clusters: &[Value], region: &str) -> bool {
+/// Returns true if the agent of `region` was revoked and has no new token.
+fn is_agent_revoked(layout: &Layout, clusters: &[Value], region: &str) -> bool {
     let own = clusters.iter().find(|cluster| tenant::name(cluster) == region);
     own.is_some_and(is_revoked) && !generate::enrolment_token(layout, region).exists()
 }
 
-fn revoked(layout: &Layout, region: &str) -> Error {
+fn revoked_error(layout: &Layout, region: &str) -> Error {
     let file = generate::enrolment_token(layout, region);
     Error::new(
-        Kind::Denied,
-        format!("the agent of {region} was revoked, and the servers refuse it"),
+        ErrorClass::Denied,
+        format!("the agent of {region} was revoked, and the servers reject it"),
     )
     .hint(format!(
-        "bring it back with a new token: `hanse agent token create --cluster {region} > {}`",
+        "enrol it again with a new token: `hanse agent token create --cluster {region} > {}`",
         file.display()
     ))
 }
@@ -535,39 +568,44 @@ fn project_and_name(vci: &Value) -> (String, String) {
     )
 }
 
-/// Starts those that do not run, all at once; gives those that were started.
-async fn start_all(app: &App, lock: &Lock, services: &[Service]) -> Result<Vec<Started>> {
+/// Concurrently starts the services that are not running, and returns those.
+async fn start_all(app: &App, lock: &InstallationLock, services: &[Service]) -> Result<Vec<StartedService>> {
     let started = futures::future::try_join_all(services.iter().map(|s| s.start(lock, &app.clock))).await?;
     Ok(started.into_iter().flatten().collect())
 }
 
-fn counted(all: usize, fresh: usize) -> String {
-    match fresh {
-        0 if all == 1 => "runs already".to_owned(),
-        0 => format!("all {all} run already"),
+fn start_summary(all: usize, newly_started: usize) -> String {
+    match newly_started {
+        0 if all == 1 => "already running".to_owned(),
+        0 => format!("all {all} already running"),
         n if n == all => format!("{n} started"),
-        n => format!("{n} started, {} ran already", all - n),
+        n => format!("{n} started, {} already running", all - n),
     }
 }
 
-/// Whether a gateway says at `path` that it is ready, or why not.
-async fn ready(http: &Http, path: &str) -> std::result::Result<(), String> {
-    /// Of the answer, as much as fits a line.
-    const EXCERPT: usize = 120;
-    match http.once(&Call::get(path)).await {
+/// Checks a gateway's readiness endpoint at `path`. The error is the reason why it is not ready.
+async fn check_ready(http: &HttpClient, path: &str) -> std::result::Result<(), String> {
+    /// Maximum number of characters shown from the response.
+    const MAX_EXCERPT_CHARS: usize = 120;
+    match http.send_once(&HttpRequest::get(path)).await {
         Ok(reply) if reply.status.is_success() => Ok(()),
         Ok(reply) => {
             let text = String::from_utf8_lossy(&reply.body);
-            Err(text.trim().chars().filter(|c| !c.is_control()).take(EXCERPT).collect())
+            Err(text
+                .trim()
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(MAX_EXCERPT_CHARS)
+                .collect())
         }
-        Err(fault) if fault.stage == Stage::Refused => Err("does not listen yet".to_owned()),
-        Err(fault) => Err(fault.why),
+        Err(error) if error.stage == FailureStage::Refused => Err("not listening yet".to_owned()),
+        Err(error) => Err(error.reason),
     }
 }
 
-/// The enrolment token wherever it stands in the answer; its form is unmistakable (gateway/src/authn/bearer.rs).
-fn find_token(answer: &Value) -> Option<&str> {
-    match answer {
+/// Finds the enrolment token anywhere in the response, by its unique prefix (see gateway/src/authn/bearer.rs).
+fn find_token(response: &Value) -> Option<&str> {
+    match response {
         Value::String(text) => text.starts_with("het1.").then_some(text.as_str()),
         Value::Array(items) => items.iter().find_map(find_token),
         Value::Object(map) => map.values().find_map(find_token),
@@ -580,7 +618,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_without_a_seat_does_not_say_that_its_server_is_still_there() {
+    fn server_without_role_is_inconclusive() {
         let server = |region, seat| json!({ "spec": { "region": region }, "status": { "seat": seat } });
         let servers = [server("eu", "None"), server("us", "Voter"), server("ap", "Learner")];
         for (region, left) in [
@@ -590,23 +628,23 @@ mod tests {
             ("sa", Some(true)),
             ("", Some(false)),
         ] {
-            assert_eq!(has_left(&servers, region), left, "{region}");
+            assert_eq!(is_removed(&servers, region), left, "{region}");
         }
-        assert_eq!(has_left(&[], "eu"), None);
+        assert_eq!(is_removed(&[], "eu"), None);
     }
 
     #[test]
-    fn an_installation_keeps_its_plan() {
+    fn existing_plan_cannot_be_changed() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::find(Some(dir.path())).unwrap();
-        let options = |regions: &[&str], block| Options {
+        let options = |regions: &[&str], block| UpOptions {
             regions: (!regions.is_empty()).then(|| regions.iter().map(|r| (*r).to_owned()).collect()),
             address_block: block,
             tenant: true,
         };
-        let (new, known) = plan(&layout, &options(&[], None)).unwrap();
+        let (new, existing) = resolve_plan(&layout, &options(&[], None)).unwrap();
         assert_eq!(
-            (new.regions.join(","), new.address_block, known),
+            (new.regions.join(","), new.address_block, existing),
             ("eu,us,ap".to_owned(), 0, false)
         );
         std::fs::write(
@@ -614,12 +652,12 @@ mod tests {
             "format = 1\nregions = [\"a\", \"b\"]\naddress_block = 4\n",
         )
         .unwrap();
-        assert!(plan(&layout, &options(&[], None)).unwrap().1);
-        assert!(plan(&layout, &options(&["a", "b"], Some(4))).unwrap().1);
-        let error = plan(&layout, &options(&["a"], None)).unwrap_err();
+        assert!(resolve_plan(&layout, &options(&[], None)).unwrap().1);
+        assert!(resolve_plan(&layout, &options(&["a", "b"], Some(4))).unwrap().1);
+        let error = resolve_plan(&layout, &options(&["a"], None)).unwrap_err();
         assert!(error.to_string().contains("regions a,b, not a"), "{error}");
         assert!(
-            plan(&layout, &options(&[], Some(5)))
+            resolve_plan(&layout, &options(&[], Some(5)))
                 .unwrap_err()
                 .remedy()
                 .unwrap()
@@ -628,7 +666,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_found_wherever_they_stand() {
+    fn token_is_found_at_any_depth() {
         assert_eq!(
             find_token(&json!({"status": {"token": "het1.a.b.c"}})),
             Some("het1.a.b.c")
@@ -640,9 +678,9 @@ mod tests {
     }
 
     #[test]
-    fn the_last_words_name_the_next_steps() {
+    fn summary_lists_next_steps() {
         let plan = Plan::new(&["eu".into(), "us".into()], 0).unwrap();
-        let text = farewell(&plan, Some("demo"), "12.3 s");
+        let text = summary(&plan, Some("demo"), "12.3 s");
         for part in [
             "2 regions (eu, us)",
             "hanse connect demo",
@@ -652,8 +690,8 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert!(farewell(&plan, None, "").contains("hanse create demo"));
-        assert_eq!(counted(3, 0), "all 3 run already");
-        assert_eq!(counted(3, 1), "1 started, 2 ran already");
+        assert!(summary(&plan, None, "").contains("hanse create demo"));
+        assert_eq!(start_summary(3, 0), "all 3 already running");
+        assert_eq!(start_summary(3, 1), "1 started, 2 already running");
     }
 }

@@ -1,4 +1,5 @@
-//! Data goes to standard output, progress and faults to standard error; colours only where a person looks.
+//! Terminal output. Results go to standard output, and progress and errors to standard error. Colours are used only on
+//! terminals.
 
 pub(crate) mod document;
 pub(crate) mod progress;
@@ -8,79 +9,79 @@ pub(crate) mod table;
 
 use crate::error::{Error, Result};
 use std::io::{IsTerminal as _, Write as _};
-use style::Paint;
+use style::Painter;
 
-/// How results are shown.
+/// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// Columns for people.
+    /// Human-readable table
     #[default]
     Table,
-    /// More columns.
+    /// Table with additional columns
     Wide,
-    /// JSON.
+    /// JSON
     Json,
-    /// YAML.
+    /// YAML
     Yaml,
 }
 
-/// Where this process writes, and whether a person reads it.
+/// Output streams of this process and their terminal capabilities.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
-    /// Colours for standard output.
-    pub(crate) out: Paint,
-    /// Colours for standard error.
-    pub(crate) err: Paint,
-    /// Whether standard error is a terminal, so that a line may be redrawn.
-    pub(crate) live: bool,
+    /// Colour support of standard output.
+    pub(crate) out: Painter,
+    /// Colour support of standard error.
+    pub(crate) err: Painter,
+    /// True if standard error is a terminal, so that progress lines can be redrawn.
+    pub(crate) interactive: bool,
 }
 
 impl Output {
-    /// From the environment (<https://no-color.org>).
+    /// Detects the capabilities from the environment, honouring <https://no-color.org>.
     pub(crate) fn detect() -> Self {
         let set = |name: &str| std::env::var_os(name).is_some_and(|v| !v.is_empty());
         let plain = set("NO_COLOR") || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
         let (out, err) = (std::io::stdout().is_terminal(), std::io::stderr().is_terminal());
         Self {
-            out: Paint::new(out && !plain),
-            err: Paint::new(err && !plain),
-            live: err,
+            out: Painter::new(out && !plain),
+            err: Painter::new(err && !plain),
+            interactive: err,
         }
     }
 
-    /// Prints a result.
+    /// Writes `text` to standard output.
     pub(crate) fn print(&self, text: &str) -> Result<()> {
-        self.pass(text.as_bytes())
+        self.write_bytes(text.as_bytes())
     }
 
-    /// Passes on what a server sent, such as a part of a log.
-    pub(crate) fn pass(&self, bytes: &[u8]) -> Result<()> {
+    /// Writes raw bytes, such as a chunk of a log, to standard output.
+    pub(crate) fn write_bytes(&self, bytes: &[u8]) -> Result<()> {
         let mut out = std::io::stdout().lock();
         let written = out.write_all(bytes).and_then(|()| out.flush());
         match written {
-            // The reader has seen enough, as in `hanse list | head`.
+            // The reader has closed the pipe, as in `hanse list | head`.
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
             Err(error) => Err(Error::failed(format!("cannot write to standard output: {error}"))),
             Ok(()) => Ok(()),
         }
     }
 
-    /// Prints a line of a result.
+    /// Writes a line to standard output.
     pub(crate) fn line(&self, text: &str) -> Result<()> {
         self.print(&format!("{text}\n"))
     }
 
-    /// Tells the person something that is no result.
+    /// Writes an informational message to standard error.
     pub(crate) fn note(&self, text: &str) {
         eprintln!("{text}");
     }
 
-    /// Tells why the command failed and what to do.
-    pub(crate) fn fault(&self, error: &Error) {
+    /// Writes an error and its hint to standard error.
+    pub(crate) fn print_error(&self, error: &Error) {
         eprintln!("{} {error}", self.err.red("error:"));
-        let again = error.kind().retryable().then_some("try again");
-        if let Some(remedy) = error.remedy().or(again) {
-            eprintln!("{} {remedy}", self.err.yellow(" hint:"));
+        let retry_hint = error.kind().retryable().then_some("try again");
+        if let Some(hint) = error.remedy().or(retry_hint) {
+            eprintln!("{} {hint}", self.err.yellow(" hint:"));
         }
     }
 }

@@ -1,28 +1,28 @@
-//! One line per step with the time it took: redrawn on a terminal, plain lines elsewhere.
+//! Progress reporting: one line per step with its duration. The line is redrawn on a terminal and appended otherwise.
 
 use super::Output;
 use hanse_runtime::clock::SharedClock;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::Duration;
 
-/// How often the spinner turns.
+/// Refresh interval of the spinner.
 const TICK: Duration = Duration::from_millis(120);
 
-/// A step that is being worked on. Dropped without [`Step::done`], it shows as failed.
+/// A step in progress. If it is dropped without [`Step::done`], it is shown as failed.
 pub(crate) struct Step {
     name: String,
     output: Output,
     clock: SharedClock,
     started: Duration,
     bar: Option<ProgressBar>,
-    said: String,
-    ended: bool,
+    last_status: String,
+    finished: bool,
 }
 
 impl Step {
-    /// Begins the step `name`.
+    /// Starts a step called `name`.
     pub(crate) fn start(output: Output, clock: &SharedClock, name: &str) -> Self {
-        let bar = output.live.then(|| {
+        let bar = output.interactive.then(|| {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
             if let Ok(style) = ProgressStyle::with_template("  {spinner} {msg} {elapsed}") {
                 bar.set_style(style);
@@ -37,41 +37,41 @@ impl Step {
             clock: clock.clone(),
             started: clock.mono(),
             bar,
-            said: String::new(),
-            ended: false,
+            last_status: String::new(),
+            finished: false,
         }
     }
 
-    /// Says what it waits for. The same words twice are said once.
-    pub(crate) fn say(&mut self, what: &str) {
-        if what.is_empty() || what == self.said {
+    /// Shows what the step is waiting for. A repeated status is shown only once.
+    pub(crate) fn set_status(&mut self, status: &str) {
+        if status.is_empty() || status == self.last_status {
             return;
         }
-        what.clone_into(&mut self.said);
+        status.clone_into(&mut self.last_status);
         match &self.bar {
-            Some(bar) => bar.set_message(format!("{}: {what}", self.name)),
-            None => eprintln!("  {}: {what}", self.name),
+            Some(bar) => bar.set_message(format!("{}: {status}", self.name)),
+            None => eprintln!("  {}: {status}", self.name),
         }
     }
 
-    /// Ends it well with a word about the outcome.
+    /// Finishes the step successfully, with a short description of the outcome.
     pub(crate) fn done(mut self, outcome: &str) {
-        self.end(true, outcome);
+        self.finish(true, outcome);
     }
 
-    /// How long it has run.
+    /// Returns the time since the step started.
     pub(crate) fn elapsed(&self) -> Duration {
         self.clock.mono().saturating_sub(self.started)
     }
 
-    fn end(&mut self, well: bool, outcome: &str) {
-        self.ended = true;
+    fn finish(&mut self, success: bool, outcome: &str) {
+        self.finished = true;
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }
         let paint = self.output.err;
-        let mark = if well { paint.green("✓") } else { paint.red("✗") };
-        let time = paint.dim(&format!("({})", seconds(self.elapsed())));
+        let mark = if success { paint.green("✓") } else { paint.red("✗") };
+        let time = paint.dim(&format!("({})", format_duration(self.elapsed())));
         let colon = if outcome.is_empty() { "" } else { ": " };
         eprintln!("  {mark} {}{colon}{outcome} {time}", self.name);
     }
@@ -79,25 +79,25 @@ impl Step {
 
 impl Drop for Step {
     fn drop(&mut self) {
-        if !self.ended {
-            let said = std::mem::take(&mut self.said);
-            self.end(false, &said);
+        if !self.finished {
+            let last_status = std::mem::take(&mut self.last_status);
+            self.finish(false, &last_status);
         }
     }
 }
 
-/// A span of time for people.
-pub(crate) fn seconds(span: Duration) -> String {
-    if span < Duration::from_secs(100) {
-        format!("{:.1} s", span.as_secs_f64())
+/// Formats a duration for display.
+pub(crate) fn format_duration(duration: Duration) -> String {
+    if duration < Duration::from_secs(100) {
+        format!("{:.1} s", duration.as_secs_f64())
     } else {
-        format!("{} min {:02} s", span.as_secs() / 60, span.as_secs() % 60)
+        format!("{} min {:02} s", duration.as_secs() / 60, duration.as_secs() % 60)
     }
 }
 
-/// The age of something, as kubectl writes it.
-pub(crate) fn age(span: Duration) -> String {
-    let s = span.as_secs();
+/// Formats an age as kubectl does.
+pub(crate) fn age(duration: Duration) -> String {
+    let s = duration.as_secs();
     match s {
         0..120 => format!("{s}s"),
         120..7200 => format!("{}m", s / 60),
@@ -111,9 +111,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_for_people() {
-        assert_eq!(seconds(Duration::from_millis(1234)), "1.2 s");
-        assert_eq!(seconds(Duration::from_secs(125)), "2 min 05 s");
+    fn formats_durations_and_ages() {
+        assert_eq!(format_duration(Duration::from_millis(1234)), "1.2 s");
+        assert_eq!(format_duration(Duration::from_secs(125)), "2 min 05 s");
         assert_eq!(age(Duration::from_secs(90)), "90s");
         assert_eq!(age(Duration::from_secs(180)), "3m");
         assert_eq!(age(Duration::from_secs(10_800)), "3h");

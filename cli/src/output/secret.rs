@@ -1,4 +1,5 @@
-//! Secrets that a person gives: from a file, from standard input, or typed without echo. Never from an argument.
+//! Reads secrets from a file, from standard input, or from a prompt without echo. Secrets are never taken from
+//! arguments.
 
 use crate::error::{Error, Result};
 use crate::files;
@@ -8,49 +9,53 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// Longest secret that is read.
-const MAX: u64 = 4096;
+/// Maximum size of a secret, in bytes.
+const MAX_SECRET_BYTES: u64 = 4096;
 
-/// The text of a file that others must not be able to read.
-pub(crate) fn from_file(what: &str, path: &Path) -> Result<Zeroizing<String>> {
-    check_file(what, path)?;
+/// Reads a secret from a file that other users must not be able to read.
+pub(crate) fn from_file(label: &str, path: &Path) -> Result<Zeroizing<String>> {
+    check_file(label, path)?;
     files::read_required(path).map(Zeroizing::new)
 }
 
-/// Refuses a file of a secret that others can read.
-pub(crate) fn check_file(what: &str, path: &Path) -> Result<()> {
+/// Rejects a secret file that other users can access.
+pub(crate) fn check_file(label: &str, path: &Path) -> Result<()> {
     let meta = std::fs::metadata(path).map_err(|e| Error::io("read", path, &e))?;
     let mode = meta.permissions().mode() & 0o777;
     if meta.is_file() && mode & 0o077 != 0 {
-        let message = format!("{what} in {} can be read by others (mode {mode:o})", path.display());
+        let message = format!("{label} in {} can be read by others (mode {mode:o})", path.display());
         return Err(Error::usage(message).hint(format!("chmod 600 {}", path.display())));
     }
     Ok(())
 }
 
-/// What comes on standard input.
-pub(crate) fn from_stdin(what: &str) -> Result<Zeroizing<String>> {
+/// Reads a secret from standard input.
+pub(crate) fn from_stdin(label: &str) -> Result<Zeroizing<String>> {
     let mut text = Zeroizing::new(String::new());
-    let read = std::io::stdin().lock().take(MAX).read_to_string(&mut text);
-    read.map_err(|e| Error::failed(format!("cannot read {what} from standard input: {e}")))?;
+    let read = std::io::stdin().lock().take(MAX_SECRET_BYTES).read_to_string(&mut text);
+    read.map_err(|e| Error::failed(format!("cannot read {label} from standard input: {e}")))?;
     Ok(text)
 }
 
-/// Asks on the terminal, without echo.
-pub(crate) fn prompt(what: &str) -> Result<Zeroizing<String>> {
+/// Prompts for a secret on the terminal, without echo.
+pub(crate) fn prompt(label: &str) -> Result<Zeroizing<String>> {
     use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-    let fault = |e: std::io::Error| Error::failed(format!("cannot ask on the terminal: {e}"));
-    let mut terminal = File::options().read(true).write(true).open("/dev/tty").map_err(fault)?;
-    let before = tcgetattr(&terminal).map_err(|e| fault(e.into()))?;
-    let mut silent = before.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    write!(terminal, "{what}: ").map_err(fault)?;
-    tcsetattr(&terminal, OptionalActions::Flush, &silent).map_err(|e| fault(e.into()))?;
+    let to_error = |e: std::io::Error| Error::failed(format!("cannot prompt on the terminal: {e}"));
+    let mut terminal = File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/tty")
+        .map_err(to_error)?;
+    let original = tcgetattr(&terminal).map_err(|e| to_error(e.into()))?;
+    let mut no_echo = original.clone();
+    no_echo.local_modes.remove(LocalModes::ECHO);
+    write!(terminal, "{label}: ").map_err(to_error)?;
+    tcsetattr(&terminal, OptionalActions::Flush, &no_echo).map_err(|e| to_error(e.into()))?;
     let mut line = Zeroizing::new(String::new());
-    let input = terminal.try_clone().map_err(fault)?;
-    let read = BufReader::new(input.take(MAX)).read_line(&mut line);
-    tcsetattr(&terminal, OptionalActions::Now, &before).map_err(|e| fault(e.into()))?;
-    writeln!(terminal).map_err(fault)?;
-    read.map_err(fault)?;
+    let input = terminal.try_clone().map_err(to_error)?;
+    let read = BufReader::new(input.take(MAX_SECRET_BYTES)).read_line(&mut line);
+    tcsetattr(&terminal, OptionalActions::Now, &original).map_err(|e| to_error(e.into()))?;
+    writeln!(terminal).map_err(to_error)?;
+    read.map_err(to_error)?;
     Ok(line)
 }

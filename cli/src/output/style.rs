@@ -1,51 +1,51 @@
-//! Colours, or none.
+//! Optional ANSI colours.
 
-/// Paints text for one stream.
+/// Applies colours to the text of one output stream.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Paint {
-    on: bool,
+pub(crate) struct Painter {
+    enabled: bool,
 }
 
-impl Paint {
-    /// Paints when `on`, otherwise gives texts back as they are.
-    pub(crate) const fn new(on: bool) -> Self {
-        Self { on }
+impl Painter {
+    /// Creates a painter. If `enabled` is false, text is returned unchanged.
+    pub(crate) const fn new(enabled: bool) -> Self {
+        Self { enabled }
     }
 
-    fn with(self, code: &str, text: &str) -> String {
-        if self.on {
+    fn styled(self, code: &str, text: &str) -> String {
+        if self.enabled {
             format!("\u{1b}[{code}m{text}\u{1b}[0m")
         } else {
             text.to_owned()
         }
     }
 
-    /// For faults.
+    /// Style for errors.
     pub(crate) fn red(self, text: &str) -> String {
-        self.with("31", text)
+        self.styled("31", text)
     }
 
-    /// For what is well.
+    /// Style for success.
     pub(crate) fn green(self, text: &str) -> String {
-        self.with("32", text)
+        self.styled("32", text)
     }
 
-    /// For what needs a look.
+    /// Style for warnings.
     pub(crate) fn yellow(self, text: &str) -> String {
-        self.with("33", text)
+        self.styled("33", text)
     }
 
-    /// For what matters less.
+    /// Style for secondary information.
     pub(crate) fn dim(self, text: &str) -> String {
-        self.with("2", text)
+        self.styled("2", text)
     }
 
-    /// For headings and commands.
+    /// Style for headings and commands.
     pub(crate) fn bold(self, text: &str) -> String {
-        self.with("1", text)
+        self.styled("1", text)
     }
 
-    /// By what a state's name means.
+    /// Colours a status value according to its meaning.
     pub(crate) fn state(self, padded: &str) -> String {
         match padded.trim_end() {
             "Ready" | "Initialized" | "Leader" | "True" | "yes" | "running" => self.green(padded),
@@ -61,9 +61,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_added_when_off() {
-        assert_eq!(Paint::new(false).red("x"), "x");
-        assert_eq!(Paint::new(true).red("x"), "\u{1b}[31mx\u{1b}[0m");
-        assert_eq!(Paint::new(true).state("Ready   "), "\u{1b}[32mReady   \u{1b}[0m");
+    fn disabled_painter_returns_plain_text() {
+        assert_eq!(Painter::new(false).red("x"), "x");
+        assert_eq!(Painter::new(true).red("x"), "\u{1b}[31mx\u{1b}[0m");
+        assert_eq!(Painter::new(true).state("Ready   "), "\u{1b}[32mReady   \u{1b}[0m");
     }
 }

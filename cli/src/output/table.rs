@@ -1,46 +1,46 @@
-//! Columns as kubectl prints them: upper-case heads, three spaces between, no lines.
+//! Tables in kubectl's style: upper-case headers, three spaces between columns, no borders.
 
-use super::style::Paint;
+use super::style::Painter;
 
 /// Space between columns.
 const GAP: &str = "   ";
 
-/// Rows under heads. Cells are padded to the widest of their column.
+/// A table whose cells are padded to the width of their column.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
-    heads: Vec<&'static str>,
+    headers: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// An empty table.
-    pub(crate) fn new(heads: &[&'static str]) -> Self {
+    /// Creates an empty table.
+    pub(crate) fn new(headers: &[&'static str]) -> Self {
         Self {
-            heads: heads.to_vec(),
+            headers: headers.to_vec(),
             rows: Vec::new(),
         }
     }
 
-    /// Adds a row; missing cells are empty, cells beyond the heads are dropped.
+    /// Adds a row. Missing cells are left empty and extra cells are dropped.
     pub(crate) fn row(&mut self, mut cells: Vec<String>) {
-        cells.resize(self.heads.len(), String::new());
-        self.rows.push(cells.into_iter().map(clean).collect());
+        cells.resize(self.headers.len(), String::new());
+        self.rows.push(cells.into_iter().map(sanitize).collect());
     }
 
-    /// The text, one line per row, with a line break at its end.
-    pub(crate) fn render(&self, paint: Paint) -> String {
+    /// Renders the table, with a newline after each row.
+    pub(crate) fn render(&self, paint: Painter) -> String {
         let widths: Vec<usize> = self
-            .heads
+            .headers
             .iter()
             .enumerate()
-            .map(|(i, head)| {
+            .map(|(i, header)| {
                 let widest = self.rows.iter().map(|row| width(&row[i])).max().unwrap_or(0);
-                widest.max(head.len())
+                widest.max(header.len())
             })
             .collect();
         let mut text = String::new();
-        let heads: Vec<String> = self.heads.iter().map(|h| (*h).to_owned()).collect();
-        push_line(&mut text, &heads, &widths, |cell| paint.bold(cell));
+        let headers: Vec<String> = self.headers.iter().map(|h| (*h).to_owned()).collect();
+        push_line(&mut text, &headers, &widths, |cell| paint.bold(cell));
         for row in &self.rows {
             push_line(&mut text, row, &widths, |cell| paint.state(cell));
         }
@@ -50,11 +50,11 @@ impl Table {
 
 fn push_line(text: &mut String, cells: &[String], widths: &[usize], paint: impl Fn(&str) -> String) {
     let last = cells.len().saturating_sub(1);
-    for (i, (cell, wide)) in cells.iter().zip(widths).enumerate() {
+    for (i, (cell, column_width)) in cells.iter().zip(widths).enumerate() {
         if i == last {
             text.push_str(&paint(cell));
         } else {
-            let padded = format!("{cell}{}", " ".repeat(wide.saturating_sub(width(cell))));
+            let padded = format!("{cell}{}", " ".repeat(column_width.saturating_sub(width(cell))));
             text.push_str(&paint(&padded));
             text.push_str(GAP);
         }
@@ -68,8 +68,8 @@ fn width(cell: &str) -> usize {
     cell.chars().count()
 }
 
-/// What comes from elsewhere must not move the terminal's cursor.
-fn clean(cell: String) -> String {
+/// Replaces an empty cell by `-` and control characters by spaces, so that untrusted text cannot control the terminal.
+fn sanitize(cell: String) -> String {
     if cell.is_empty() {
         return "-".to_owned();
     }
@@ -90,7 +90,7 @@ mod tests {
         table.row(vec!["demo".into(), "Ready".into(), "3m".into()]);
         table.row(vec!["a-long-name".into(), String::new(), String::new()]);
         let expected = "NAME          PHASE   AGE\ndemo          Ready   3m\na-long-name   -       -\n";
-        assert_eq!(table.render(Paint::new(false)), expected);
+        assert_eq!(table.render(Painter::new(false)), expected);
     }
 
     #[test]
@@ -98,7 +98,7 @@ mod tests {
         let mut table = Table::new(&["PHASE", "NAME"]);
         table.row(vec!["Ready".into(), "a".into()]);
         table.row(vec!["Pending".into(), "b".into()]);
-        let painted = table.render(Paint::new(true));
+        let painted = table.render(Painter::new(true));
         let mut bare = String::new();
         let mut rest = painted.as_str();
         while let Some(start) = rest.find('\u{1b}') {
@@ -106,13 +106,13 @@ mod tests {
             rest = rest[start..].split_once('m').unwrap().1;
         }
         bare.push_str(rest);
-        assert_eq!(bare, table.render(Paint::new(false)));
+        assert_eq!(bare, table.render(Painter::new(false)));
     }
 
     #[test]
-    fn control_characters_of_others_are_not_printed() {
+    fn control_characters_are_not_printed() {
         let mut table = Table::new(&["NAME"]);
         table.row(vec!["a\u{1b}[2J\nb".into()]);
-        assert_eq!(table.render(Paint::new(false)), "NAME\na [2J b\n");
+        assert_eq!(table.render(Painter::new(false)), "NAME\na [2J b\n");
     }
 }

@@ -1,266 +1,316 @@
-//! etcd's flags and variables, as `hanse store` has them.
+//! The etcd flags and environment variables that `hanse store` supports.
 
 use crate::error::{Error, Result};
 use std::collections::BTreeMap;
 
-/// How etcd's environment variables begin.
-const PREFIX: &str = "ETCD_";
-/// Variables of that prefix that are no flags of etcd, and change nothing here.
+/// Prefix of etcd's environment variables.
+const ENV_PREFIX: &str = "ETCD_";
+/// Variables with that prefix that do not correspond to etcd flags and are ignored.
 const IGNORED_VARIABLES: [&str; 2] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH"];
 
-/// What a flag is for.
+/// Syntax and accepted values of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum FlagKind {
     /// Takes a value.
     Value,
-    /// May stand alone for true.
+    /// Boolean flag. Without a value, it means true.
     Switch,
-    /// Does what etcd does by default, and only that: the value that is accepted.
+    /// Accepts only etcd's default, given as a space-separated list of equivalent values.
     Fixed(&'static str),
-    /// The same, as a switch.
+    /// Boolean flag that accepts only the given value.
     FixedSwitch(&'static str),
 }
 
-/// Flags, their default and what they are, in the order of the help.
-pub(super) const FLAGS: [(&str, Form, &str, &str); 47] = [
-    ("name", Form::Value, "default", "name of this member"),
+/// Name, kind, default and description of each flag, in the order shown by `--help`.
+pub(super) const FLAGS: [(&str, FlagKind, &str, &str); 47] = [
+    ("name", FlagKind::Value, "default", "name of this member"),
     (
         "data-dir",
-        Form::Value,
+        FlagKind::Value,
         "",
-        "directory of its data [default: <name>.etcd]",
+        "path to the data directory [default: <name>.etcd]",
     ),
     (
         "listen-client-urls",
-        Form::Value,
+        FlagKind::Value,
         "http://localhost:2379",
-        "URLs to serve clients on; unix:///PATH and unixs:///PATH (TLS) are sockets",
+        "URLs to listen on for client traffic; unix:///PATH and unixs:///PATH (TLS) are Unix sockets",
     ),
     (
         "advertise-client-urls",
-        Form::Value,
+        FlagKind::Value,
         "http://localhost:2379",
-        "URLs that clients are told of",
+        "URLs to advertise to clients",
     ),
     (
         "listen-peer-urls",
-        Form::Value,
+        FlagKind::Value,
         "http://localhost:2380",
-        "URL to serve members on; one",
+        "URL to listen on for peer traffic (only one)",
     ),
     (
         "initial-advertise-peer-urls",
-        Form::Value,
+        FlagKind::Value,
         "http://localhost:2380",
-        "URL at which members find this one",
+        "URL to advertise to other members",
     ),
     (
         "initial-cluster",
-        Form::Value,
+        FlagKind::Value,
         "",
-        "all members as name=URL [default: this one]",
+        "all members, as comma-separated name=URL pairs [default: only this member]",
     ),
-    ("initial-cluster-state", Form::Value, "new", "new or existing"),
+    ("initial-cluster-state", FlagKind::Value, "new", "new or existing"),
     (
         "initial-cluster-token",
-        Form::Value,
+        FlagKind::Value,
         "etcd-cluster",
-        "tells clusters apart",
+        "token that distinguishes this cluster from others",
     ),
     (
         "heartbeat-interval",
-        Form::Value,
+        FlagKind::Value,
         "100",
         "milliseconds between heartbeats",
     ),
     (
         "election-timeout",
-        Form::Value,
+        FlagKind::Value,
         "1000",
         "milliseconds without a leader before an election",
     ),
     (
         "snapshot-count",
-        Form::Value,
+        FlagKind::Value,
         "50000",
-        "log entries that are kept behind the newest",
+        "number of recent log entries to retain",
     ),
-    ("auto-compaction-mode", Form::Value, "periodic", "periodic or revision"),
+    (
+        "auto-compaction-mode",
+        FlagKind::Value,
+        "periodic",
+        "periodic or revision",
+    ),
     (
         "auto-compaction-retention",
-        Form::Value,
+        FlagKind::Value,
         "0",
-        "age (hours or 30m) or number of revisions; 0: off",
+        "history to retain: an age (hours, or such as 30m) or a number of revisions; 0 disables compaction",
     ),
-    ("cert-file", Form::Value, "", "certificate for clients"),
-    ("key-file", Form::Value, "", "its key"),
-    ("trusted-ca-file", Form::Value, "", "authority of clients' certificates"),
+    (
+        "cert-file",
+        FlagKind::Value,
+        "",
+        "server certificate for client connections",
+    ),
+    ("key-file", FlagKind::Value, "", "private key for --cert-file"),
+    (
+        "trusted-ca-file",
+        FlagKind::Value,
+        "",
+        "CA that verifies client certificates",
+    ),
     (
         "client-crl-file",
-        Form::Value,
+        FlagKind::Value,
         "",
-        "clients' certificates that it revoked (DER or PEM); read anew when it changes",
+        "revocation list for client certificates (DER or PEM); reloaded when it changes",
     ),
     (
         "client-cert-auth",
-        Form::Switch,
+        FlagKind::Switch,
         "false",
-        "refuse clients without a certificate",
+        "require client certificates",
     ),
-    ("peer-cert-file", Form::Value, "", "certificate for members"),
-    ("peer-key-file", Form::Value, "", "its key"),
+    (
+        "peer-cert-file",
+        FlagKind::Value,
+        "",
+        "certificate for peer connections",
+    ),
+    ("peer-key-file", FlagKind::Value, "", "private key for --peer-cert-file"),
     (
         "peer-trusted-ca-file",
-        Form::Value,
+        FlagKind::Value,
         "",
-        "authority of members' certificates",
+        "CA that verifies peer certificates",
     ),
     (
         "peer-crl-file",
-        Form::Value,
+        FlagKind::Value,
         "",
-        "members' certificates that it revoked (DER or PEM); read anew when it changes",
+        "revocation list for peer certificates (DER or PEM); reloaded when it changes",
     ),
     (
         "peer-client-cert-auth",
-        Form::Switch,
+        FlagKind::Switch,
         "false",
-        "refuse members without a certificate; always so",
+        "require peer certificates (always enforced with a peer CA)",
     ),
-    ("log-level", Form::Value, "info", "debug, info, warn or error"),
-    ("logger", Form::Fixed("zap"), "zap", "lines of JSON"),
-    ("log-format", Form::Fixed("json"), "json", "lines of JSON"),
+    ("log-level", FlagKind::Value, "info", "debug, info, warn or error"),
+    (
+        "logger",
+        FlagKind::Fixed("zap"),
+        "zap",
+        "logs are written as JSON lines",
+    ),
+    (
+        "log-format",
+        FlagKind::Fixed("json"),
+        "json",
+        "logs are written as JSON lines",
+    ),
     (
         "log-outputs",
-        Form::Fixed("default stderr"),
+        FlagKind::Fixed("default stderr"),
         "default",
-        "standard error",
+        "logs are written to standard error",
     ),
     (
         "quota-backend-bytes",
-        Form::Value,
+        FlagKind::Value,
         "0",
-        "bytes of keys and history before writes are refused; 0: 2 GiB, negative: no limit",
+        "size of keys and history above which writes are rejected; 0 means 2 GiB, a negative value means no limit",
     ),
-    ("max-txn-ops", Form::Fixed("128"), "128", "operations of a transaction"),
+    (
+        "max-txn-ops",
+        FlagKind::Fixed("128"),
+        "128",
+        "maximum number of operations in a transaction",
+    ),
     (
         "max-request-bytes",
-        Form::Fixed("1572864"),
+        FlagKind::Fixed("1572864"),
         "1572864",
-        "size of a request",
+        "maximum size of a request",
     ),
-    ("pre-vote", Form::FixedSwitch("true"), "true", "ask before an election"),
+    (
+        "pre-vote",
+        FlagKind::FixedSwitch("true"),
+        "true",
+        "run a pre-vote before each election",
+    ),
     (
         "strict-reconfig-check",
-        Form::Switch,
+        FlagKind::Switch,
         "true",
-        "change members only 5 s after a start; the quorum is minded in any case",
+        "reject membership changes for 5s after a start; quorum is always protected",
     ),
     (
         "enable-pprof",
-        Form::FixedSwitch("false"),
+        FlagKind::FixedSwitch("false"),
         "false",
-        "no profiles are served",
+        "profiling is not supported",
     ),
     (
         "auto-tls",
-        Form::Switch,
+        FlagKind::Switch,
         "false",
-        "make up a certificate for clients if none is given",
+        "generate a self-signed certificate for client connections if none is given",
     ),
     (
         "peer-auto-tls",
-        Form::Switch,
+        FlagKind::Switch,
         "false",
-        "make up a certificate for members if none is given",
+        "generate a self-signed certificate for peer connections if none is given",
     ),
     (
         "force-new-cluster",
-        Form::FixedSwitch("false"),
+        FlagKind::FixedSwitch("false"),
         "false",
         "not supported",
     ),
-    ("metrics", Form::Fixed("basic"), "basic", "which metrics are served"),
-    ("auth-token", Form::Fixed("simple"), "simple", "there are no users"),
-    ("proxy", Form::Fixed("off"), "off", "not supported"),
+    (
+        "metrics",
+        FlagKind::Fixed("basic"),
+        "basic",
+        "level of detail of the metrics",
+    ),
+    (
+        "auth-token",
+        FlagKind::Fixed("simple"),
+        "simple",
+        "etcd's user authentication is not supported",
+    ),
+    ("proxy", FlagKind::Fixed("off"), "off", "not supported"),
     (
         "listen-metrics-urls",
-        Form::Value,
+        FlagKind::Value,
         "",
-        "URLs to show metrics and health on, beside those for clients",
+        "additional URLs that serve metrics and health",
     ),
     (
         "unsafe-no-fsync",
-        Form::FixedSwitch("false"),
+        FlagKind::FixedSwitch("false"),
         "false",
         "every write is synced",
     ),
     (
         "max-snapshots",
-        Form::Fixed("5"),
+        FlagKind::Fixed("5"),
         "5",
-        "files of snapshots; none are kept here",
+        "number of snapshot files to retain; this store keeps none",
     ),
     (
         "max-wals",
-        Form::Fixed("5"),
+        FlagKind::Fixed("5"),
         "5",
-        "files of the log; kept by snapshot-count",
+        "number of WAL files to retain; this store uses --snapshot-count instead",
     ),
     (
         "grpc-keepalive-min-time",
-        Form::Fixed("5s"),
+        FlagKind::Fixed("5s"),
         "5s",
-        "how often clients may ping",
+        "minimum interval between client pings",
     ),
-    ("discovery-srv", Form::Fixed(""), "", "not supported"),
+    ("discovery-srv", FlagKind::Fixed(""), "", "not supported"),
     (
         "hanse-rejoin",
-        Form::Switch,
+        FlagKind::Switch,
         "true",
-        "no flag of etcd's: a member that lost data comes back as a new one by itself",
+        "Hanse extension: a member that lost data automatically rejoins as a new member",
     ),
 ];
 
-pub(super) fn refused(what: impl std::fmt::Display) -> Error {
-    Error::usage(what.to_string()).hint("hanse store --help lists what is supported")
+pub(super) fn usage_error(message: impl std::fmt::Display) -> Error {
+    Error::usage(message.to_string()).hint("run `hanse store --help` to list the supported flags")
 }
 
-fn known(name: &str) -> Option<&'static (&'static str, Form, &'static str, &'static str)> {
+fn find_flag(name: &str) -> Option<&'static (&'static str, FlagKind, &'static str, &'static str)> {
     FLAGS.iter().find(|flag| flag.0 == name)
 }
 
-fn set(values: &mut BTreeMap<&'static str, String>, name: &str, value: &str, shown: &str) -> Result<()> {
-    let Some((name, form, ..)) = known(name) else {
-        return Err(refused(format!("{shown} is not supported by hanse store")));
+fn set(values: &mut BTreeMap<&'static str, String>, name: &str, value: &str, display_name: &str) -> Result<()> {
+    let Some((name, kind, ..)) = find_flag(name) else {
+        return Err(usage_error(format!("{display_name} is not supported by hanse store")));
     };
-    let fine = match form {
-        Form::Fixed(accepted) => value == *accepted || accepted.split(' ').any(|word| word == value),
-        Form::FixedSwitch(accepted) => value == *accepted,
-        Form::Switch => value == "true" || value == "false",
-        Form::Value => true,
+    let valid = match kind {
+        FlagKind::Fixed(accepted) => value == *accepted || accepted.split(' ').any(|word| word == value),
+        FlagKind::FixedSwitch(accepted) => value == *accepted,
+        FlagKind::Switch => value == "true" || value == "false",
+        FlagKind::Value => true,
     };
-    if !fine {
-        let accepted = match form {
-            Form::Fixed(accepted) | Form::FixedSwitch(accepted) => *accepted,
-            Form::Switch | Form::Value => "true or false",
+    if !valid {
+        let accepted = match kind {
+            FlagKind::Fixed(accepted) | FlagKind::FixedSwitch(accepted) => *accepted,
+            FlagKind::Switch | FlagKind::Value => "true or false",
         };
-        return Err(refused(format!(
-            "{shown} cannot be {value:?}: hanse store knows only {accepted:?} there"
+        return Err(usage_error(format!(
+            "{display_name} cannot be {value:?}: hanse store supports only {accepted:?}"
         )));
     }
     values.insert(name, value.to_owned());
     Ok(())
 }
 
-/// Flags go before variables, variables before defaults, as with etcd.
-pub(super) fn read(
+/// Resolves the value of every flag. As in etcd, flags override environment variables, which override defaults.
+pub(super) fn read_flags(
     args: &[String],
     variables: impl Iterator<Item = (String, String)>,
 ) -> Result<BTreeMap<&'static str, String>> {
     let mut values = FLAGS.iter().map(|flag| (flag.0, flag.2.to_owned())).collect();
     for (name, value) in variables {
-        let Some(flag) = name.strip_prefix(PREFIX) else {
+        let Some(flag) = name.strip_prefix(ENV_PREFIX) else {
             continue;
         };
         if IGNORED_VARIABLES.contains(&name.as_str()) {
@@ -271,23 +321,26 @@ pub(super) fn read(
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let Some(flag) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
-            return Err(refused(format!("{arg:?} is no flag")));
+            return Err(usage_error(format!("{arg:?} is not a flag")));
         };
-        let (name, given) = match flag.split_once('=') {
+        let (name, inline_value) = match flag.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (flag, None),
         };
-        let shown = format!("--{name}");
-        let alone = matches!(known(name), Some((_, Form::Switch | Form::FixedSwitch(_), ..)));
-        let value = match given {
+        let display_name = format!("--{name}");
+        let is_switch = matches!(
+            find_flag(name),
+            Some((_, FlagKind::Switch | FlagKind::FixedSwitch(_), ..))
+        );
+        let value = match inline_value {
             Some(value) => value,
-            None if alone || known(name).is_none() => "true".to_owned(),
+            None if is_switch || find_flag(name).is_none() => "true".to_owned(),
             None => args
                 .next()
                 .cloned()
-                .ok_or_else(|| refused(format!("{shown} needs a value")))?,
+                .ok_or_else(|| usage_error(format!("{display_name} needs a value")))?,
         };
-        set(&mut values, name, &value, &shown)?;
+        set(&mut values, name, &value, &display_name)?;
     }
     Ok(values)
 }

@@ -1,5 +1,7 @@
-//! `server admin-key`: the first administrator. He comes from the host of a server and from nowhere else: whoever may write its
-//! configuration has the system anyway. Nothing has a default key or password.
+//! `hanse server admin-key`: creates the access key of the initial administrator.
+//!
+//! The key can be created only on a server's host, because write access to a server's configuration already implies
+//! full control. There is no default key or password.
 
 use crate::app::App;
 use crate::error::{Error, Result};
@@ -11,30 +13,30 @@ use hanse_server::ServerConfig;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-/// The section that names the key.
+/// Configuration section that contains the key.
 const SECTION: &str = "[bootstrap]";
-/// What it says of it.
+/// Settings in that section that identify the key.
 const KEYS: [&str; 2] = ["admin_key_id", "admin_key_sha256"];
 
-/// The configuration with another key of the administrator. All else stays as it was written.
+/// Returns the configuration text with the administrator's key replaced. Everything else is preserved.
 fn with_key(text: &str, id: &str, sha256: &str) -> String {
     let lines = format!("{} = \"{id}\"\n{} = \"{sha256}\"\n", KEYS[0], KEYS[1]);
-    let (mut out, mut inside, mut done) = (String::with_capacity(text.len() + 200), false, false);
+    let (mut out, mut in_section, mut done) = (String::with_capacity(text.len() + 200), false, false);
     for line in text.lines() {
-        let bare = line.trim();
-        if bare.starts_with('[') {
-            inside = bare.split('#').next().unwrap_or_default().trim_end() == SECTION;
+        let trimmed = line.trim();
+        if trimmed.starts_with('[') {
+            in_section = trimmed.split('#').next().unwrap_or_default().trim_end() == SECTION;
         }
-        let is_old = inside
+        let is_old = in_section
             && KEYS
                 .iter()
-                .any(|key| bare.split('=').next().unwrap_or_default().trim() == *key);
+                .any(|key| trimmed.split('=').next().unwrap_or_default().trim() == *key);
         if is_old {
             continue;
         }
         out.push_str(line);
         out.push('\n');
-        if inside && !done && bare.starts_with('[') {
+        if in_section && !done && trimmed.starts_with('[') {
             out.push_str(&lines);
             done = true;
         }
@@ -45,8 +47,8 @@ fn with_key(text: &str, id: &str, sha256: &str) -> String {
     out
 }
 
-/// Makes a key, tells the configuration of it, and prints it.
-pub(crate) fn make(app: &App, path: &Path) -> Result<()> {
+/// Generates a key, writes its hash to the configuration, and prints the key.
+pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
     let check = |path: &Path| load::<ServerConfig>(path).map_err(|e| Error::usage(e.to_string()));
     check(path)?;
     let text = files::read_required(path)?;
@@ -65,13 +67,13 @@ pub(crate) fn make(app: &App, path: &Path) -> Result<()> {
     if let Err(error) = check(path) {
         files::write(path, text.as_bytes(), mode)?;
         return Err(error.hint(format!(
-            "{} was left as it was; write the section {SECTION} by hand",
+            "{} was not modified; edit the {SECTION} section by hand",
             path.display()
         )));
     }
     app.output.note(
-        "this key is shown only now. Start the server again: then it is good, also at all other servers. \
-         The key before it stays good until you revoke it (`hanse key list --all`)",
+        "this key is shown only once. Restart the server to activate it on all servers. The previous key stays \
+         valid until you revoke it (see `hanse key list --all`)",
     );
     app.output.line(&format!("{ACCESS_KEY_PREFIX}.{id}.{secret}"))
 }

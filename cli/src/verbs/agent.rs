@@ -1,6 +1,6 @@
-//! `agent list`, `token` and `revoke`: the agents of connected clusters, and how they come and go.
+//! `hanse agent list`, `token` and `revoke`: management of the agents of connected clusters.
 
-use super::people::require_named;
+use super::people::require_exists;
 use super::{print_document, status, tenant};
 use crate::agent_args::{AgentCommand, AgentTokenCommand};
 use crate::app::App;
@@ -11,7 +11,7 @@ use hanse_api::kinds::{CLUSTERS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The verbs.
+/// Runs an `agent` subcommand.
 pub(crate) async fn agent(app: &App, command: &AgentCommand) -> Result<()> {
     match command {
         AgentCommand::List(output) => list(app, output.output).await,
@@ -36,38 +36,39 @@ async fn list(app: &App, format: Format) -> Result<()> {
     app.output.print(&format!(
         "{}{}",
         table.render(app.output.out),
-        status::revoked(&clusters)
+        status::revoked_messages(&clusters)
     ))
 }
 
-/// The token alone goes to standard output, so that it can go on into a file.
+/// Creates an enrolment token. Only the token goes to standard output, so that it can be redirected to a file.
 async fn token(app: &App, cluster: &str, ttl: Option<Duration>, format: Format) -> Result<()> {
     let management = app.management()?;
-    require_named(&management, &CLUSTERS, "cluster", cluster).await?;
+    require_exists(&management, &CLUSTERS, "cluster", cluster).await?;
     let mut body = json!({ "spec": {} });
-    if let Some(life) = ttl {
-        body["spec"]["ttlSeconds"] = life.as_secs().into();
+    if let Some(lifetime) = ttl {
+        body["spec"]["ttlSeconds"] = lifetime.as_secs().into();
     }
     let path = format!("{}/enrolmenttoken", api_path(&CLUSTERS, None, Some(cluster)));
-    let made: Value = management.parse(&management.post(path, &body).await?)?;
-    if print_document(&app.output, format, &made)? {
+    let created: Value = management.parse(&management.post(path, &body).await?)?;
+    if print_document(&app.output, format, &created)? {
         return Ok(());
     }
     app.output.note(&format!(
-        "a token for one agent of cluster {cluster}, until {}; it is shown only now: keep it in the file that the agent's \
-         enrolment_token_file names, mode 0600",
-        tenant::text(&made, "/status/expires")
+        "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once: save it with \
+         mode 0600 in the file that the agent's enrolment_token_file names",
+        tenant::text(&created, "/status/expires")
     ));
-    app.output.line(tenant::text(&made, "/status/token"))
+    app.output.line(tenant::text(&created, "/status/token"))
 }
 
 async fn revoke(app: &App, cluster: &str) -> Result<()> {
     let management = app.management()?;
-    require_named(&management, &CLUSTERS, "cluster", cluster).await?;
+    require_exists(&management, &CLUSTERS, "cluster", cluster).await?;
     let path = format!("{}/agentrevocation", api_path(&CLUSTERS, None, Some(cluster)));
     management.post(path, &json!({})).await?;
     app.output.note(&format!(
-        "its tenants' processes go on without their store until an agent is back: `hanse agent token create --cluster {cluster}`"
+        "the cluster's tenant processes keep running, but have no store until a new agent enrols: `hanse agent \
+         token create --cluster {cluster}`"
     ));
     app.output.line(&format!("the agent of {cluster} is revoked"))
 }

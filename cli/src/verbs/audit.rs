@@ -1,13 +1,15 @@
-//! `audit`: the trail of who did what. It is checked here, by what the server hands out: a server that lies about its own
-//! trail would have to make up all of it, and not even then fit what an earlier check said.
+//! `hanse audit`: lists, follows, verifies and exports the audit log.
+//!
+//! Verification runs in the client. A server that tampers with its log would have to forge the whole hash chain, and
+//! even that would not match an earlier checkpoint.
 
 use super::{print_document, tenant};
 use crate::app::App;
-use crate::audit_args::{AuditCommand, EventsArgs};
-use crate::client::Management;
-use crate::client::http::Call;
-use crate::client::management::{path, refusal};
-use crate::error::{Error, Kind, Result};
+use crate::audit_args::{AuditCommand, EventFilterArgs};
+use crate::client::ManagementClient;
+use crate::client::http::HttpRequest;
+use crate::client::management::{path, status_error};
+use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use crate::output::Format;
 use crate::output::table::Table;
@@ -24,36 +26,40 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// Longest line of a watch or an export.
-const MAX_LINE: usize = 1 << 20;
-/// Times that `follow` asks anew without having heard anything between.
-const TRIES: u32 = 10;
+/// Maximum length of a line in a watch or an export.
+const MAX_LINE_BYTES: usize = 1 << 20;
+/// Maximum number of consecutive reconnects of `follow` without progress.
+const MAX_RECONNECTS: u32 = 10;
 
-/// `audit ...`.
+/// Runs an `audit` subcommand.
 pub(crate) async fn audit(app: &App, command: &AuditCommand) -> Result<()> {
     match command {
         AuditCommand::List { events, limit, output } => list(app, events, *limit, output.output).await,
         AuditCommand::Follow { events, output } => follow(app, events, output.output).await,
-        AuditCommand::Verify { file, known, output } => {
-            let known = known.as_ref();
-            let verified = match file {
-                Some(file) => verify_file(file, known)?,
-                None => verify(&app.management()?, known).await?,
+        AuditCommand::Verify {
+            file,
+            known: checkpoint,
+            output,
+        } => {
+            let checkpoint = checkpoint.as_ref();
+            let report = match file {
+                Some(file) => verify_file(file, checkpoint)?,
+                None => verify(&app.management()?, checkpoint).await?,
             };
-            show(app, &verified, output.output)
+            show(app, &report, output.output)
         }
         AuditCommand::Export { file } => export(app, file.as_deref()).await,
     }
 }
 
-/// Which events are wanted.
-struct Filter<'a> {
-    args: &'a EventsArgs,
+/// Filter for audit events.
+struct EventFilter<'a> {
+    args: &'a EventFilterArgs,
     from: Option<Timestamp>,
 }
 
-impl<'a> Filter<'a> {
-    fn new(app: &App, args: &'a EventsArgs) -> Self {
+impl<'a> EventFilter<'a> {
+    fn new(app: &App, args: &'a EventFilterArgs) -> Self {
         let ago = |since: Duration| {
             let millis = i64::try_from(since.as_millis()).unwrap_or(i64::MAX);
             Timestamp::from_millis(app.clock.wall().as_millis().saturating_sub(millis))
@@ -64,20 +70,24 @@ impl<'a> Filter<'a> {
         }
     }
 
-    fn wants(&self, object: &Value) -> bool {
+    fn matches(&self, object: &Value) -> bool {
         let event = &object["status"];
         let text = |pointer: &str| tenant::text(event, pointer);
-        let is = |wanted: &Option<String>, have: &[&str]| wanted.as_deref().is_none_or(|wanted| have.contains(&wanted));
+        let matches_any = |expected: &Option<String>, actual: &[&str]| {
+            expected.as_deref().is_none_or(|expected| actual.contains(&expected))
+        };
         let resource = resource(event);
-        let new = self
+        let recent = self
             .from
             .is_none_or(|from| object["spec"]["at"].as_i64().unwrap_or(0) >= from.as_millis());
         let denied = event["annotations"]["authorization.k8s.io/decision"] == "forbid";
-        new && is(
-            &self.args.user,
-            &[text("/user/username"), text("/impersonatedUser/username")],
-        ) && is(&self.args.verb, &[text("/verb")])
-            && is(&self.args.resource, &[text("/objectRef/resource"), &resource])
+        recent
+            && matches_any(
+                &self.args.user,
+                &[text("/user/username"), text("/impersonatedUser/username")],
+            )
+            && matches_any(&self.args.verb, &[text("/verb")])
+            && matches_any(&self.args.resource, &[text("/objectRef/resource"), &resource])
             && (denied || !self.args.denied)
     }
 }
@@ -96,32 +106,32 @@ fn joined(first: &str, second: &str) -> String {
     }
 }
 
-async fn list(app: &App, args: &EventsArgs, limit: u32, format: Format) -> Result<()> {
-    let (management, filter) = (app.management()?, Filter::new(app, args));
+async fn list(app: &App, args: &EventFilterArgs, limit: u32, format: Format) -> Result<()> {
+    let (management, filter) = (app.management()?, EventFilter::new(app, args));
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let mut found: VecDeque<Value> = VecDeque::new();
-    let mut each = |page: &mut Value| {
+    let mut events: VecDeque<Value> = VecDeque::new();
+    let mut on_page = |page: &mut Value| {
         for object in items(page) {
-            if filter.wants(&object) {
-                found.push_back(object);
+            if filter.matches(&object) {
+                events.push_back(object);
             }
-            if found.len() > limit {
-                found.pop_front();
+            if events.len() > limit {
+                events.pop_front();
             }
         }
         Ok(())
     };
-    management.pages(&AUDIT_EVENTS, None, &mut each).await?;
-    if print_document(&app.output, format, &found)? {
+    management.pages(&AUDIT_EVENTS, None, &mut on_page).await?;
+    if print_document(&app.output, format, &events)? {
         return Ok(());
     }
-    if found.is_empty() {
-        app.output.note("no event of the audit trail is like that");
+    if events.is_empty() {
+        app.output.note("no matching audit events");
         return Ok(());
     }
     let wide = format == Format::Wide;
-    let mut table = Table::new(heads(wide));
-    for object in &found {
+    let mut table = Table::new(headers(wide));
+    for object in &events {
         table.row(row(object, wide));
     }
     app.output.print(&table.render(app.output.out))
@@ -134,7 +144,7 @@ fn items(page: &mut Value) -> Vec<Value> {
     }
 }
 
-const fn heads(wide: bool) -> &'static [&'static str] {
+const fn headers(wide: bool) -> &'static [&'static str] {
     if wide {
         &[
             "TIME", "USER", "VERB", "RESOURCE", "OBJECT", "CODE", "SOURCE", "TARGET", "NUMBER", "TIMES", "REASON",
@@ -147,7 +157,8 @@ const fn heads(wide: bool) -> &'static [&'static str] {
 fn row(object: &Value, wide: bool) -> Vec<String> {
     let event = &object["status"];
     let text = |pointer: &str| tenant::text(event, pointer).to_owned();
-    let note = |name: &str| tenant::text(&event["annotations"], &format!("/{}", name.replace('/', "~1"))).to_owned();
+    let annotation =
+        |name: &str| tenant::text(&event["annotations"], &format!("/{}", name.replace('/', "~1"))).to_owned();
     let user = match tenant::text(event, "/impersonatedUser/username") {
         "" => text("/user/username"),
         other => format!("{} as {other}", text("/user/username")),
@@ -169,78 +180,82 @@ fn row(object: &Value, wide: bool) -> Vec<String> {
     if wide {
         row.extend([
             text("/sourceIPs/0"),
-            note("hanse.dev/target"),
+            annotation("hanse.dev/target"),
             object["spec"]["sequence"]
                 .as_u64()
                 .map(|n| n.to_string())
                 .unwrap_or_default(),
-            note("hanse.dev/times"),
-            note("authorization.k8s.io/reason"),
+            annotation("hanse.dev/times"),
+            annotation("authorization.k8s.io/reason"),
         ]);
     }
     row
 }
 
-/// The lines of a watch, put together from pieces.
+/// Reassembles the JSON lines of a watch from response chunks.
 #[derive(Default)]
-struct Lines {
-    rest: Vec<u8>,
+struct LineDecoder {
+    buffer: Vec<u8>,
 }
 
-impl Lines {
-    fn push(&mut self, piece: &[u8]) -> Result<Vec<Value>> {
+impl LineDecoder {
+    fn push(&mut self, chunk: &[u8]) -> Result<Vec<Value>> {
         let mut out = Vec::new();
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
-            self.rest.extend_from_slice(part);
-            if self.rest.len() > MAX_LINE {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+            self.buffer.extend_from_slice(part);
+            if self.buffer.len() > MAX_LINE_BYTES {
                 return Err(Error::failed(format!(
-                    "the server sent a line of more than {MAX_LINE} bytes"
+                    "the server sent a line of more than {MAX_LINE_BYTES} bytes"
                 )));
             }
             if part.ends_with(b"\n") {
-                let line = std::mem::take(&mut self.rest);
+                let line = std::mem::take(&mut self.buffer);
                 let event = serde_json::from_slice(&line);
-                out.push(event.map_err(|e| Error::failed(format!("the server sent a line that is no event: {e}")))?);
+                out.push(event.map_err(|e| Error::failed(format!("the server sent an invalid watch event: {e}")))?);
             }
         }
         Ok(out)
     }
 }
 
-async fn follow(app: &App, args: &EventsArgs, format: Format) -> Result<()> {
-    let (management, filter) = (app.management()?, Filter::new(app, args));
+async fn follow(app: &App, args: &EventFilterArgs, format: Format) -> Result<()> {
+    let (management, filter) = (app.management()?, EventFilter::new(app, args));
     let newest: Value = management
         .fetch(&format!("{}?limit=1", path(&AUDIT_EVENTS, None, None)))
         .await?;
-    let mut seen = tenant::text(&newest, "/metadata/resourceVersion").to_owned();
-    let (mut failed, mut before) = (0, String::new());
+    let mut resource_version = tenant::text(&newest, "/metadata/resourceVersion").to_owned();
+    let (mut failures, mut previous_version) = (0, String::new());
     loop {
-        let query = format!("watch=true&allowWatchBookmarks=true&resourceVersion={seen}");
-        let call = Call::get(format!("{}?{query}", path(&AUDIT_EVENTS, None, None)));
-        let mut lines = Lines::default();
-        let mut sink = |piece: &[u8]| {
-            for change in lines.push(piece)? {
+        let query = format!("watch=true&allowWatchBookmarks=true&resourceVersion={resource_version}");
+        let request = HttpRequest::get(format!("{}?{query}", path(&AUDIT_EVENTS, None, None)));
+        let mut lines = LineDecoder::default();
+        let mut sink = |chunk: &[u8]| {
+            for change in lines.push(chunk)? {
                 let object = &change["object"];
                 match change["type"].as_str() {
                     Some("ERROR") => return Err(Error::failed(tenant::text(object, "/message"))),
-                    Some("ADDED") if filter.wants(object) => print_event(app, object, format)?,
+                    Some("ADDED") if filter.matches(object) => print_event(app, object, format)?,
                     _ => {}
                 }
-                tenant::text(object, "/metadata/resourceVersion").clone_into(&mut seen);
+                tenant::text(object, "/metadata/resourceVersion").clone_into(&mut resource_version);
             }
             Ok(())
         };
-        match management.http().download(&call, None, &mut sink).await {
+        match management.http().download(&request, None, &mut sink).await {
             Ok(None) => {}
-            Ok(Some(reply)) => return Err(refusal(&management.http().base().to_string(), &reply)),
-            // Another server goes on where this one was; a watch that hears nothing at all ends.
-            Err(error) if error.kind() == Kind::Unreachable && failed < TRIES => {
-                failed = if before == seen { failed + 1 } else { 0 };
+            Ok(Some(reply)) => return Err(status_error(&management.http().base().to_string(), &reply)),
+            // Resume the watch, possibly on another server. Give up if repeated attempts make no progress.
+            Err(error) if error.kind() == ErrorClass::Unreachable && failures < MAX_RECONNECTS => {
+                failures = if previous_version == resource_version {
+                    failures + 1
+                } else {
+                    0
+                };
                 app.clock.sleep(Duration::from_secs(1)).await;
             }
             Err(error) => return Err(error),
         }
-        before.clone_from(&seen);
+        previous_version.clone_from(&resource_version);
     }
 }
 
@@ -252,91 +267,95 @@ fn print_event(app: &App, object: &Value, format: Format) -> Result<()> {
     }
 }
 
-/// What a check found.
-struct Verified {
+/// Result of a successful verification.
+struct VerifyReport {
     events: u64,
     first: u64,
     head: Head,
 }
 
-fn show(app: &App, verified: &Verified, format: Format) -> Result<()> {
-    let Verified { events, first, head } = verified;
+fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
+    let VerifyReport { events, first, head } = report;
     let Head { sequence, hash, .. } = head;
     let document = json!({ "holds": true, "events": events, "first": first, "last": sequence, "hash": hash });
     if print_document(&app.output, format, &document)? {
         return Ok(());
     }
     if *events == 0 {
-        return app.output.line("the trail holds: it has no events");
+        return app.output.line("audit log verified: it has no events");
     }
     app.output
-        .line(&format!("the trail holds: {events} events, {first} to {sequence}"))?;
+        .line(&format!("audit log verified: {events} events, {first} to {sequence}"))?;
     app.output.line(&format!("{sequence}:{hash}"))?;
-    app.output
-        .note("keep that line elsewhere: `hanse audit verify --known` checks later that the trail goes on from it");
+    app.output.note(
+        "store this checkpoint elsewhere, and later pass it to `hanse audit verify --known` to check that the \
+             log continues from it",
+    );
     Ok(())
 }
 
-/// Follows a chain and looks for the place that is known.
-struct Check<'a> {
+/// Verifies a hash chain and checks that it contains the checkpoint, if one is given.
+struct ChainCheck<'a> {
     verifier: Verifier,
     first: u64,
-    known: Option<&'a (u64, String)>,
-    met: bool,
+    checkpoint: Option<&'a (u64, String)>,
+    checkpoint_seen: bool,
 }
 
-impl<'a> Check<'a> {
-    fn new(anchor: Option<Head>, known: Option<&'a (u64, String)>) -> Result<Self> {
+impl<'a> ChainCheck<'a> {
+    fn new(anchor: Option<Head>, checkpoint: Option<&'a (u64, String)>) -> Result<Self> {
         let mut check = Self {
             verifier: Verifier::new(anchor.clone(), sha256_hex),
             first: anchor.as_ref().map_or(0, |anchor| anchor.sequence.saturating_add(1)),
-            known,
-            met: known.is_none(),
+            checkpoint,
+            checkpoint_seen: checkpoint.is_none(),
         };
         if let Some(anchor) = &anchor {
-            check.meet(anchor)?;
+            check.compare_checkpoint(anchor)?;
         }
         Ok(check)
     }
 
-    fn event(&mut self, followed: std::result::Result<(), audit::Fault>) -> Result<()> {
-        followed.map_err(|fault| broken(&fault.to_string()))?;
+    fn event(&mut self, result: std::result::Result<(), audit::ChainError>) -> Result<()> {
+        result.map_err(|error| verification_error(&error.to_string()))?;
         if let Some(last) = self.verifier.last().cloned() {
             if self.first == 0 {
                 self.first = last.sequence;
             }
-            self.meet(&last)?;
+            self.compare_checkpoint(&last)?;
         }
         Ok(())
     }
 
-    fn meet(&mut self, place: &Head) -> Result<()> {
-        if let Some((sequence, hash)) = self.known
-            && *sequence == place.sequence
+    fn compare_checkpoint(&mut self, position: &Head) -> Result<()> {
+        if let Some((sequence, hash)) = self.checkpoint
+            && *sequence == position.sequence
         {
-            if *hash != place.hash {
-                return Err(broken(&format!(
-                    "event {sequence} is not the one that was known: all of it was made anew"
+            if *hash != position.hash {
+                return Err(verification_error(&format!(
+                    "event {sequence} does not match the checkpoint: the log was rewritten"
                 )));
             }
-            self.met = true;
+            self.checkpoint_seen = true;
         }
         Ok(())
     }
 
-    fn finish(self, head: Option<Head>) -> Result<Verified> {
+    fn finish(self, head: Option<Head>) -> Result<VerifyReport> {
         let end = head.or_else(|| self.verifier.last().cloned());
         let end = end.unwrap_or_else(|| Head::start(0));
-        self.verifier.finish(&end).map_err(|fault| broken(&fault.to_string()))?;
-        if let Some((sequence, _)) = self.known.filter(|_| !self.met) {
-            let why = if *sequence < self.first {
-                "is older than what is kept"
+        self.verifier
+            .finish(&end)
+            .map_err(|error| verification_error(&error.to_string()))?;
+        if let Some((sequence, _)) = self.checkpoint.filter(|_| !self.checkpoint_seen) {
+            let reason = if *sequence < self.first {
+                "is older than the retained events"
             } else {
-                "is not there"
+                "is missing"
             };
-            return Err(broken(&format!("the known event {sequence} {why}")));
+            return Err(verification_error(&format!("the checkpoint event {sequence} {reason}")));
         }
-        Ok(Verified {
+        Ok(VerifyReport {
             events: self.verifier.count(),
             first: self.first,
             head: end,
@@ -344,90 +363,92 @@ impl<'a> Check<'a> {
     }
 }
 
-fn broken(why: &str) -> Error {
-    Error::failed(format!("the audit trail does not hold: {why}"))
-        .hint("compare it with an export or a backup, and find out who could write to the servers' disks")
+fn verification_error(reason: &str) -> Error {
+    Error::failed(format!("audit log verification failed: {reason}"))
+        .hint("compare the log with an export or a backup, and investigate who had write access to the servers' disks")
 }
 
-async fn verify(management: &Management, known: Option<&(u64, String)>) -> Result<Verified> {
+async fn verify(management: &ManagementClient, checkpoint: Option<&(u64, String)>) -> Result<VerifyReport> {
     let page = format!("{}?limit=1", path(&AUDIT_EVENTS, None, None));
     let newest: Value = management.fetch(&page).await?;
     let revision = tenant::text(&newest, "/metadata/resourceVersion").to_owned();
-    let exactly = format!("resourceVersion={revision}&resourceVersionMatch=Exact");
-    // Begin, end and events as they were at one revision: the trail grows and is trimmed meanwhile.
+    let exact_query = format!("resourceVersion={revision}&resourceVersionMatch=Exact");
+    // Read the anchor, the head and the events at one revision, because the log grows and is trimmed concurrently.
     let chains: Value = management
-        .fetch(&format!("{}?{exactly}", path(&AUDIT_CHAINS, None, None)))
+        .fetch(&format!("{}?{exact_query}", path(&AUDIT_CHAINS, None, None)))
         .await?;
-    let place = |name: &str| {
+    let find_head = |name: &str| {
         let objects = chains["items"].as_array().into_iter().flatten();
         let mut found = objects.filter(|object| object["metadata"]["name"] == name);
         found.next().and_then(|object| Head::deserialize(&object["spec"]).ok())
     };
-    let head = place(HEAD).unwrap_or_else(|| Head::start(0));
-    let anchor = place(ANCHOR).unwrap_or_else(|| Head::start(head.group));
-    let mut check = Check::new(Some(anchor), known)?;
-    let mut each = |page: &mut Value| {
+    let head = find_head(HEAD).unwrap_or_else(|| Head::start(0));
+    let anchor = find_head(ANCHOR).unwrap_or_else(|| Head::start(head.group));
+    let mut check = ChainCheck::new(Some(anchor), checkpoint)?;
+    let mut on_page = |page: &mut Value| {
         for object in items(page) {
-            let followed = check.verifier.object(&object);
-            check.event(followed)?;
+            let result = check.verifier.verify_object(&object);
+            check.event(result)?;
         }
         Ok(())
     };
-    management.pages(&AUDIT_EVENTS, Some(&exactly), &mut each).await?;
+    management
+        .pages(&AUDIT_EVENTS, Some(&exact_query), &mut on_page)
+        .await?;
     check.finish(Some(head))
 }
 
-fn verify_file(file: &Path, known: Option<&(u64, String)>) -> Result<Verified> {
+fn verify_file(file: &Path, checkpoint: Option<&(u64, String)>) -> Result<VerifyReport> {
     let reader = BufReader::new(File::open(file).map_err(|error| Error::io("open", file, &error))?);
-    let mut check = Check::new(None, known)?;
+    let mut check = ChainCheck::new(None, checkpoint)?;
     for (number, line) in reader.lines().enumerate() {
         let line = line.map_err(|error| Error::io("read", file, &error))?;
         let event = serde_json::from_str(&line).ok().and_then(audit::import);
         let Some((link, event)) = event else {
-            return Err(broken(&format!(
-                "line {} of {} is no exported event",
+            return Err(verification_error(&format!(
+                "line {} of {} is not an exported event",
                 number + 1,
                 file.display()
             )));
         };
-        follow_line(&mut check, &link, &event)?;
+        verify_line(&mut check, &link, &event)?;
     }
     check.finish(None)
 }
 
-fn follow_line(check: &mut Check<'_>, link: &Link, event: &str) -> Result<()> {
-    let followed = check.verifier.event(link, event);
-    check.event(followed)
+fn verify_line(check: &mut ChainCheck<'_>, link: &Link, event: &str) -> Result<()> {
+    let result = check.verifier.verify_event(link, event);
+    check.event(result)
 }
 
 async fn export(app: &App, file: Option<&Path>) -> Result<()> {
     let management = app.management()?;
     let Some(file) = file else {
-        let mut each = |page: &mut Value| {
+        let mut on_page = |page: &mut Value| {
             items(page)
                 .iter()
                 .try_for_each(|object| app.output.line(&audit::export(object).to_string()))
         };
-        return management.pages(&AUDIT_EVENTS, None, &mut each).await;
+        return management.pages(&AUDIT_EVENTS, None, &mut on_page).await;
     };
     let opened = OpenOptions::new()
         .create_new(true)
         .write(true)
         .mode(files::PRIVATE)
         .open(file);
-    let fault = |error: std::io::Error| Error::io("write", file, &error);
+    let write_error = |error: std::io::Error| Error::io("write", file, &error);
     let mut out = BufWriter::new(opened.map_err(|error| Error::io("create", file, &error))?);
     let mut written = 0u64;
-    let mut each = |page: &mut Value| {
+    let mut on_page = |page: &mut Value| {
         for object in items(page) {
-            writeln!(out, "{}", audit::export(&object)).map_err(fault)?;
+            writeln!(out, "{}", audit::export(&object)).map_err(write_error)?;
             written += 1;
         }
         Ok(())
     };
-    management.pages(&AUDIT_EVENTS, None, &mut each).await?;
-    let out = out.into_inner().map_err(|error| fault(error.into_error()))?;
-    out.sync_all().map_err(fault)?;
+    management.pages(&AUDIT_EVENTS, None, &mut on_page).await?;
+    let out = out.into_inner().map_err(|error| write_error(error.into_error()))?;
+    out.sync_all().map_err(write_error)?;
     app.output.line(&format!("{written} events in {}", file.display()))
 }
 
@@ -453,38 +474,40 @@ mod tests {
     }
 
     #[test]
-    fn rows_say_who_did_what_to_what() {
+    fn rows_show_user_verb_and_object() {
         assert_eq!(
             row(&object(), true).join("|"),
             "2023-11-14 22:13:20|ann as bob|create|pods/exec|a/p|403|127.0.0.1|tenant/a/b|7|3|no"
         );
-        assert_eq!(row(&object(), false).len(), heads(false).len());
-        assert_eq!(row(&json!({}), true).len(), heads(true).len());
+        assert_eq!(row(&object(), false).len(), headers(false).len());
+        assert_eq!(row(&json!({}), true).len(), headers(true).len());
     }
 
     #[test]
-    fn filters() {
-        let wants = |change: fn(&mut EventsArgs)| {
-            let mut args = EventsArgs::default();
+    fn filters_select_matching_events() {
+        let matches = |change: fn(&mut EventFilterArgs)| {
+            let mut args = EventFilterArgs::default();
             change(&mut args);
             let from = args.since.map(|_| Timestamp::from_millis(1_700_000_000_001));
-            Filter { args: &args, from }.wants(&object())
+            EventFilter { args: &args, from }.matches(&object())
         };
-        assert!(wants(|_| ()) && wants(|args| args.user = Some("ann".into())));
-        assert!(wants(|args| args.user = Some("bob".into())) && !wants(|args| args.user = Some("eve".into())));
-        assert!(wants(|args| args.resource = Some("pods".into())));
-        assert!(wants(|args| args.resource = Some("pods/exec".into())));
-        assert!(!wants(|args| args.resource = Some("exec".into())) && !wants(|args| args.verb = Some("get".into())));
-        assert!(wants(|args| args.denied = true));
-        assert!(!wants(|args| args.since = Some(Duration::from_secs(1))));
+        assert!(matches(|_| ()) && matches(|args| args.user = Some("ann".into())));
+        assert!(matches(|args| args.user = Some("bob".into())) && !matches(|args| args.user = Some("eve".into())));
+        assert!(matches(|args| args.resource = Some("pods".into())));
+        assert!(matches(|args| args.resource = Some("pods/exec".into())));
+        assert!(
+            !matches(|args| args.resource = Some("exec".into())) && !matches(|args| args.verb = Some("get".into()))
+        );
+        assert!(matches(|args| args.denied = true));
+        assert!(!matches(|args| args.since = Some(Duration::from_secs(1))));
     }
 
     #[test]
-    fn lines_are_put_together_from_pieces() {
-        let mut lines = Lines::default();
+    fn lines_are_reassembled_from_chunks() {
+        let mut lines = LineDecoder::default();
         assert_eq!(lines.push(b"{\"a\":").unwrap(), Vec::<Value>::new());
         assert_eq!(lines.push(b"1}\n{}\n{").unwrap(), [json!({ "a": 1 }), json!({})]);
         assert!(lines.push(b"x\n").is_err());
-        assert!(Lines::default().push(&vec![b'x'; MAX_LINE + 1]).is_err());
+        assert!(LineDecoder::default().push(&vec![b'x'; MAX_LINE_BYTES + 1]).is_err());
     }
 }

@@ -1,18 +1,18 @@
-//! `auth`: what somebody may do, and by which rule.
+//! `hanse auth`: checks which actions a user may perform, and explains which rule decides.
 
 use super::resources::{self, Resource};
 use super::{people, print_document, sso, tenant};
-use crate::access_args::{AuthCommand, CanIArgs, QuestionArgs};
+use crate::access_args::{AccessCheckArgs, AuthCommand, CanIArgs};
 use crate::app::App;
-use crate::client::Management;
-use crate::error::{Error, Kind, Result};
+use crate::client::ManagementClient;
+use crate::error::{Error, ErrorClass, Result};
 use crate::output::Format;
 use crate::output::table::Table;
 use hanse_api::kinds::{HANSE_GROUP, KindName, USERS};
 use hanse_api::name::project_namespace;
 use serde_json::{Value, json};
 
-/// Asks who may do something.
+/// Kind of the review that lists the subjects allowed to perform an action.
 const WHO_CAN: KindName = KindName {
     group: HANSE_GROUP,
     version: "v1",
@@ -21,25 +21,25 @@ const WHO_CAN: KindName = KindName {
     namespaced: false,
 };
 
-const REVIEWS: &str = "/kubernetes/management/apis/authorization.k8s.io/v1";
+const AUTHORIZATION_API: &str = "/kubernetes/management/apis/authorization.k8s.io/v1";
 
-/// `auth ...`.
+/// Runs an `auth` subcommand.
 pub(crate) async fn auth(app: &App, command: &AuthCommand) -> Result<()> {
     let management = app.management()?;
     match command {
-        AuthCommand::TestLogin { provider, output } => sso::test(app, &management, provider, output.output).await,
-        AuthCommand::CanI(args) => match question(args) {
-            Some(question) => can_i(app, &management, &question).await,
+        AuthCommand::TestLogin { provider, output } => sso::test_login(app, &management, provider, output.output).await,
+        AuthCommand::CanI(args) => match access_check(args) {
+            Some(check) => can_i(app, &management, &check).await,
             None => list(app, &management, &args.project, args.output.output).await,
         },
-        AuthCommand::Why { question, user } => why(app, &management, question, user.as_deref()).await,
-        AuthCommand::WhoCan(question) => who_can(app, &management, question).await,
+        AuthCommand::Why { question: check, user } => explain(app, &management, check, user.as_deref()).await,
+        AuthCommand::WhoCan(check) => who_can(app, &management, check).await,
     }
 }
 
-/// What is asked, unless everything is.
-fn question(args: &CanIArgs) -> Option<QuestionArgs> {
-    Some(QuestionArgs {
+/// Returns the action to check, or `None` for `--list`.
+fn access_check(args: &CanIArgs) -> Option<AccessCheckArgs> {
+    Some(AccessCheckArgs {
         verb: args.verb.clone()?,
         what: args.what.clone()?,
         project: args.project.clone(),
@@ -48,31 +48,33 @@ fn question(args: &CanIArgs) -> Option<QuestionArgs> {
     })
 }
 
-/// `resourceAttributes` of a review. What does not exist is refused here: the server would say no, as Kubernetes does.
-async fn asked(management: &Management, question: &QuestionArgs) -> Result<Value> {
-    resources::check_verb(&question.verb)?;
-    let kind = question
-        .what
-        .split_once('/')
-        .map_or(question.what.as_str(), |(kind, _)| kind);
-    Ok(attributes(question, &resources::find(management, kind).await?))
+/// Builds the `resourceAttributes` of a review. Unknown verbs and kinds are rejected here, because the server would
+/// simply deny them, as Kubernetes does.
+async fn resolve_attributes(management: &ManagementClient, check: &AccessCheckArgs) -> Result<Value> {
+    resources::check_verb(&check.verb)?;
+    let kind = check.what.split_once('/').map_or(check.what.as_str(), |(kind, _)| kind);
+    Ok(attributes(check, &resources::find(management, kind).await?))
 }
 
-fn attributes(question: &QuestionArgs, of: &Resource) -> Value {
-    let name = question.what.split_once('/').map_or("", |(_, name)| name);
+fn attributes(check: &AccessCheckArgs, resource: &Resource) -> Value {
+    let name = check.what.split_once('/').map_or("", |(_, name)| name);
     let mut attributes = json!({
-        "verb": question.verb, "group": of.group, "version": of.version, "resource": of.plural, "name": name,
+        "verb": check.verb, "group": resource.group, "version": resource.version, "resource": resource.plural, "name": name,
     });
-    if of.namespaced {
-        attributes["namespace"] = project_namespace(&question.project).into();
+    if resource.namespaced {
+        attributes["namespace"] = project_namespace(&check.project).into();
     }
-    if let Some(part) = &question.subresource {
-        attributes["subresource"] = part.as_str().into();
+    if let Some(subresource) = &check.subresource {
+        attributes["subresource"] = subresource.as_str().into();
     }
     attributes
 }
 
-async fn ask(management: &Management, attributes: &Value, user: Option<(&str, &[String])>) -> Result<Value> {
+async fn review_access(
+    management: &ManagementClient,
+    attributes: &Value,
+    user: Option<(&str, &[String])>,
+) -> Result<Value> {
     let mut spec = json!({ "resourceAttributes": attributes });
     let resource = match user {
         None => "selfsubjectaccessreviews",
@@ -83,7 +85,7 @@ async fn ask(management: &Management, attributes: &Value, user: Option<(&str, &[
         }
     };
     let reply = management
-        .post(format!("{REVIEWS}/{resource}"), &json!({ "spec": spec }))
+        .post(format!("{AUTHORIZATION_API}/{resource}"), &json!({ "spec": spec }))
         .await?;
     let review: Value = management.parse(&reply)?;
     Ok(review["status"].clone())
@@ -93,85 +95,90 @@ fn allowed(status: &Value) -> bool {
     status["allowed"] == true
 }
 
-async fn can_i(app: &App, management: &Management, question: &QuestionArgs) -> Result<()> {
-    let status = ask(management, &asked(management, question).await?, None).await?;
-    if !print_document(&app.output, question.output.output, &status)? {
+async fn can_i(app: &App, management: &ManagementClient, check: &AccessCheckArgs) -> Result<()> {
+    let status = review_access(management, &resolve_attributes(management, check).await?, None).await?;
+    if !print_document(&app.output, check.output.output, &status)? {
         app.output.line(if allowed(&status) { "yes" } else { "no" })?;
     }
     if allowed(&status) {
         return Ok(());
     }
-    Err(Error::new(Kind::Denied, tenant::text(&status, "/reason").to_owned()))
+    Err(Error::new(
+        ErrorClass::Denied,
+        tenant::text(&status, "/reason").to_owned(),
+    ))
 }
 
-async fn why(app: &App, management: &Management, question: &QuestionArgs, user: Option<&str>) -> Result<()> {
-    let attributes = asked(management, question).await?;
-    // Groups of the system are nobody's name.
+async fn explain(app: &App, management: &ManagementClient, check: &AccessCheckArgs, user: Option<&str>) -> Result<()> {
+    let attributes = resolve_attributes(management, check).await?;
+    // Names with a colon are reserved for the system and have no `User` object.
     if let Some(user) = user.filter(|user| !user.contains(':')) {
-        people::require_named(management, &USERS, "user", user).await?;
+        people::require_exists(management, &USERS, "user", user).await?;
     }
-    let status = ask(management, &attributes, user.map(|u| (u, &[][..]))).await?;
-    if print_document(&app.output, question.output.output, &status)? {
+    let status = review_access(management, &attributes, user.map(|u| (u, &[][..]))).await?;
+    if print_document(&app.output, check.output.output, &status)? {
         return Ok(());
     }
-    let answer = if allowed(&status) { "yes" } else { "no" };
+    let verdict = if allowed(&status) { "yes" } else { "no" };
     app.output
-        .line(&format!("{answer}: {}", tenant::text(&status, "/reason")))
+        .line(&format!("{verdict}: {}", tenant::text(&status, "/reason")))
 }
 
-/// Users and teams who may, each with the rule that lets him.
-async fn who_can(app: &App, management: &Management, question: &QuestionArgs) -> Result<()> {
-    let body = json!({ "spec": { "resourceAttributes": asked(management, question).await? } });
+/// Lists the users and teams that may perform the action, each with the rule that allows it.
+async fn who_can(app: &App, management: &ManagementClient, check: &AccessCheckArgs) -> Result<()> {
+    let body = json!({ "spec": { "resourceAttributes": resolve_attributes(management, check).await? } });
     let review: Value = management.create(&WHO_CAN, None, &body).await?;
-    let found = review["status"]["allowed"]
+    let subjects = review["status"]["allowed"]
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
-    if print_document(&app.output, question.output.output, &found)? {
+    if print_document(&app.output, check.output.output, &subjects)? {
         return Ok(());
     }
-    if found.is_empty() {
-        app.output.note("nobody may");
+    if subjects.is_empty() {
+        app.output.note("no user or team is allowed to do this");
         return Ok(());
     }
     let mut table = Table::new(&["KIND", "NAME", "REASON"]);
-    for one in found {
+    for subject in subjects {
         table.row(
             ["/kind", "/name", "/reason"]
-                .map(|p| tenant::text(one, p).to_owned())
+                .map(|p| tenant::text(subject, p).to_owned())
                 .into(),
         );
     }
     app.output.print(&table.render(app.output.out))
 }
 
-/// All rules by which the caller may do something.
-async fn list(app: &App, management: &Management, project: &str, format: Format) -> Result<()> {
+/// Lists all rules that apply to the caller.
+async fn list(app: &App, management: &ManagementClient, project: &str, format: Format) -> Result<()> {
     let body = json!({ "spec": { "namespace": project_namespace(project) } });
     let reply = management
-        .post(format!("{REVIEWS}/selfsubjectrulesreviews"), &body)
+        .post(format!("{AUTHORIZATION_API}/selfsubjectrulesreviews"), &body)
         .await?;
     let review: Value = management.parse(&reply)?;
     let status = &review["status"];
     if print_document(&app.output, format, status)? {
         return Ok(());
     }
-    app.output.print(&rules(status).render(app.output.out))?;
+    app.output.print(&rules_table(status).render(app.output.out))?;
     if status["incomplete"] == true {
-        app.output
-            .note("beside these there is what single objects let you do: what belongs to you, or is shared with you");
+        app.output.note(
+            "this list is incomplete: it omits permissions on individual objects that you own or that are \
+                 shared with you",
+        );
     }
     Ok(())
 }
 
-fn rules(status: &Value) -> Table {
+fn rules_table(status: &Value) -> Table {
     let texts = |list: &Value| -> Vec<String> {
         let list = list.as_array().map(Vec::as_slice).unwrap_or_default();
         list.iter()
             .filter_map(|text| text.as_str().map(str::to_owned))
             .collect()
     };
-    let list = |of: &str| status[of].as_array().map(Vec::as_slice).unwrap_or_default();
+    let list = |field: &str| status[field].as_array().map(Vec::as_slice).unwrap_or_default();
     let mut table = Table::new(&["RESOURCES", "NAMES", "VERBS"]);
     for rule in list("resourceRules") {
         let groups = texts(&rule["apiGroups"]);
@@ -204,34 +211,34 @@ mod tests {
     use crate::args::{Cli, Command};
     use clap::Parser as _;
 
-    fn question(args: &[&str]) -> Value {
+    fn attributes_for(args: &[&str]) -> Value {
         let cli = Cli::try_parse_from([&["hanse", "auth", "can-i"], args].concat()).unwrap();
         match cli.command {
             Command::Auth {
-                command: AuthCommand::CanI(question),
+                command: AuthCommand::CanI(check),
             } => {
-                let question = super::question(&question).unwrap();
-                let kind = question.what.split('/').next().unwrap();
-                attributes(&question, &resources::known(kind).unwrap())
+                let check = super::access_check(&check).unwrap();
+                let kind = check.what.split('/').next().unwrap();
+                attributes(&check, &resources::find_builtin(kind).unwrap())
             }
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn kinds_have_short_names_and_their_own_place() {
-        let tenant = question(&["use", "tenant/demo", "--project", "x"]);
+    fn short_names_resolve_to_resource_and_namespace() {
+        let tenant = attributes_for(&["use", "tenant/demo", "--project", "x"]);
         assert_eq!(tenant["resource"], "virtualclusterinstances");
         assert_eq!((&tenant["namespace"], &tenant["name"]), (&json!("p-x"), &json!("demo")));
-        let users = question(&["list", "users"]);
+        let users = attributes_for(&["list", "users"]);
         assert_eq!(users["resource"], "users");
         assert!(users.get("namespace").is_none());
-        let field = question(&["update", "project/x", "--field", "allowedClusters"]);
+        let field = attributes_for(&["update", "project/x", "--field", "allowedClusters"]);
         assert_eq!(field["subresource"], "allowedClusters");
     }
 
     #[test]
-    fn rules_are_rows_of_what_where_and_how() {
+    fn rules_table_shows_resources_and_names() {
         let status = json!({
             "resourceRules": [
                 { "verbs": ["get", "list"], "apiGroups": ["hanse.dev"], "resources": ["regions"] },
@@ -239,7 +246,7 @@ mod tests {
             ],
             "nonResourceRules": [{ "verbs": ["get"], "nonResourceURLs": ["/version"] }],
         });
-        let text = rules(&status).render(crate::output::style::Paint::new(false));
+        let text = rules_table(&status).render(crate::output::style::Painter::new(false));
         for row in ["regions.hanse.dev", "users.management.loft.sh   ann", "/version"] {
             assert!(text.contains(row), "{text}");
         }

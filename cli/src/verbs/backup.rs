@@ -1,20 +1,20 @@
-//! `backup`: everything that the store holds, into a file (docs/design/0011-backup.md).
+//! `hanse backup`: writes the contents of the store to a file (docs/design/0011-backup.md).
 //!
-//! A passphrase stays on this machine: the file is encrypted here, not by the server.
+//! The client encrypts the file, so the passphrase never leaves this machine.
 
 use super::{print_document, tenant};
 use crate::app::App;
 use crate::backup_args::{BackupArgs, PassphraseArgs};
-use crate::client::http::{Call, Pace};
-use crate::client::management::refusal;
-use crate::error::{Error, Kind, Result};
+use crate::client::http::{HttpRequest, RateLimiter};
+use crate::client::management::status_error;
+use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::output::{Format, Output, secret};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_of_namespace};
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_server::ServerError;
 use hanse_server::backup_file::{BackupError, Passphrase, SealedWriter, SpaceSummary, Summary};
 use hanse_server::restore;
@@ -25,73 +25,74 @@ use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// Between two words about the progress, in bytes.
-const STRIDE: u64 = 1 << 20;
+/// Number of bytes between progress updates.
+const PROGRESS_INTERVAL_BYTES: u64 = 1 << 20;
 
-/// `backup FILE`.
+/// Runs `hanse backup`.
 pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     if args.file.exists() {
-        return Err(exists(&args.file));
+        return Err(exists_error(&args.file));
     }
-    has_folder(&args.file)?;
-    let tenants = tenants(app, args).await?;
+    check_parent_dir(&args.file)?;
+    let tenants = tenant_names(app, args).await?;
     let passphrase = if args.encrypt || args.passphrase.passphrase_file.is_some() {
-        Some(passphrase(&args.passphrase, true)?)
+        Some(read_passphrase(&args.passphrase, true)?)
     } else {
         None
     };
-    let mut part = Part::create(&args.file)?;
-    let sink = part.sink(app, passphrase.as_ref())?;
-    receive(app, args, sink).await?;
-    part.sync()?;
-    // What counts is what is on the disk: it is read back before it gets its name.
-    let mut step = Step::start(app.output, &app.clock, "check");
-    let summary = restore::verify(&part.path, passphrase.as_ref()).map_err(unfit)?;
-    step.say(&format!("hash {:016x}", summary.hash()));
-    part.keep(&args.file)?;
-    step.done("whole, read back from the disk");
+    let mut partial = PartialFile::create(&args.file)?;
+    let sink = partial.sink(app, passphrase.as_ref())?;
+    download(app, args, sink).await?;
+    partial.sync()?;
+    // Verify the data on disk before giving the file its final name.
+    let mut step = Step::start(app.output, &app.clock, "verify");
+    let summary = restore::verify(&partial.path, passphrase.as_ref()).map_err(backup_error)?;
+    step.set_status(&format!("hash {:016x}", summary.hash()));
+    partial.persist(&args.file)?;
+    step.done("read back from disk and complete");
     if passphrase.is_none() {
         app.output.note(&format!(
-            "{} is not encrypted and holds everything that the store knows: keep it safe, or use --encrypt",
+            "{} is not encrypted and contains all data of the store: protect it, or use --encrypt",
             args.file.display()
         ));
     }
-    show(&app.output, args.output.output, &args.file, &summary, &tenants)
+    print_summary(&app.output, args.output.output, &args.file, &summary, &tenants)
 }
 
-fn exists(path: &Path) -> Error {
-    Error::new(Kind::Conflict, format!("{} exists already", path.display()))
-        .hint("name another file, or move that one away")
+fn exists_error(path: &Path) -> Error {
+    Error::new(ErrorClass::Conflict, format!("{} already exists", path.display()))
+        .hint("choose another file name, or move the existing file")
 }
 
-/// Refuses a file whose folder does not exist, before anything is asked of the server or the user.
-fn has_folder(file: &Path) -> Result<()> {
-    let folder = match file.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+/// Checks that the file's directory exists, before contacting the server or prompting the user.
+fn check_parent_dir(file: &Path) -> Result<()> {
+    let directory = match file.parent() {
+        Some(directory) if !directory.as_os_str().is_empty() => directory,
         _ => return Ok(()),
     };
-    if folder.is_dir() {
+    if directory.is_dir() {
         return Ok(());
     }
-    let why = match folder.exists() {
-        true => "is no folder",
+    let reason = match directory.exists() {
+        true => "is not a directory",
         false => "does not exist",
     };
-    let message = format!("cannot write {}: {} {why}", file.display(), folder.display());
-    Err(Error::usage(message).hint("make the folder first, or name a file in one that exists"))
+    let message = format!("cannot write {}: {} {reason}", file.display(), directory.display());
+    Err(Error::usage(message).hint("create the directory first, or choose a file in an existing one"))
 }
 
-/// Tenant clusters as people know them, by the id of their key space.
-pub(super) type Tenants = BTreeMap<String, String>;
+/// Map from key space ID to the `project/name` of a tenant cluster.
+pub(super) type TenantNames = BTreeMap<String, String>;
 
-/// The names of all tenant clusters, so that the result need not speak of ids; the one that is asked for must be there.
-async fn tenants(app: &App, args: &BackupArgs) -> Result<Tenants> {
+/// Fetches the names of the tenant clusters, so that the summary can show them. Fails if the requested one does not
+/// exist.
+async fn tenant_names(app: &App, args: &BackupArgs) -> Result<TenantNames> {
     let management = app.management()?;
-    let found: Vec<Value> = match &args.tenant {
+    let instances: Vec<Value> = match &args.tenant {
         Some(name) => vec![tenant::require(&management, &args.project.project, name).await?],
         None => management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?,
     };
-    let named = found.iter().map(|vci| {
+    let named = instances.iter().map(|vci| {
         let namespace = tenant::text(vci, "/metadata/namespace");
         let project = project_of_namespace(namespace).unwrap_or(namespace);
         let id = tenant::text(vci, "/metadata/uid").to_owned();
@@ -100,84 +101,85 @@ async fn tenants(app: &App, args: &BackupArgs) -> Result<Tenants> {
     Ok(named.collect())
 }
 
-pub(super) fn unfit(error: ServerError) -> Error {
-    let message = chain(&error);
+pub(super) fn backup_error(error: ServerError) -> Error {
+    let message = error_chain(&error);
     match &error {
         ServerError::Backup {
             source: BackupError::NeedsPassphrase | BackupError::WrongPassphrase | BackupError::ShortPassphrase,
             ..
-        } => {
-            Error::new(Kind::Denied, message).hint("give the passphrase with --passphrase-file FILE or on the terminal")
-        }
+        } => Error::new(ErrorClass::Denied, message)
+            .hint("provide the passphrase with --passphrase-file FILE or at the prompt"),
         ServerError::Config(_) | ServerError::Restore(_) => Error::usage(message),
         _ => Error::failed(message),
     }
 }
 
-fn call(args: &BackupArgs) -> Result<Call> {
+fn backup_request(args: &BackupArgs) -> Result<HttpRequest> {
     let Some(tenant) = &args.tenant else {
-        return Ok(Call::get("/backup"));
+        return Ok(HttpRequest::get("/backup"));
     };
     let project = &args.project.project;
     for name in [project, tenant] {
-        check_label(name).map_err(|why| Error::usage(format!("{name:?} is no name: {why}")))?;
+        check_label(name).map_err(|reason| Error::usage(format!("{name:?} is not a valid name: {reason}")))?;
     }
-    Ok(Call::get(format!("/backup?project={project}&name={tenant}")))
+    Ok(HttpRequest::get(format!("/backup?project={project}&name={tenant}")))
 }
 
-/// Takes the backup from the server into `sink`.
-async fn receive(app: &App, args: &BackupArgs, mut sink: Sink) -> Result<()> {
-    let (call, file) = (call(args)?, args.file.as_path());
-    let pace = args.rate.map(|mib| Pace::new(u64::from(mib) << 20, app.clock.mono()));
+/// Downloads the backup into `sink`.
+async fn download(app: &App, args: &BackupArgs, mut sink: BackupWriter) -> Result<()> {
+    let (call, file) = (backup_request(args)?, args.file.as_path());
+    let limiter = args
+        .rate
+        .map(|mib| RateLimiter::new(u64::from(mib) << 20, app.clock.mono()));
     let http = app.http(&app.login()?)?;
     let mut step = Step::start(app.output, &app.clock, "backup");
-    let (mut bytes, mut said) = (0u64, 0u64);
-    let live = app.output.live;
+    let (mut bytes, mut reported) = (0u64, 0u64);
+    let interactive = app.output.interactive;
     let received = http
-        .download(&call, pace, &mut |piece: &[u8]| {
-            bytes += piece.len() as u64;
-            if live && bytes - said >= STRIDE {
-                said = bytes;
-                step.say(&mib(bytes));
+        .download(&call, limiter, &mut |chunk: &[u8]| {
+            bytes += chunk.len() as u64;
+            if interactive && bytes - reported >= PROGRESS_INTERVAL_BYTES {
+                reported = bytes;
+                step.set_status(&format_mib(bytes));
             }
-            sink.write_all(piece).map_err(|error| Error::io("write", file, &error))
+            sink.write_all(chunk).map_err(|error| Error::io("write", file, &error))
         })
         .await;
     if let Some(reply) = received? {
-        return Err(refusal(&http.base().to_string(), &reply));
+        return Err(status_error(&http.base().to_string(), &reply));
     }
     sink.finish().map_err(|error| Error::io("write", file, &error))?;
-    step.done(&mib(bytes));
+    step.done(&format_mib(bytes));
     Ok(())
 }
 
-pub(super) fn mib(bytes: u64) -> String {
+pub(super) fn format_mib(bytes: u64) -> String {
     format!("{}.{} MiB", bytes >> 20, ((bytes & 0xf_ffff) * 10) >> 20)
 }
 
-/// A file that has no name of its own before it is whole.
-struct Part {
+/// Temporary file that gets its final name only when it is complete. It is removed on drop otherwise.
+struct PartialFile {
     path: PathBuf,
-    kept: bool,
+    persisted: bool,
 }
 
-/// Where the bytes of a backup go.
-enum Sink {
+/// Writer for a plain or encrypted backup.
+enum BackupWriter {
     Plain(BufWriter<File>),
     Sealed(Box<SealedWriter<BufWriter<File>>>),
 }
 
-impl Part {
+impl PartialFile {
     fn create(file: &Path) -> Result<Self> {
         let mut name = file.file_name().unwrap_or_default().to_os_string();
         name.push(format!(".{}.part", std::process::id()));
         Ok(Self {
             path: file.with_file_name(name),
-            kept: false,
+            persisted: false,
         })
     }
 
-    fn sink(&mut self, app: &App, passphrase: Option<&Passphrase>) -> Result<Sink> {
+    fn sink(&mut self, app: &App, passphrase: Option<&Passphrase>) -> Result<BackupWriter> {
         let file = OpenOptions::new()
             .create_new(true)
             .write(true)
@@ -186,10 +188,10 @@ impl Part {
             .map_err(|error| Error::io("create", &self.path, &error))?;
         let file = BufWriter::new(file);
         match passphrase {
-            None => Ok(Sink::Plain(file)),
+            None => Ok(BackupWriter::Plain(file)),
             Some(passphrase) => SealedWriter::new(file, passphrase, app.rng.as_ref())
-                .map(|sealed| Sink::Sealed(Box::new(sealed)))
-                .map_err(|error| Error::usage(chain(&error))),
+                .map(|sealed| BackupWriter::Sealed(Box::new(sealed)))
+                .map_err(|error| Error::usage(error_chain(&error))),
         }
     }
 
@@ -198,29 +200,29 @@ impl Part {
         synced.map_err(|error| Error::io("sync", &self.path, &error))
     }
 
-    /// Gives it its name, if nobody has it.
-    fn keep(&mut self, file: &Path) -> Result<()> {
+    /// Gives the file its final name. Fails if that name exists.
+    fn persist(&mut self, file: &Path) -> Result<()> {
         fs::hard_link(&self.path, file).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => exists(file),
+            io::ErrorKind::AlreadyExists => exists_error(file),
             _ => Error::io("create", file, &error),
         })?;
         files::sync_dir(file)?;
         files::remove(&self.path)?;
-        self.kept = true;
+        self.persisted = true;
         Ok(())
     }
 }
 
-impl Drop for Part {
+impl Drop for PartialFile {
     fn drop(&mut self) {
-        if !self.kept {
-            // The fault that led here is the one to tell.
-            let _gone = fs::remove_file(&self.path).is_ok();
+        if !self.persisted {
+            // Cleanup is best effort: the original error is the one to report.
+            let _removed = fs::remove_file(&self.path).is_ok();
         }
     }
 }
 
-impl Sink {
+impl BackupWriter {
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Plain(file) => file.write_all(bytes),
@@ -237,21 +239,21 @@ impl Sink {
     }
 }
 
-/// Whether the file says that it is encrypted.
+/// Returns true if the file's header marks it as encrypted.
 pub(super) fn is_sealed(path: &Path) -> Result<bool> {
     let mut start = [0; 8];
     let mut file = File::open(path).map_err(|error| Error::io("open", path, &error))?;
     Ok(io::Read::read_exact(&mut file, &mut start).is_ok() && hanse_server::backup_file::is_sealed(start))
 }
 
-pub(super) fn passphrase(args: &PassphraseArgs, new: bool) -> Result<Passphrase> {
+pub(super) fn read_passphrase(args: &PassphraseArgs, confirm: bool) -> Result<Passphrase> {
     let text = match &args.passphrase_file {
         Some(path) if path == Path::new("-") => secret::from_stdin("the passphrase")?,
         Some(path) => secret::from_file("the passphrase", path)?,
         None => {
             let first = secret::prompt("Passphrase")?;
-            if new && *secret::prompt("The same again")? != *first {
-                return Err(Error::usage("the two passphrases differ"));
+            if confirm && *secret::prompt("Confirm passphrase")? != *first {
+                return Err(Error::usage("the passphrases do not match"));
             }
             first
         }
@@ -259,7 +261,13 @@ pub(super) fn passphrase(args: &PassphraseArgs, new: bool) -> Result<Passphrase>
     Ok(Passphrase::new(text))
 }
 
-pub(super) fn show(output: &Output, format: Format, file: &Path, summary: &Summary, tenants: &Tenants) -> Result<()> {
+pub(super) fn print_summary(
+    output: &Output,
+    format: Format,
+    file: &Path,
+    summary: &Summary,
+    tenants: &TenantNames,
+) -> Result<()> {
     if print_document(output, format, &document(file, summary, tenants))? {
         return Ok(());
     }
@@ -284,12 +292,12 @@ fn name(space: &SpaceSummary) -> &str {
     }
 }
 
-/// Whose key space it is: `project/name`.
-fn tenant_of<'a>(space: &SpaceSummary, tenants: &'a Tenants) -> Option<&'a str> {
+/// Returns the `project/name` of the tenant cluster that owns the key space.
+fn tenant_of<'a>(space: &SpaceSummary, tenants: &'a TenantNames) -> Option<&'a str> {
     tenants.get(space.space.tenant()).map(String::as_str)
 }
 
-fn document(file: &Path, summary: &Summary, tenants: &Tenants) -> Value {
+fn document(file: &Path, summary: &Summary, tenants: &TenantNames) -> Value {
     let spaces: Vec<Value> = summary
         .spaces
         .iter()

@@ -1,67 +1,67 @@
-//! `connect` and `disconnect`: contexts in the user's kubeconfig.
+//! `hanse connect` and `hanse disconnect`: manage contexts in the user's kubeconfig.
 
-use super::people::require_named;
+use super::people::require_exists;
 use super::tenant;
 use crate::app::App;
-use crate::client::Management;
-use crate::error::{Error, Kind, Result};
+use crate::client::ManagementClient;
+use crate::error::{Error, ErrorClass, Result};
 use crate::kubeconfig::edit;
-use crate::kubeconfig::store::Store;
-use crate::kubeconfig::{Access, Changes, Names, entries};
-use crate::logins::{Login, VARIABLE};
+use crate::kubeconfig::store::KubeconfigStore;
+use crate::kubeconfig::{Changes, ConnectionInfo, ContextTarget, entries};
+use crate::logins::{CONFIG_ENV_VAR, Login};
 use crate::output::progress::Step;
 use hanse_api::kinds::{CLUSTERS, SERVERS};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-/// How `connect` is wanted.
+/// Options of `hanse connect`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options<'a> {
+pub(crate) struct ConnectOptions<'a> {
     pub(crate) kubeconfig: Option<&'a Path>,
     /// Makes the new context the current one.
     pub(crate) switch: bool,
-    /// Prints a kubeconfig of its own instead of changing the user's.
+    /// Prints a standalone kubeconfig instead of modifying the user's.
     pub(crate) print: bool,
-    /// Writes the access key into the kubeconfig; else kubectl has to ask for tokens.
-    pub(crate) key: bool,
-    /// For the tenant to become ready.
-    pub(crate) limit: Duration,
+    /// Writes the access key into the kubeconfig. Otherwise, kubectl gets tokens from `hanse token`.
+    pub(crate) embed_key: bool,
+    /// Maximum time to wait for the tenant cluster to become ready.
+    pub(crate) timeout: Duration,
 }
 
-/// `connect NAME`, `connect --cluster NAME` and `connect --management`.
-pub(crate) async fn connect(app: &App, names: &Names, options: Options<'_>) -> Result<()> {
+/// Runs `hanse connect` for a tenant cluster, a connected cluster or the management API.
+pub(crate) async fn connect(app: &App, target: &ContextTarget, options: ConnectOptions<'_>) -> Result<()> {
     let login = app.login()?;
-    let management = Management::new(app.http(&login)?);
-    if let Names::Tenant { project, name } = names {
+    let management = ManagementClient::new(app.http(&login)?);
+    if let ContextTarget::Tenant { project, name } = target {
         let vci = tenant::require(&management, project, name).await?;
         if tenant::phase(&vci) != "Ready" {
             let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
-            tenant::wait_ready(&management, project, name, &mut step, options.limit).await?;
+            tenant::wait_ready(&management, project, name, &mut step, options.timeout).await?;
             step.done("ready");
         }
     }
-    if let Names::Cluster { name } = names {
-        require_named(&management, &CLUSTERS, "cluster", name).await?;
-        // Of a cluster without an API, kubectl would only say that there is no such resource.
-        let _version: Value = management.fetch(&format!("{}/version", names.path())).await?;
+    if let ContextTarget::Cluster { name } = target {
+        require_exists(&management, &CLUSTERS, "cluster", name).await?;
+        // Fail here if the cluster has no API. kubectl would only report that a resource was not found.
+        let _version: Value = management.fetch(&format!("{}/version", target.path())).await?;
     }
-    let credentials = credentials(&login, options.key)?;
-    let access = access(app, &login, credentials, &management).await?;
+    let credentials = credentials(&login, options.embed_key)?;
+    let access = connection_info(app, &login, credentials, &management).await?;
     if options.print {
         let config = json!({});
-        let text = edit::apply("", &entries::connect(&config, &access, names, true)).map_err(Error::failed)?;
+        let text = edit::apply("", &entries::connect(&config, &access, target, true)).map_err(Error::failed)?;
         return app.output.print(&text);
     }
-    let store = Store::find(options.kubeconfig, &app.clock)?;
+    let store = KubeconfigStore::find(options.kubeconfig, &app.clock)?;
     store
-        .change(|config| entries::connect(config, &access, names, options.switch))
+        .change(|config| entries::connect(config, &access, target, options.switch))
         .await?;
-    let context = names.context();
-    let file = store.main().display();
+    let context = target.context();
+    let file = store.primary_path().display();
     if options.switch {
         app.output.note(&format!(
-            "kubectl now uses context {context} ({file}); `hanse disconnect` goes back"
+            "switched to context {context} ({file}); run `hanse disconnect` to switch back"
         ));
     } else {
         app.output.note(&format!("added context {context} ({file})"));
@@ -69,25 +69,25 @@ pub(crate) async fn connect(app: &App, names: &Names, options: Options<'_>) -> R
     let regions: Vec<String> = access
         .regions
         .iter()
-        .map(|(region, _)| names.in_region(region))
+        .map(|(region, _)| target.region_context(region))
         .collect();
     if !regions.is_empty() {
         app.output
-            .note(&format!("contexts through one region: {}", regions.join(", ")));
+            .note(&format!("region-specific contexts: {}", regions.join(", ")));
     }
     Ok(())
 }
 
-/// What kubectl shows: the access key, or what this program gives it.
-fn credentials(login: &Login, key: bool) -> Result<Value> {
-    if key {
+/// Builds the kubeconfig user entry: the access key, or an exec credential plugin that runs this binary.
+fn credentials(login: &Login, embed_key: bool) -> Result<Value> {
+    if embed_key {
         return Ok(json!({ "token": login.access_key }));
     }
-    let program = std::env::current_exe().map_err(|e| Error::failed(format!("cannot find this program: {e}")))?;
-    // Where the logins are may be said by a variable that is not set when kubectl runs.
-    let file = std::env::var(VARIABLE)
+    let program = std::env::current_exe().map_err(|e| Error::failed(format!("cannot locate the hanse binary: {e}")))?;
+    // Record the variable that locates the logins file, because it may not be set when kubectl runs.
+    let file = std::env::var(CONFIG_ENV_VAR)
         .ok()
-        .map(|file| json!({ "name": VARIABLE, "value": file }));
+        .map(|file| json!({ "name": CONFIG_ENV_VAR, "value": file }));
     Ok(json!({ "exec": {
         "apiVersion": "client.authentication.k8s.io/v1",
         "command": program,
@@ -98,18 +98,23 @@ fn credentials(login: &Login, key: bool) -> Result<Value> {
     }}))
 }
 
-/// How the installation is reached, its regions included.
-async fn access(app: &App, login: &Login, credentials: Value, management: &Management) -> Result<Access> {
+/// Collects the endpoints of the installation, including those of its regions.
+async fn connection_info(
+    app: &App,
+    login: &Login,
+    credentials: Value,
+    management: &ManagementClient,
+) -> Result<ConnectionInfo> {
     let servers = match management.list::<Value>(&SERVERS, None).await {
         Ok(servers) => servers,
-        Err(error) if error.kind() == Kind::Denied => {
+        Err(error) if error.kind() == ErrorClass::Denied => {
             app.output
-                .note("you may not list servers, so there are no contexts through single regions");
+                .note("no region-specific contexts were added, because you are not allowed to list servers");
             Vec::new()
         }
         Err(error) => return Err(error),
     };
-    Ok(Access {
+    Ok(ConnectionInfo {
         server: login.server.clone(),
         ca: login.ca.clone(),
         insecure: login.insecure,
@@ -118,7 +123,7 @@ async fn access(app: &App, login: &Login, credentials: Value, management: &Manag
     })
 }
 
-/// One gateway per region: that of the server with the lowest id.
+/// Returns one gateway per region: that of the server with the lowest ID.
 fn regions(servers: &[Value]) -> Vec<(String, String)> {
     let mut sorted: Vec<&Value> = servers.iter().collect();
     sorted.sort_by_key(|s| s.pointer("/spec/id").and_then(Value::as_u64).unwrap_or(u64::MAX));
@@ -128,17 +133,17 @@ fn regions(servers: &[Value]) -> Vec<(String, String)> {
             tenant::text(server, "/spec/region"),
             tenant::text(server, "/spec/gateway"),
         );
-        let known = regions.iter().any(|(name, _)| name == region);
-        if !known && !region.is_empty() && crate::client::BaseUrl::parse(gateway).is_ok() {
+        let seen = regions.iter().any(|(name, _)| name == region);
+        if !seen && !region.is_empty() && crate::client::BaseUrl::parse(gateway).is_ok() {
             regions.push((region.to_owned(), gateway.trim_end_matches('/').to_owned()));
         }
     }
     regions
 }
 
-/// `disconnect`.
+/// Runs `hanse disconnect`.
 pub(crate) async fn disconnect(app: &App, kubeconfig: Option<&Path>) -> Result<()> {
-    let store = Store::find(kubeconfig, &app.clock)?;
+    let store = KubeconfigStore::find(kubeconfig, &app.clock)?;
     let changes = store
         .change(|config| Changes {
             current: entries::disconnect_target(config),
@@ -150,13 +155,13 @@ pub(crate) async fn disconnect(app: &App, kubeconfig: Option<&Path>) -> Result<(
             let config = store.load()?;
             let current = edit::current(&config).unwrap_or("none");
             app.output.note(&format!(
-                "nothing to do: the current context is {current}, not one of hanse"
+                "nothing to do: the current context ({current}) was not created by hanse"
             ));
         }
         Some("") => app
             .output
-            .note("disconnected; there is no context to go back to, so none is set now"),
-        Some(context) => app.output.note(&format!("back to context {context}")),
+            .note("disconnected; there is no previous context, so the current context is now unset"),
+        Some(context) => app.output.note(&format!("switched back to context {context}")),
     }
     Ok(())
 }

@@ -1,12 +1,12 @@
-//! `create` and `delete`.
+//! `hanse create` and `hanse delete`.
 
 use super::tenant;
 use crate::app::App;
-use crate::args::StoreArgs;
-use crate::client::Management;
-use crate::error::{Error, Kind, Result};
+use crate::args::StoreLimitArgs;
+use crate::client::ManagementClient;
+use crate::error::{Error, ErrorClass, Result};
 use crate::kubeconfig::entries;
-use crate::kubeconfig::{Names, store::Store};
+use crate::kubeconfig::{ContextTarget, store::KubeconfigStore};
 use crate::output::progress::Step;
 use hanse_api::kinds::{
     ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
@@ -17,89 +17,89 @@ use serde_json::{Map, Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-/// What is to be created.
+/// Parameters of a new tenant cluster.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct NewTenant {
     pub(crate) name: String,
     pub(crate) project: String,
     pub(crate) region: Option<String>,
     pub(crate) cluster: Option<String>,
     pub(crate) simulated_nodes: Option<u32>,
     pub(crate) gpus: Option<u32>,
-    pub(crate) limits: StoreArgs,
+    pub(crate) limits: StoreLimitArgs,
 }
 
-/// `create`.
-pub(crate) async fn create(app: &App, wanted: &Wanted, wait: bool, limit: Duration) -> Result<()> {
-    check_name(&wanted.name)?;
+/// Runs `hanse create`.
+pub(crate) async fn create(app: &App, new_tenant: &NewTenant, wait: bool, timeout: Duration) -> Result<()> {
+    check_name(&new_tenant.name)?;
     let management = app.management()?;
-    let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", wanted.name));
-    submit(&management, wanted).await?;
+    let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", new_tenant.name));
+    create_instance(&management, new_tenant).await?;
     if !wait {
-        step.done("created; it becomes ready by itself");
-        return app.output.line(&format!("{} created", wanted.name));
+        step.done("created; not waiting for it to become ready");
+        return app.output.line(&format!("{} created", new_tenant.name));
     }
-    tenant::wait_ready(&management, &wanted.project, &wanted.name, &mut step, limit).await?;
+    tenant::wait_ready(&management, &new_tenant.project, &new_tenant.name, &mut step, timeout).await?;
     step.done("ready");
-    let project = if wanted.project == "default" {
+    let project = if new_tenant.project == "default" {
         String::new()
     } else {
-        format!(" --project {}", wanted.project)
+        format!(" --project {}", new_tenant.project)
     };
     app.output.line(&format!(
         "{} is ready; use it with `hanse connect {}{project}`",
-        wanted.name, wanted.name
+        new_tenant.name, new_tenant.name
     ))
 }
 
-/// Fails on a name that no server would take.
+/// Validates a tenant cluster name before any request is sent.
 pub(crate) fn check_name(name: &str) -> Result<()> {
-    check_label(name).map_err(|why| {
-        Error::usage(format!("{name:?} is no name for a tenant cluster: {why}"))
+    check_label(name).map_err(|reason| {
+        Error::usage(format!("{name:?} is not a valid tenant cluster name: {reason}"))
             .hint("use lower-case letters, digits and -, such as team-a")
     })
 }
 
-/// Creates the object, after looking whether what it names is there.
-pub(crate) async fn submit(management: &Management, wanted: &Wanted) -> Result<Value> {
-    tenant::require_project(management, &wanted.project).await?;
-    if let Some(region) = &wanted.region {
+/// Checks that the referenced project, region and cluster exist, and creates the object.
+pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &NewTenant) -> Result<Value> {
+    tenant::require_project(management, &new_tenant.project).await?;
+    if let Some(region) = &new_tenant.region {
         require_named(management, &REGIONS, "region", region).await?;
     }
-    if let Some(cluster) = &wanted.cluster {
+    if let Some(cluster) = &new_tenant.cluster {
         require_named(management, &CLUSTERS, "cluster", cluster).await?;
     }
-    let namespace = project_namespace(&wanted.project);
-    let body = body(wanted);
+    let namespace = project_namespace(&new_tenant.project);
+    let body = body(new_tenant);
     let created = management
         .create(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), &body)
         .await;
     created.map_err(|error| match error.kind() {
-        Kind::Conflict if error.to_string().contains("already exists") => {
+        ErrorClass::Conflict if error.to_string().contains("already exists") => {
             let message = format!(
-                "a tenant cluster {:?} exists already in project {:?}",
-                wanted.name, wanted.project
+                "tenant cluster {:?} already exists in project {:?}",
+                new_tenant.name, new_tenant.project
             );
-            let name = &wanted.name;
-            Error::new(Kind::Conflict, message).hint(format!(
-                "choose another name, use it with `hanse connect {name}`, or `hanse delete {name}` first"
+            let name = &new_tenant.name;
+            Error::new(ErrorClass::Conflict, message).hint(format!(
+                "choose another name, connect to it with `hanse connect {name}`, or delete it with `hanse delete \
+                 {name}`"
             ))
         }
         _ => error,
     })
 }
 
-async fn require_named(management: &Management, kind: &KindName, what: &str, wanted: &str) -> Result<()> {
+async fn require_named(management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Result<()> {
     let all: Vec<Value> = management.list(kind, None).await?;
-    if all.iter().any(|o| tenant::name(o) == wanted) {
+    if all.iter().any(|o| tenant::name(o) == name) {
         return Ok(());
     }
     let names: Vec<&str> = all.iter().map(tenant::name).collect();
-    Err(Error::not_found(format!("there is no {what} {wanted:?}"))
-        .hint(format!("the {what}s are: {}", names.join(", "))))
+    Err(Error::not_found(format!("there is no {noun} {name:?}")).hint(format!("the {noun}s are: {}", names.join(", "))))
 }
 
-fn body(wanted: &Wanted) -> Value {
+fn body(new_tenant: &NewTenant) -> Value {
     let mut annotations = Map::new();
     let mut annotate = |key: &str, value: Option<String>| {
         if let Some(value) = value {
@@ -108,37 +108,37 @@ fn body(wanted: &Wanted) -> Value {
     };
     annotate(
         ANNOTATION_SIMULATED_NODES,
-        wanted.simulated_nodes.map(|n| n.to_string()),
+        new_tenant.simulated_nodes.map(|n| n.to_string()),
     );
-    annotate(ANNOTATION_SIMULATED_GPUS, wanted.gpus.map(|n| n.to_string()));
-    annotate(ANNOTATION_WANTED_REGION, wanted.region.clone());
-    let StoreArgs {
+    annotate(ANNOTATION_SIMULATED_GPUS, new_tenant.gpus.map(|n| n.to_string()));
+    annotate(ANNOTATION_WANTED_REGION, new_tenant.region.clone());
+    let StoreLimitArgs {
         store_bytes,
         store_keys,
         store_writes_per_second,
-    } = &wanted.limits;
+    } = &new_tenant.limits;
     annotate(ANNOTATION_STORE_BYTES, store_bytes.map(|n| n.to_string()));
     annotate(ANNOTATION_STORE_KEYS, store_keys.map(|n| n.to_string()));
     annotate(ANNOTATION_STORE_WRITES, store_writes_per_second.map(|n| n.to_string()));
-    // `vcluster create --upgrade` changes what has a definition of its own, by this chart.
+    // `vcluster create --upgrade` can update only an instance that has an inline template with this chart.
     let template = json!({ "helmRelease": { "chart": { "name": "vcluster" } } });
     let mut spec = Map::from_iter([("template".to_owned(), template)]);
-    if let Some(cluster) = &wanted.cluster {
+    if let Some(cluster) = &new_tenant.cluster {
         spec.insert("clusterRef".to_owned(), json!({ "cluster": cluster }));
     }
     json!({
         "apiVersion": VIRTUAL_CLUSTER_INSTANCES.api_version(),
         "kind": VIRTUAL_CLUSTER_INSTANCES.kind,
         "metadata": {
-            "name": wanted.name,
-            "namespace": project_namespace(&wanted.project),
+            "name": new_tenant.name,
+            "namespace": project_namespace(&new_tenant.project),
             "annotations": annotations,
         },
         "spec": spec,
     })
 }
 
-/// `delete`.
+/// Runs `hanse delete`.
 pub(crate) async fn delete(
     app: &App,
     name: &str,
@@ -152,42 +152,43 @@ pub(crate) async fn delete(
     management
         .delete(&VIRTUAL_CLUSTER_INSTANCES, Some(&project_namespace(project)), name)
         .await?;
-    if let Some(limit) = wait {
-        tenant::wait_gone(&management, project, name, &mut step, limit).await?;
-        step.done("gone");
+    if let Some(timeout) = wait {
+        tenant::wait_deleted(&management, project, name, &mut step, timeout).await?;
+        step.done("deleted");
     } else {
-        step.done("asked for; it goes by itself");
+        step.done("deletion requested");
     }
-    let names = Names::Tenant {
+    let names = ContextTarget::Tenant {
         project: project.to_owned(),
         name: name.to_owned(),
     };
-    forget_contexts(app, &management, &[names], kubeconfig).await?;
+    remove_tenant_contexts(app, &management, &[names], kubeconfig).await?;
     app.output.line(&format!(
         "{name} {}",
         if wait.is_some() { "deleted" } else { "is being deleted" }
     ))
 }
 
-/// Takes the contexts of tenant clusters that are deleted out of the kubeconfig.
-pub(super) async fn forget_contexts(
+/// Removes the contexts of deleted tenant clusters from the kubeconfig.
+pub(super) async fn remove_tenant_contexts(
     app: &App,
-    management: &Management,
-    gone: &[Names],
+    management: &ManagementClient,
+    deleted: &[ContextTarget],
     kubeconfig: Option<&Path>,
 ) -> Result<()> {
     let server = management.http().base().to_string();
-    let changes = Store::find(kubeconfig, &app.clock)?
+    let changes = KubeconfigStore::find(kubeconfig, &app.clock)?
         .change(|config| {
-            // A tenant of the same name may live in another installation: only this one's contexts go.
+            // Another installation may have a tenant cluster of the same name, so remove only this installation's
+            // contexts.
             let user = entries::user_name(&server);
-            entries::forget(config, |context, _| {
-                gone.iter().any(|names| names.owns(context)) && entries::uses(config, context, &user)
+            entries::remove_contexts(config, |context, _| {
+                deleted.iter().any(|names| names.owns(context)) && entries::uses_user(config, context, &user)
             })
         })
         .await?;
     if !changes.is_empty() {
-        app.output.note("its contexts were taken out of the kubeconfig");
+        app.output.note("removed its contexts from the kubeconfig");
     }
     Ok(())
 }
@@ -198,35 +199,35 @@ mod tests {
     use hanse_api::resources::{StoreLimits, virtual_cluster_instance};
 
     #[test]
-    fn the_object_says_what_was_asked_for_and_nothing_else() {
-        let plain = Wanted {
+    fn request_body_has_only_requested_settings() {
+        let plain = NewTenant {
             name: "a".into(),
             project: "default".into(),
-            ..Wanted::default()
+            ..NewTenant::default()
         };
-        let made = body(&plain);
-        assert_eq!(made["metadata"]["namespace"], "p-default");
-        assert_eq!(made["metadata"]["annotations"], json!({}));
+        let object = body(&plain);
+        assert_eq!(object["metadata"]["namespace"], "p-default");
+        assert_eq!(object["metadata"]["annotations"], json!({}));
         let chart = json!({ "helmRelease": { "chart": { "name": "vcluster" } } });
-        assert_eq!(made["spec"], json!({ "template": chart }));
-        let full = Wanted {
+        assert_eq!(object["spec"], json!({ "template": chart }));
+        let full = NewTenant {
             region: Some("us".into()),
             cluster: Some("us".into()),
             simulated_nodes: Some(5),
             gpus: Some(8),
-            limits: StoreArgs {
+            limits: StoreLimitArgs {
                 store_bytes: Some(64 << 20),
                 store_keys: Some(5000),
                 store_writes_per_second: Some(100),
             },
             ..plain
         };
-        let made = body(&full);
-        assert_eq!(made["metadata"]["annotations"][ANNOTATION_SIMULATED_NODES], "5");
-        assert_eq!(made["metadata"]["annotations"][ANNOTATION_SIMULATED_GPUS], "8");
-        assert_eq!(made["metadata"]["annotations"][ANNOTATION_WANTED_REGION], "us");
-        assert_eq!(made["spec"]["clusterRef"]["cluster"], "us");
-        let typed: hanse_api::resources::VirtualClusterInstance = serde_json::from_value(made).unwrap();
+        let object = body(&full);
+        assert_eq!(object["metadata"]["annotations"][ANNOTATION_SIMULATED_NODES], "5");
+        assert_eq!(object["metadata"]["annotations"][ANNOTATION_SIMULATED_GPUS], "8");
+        assert_eq!(object["metadata"]["annotations"][ANNOTATION_WANTED_REGION], "us");
+        assert_eq!(object["spec"]["clusterRef"]["cluster"], "us");
+        let typed: hanse_api::resources::VirtualClusterInstance = serde_json::from_value(object).unwrap();
         assert!(virtual_cluster_instance::validate(&typed).is_empty());
         let limits = StoreLimits {
             bytes: 64 << 20,
@@ -237,9 +238,9 @@ mod tests {
     }
 
     #[test]
-    fn names_are_checked_before_anything_is_asked() {
+    fn invalid_names_are_rejected_locally() {
         for bad in ["", "A", "a.b", "-a", "a/../b"] {
-            assert_eq!(check_name(bad).unwrap_err().kind(), Kind::Usage, "{bad}");
+            assert_eq!(check_name(bad).unwrap_err().kind(), ErrorClass::Usage, "{bad}");
         }
         assert!(check_name("team-a").is_ok());
     }

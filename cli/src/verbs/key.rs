@@ -1,11 +1,11 @@
-//! `key`: access keys.
+//! `hanse key`: manages access keys.
 
-use super::people::{change, missing as missing_one};
+use super::people::{not_found_error as missing_one, update_with_retry};
 use super::{print_document, tenant};
 use crate::access_args::{KeyCommand, KeyCreateArgs};
 use crate::app::App;
 use crate::client::management::path;
-use crate::error::{Error, Kind, Result};
+use crate::error::{Error, ErrorClass, Result};
 use crate::output::table::Table;
 use crate::output::{Format, progress::age};
 use hanse_api::Timestamp;
@@ -13,14 +13,18 @@ use hanse_api::kinds::{KindName, OWNED_ACCESS_KEYS as OWNED, STORAGE_ACCESS_KEYS
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// `key ...`.
+/// Runs a `key` subcommand.
 pub(crate) async fn key(app: &App, command: &KeyCommand) -> Result<()> {
     match command {
         KeyCommand::Create(args) => create(app, args).await,
         KeyCommand::List { all, output } => list(app, *all, output.output).await,
-        KeyCommand::Rotate { name, keep, output } => rotate(app, name, *keep, output.output).await,
-        KeyCommand::Disable { name } => disabled(app, name, true).await,
-        KeyCommand::Enable { name } => disabled(app, name, false).await,
+        KeyCommand::Rotate {
+            name,
+            keep: grace_period,
+            output,
+        } => rotate(app, name, *grace_period, output.output).await,
+        KeyCommand::Disable { name } => set_disabled(app, name, true).await,
+        KeyCommand::Enable { name } => set_disabled(app, name, false).await,
         KeyCommand::Revoke { name } => revoke(app, name).await,
     }
 }
@@ -37,8 +41,8 @@ fn body(args: &KeyCreateArgs) -> Value {
             spec.insert(field.to_owned(), text.as_str().into());
         }
     }
-    if let Some(life) = args.ttl {
-        spec.insert("ttl".to_owned(), life.as_secs().into());
+    if let Some(lifetime) = args.ttl {
+        spec.insert("ttl".to_owned(), lifetime.as_secs().into());
     }
     if let Some(idle) = args.idle {
         spec.insert("ttlAfterLastActivity".to_owned(), idle.as_secs().into());
@@ -61,33 +65,33 @@ fn body(args: &KeyCreateArgs) -> Value {
     json!({ "metadata": metadata, "spec": spec })
 }
 
-/// The key alone goes to standard output, so that it can go on into a file.
+/// Creates a key. Only the key goes to standard output, so that it can be redirected to a file.
 async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
     let management = app.management()?;
-    // Another user's key is for those who administer keys.
+    // Creating a key for another user goes through the administrative API.
     let kind = if args.user.is_some() {
         &STORAGE_ACCESS_KEYS
     } else {
         &OWNED
     };
-    let made: Value = match management.create(kind, None, &body(args)).await {
-        Err(error) if error.kind() == Kind::NotFound => {
+    let created: Value = match management.create(kind, None, &body(args)).await {
+        Err(error) if error.kind() == ErrorClass::NotFound => {
             return Err(match (&args.user, &args.team) {
                 (Some(user), _) => missing_one(&management, &USERS, "user", user).await,
                 (None, Some(team)) => missing_one(&management, &TEAMS, "team", team).await,
                 (None, None) => error,
             });
         }
-        made => made?,
+        created => created?,
     };
-    if print_document(&app.output, args.output.output, &made)? {
+    if print_document(&app.output, args.output.output, &created)? {
         return Ok(());
     }
-    let key = tenant::text(&made, "/spec/key");
+    let key = tenant::text(&created, "/spec/key");
     app.output.note(&format!(
-        "access key {}; it is shown only now, and `hanse key revoke {}` ends it",
-        tenant::name(&made),
-        tenant::name(&made)
+        "created access key {}. It is shown only once; revoke it with `hanse key revoke {}`",
+        tenant::name(&created),
+        tenant::name(&created)
     ));
     app.output.line(key)
 }
@@ -122,18 +126,18 @@ fn table(keys: &[Value], now: Timestamp) -> Table {
         let used: Option<Timestamp> = serde_json::from_value(key["status"]["lastActivity"].clone()).ok();
         let state = match expires {
             _ if key["spec"]["disabled"] == true => "Disabled",
-            Some(end) if end <= now => "Expired",
+            Some(expiry) if expiry <= now => "Expired",
             Some(_) | None => "Active",
         };
-        let left = expires
-            .filter(|end| *end > now)
-            .map(|end| format!("in {}", age(end.since(now))));
+        let remaining = expires
+            .filter(|expiry| *expiry > now)
+            .map(|expiry| format!("in {}", age(expiry.since(now))));
         table.row(vec![
             tenant::name(key).to_owned(),
             owner,
             state.to_owned(),
             scope(&key["spec"]["scope"]),
-            left.unwrap_or_default(),
+            remaining.unwrap_or_default(),
             used.map(|at| format!("{} ago", age(now.since(at)))).unwrap_or_default(),
             super::list::object_age(key, now),
             tenant::text(key, "/spec/displayName").to_owned(),
@@ -165,47 +169,49 @@ fn scope(scope: &Value) -> String {
     parts.join(",")
 }
 
-/// Does something to a key of the caller's, or, if he has none of that name, to one that he administers. None: there is none.
-async fn to_one<T>(name: &str, mut act: impl AsyncFnMut(&KindName) -> Result<T>) -> Result<T> {
+/// Runs `action` on the caller's own key of that name or, if there is none, through the administrative API. Fails if
+/// neither finds the key.
+async fn with_key_kind<T>(name: &str, mut action: impl AsyncFnMut(&KindName) -> Result<T>) -> Result<T> {
     if hanse_api::name::check_subdomain(name).is_err() {
-        return Err(missing(name));
+        return Err(key_not_found(name));
     }
-    match act(&OWNED).await {
-        Err(error) if error.kind() == Kind::NotFound => {}
-        done => return done,
+    match action(&OWNED).await {
+        Err(error) if error.kind() == ErrorClass::NotFound => {}
+        result => return result,
     }
-    match act(&STORAGE_ACCESS_KEYS).await {
-        Err(error) if matches!(error.kind(), Kind::NotFound | Kind::Denied) => Err(missing(name)),
-        done => done,
+    match action(&STORAGE_ACCESS_KEYS).await {
+        Err(error) if matches!(error.kind(), ErrorClass::NotFound | ErrorClass::Denied) => Err(key_not_found(name)),
+        result => result,
     }
 }
 
-/// The new key alone goes to standard output, as when it was made.
-async fn rotate(app: &App, name: &str, keep: Duration, format: Format) -> Result<()> {
+/// Rotates a key. As with `create`, only the new key goes to standard output.
+async fn rotate(app: &App, name: &str, grace_period: Duration, format: Format) -> Result<()> {
     let management = app.management()?;
-    let body = json!({ "spec": { "keepSeconds": keep.as_secs() } });
-    let made: Value = to_one(name, async |kind: &KindName| {
-        let place = format!("{}/rotate", path(kind, None, Some(name)));
-        let reply = management.post(place, &body).await?;
+    let body = json!({ "spec": { "keepSeconds": grace_period.as_secs() } });
+    let created: Value = with_key_kind(name, async |kind: &KindName| {
+        let url_path = format!("{}/rotate", path(kind, None, Some(name)));
+        let reply = management.post(url_path, &body).await?;
         management.parse(&reply)
     })
     .await?;
-    if print_document(&app.output, format, &made)? {
+    if print_document(&app.output, format, &created)? {
         return Ok(());
     }
-    let until = match keep.as_secs() {
-        0 => "the old one has ended".to_owned(),
-        _ => format!("the old one is good for {} more", age(keep)),
+    let until = match grace_period.as_secs() {
+        0 => "the old secret is no longer valid".to_owned(),
+        _ => format!("the old secret stays valid for {}", age(grace_period)),
     };
-    app.output
-        .note(&format!("access key {name}; it is shown only now, and {until}"));
-    app.output.line(tenant::text(&made, "/spec/key"))
+    app.output.note(&format!(
+        "rotated access key {name}. The new secret is shown only once, and {until}"
+    ));
+    app.output.line(tenant::text(&created, "/spec/key"))
 }
 
-async fn disabled(app: &App, name: &str, disable: bool) -> Result<()> {
+async fn set_disabled(app: &App, name: &str, disable: bool) -> Result<()> {
     let management = app.management()?;
-    to_one(name, async |kind: &KindName| {
-        change(&management, kind, "access key", name, |key| {
+    with_key_kind(name, async |kind: &KindName| {
+        update_with_retry(&management, kind, "access key", name, |key| {
             key["spec"]["disabled"] = disable.into();
             Ok(())
         })
@@ -219,31 +225,31 @@ async fn disabled(app: &App, name: &str, disable: bool) -> Result<()> {
 async fn revoke(app: &App, name: &str) -> Result<()> {
     let management = app.management()?;
     if hanse_api::name::check_subdomain(name).is_err() {
-        return Err(missing(name));
+        return Err(key_not_found(name));
     }
     if management.delete(&OWNED, None, name).await? {
         return app.output.line(&format!("{name} revoked"));
     }
-    // It may be somebody else's: that is for those who administer keys.
+    // The key may belong to another user, so try the administrative API.
     match management.delete(&STORAGE_ACCESS_KEYS, None, name).await {
         Ok(true) => app.output.line(&format!("{name} revoked")),
-        Ok(false) => Err(missing(name)),
-        Err(error) if error.kind() == Kind::Denied => Err(missing(name)),
+        Ok(false) => Err(key_not_found(name)),
+        Err(error) if error.kind() == ErrorClass::Denied => Err(key_not_found(name)),
         Err(error) => Err(error),
     }
 }
 
-fn missing(name: &str) -> Error {
-    Error::not_found(format!("you have no access key {name:?}")).hint("`hanse key list` shows those that you have")
+fn key_not_found(name: &str) -> Error {
+    Error::not_found(format!("you have no access key {name:?}")).hint("run `hanse key list` to see your access keys")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::style::Paint;
+    use crate::output::style::Painter;
 
     #[test]
-    fn keys_with_their_owners_scopes_and_ends() {
+    fn table_shows_owner_scope_and_expiry() {
         let now = Timestamp::from_millis(1_700_000_060_000);
         let keys = [
             json!({ "metadata": { "name": "a", "creationTimestamp": "2023-11-14T22:13:20Z" }, "spec": { "user": "ann",
@@ -252,7 +258,7 @@ mod tests {
             json!({ "metadata": { "name": "c" }, "spec": { "user": "ann", "disabled": true },
                     "status": { "lastActivity": "2023-11-14T22:12:20Z" } }),
         ];
-        let text = table(&keys, now).render(Paint::new(false));
+        let text = table(&keys, now).render(Painter::new(false));
         let expected = "NAME   OWNER      STATE      SCOPE   EXPIRES   LAST USED   AGE   DISPLAY NAME\n\
                         a      ann        Active     x/*     in 2m     -           60s   -\n\
                         b      team ops   Expired    -       -         -           -     -\n\

@@ -1,17 +1,17 @@
-//! `list` and `get`.
+//! `hanse list` and `hanse get`.
 
 use super::{print_document, tenant};
 use crate::app::App;
 use crate::error::Result;
 use crate::output::progress::age;
 use crate::output::table::Table;
-use crate::output::{Format, style::Paint};
+use crate::output::{Format, style::Painter};
 use hanse_api::Timestamp;
 use hanse_api::kinds::{ANNOTATION_REGION, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use serde_json::Value;
 
-/// `list`: tenant clusters of one project or of all.
+/// Runs `hanse list`, for one project or for all.
 pub(crate) async fn list(app: &App, project: Option<&str>, format: Format) -> Result<()> {
     let management = app.management()?;
     if let Some(project) = project {
@@ -26,20 +26,20 @@ pub(crate) async fn list(app: &App, project: Option<&str>, format: Format) -> Re
     }
     if tenants.is_empty() {
         app.output
-            .note("there are no tenant clusters; `hanse create NAME` makes one");
+            .note("no tenant clusters found; create one with `hanse create NAME`");
         return Ok(());
     }
     app.output
         .print(&table(&tenants, app.clock.wall(), format == Format::Wide).render(app.output.out))
 }
 
-/// Tenant clusters as a table.
+/// Builds the table of tenant clusters.
 pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
-    let mut heads = vec!["NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "AGE"];
+    let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "AGE"];
     if wide {
-        heads.push("MESSAGE");
+        headers.push("MESSAGE");
     }
-    let mut table = Table::new(&heads);
+    let mut table = Table::new(&headers);
     for vci in tenants {
         let namespace = tenant::text(vci, "/metadata/namespace");
         let mut row = vec![
@@ -63,18 +63,18 @@ pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
     table
 }
 
-/// How old an object is.
+/// Returns the formatted age of an object.
 pub(crate) fn object_age(object: &Value, now: Timestamp) -> String {
     let created = object
         .pointer("/metadata/creationTimestamp")
         .cloned()
         .unwrap_or_default();
     serde_json::from_value::<Timestamp>(created)
-        .map(|then| age(now.since(then)))
+        .map(|created_at| age(now.since(created_at)))
         .unwrap_or_default()
 }
 
-/// `get NAME`.
+/// Runs `hanse get`.
 pub(crate) async fn get(app: &App, name: &str, project: &str, format: Format) -> Result<()> {
     let management = app.management()?;
     let vci = tenant::require(&management, project, name).await?;
@@ -84,7 +84,7 @@ pub(crate) async fn get(app: &App, name: &str, project: &str, format: Format) ->
     app.output.print(&describe(&vci, app.clock.wall(), app.output.out))
 }
 
-fn describe(vci: &Value, now: Timestamp, paint: Paint) -> String {
+fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
     let namespace = tenant::text(vci, "/metadata/namespace");
     let mut out = String::new();
     let mut line = |key: &str, value: &str| {
@@ -106,7 +106,7 @@ fn describe(vci: &Value, now: Timestamp, paint: Paint) -> String {
     line("Version", tenant::text(vci, "/status/kubernetesVersion"));
     line("Age", &object_age(vci, now));
     if tenant::phase(vci) != "Ready" {
-        line("Waits for", &tenant::waiting_for(vci));
+        line("Waiting for", &tenant::waiting_for(vci));
     }
     let conditions = vci
         .pointer("/status/conditions")
@@ -152,23 +152,23 @@ mod tests {
     }
 
     #[test]
-    fn tables() {
+    fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
-        let text = table(&[demo()], now, true).render(Paint::new(false));
+        let text = table(&[demo()], now, true).render(Painter::new(false));
         let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   AGE   MESSAGE\n\
                         demo   default   us        Pending   -         60s   API server starts\n";
         assert_eq!(text, expected);
     }
 
     #[test]
-    fn one_tenant_with_its_conditions() {
+    fn describe_shows_conditions() {
         let now = Timestamp::from_millis(1_700_000_060_000);
-        let text = describe(&demo(), now, Paint::new(false));
+        let text = describe(&demo(), now, Painter::new(false));
         assert!(
             text.starts_with("Name:        demo\nProject:     default\nCluster:     us\nPhase:       Pending\n"),
             "{text}"
         );
-        assert!(text.contains("Waits for:   API server starts\n"), "{text}");
+        assert!(text.contains("Waiting for: API server starts\n"), "{text}");
         assert!(
             text.contains("Online      False    30s     Starting   API server starts\n"),
             "{text}"

@@ -1,38 +1,38 @@
-//! `login` and `logout`.
+//! `hanse login` and `hanse logout`.
 
 use crate::app::App;
 use crate::client::tls::Trust;
-use crate::client::{BaseUrl, Http, Management};
-use crate::error::{Error, Kind, Result};
+use crate::client::{BaseUrl, HttpClient, ManagementClient};
+use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use crate::kubeconfig::entries;
-use crate::kubeconfig::store::Store;
+use crate::kubeconfig::store::KubeconfigStore;
 use crate::local::installation::Installation;
 use crate::logins::{Login, Logins};
 use crate::output::secret;
 use crate::verbs::passwords;
-use crate::verbs::sso::{self, Way};
+use crate::verbs::sso::{self, LoginFlow};
 use hanse_api::kinds::PROJECTS;
 use serde_json::Value;
 use std::io::IsTerminal as _;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// How `login` is wanted.
+/// Options of `hanse login`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options<'a> {
-    /// `-` is standard input.
+pub(crate) struct LoginOptions<'a> {
+    /// File with the access key, or `-` for standard input.
     pub(crate) access_key_file: Option<&'a Path>,
     pub(crate) ca_file: Option<&'a Path>,
     pub(crate) insecure: bool,
-    /// As this user, with the password in a file if one is named.
+    /// User name and optional password file, for a password login.
     pub(crate) password: Option<(&'a str, Option<&'a Path>)>,
-    /// By an identity provider.
-    pub(crate) way: Option<Way>,
+    /// Flow for a login through an identity provider.
+    pub(crate) flow: Option<LoginFlow>,
 }
 
-/// `login URL`.
-pub(crate) async fn login(app: &App, url: &str, options: Options<'_>) -> Result<()> {
+/// Runs `hanse login`.
+pub(crate) async fn login(app: &App, url: &str, options: LoginOptions<'_>) -> Result<()> {
     let base = BaseUrl::parse(url)?;
     let local = app
         .layout()
@@ -45,16 +45,24 @@ pub(crate) async fn login(app: &App, url: &str, options: Options<'_>) -> Result<
         (None, _) => None,
     };
     let trust = match (&ca, options.insecure) {
-        (_, true) => Trust::Anybody,
+        (_, true) => Trust::Insecure,
         (Some(pem), false) => Trust::Pinned(pem.clone()),
         (None, false) => Trust::System,
     };
-    // Before anybody types a key: is there a server, and is it the right one?
-    let open = Http::new(base.clone(), &trust, None, app.clock.clone())?;
-    open.connect().await.map_err(|fault| open.explain(&fault))?;
-    let access_key = match (options.password, way(&options, local.as_ref(), &open).await) {
-        (Some((user, file)), _) => sso::by_password(&open, user, &passwords::given("Password", file)?).await?,
-        (None, Some(way)) => sso::access_key(app, &open, way).await?,
+    // Check that the server is reachable and trusted before asking for credentials.
+    let anonymous = HttpClient::new(base.clone(), &trust, None, app.clock.clone())?;
+    anonymous
+        .connect()
+        .await
+        .map_err(|error| anonymous.to_user_error(&error))?;
+    let access_key = match (
+        options.password,
+        choose_flow(&options, local.as_ref(), &anonymous).await,
+    ) {
+        (Some((user, file)), _) => {
+            sso::password_login(&anonymous, user, &passwords::read_secret("Password", file)?).await?
+        }
+        (None, Some(flow)) => sso::access_key(app, &anonymous, flow).await?,
         (None, None) => read_key(options.access_key_file, local.as_ref())?,
     };
     let login = Login {
@@ -63,39 +71,48 @@ pub(crate) async fn login(app: &App, url: &str, options: Options<'_>) -> Result<
         insecure: options.insecure,
         ca,
     };
-    let management = Management::new(app.http(&login)?);
-    check(&management).await?;
+    let management = ManagementClient::new(app.http(&login)?);
+    verify_key(&management).await?;
     let mut logins = Logins::load()?;
     logins.set(login);
     logins.save()?;
-    app.output.note(&format!("logged in at {base}"));
+    app.output.note(&format!("logged in to {base}"));
     if options.insecure {
-        app.output
-            .note("warning: the server's certificate is not checked; anybody on the way may read the access key");
+        app.output.note(
+            "warning: the server's certificate is not verified, so an attacker on the network could steal the \
+                 access key",
+        );
     }
     Ok(())
 }
 
-/// How to log in by an identity provider, if so: as was said, or in the browser where a person is asked anyway.
-async fn way(options: &Options<'_>, local: Option<&Installation>, open: &Http) -> Option<Way> {
-    let key = options.access_key_file.is_some()
+/// Chooses the identity provider flow, if any: the one requested, or the browser flow if the user would otherwise be
+/// prompted for a key.
+async fn choose_flow(
+    options: &LoginOptions<'_>,
+    local: Option<&Installation>,
+    anonymous: &HttpClient,
+) -> Option<LoginFlow> {
+    let has_credentials = options.access_key_file.is_some()
         || options.password.is_some()
         || local.is_some()
         || !std::io::stdin().is_terminal();
-    if options.way.is_some() || key {
-        return options.way;
+    if options.flow.is_some() || has_credentials {
+        return options.flow;
     }
-    sso::is_there(open).await.then_some(Way::Browser)
+    sso::has_provider(anonymous).await.then_some(LoginFlow::Browser)
 }
 
-/// Fails when the key is not accepted. A key without the right to list projects is a good key all the same.
-async fn check(management: &Management) -> Result<()> {
+/// Checks that the server accepts the key. A key that may not list projects is still valid.
+async fn verify_key(management: &ManagementClient) -> Result<()> {
     match management.list::<Value>(&PROJECTS, None).await {
-        Err(error) if error.kind() == Kind::Denied && error.to_string().contains("does not accept the access key") => {
-            Err(Error::new(Kind::Denied, error.to_string())
-                .hint("copy the key again, whole; a revoked or expired one has to be replaced by an administrator"))
+        Err(error) if error.kind() == ErrorClass::Denied && error.to_string().contains("rejected the access key") => {
+            Err(Error::new(ErrorClass::Denied, error.to_string()).hint(
+                "check that the key is complete; if it was revoked or has expired, ask an administrator for a \
+                     new one",
+            ))
         }
-        Err(error) if error.kind() != Kind::Denied => Err(error),
+        Err(error) if error.kind() != ErrorClass::Denied => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -112,12 +129,12 @@ fn read_key(file: Option<&Path>, local: Option<&Installation>) -> Result<String>
     let key = text.trim();
     if key.is_empty() {
         return Err(Error::usage("the access key is empty")
-            .hint("give it in a file with --access-key-file FILE, or on standard input"));
+            .hint("provide it with --access-key-file FILE, or on standard input"));
     }
     Ok(key.to_owned())
 }
 
-/// `logout`.
+/// Runs `hanse logout`.
 pub(crate) async fn logout(app: &App, kubeconfig: Option<&Path>) -> Result<()> {
     let mut logins = Logins::load()?;
     let server = match &app.server {
@@ -128,7 +145,7 @@ pub(crate) async fn logout(app: &App, kubeconfig: Option<&Path>) -> Result<()> {
         app.output.note("you are not logged in");
         return Ok(());
     };
-    forget_contexts(app, &server, kubeconfig).await?;
+    remove_server_contexts(app, &server, kubeconfig).await?;
     logins.remove(&server);
     logins.save()?;
     app.output.note(&format!("logged out of {server}"));
@@ -138,15 +155,15 @@ pub(crate) async fn logout(app: &App, kubeconfig: Option<&Path>) -> Result<()> {
     Ok(())
 }
 
-/// Takes the contexts of `server` out of the kubeconfig, and with them the access key.
-pub(crate) async fn forget_contexts(app: &App, server: &str, kubeconfig: Option<&Path>) -> Result<()> {
+/// Removes the contexts of `server`, and with them the access key, from the kubeconfig.
+pub(crate) async fn remove_server_contexts(app: &App, server: &str, kubeconfig: Option<&Path>) -> Result<()> {
     let user = entries::user_name(server);
-    let store = Store::find(kubeconfig, &app.clock)?;
+    let store = KubeconfigStore::find(kubeconfig, &app.clock)?;
     let changes = store
-        .change(|config| entries::forget(config, |context, _| entries::uses(config, context, &user)))
+        .change(|config| entries::remove_contexts(config, |context, _| entries::uses_user(config, context, &user)))
         .await?;
     if !changes.is_empty() {
-        app.output.note("its contexts were taken out of the kubeconfig");
+        app.output.note("removed its contexts from the kubeconfig");
     }
     Ok(())
 }

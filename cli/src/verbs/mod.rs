@@ -1,4 +1,4 @@
-//! What users do: one file per verb or pair of verbs.
+//! User commands, with one module per command or group of related commands.
 
 pub(crate) mod admin_key;
 pub(crate) mod agent;
@@ -28,7 +28,7 @@ use crate::error::Result;
 use crate::output::{Format, Output, document};
 use serde::Serialize;
 
-/// Prints `value` as a document when one was asked for; `false` when a table is wanted.
+/// Prints `value` as JSON or YAML if that format was requested. Returns `false` if the caller should print a table.
 pub(crate) fn print_document(output: &Output, format: Format, value: &impl Serialize) -> Result<bool> {
     match format {
         Format::Json => output.print(&document::json(value)?)?,

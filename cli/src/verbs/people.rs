@@ -1,27 +1,27 @@
-//! `user`, `team` and `members`.
+//! `hanse user`, `hanse team` and `hanse members`.
 
 use super::{passwords, print_document, tenant};
 use crate::access_args::{MemberArgs, MembersCommand, TeamCommand, UserCommand};
 use crate::app::App;
-use crate::client::Management;
-use crate::error::{Error, Kind, Result};
+use crate::client::ManagementClient;
+use crate::error::{Error, ErrorClass, Result};
 use crate::near;
 use crate::output::Format;
 use crate::output::table::Table;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, PROJECTS, TEAMS, USERS};
 use serde_json::{Value, json};
 
-/// Tries of a change while others change the object too.
-const TRIES: usize = 5;
-/// What built-in project roles begin with.
+/// Maximum number of attempts of an update that conflicts with concurrent writers.
+const MAX_UPDATE_ATTEMPTS: usize = 5;
+/// Name prefix of the built-in project roles.
 const ROLE_PREFIX: &str = "loft-management-project-";
 
-/// `user ...`.
+/// Runs a `user` subcommand.
 pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
     let management = app.management()?;
     match command {
         UserCommand::List(output) => {
-            let heads = &["NAME", "USERNAME", "EMAIL", "STATE", "TEAMS", "ROLES"];
+            let headers = &["NAME", "USERNAME", "EMAIL", "STATE", "TEAMS", "ROLES"];
             let row = |user: &Value| {
                 let state = if user["spec"]["disabled"] == true {
                     "Locked"
@@ -37,7 +37,7 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
                     names(&user["spec"]["clusterRoles"]),
                 ]
             };
-            show(app, &management.list(&USERS, None).await?, output.output, heads, row)
+            print_objects(app, &management.list(&USERS, None).await?, output.output, headers, row)
         }
         UserCommand::Create {
             name,
@@ -47,28 +47,30 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
         } => {
             let roles: Vec<Value> = roles.iter().map(|r| json!({ "name": r })).collect();
             let mut spec = json!({ "username": name });
-            put(&mut spec, "displayName", display_name);
-            put(&mut spec, "email", email);
+            set_optional(&mut spec, "displayName", display_name);
+            set_optional(&mut spec, "email", email);
             if !roles.is_empty() {
                 spec["clusterRoles"] = roles.into();
             }
             create(&management, &USERS, &name, spec).await?;
             app.output.line(&format!("{name} created"))?;
-            app.output
-                .note(&format!("`hanse user reset-password {name}` gives a code to set a password with, `hanse key create --user {name}` makes an access key"));
+            app.output.note(&format!(
+                "run `hanse user reset-password {name}` to let the user set a password, or `hanse key create \
+                     --user {name}` to create an access key"
+            ));
             Ok(())
         }
         UserCommand::Password(args) => passwords::set(app, &args).await,
         UserCommand::ResetPassword(args) => passwords::reset(app, &args).await,
         UserCommand::SignOut { name, all } => passwords::sign_out(app, name.as_deref(), all).await,
-        UserCommand::Lock { name } => locked(app, &management, &name, true).await,
-        UserCommand::Unlock { name } => locked(app, &management, &name, false).await,
+        UserCommand::Lock { name } => set_locked(app, &management, &name, true).await,
+        UserCommand::Unlock { name } => set_locked(app, &management, &name, false).await,
         UserCommand::Delete { name } => delete(app, &management, &USERS, "user", &name).await,
     }
 }
 
-async fn locked(app: &App, management: &Management, name: &str, lock: bool) -> Result<()> {
-    change(management, &USERS, "user", name, |user| {
+async fn set_locked(app: &App, management: &ManagementClient, name: &str, lock: bool) -> Result<()> {
+    update_with_retry(management, &USERS, "user", name, |user| {
         user["spec"]["disabled"] = lock.into();
         Ok(())
     })
@@ -77,7 +79,7 @@ async fn locked(app: &App, management: &Management, name: &str, lock: bool) -> R
         .line(&format!("{name} {}", if lock { "locked" } else { "unlocked" }))
 }
 
-/// `team ...`.
+/// Runs a `team` subcommand.
 pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
     let management = app.management()?;
     match command {
@@ -91,8 +93,8 @@ pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
                     names(&team["spec"]["clusterRoles"]),
                 ]
             };
-            let heads = &["NAME", "DISPLAY NAME", "USERS", "GROUPS", "ROLES"];
-            show(app, &management.list(&TEAMS, None).await?, output.output, heads, row)
+            let headers = &["NAME", "DISPLAY NAME", "USERS", "GROUPS", "ROLES"];
+            print_objects(app, &management.list(&TEAMS, None).await?, output.output, headers, row)
         }
         TeamCommand::Create {
             name,
@@ -100,28 +102,28 @@ pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
             users,
         } => {
             let mut spec = json!({ "users": users });
-            put(&mut spec, "displayName", display_name);
+            set_optional(&mut spec, "displayName", display_name);
             create(&management, &TEAMS, &name, spec).await?;
             app.output.line(&format!("{name} created"))
         }
         TeamCommand::Add { team, user } => {
-            require_named(&management, &USERS, "user", &user).await?;
-            in_team(&management, &team, &user, true).await?;
+            require_exists(&management, &USERS, "user", &user).await?;
+            set_team_member(&management, &team, &user, true).await?;
             app.output.line(&format!("{user} is in {team}"))
         }
         TeamCommand::Remove { team, user } => {
-            in_team(&management, &team, &user, false).await?;
+            set_team_member(&management, &team, &user, false).await?;
             app.output.line(&format!("{user} is no longer in {team}"))
         }
         TeamCommand::Delete { name } => delete(app, &management, &TEAMS, "team", &name).await,
     }
 }
 
-async fn in_team(management: &Management, team: &str, user: &str, inside: bool) -> Result<()> {
-    change(management, &TEAMS, "team", team, |object| {
+async fn set_team_member(management: &ManagementClient, team: &str, user: &str, is_member: bool) -> Result<()> {
+    update_with_retry(management, &TEAMS, "team", team, |object| {
         let users = list_mut(object, "users")?;
         users.retain(|u| u != user);
-        if inside {
+        if is_member {
             users.push(user.into());
         }
         Ok(())
@@ -129,15 +131,15 @@ async fn in_team(management: &Management, team: &str, user: &str, inside: bool) 
     .await
 }
 
-/// `members ...`.
+/// Runs a `members` subcommand.
 pub(crate) async fn members(app: &App, command: MembersCommand) -> Result<()> {
     let management = app.management()?;
     match command {
         MembersCommand::List { project, output } => {
             tenant::require_project(&management, &project.project).await?;
-            let found: Option<Value> = management.get(&PROJECTS, None, &project.project).await?;
-            let found = found.unwrap_or_default();
-            let members = found["spec"]["members"]
+            let object: Option<Value> = management.get(&PROJECTS, None, &project.project).await?;
+            let object = object.unwrap_or_default();
+            let members = object["spec"]["members"]
                 .as_array()
                 .map(Vec::as_slice)
                 .unwrap_or_default();
@@ -149,68 +151,78 @@ pub(crate) async fn members(app: &App, command: MembersCommand) -> Result<()> {
                     role.strip_prefix(ROLE_PREFIX).unwrap_or(role).to_owned(),
                 ]
             };
-            show(app, members, output.output, &["KIND", "NAME", "ROLE"], row)
+            print_objects(app, members, output.output, &["KIND", "NAME", "ROLE"], row)
         }
         MembersCommand::Add { member, role } => {
             let role = match role.as_str() {
                 "admin" | "user" | "viewer" => format!("{ROLE_PREFIX}{role}"),
                 _ => {
-                    require_named(&management, &CLUSTER_ROLE_TEMPLATES, "role", &role).await?;
+                    require_exists(&management, &CLUSTER_ROLE_TEMPLATES, "role", &role).await?;
                     role
                 }
             };
-            membership(app, &management, &member, Some(&role)).await
+            set_project_role(app, &management, &member, Some(&role)).await
         }
-        MembersCommand::Remove { member } => membership(app, &management, &member, None).await,
+        MembersCommand::Remove { member } => set_project_role(app, &management, &member, None).await,
     }
 }
 
-/// An error with those that there are, if there is none of this name. Nothing if this caller may not look: the server knows.
-pub(super) async fn require_named(management: &Management, kind: &KindName, what: &str, name: &str) -> Result<()> {
+/// Checks that the object exists. If the caller may not read it, the check passes and is left to the server.
+pub(super) async fn require_exists(
+    management: &ManagementClient,
+    kind: &KindName,
+    noun: &str,
+    name: &str,
+) -> Result<()> {
     match management.get::<Value>(kind, None, name).await {
         Ok(Some(_)) => return Ok(()),
         Ok(None) => {}
-        Err(error) if error.kind() == Kind::Denied => return Ok(()),
+        Err(error) if error.kind() == ErrorClass::Denied => return Ok(()),
         Err(error) => return Err(error),
     }
-    Err(missing(management, kind, what, name).await)
+    Err(not_found_error(management, kind, noun, name).await)
 }
 
-/// Kinds whose objects are made by `hanse KIND create NAME`.
-const MADE_HERE: [&KindName; 3] = [&PROJECTS, &TEAMS, &USERS];
+/// Kinds that can be created with `hanse KIND create NAME`.
+const CREATABLE_KINDS: [&KindName; 3] = [&PROJECTS, &TEAMS, &USERS];
 
-/// Says that there is none of this name, which one may be meant, as far as this caller may see them, and how one is made.
-pub(super) async fn missing(management: &Management, kind: &KindName, what: &str, name: &str) -> Error {
+/// Builds a not-found error. Its hint suggests similar names that the caller can see, and how to create the object.
+pub(super) async fn not_found_error(management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Error {
     let all: Vec<Value> = management.list(kind, None).await.unwrap_or_default();
     let names: Vec<&str> = all.iter().map(tenant::name).collect();
-    let mut remedies: Vec<String> = near::question(name, &names).into_iter().collect();
-    if !names.is_empty() && remedies.is_empty() {
-        remedies.push(format!("the {what}s are: {}", tenant::listed(&all)));
+    let mut hints: Vec<String> = near::did_you_mean(name, &names).into_iter().collect();
+    if !names.is_empty() && hints.is_empty() {
+        hints.push(format!("the {noun}s are: {}", tenant::name_list(&all)));
     }
-    if MADE_HERE.contains(&kind) && hanse_api::name::check_subdomain(name).is_ok() {
-        remedies.push(format!("`hanse {what} create {name}` makes one"));
+    if CREATABLE_KINDS.contains(&kind) && hanse_api::name::check_subdomain(name).is_ok() {
+        hints.push(format!("create it with `hanse {noun} create {name}`"));
     }
-    let error = Error::not_found(format!("there is no {what} {name:?}"));
-    if remedies.is_empty() {
+    let error = Error::not_found(format!("there is no {noun} {name:?}"));
+    if hints.is_empty() {
         error
     } else {
-        error.hint(remedies.join("; ").replace("?; ", "? "))
+        error.hint(hints.join("; ").replace("?; ", "? "))
     }
 }
 
-async fn membership(app: &App, management: &Management, member: &MemberArgs, role: Option<&str>) -> Result<()> {
+async fn set_project_role(
+    app: &App,
+    management: &ManagementClient,
+    member: &MemberArgs,
+    role: Option<&str>,
+) -> Result<()> {
     let project = &member.project.project;
     tenant::require_project(management, project).await?;
     let (kind, name) = match (&member.user, &member.team) {
         (Some(user), _) => ("User", user),
         (None, Some(team)) => ("Team", team),
-        (None, None) => return Err(Error::usage("a user or a team is needed")),
+        (None, None) => return Err(Error::usage("--user or --team is required")),
     };
     if role.is_some() && name != "*" {
         let names = if kind == "User" { &USERS } else { &TEAMS };
-        require_named(management, names, &kind.to_ascii_lowercase(), name).await?;
+        require_exists(management, names, &kind.to_ascii_lowercase(), name).await?;
     }
-    change(management, &PROJECTS, "project", project, |object| {
+    update_with_retry(management, &PROJECTS, "project", project, |object| {
         let members = list_mut(object, "members")?;
         members.retain(|m| m["kind"] != kind || m["name"] != name.as_str());
         if let Some(role) = role {
@@ -219,30 +231,30 @@ async fn membership(app: &App, management: &Management, member: &MemberArgs, rol
         Ok(())
     })
     .await?;
-    let is = if role.is_some() { "is" } else { "is no longer" };
+    let relation = if role.is_some() { "is" } else { "is no longer" };
     app.output.line(&format!(
-        "{} {name} {is} a member of {project}",
+        "{} {name} {relation} a member of {project}",
         kind.to_ascii_lowercase()
     ))
 }
 
-/// Shows objects as a document or as rows.
-pub(super) fn show(
+/// Prints objects as a document or as a table.
+pub(super) fn print_objects(
     app: &App,
     objects: &[Value],
     format: Format,
-    heads: &[&'static str],
+    headers: &[&'static str],
     row: impl Fn(&Value) -> Vec<String>,
 ) -> Result<()> {
     if print_document(&app.output, format, &objects)? {
         return Ok(());
     }
-    let mut table = Table::new(heads);
+    let mut table = Table::new(headers);
     objects.iter().for_each(|object| table.row(row(object)));
     app.output.print(&table.render(app.output.out))
 }
 
-/// Items of a list, by name.
+/// Returns the comma-separated names of the items in a list.
 fn names(list: &Value) -> String {
     let items = list.as_array().map(Vec::as_slice).unwrap_or_default();
     let names: Vec<&str> = items
@@ -252,13 +264,13 @@ fn names(list: &Value) -> String {
     names.join(",")
 }
 
-fn put(spec: &mut Value, field: &str, text: Option<String>) {
+fn set_optional(spec: &mut Value, field: &str, text: Option<String>) {
     if let Some(text) = text {
         spec[field] = text.into();
     }
 }
 
-/// A list in `spec`, made when it is not there.
+/// Returns the list at `spec.<field>`, creating it if it is absent.
 fn list_mut<'a>(object: &'a mut Value, field: &str) -> Result<&'a mut Vec<Value>> {
     let list = &mut object["spec"][field];
     if list.is_null() {
@@ -268,44 +280,44 @@ fn list_mut<'a>(object: &'a mut Value, field: &str) -> Result<&'a mut Vec<Value>
         .ok_or_else(|| Error::failed(format!("the server's object has no list at spec.{field}")))
 }
 
-/// Makes an object of a kind without namespace.
-pub(super) async fn create(management: &Management, kind: &KindName, name: &str, spec: Value) -> Result<()> {
+/// Creates a cluster-scoped object.
+pub(super) async fn create(management: &ManagementClient, kind: &KindName, name: &str, spec: Value) -> Result<()> {
     let body = json!({
         "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": { "name": name }, "spec": spec,
     });
     management.create::<Value>(kind, None, &body).await.map(|_| ())
 }
 
-/// Reads an object, changes it and writes it back, again when somebody else was faster.
-pub(super) async fn change(
-    management: &Management,
+/// Reads an object, applies `edit` and writes it back, retrying on conflict.
+pub(super) async fn update_with_retry(
+    management: &ManagementClient,
     kind: &KindName,
-    what: &str,
+    noun: &str,
     name: &str,
     edit: impl Fn(&mut Value) -> Result<()>,
 ) -> Result<()> {
     if hanse_api::name::check_subdomain(name).is_err() {
-        return Err(missing(management, kind, what, name).await);
+        return Err(not_found_error(management, kind, noun, name).await);
     }
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        tries += 1;
+        attempts += 1;
         let Some(mut object) = management.get::<Value>(kind, None, name).await? else {
-            return Err(missing(management, kind, what, name).await);
+            return Err(not_found_error(management, kind, noun, name).await);
         };
         edit(&mut object)?;
         match management.replace(kind, None, name, &object).await {
-            Err(error) if error.kind() == Kind::Conflict && tries < TRIES => {}
-            done => return done,
+            Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
+            result => return result,
         }
     }
 }
 
-async fn delete(app: &App, management: &Management, kind: &KindName, what: &str, name: &str) -> Result<()> {
-    let there = hanse_api::name::check_subdomain(name).is_ok() && management.delete(kind, None, name).await?;
-    if there {
+async fn delete(app: &App, management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Result<()> {
+    let deleted = hanse_api::name::check_subdomain(name).is_ok() && management.delete(kind, None, name).await?;
+    if deleted {
         app.output.line(&format!("{name} deleted"))
     } else {
-        Err(missing(management, kind, what, name).await)
+        Err(not_found_error(management, kind, noun, name).await)
     }
 }

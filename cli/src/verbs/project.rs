@@ -1,25 +1,25 @@
-//! `project`.
+//! `hanse project`.
 
-use super::create::forget_contexts;
+use super::create::remove_tenant_contexts;
 use super::{people, tenant};
 use crate::access_args::{ProjectCommand, ProjectDeleteArgs};
 use crate::app::App;
-use crate::client::Management;
-use crate::error::{Error, Kind, Result};
-use crate::kubeconfig::Names;
-use crate::output::progress::{Step, seconds};
+use crate::client::ManagementClient;
+use crate::error::{Error, ErrorClass, Result};
+use crate::kubeconfig::ContextTarget;
+use crate::output::progress::{Step, format_duration};
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::time::Duration;
 
-/// Between two looks at a project that is waited for.
-const POLL: Duration = Duration::from_millis(250);
-/// Longest answer that is read.
-const ANSWER_MAX: u64 = 1024;
+/// Interval between polls while waiting for a deletion.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum length of the confirmation input, in bytes.
+const MAX_INPUT_BYTES: u64 = 1024;
 
-/// `project ...`.
+/// Runs a `project` subcommand.
 pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
     let management = app.management()?;
     match command {
@@ -30,15 +30,21 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
                     tenant::name(project).to_owned(),
                     tenant::text(project, "/spec/displayName").to_owned(),
                     members.to_string(),
-                    if is_dying(project) { "Terminating" } else { "Active" }.to_owned(),
+                    if is_terminating(project) {
+                        "Terminating"
+                    } else {
+                        "Active"
+                    }
+                    .to_owned(),
                 ]
             };
-            let heads = &["NAME", "DISPLAY NAME", "MEMBERS", "STATE"];
+            let headers = &["NAME", "DISPLAY NAME", "MEMBERS", "STATE"];
             let all = management.list(&PROJECTS, None).await?;
-            people::show(app, &all, output.output, heads, row)
+            people::print_objects(app, &all, output.output, headers, row)
         }
         ProjectCommand::Create { name, display_name } => {
-            check_label(&name).map_err(|why| Error::usage(format!("{name:?} is no name for a project: {why}")))?;
+            check_label(&name)
+                .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
             let mut spec = json!({ "allowedClusters": [{ "name": "*" }] });
             if let Some(text) = display_name {
                 spec["displayName"] = text.into();
@@ -46,7 +52,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             people::create(&management, &PROJECTS, &name, spec).await?;
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
-                "`hanse members add --project {name} --user NAME` lets people in"
+                "add members with `hanse members add --project {name} --user NAME`"
             ));
             Ok(())
         }
@@ -54,11 +60,11 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
     }
 }
 
-fn is_dying(object: &Value) -> bool {
+fn is_terminating(object: &Value) -> bool {
     tenant::phase(object) == "Terminating"
 }
 
-async fn delete(app: &App, management: &Management, args: &ProjectDeleteArgs) -> Result<()> {
+async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteArgs) -> Result<()> {
     let name = &args.name;
     tenant::require_project(management, name).await?;
     let tenants = tenants(management, name).await?;
@@ -68,79 +74,82 @@ async fn delete(app: &App, management: &Management, args: &ProjectDeleteArgs) ->
     let mut step = Step::start(app.output, &app.clock, &format!("deleting project {name}"));
     management.delete(&PROJECTS, None, name).await?;
     if args.no_wait {
-        step.done("asked for; it goes by itself");
+        step.done("deletion requested");
     } else {
-        wait_gone(management, name, &mut step, args.timeout.timeout).await?;
-        step.done("gone");
+        wait_deleted(management, name, &mut step, args.timeout.timeout).await?;
+        step.done("deleted");
     }
-    let gone: Vec<Names> = tenants
+    let deleted: Vec<ContextTarget> = tenants
         .iter()
-        .map(|tenant| Names::Tenant {
+        .map(|tenant| ContextTarget::Tenant {
             project: name.clone(),
             name: tenant::name(tenant).to_owned(),
         })
         .collect();
-    forget_contexts(app, management, &gone, args.kubeconfig.kubeconfig.as_deref()).await?;
+    remove_tenant_contexts(app, management, &deleted, args.kubeconfig.kubeconfig.as_deref()).await?;
     app.output.line(&format!(
         "{name} {}",
         if args.no_wait { "is being deleted" } else { "deleted" }
     ))
 }
 
-async fn tenants(management: &Management, project: &str) -> Result<Vec<Value>> {
+async fn tenants(management: &ManagementClient, project: &str) -> Result<Vec<Value>> {
     let namespace = project_namespace(project);
     management.list(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace)).await
 }
 
-/// Says what goes with the project, and goes on only if the person means it.
+/// Lists the tenant clusters that would be deleted, and asks the user to confirm.
 fn confirm(app: &App, project: &str, tenants: &[Value]) -> Result<()> {
-    let what = format!(
-        "with project {project} go {} tenant cluster(s) and all that is in them: {}",
+    let warning = format!(
+        "deleting project {project} also deletes {} tenant cluster(s) and all their data: {}",
         tenants.len(),
-        tenant::listed(tenants)
+        tenant::name_list(tenants)
     );
     if !std::io::stdin().is_terminal() {
-        return Err(Error::usage(what).hint("say --yes if that is meant"));
+        return Err(Error::usage(warning).hint("pass --yes to confirm"));
     }
-    app.output.note(&what);
+    app.output.note(&warning);
     app.output.note("type the name of the project to delete it:");
-    let mut answer = String::new();
-    let read = std::io::stdin().lock().take(ANSWER_MAX).read_line(&mut answer);
-    read.map_err(|e| Error::failed(format!("cannot read the answer: {e}")))?;
-    if answer.trim() == project {
+    let mut input = String::new();
+    let read = std::io::stdin().lock().take(MAX_INPUT_BYTES).read_line(&mut input);
+    read.map_err(|e| Error::failed(format!("cannot read the confirmation: {e}")))?;
+    if input.trim() == project {
         Ok(())
     } else {
-        Err(Error::usage("that is not its name; nothing was deleted"))
+        Err(Error::usage("the name does not match; nothing was deleted"))
     }
 }
 
-/// Waits until the project is gone, telling `step` what is still in it.
-async fn wait_gone(management: &Management, project: &str, step: &mut Step, limit: Duration) -> Result<()> {
+/// Waits until the project is deleted, and shows its remaining contents in `step`.
+async fn wait_deleted(management: &ManagementClient, project: &str, step: &mut Step, timeout: Duration) -> Result<()> {
     let clock = management.http().clock().clone();
-    let end = clock.mono() + limit;
+    let deadline = clock.mono() + timeout;
     loop {
-        let found: Option<Value> = management.get(&PROJECTS, None, project).await?;
-        let Some(found) = found else { return Ok(()) };
-        if !is_dying(&found) {
-            let message = format!("another project {project} was created meanwhile");
-            return Err(Error::new(Kind::Conflict, message));
+        let object: Option<Value> = management.get(&PROJECTS, None, project).await?;
+        let Some(object) = object else { return Ok(()) };
+        if !is_terminating(&object) {
+            let message = format!("project {project} was recreated in the meantime");
+            return Err(Error::new(ErrorClass::Conflict, message));
         }
-        let left = match tenants(management, project).await {
-            Ok(left) => left,
-            // It went in between.
-            Err(error) if error.kind() == Kind::NotFound => Vec::new(),
+        let remaining = match tenants(management, project).await {
+            Ok(remaining) => remaining,
+            // The project was deleted between the two requests.
+            Err(error) if error.kind() == ErrorClass::NotFound => Vec::new(),
             Err(error) => return Err(error),
         };
-        let waits = match left.as_slice() {
-            [] => "waiting for what else is in it".to_owned(),
+        let status = match remaining.as_slice() {
+            [] => "waiting for its remaining objects".to_owned(),
             [one] => format!("waiting for {}: {}", tenant::name(one), tenant::waiting_for(one)),
-            many => format!("waiting for {}", tenant::listed(many)),
+            many => format!("waiting for {}", tenant::name_list(many)),
         };
-        step.say(&waits);
-        if clock.mono() >= end {
-            let message = format!("project {project} is not gone after {}: {waits}", seconds(limit));
-            return Err(Error::new(Kind::TimedOut, message).hint("it goes on without this command"));
+        step.set_status(&status);
+        if clock.mono() >= deadline {
+            let message = format!(
+                "project {project} still exists after {}: {status}",
+                format_duration(timeout)
+            );
+            return Err(Error::new(ErrorClass::TimedOut, message).hint("the deletion continues in the background"));
         }
-        clock.sleep(POLL).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }

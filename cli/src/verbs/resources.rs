@@ -1,6 +1,6 @@
-//! What questions about rights can be about: verbs and kinds, by short names, and by all names that the server knows.
+//! Verbs and kinds for access reviews. A kind is resolved by its short name or through API discovery.
 
-use crate::client::Management;
+use crate::client::ManagementClient;
 use crate::error::{Error, Result};
 use crate::near;
 use futures::future::join_all;
@@ -11,7 +11,7 @@ use hanse_api::kinds::{
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Kinds with a short name.
+/// Kinds that have a short name.
 const KINDS: &[(&str, &KindName)] = &[
     ("tenant", &VIRTUAL_CLUSTER_INSTANCES),
     ("project", &PROJECTS),
@@ -29,7 +29,7 @@ const KINDS: &[(&str, &KindName)] = &[
     ("client", &OIDC_CLIENTS),
 ];
 
-/// Verbs that a right can be for.
+/// Verbs that a permission can grant.
 const VERBS: &[&str] = &[
     "get",
     "list",
@@ -45,12 +45,12 @@ const VERBS: &[&str] = &[
     "impersonate",
 ];
 
-/// Most groups of the API that are asked for their kinds.
-const GROUPS_MAX: usize = 50;
-/// Where the management API is.
-const ROOT: &str = "/kubernetes/management";
+/// Maximum number of API groups queried during discovery.
+const MAX_GROUPS: usize = 50;
+/// Root path of the management API.
+const API_ROOT: &str = "/kubernetes/management";
 
-/// A kind, as a review names it.
+/// A resource type, as named in an access review.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Resource {
     pub(super) group: String,
@@ -60,7 +60,7 @@ pub(super) struct Resource {
 }
 
 impl Resource {
-    fn of(kind: &KindName) -> Self {
+    fn from_kind(kind: &KindName) -> Self {
         Self {
             group: kind.group.to_owned(),
             version: kind.version.to_owned(),
@@ -70,37 +70,37 @@ impl Resource {
     }
 }
 
-/// Refuses a verb that no right is for.
+/// Rejects an unknown verb.
 pub(super) fn check_verb(verb: &str) -> Result<()> {
     if VERBS.contains(&verb) {
         return Ok(());
     }
-    Err(none("verb", verb, VERBS))
+    Err(unknown_name("verb", verb, VERBS))
 }
 
-fn none(what: &str, wrong: &str, known: &[&str]) -> Error {
-    let near = near::question(wrong, known);
-    let all = format!("the {what}s are: {}", known.join(", "));
-    let hint = near.map_or(all.clone(), |near| format!("{near} {all}"));
-    Error::usage(format!("there is no {what} {wrong:?}")).hint(hint)
+fn unknown_name(noun: &str, input: &str, valid: &[&str]) -> Error {
+    let suggestion = near::did_you_mean(input, valid);
+    let all = format!("the {noun}s are: {}", valid.join(", "));
+    let hint = suggestion.map_or(all.clone(), |suggestion| format!("{suggestion} {all}"));
+    Error::usage(format!("there is no {noun} {input:?}")).hint(hint)
 }
 
-/// The kind of this name that has a short one.
-pub(super) fn known(name: &str) -> Option<Resource> {
-    let wanted = name.to_ascii_lowercase();
-    let is_it = |(short, kind): &&(&str, &KindName)| {
-        wanted == *short
-            || wanted == format!("{short}s")
-            || wanted == kind.plural
-            || wanted == kind.kind.to_ascii_lowercase()
+/// Resolves `name` among the kinds that have a short name.
+pub(super) fn find_builtin(name: &str) -> Option<Resource> {
+    let query = name.to_ascii_lowercase();
+    let matches = |(short, kind): &&(&str, &KindName)| {
+        query == *short
+            || query == format!("{short}s")
+            || query == kind.plural
+            || query == kind.kind.to_ascii_lowercase()
     };
-    KINDS.iter().find(is_it).map(|(_, kind)| Resource::of(kind))
+    KINDS.iter().find(matches).map(|(_, kind)| Resource::from_kind(kind))
 }
 
 /// `metav1.APIResource`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Served {
+struct DiscoveredResource {
     name: String,
     singular_name: String,
     kind: String,
@@ -108,61 +108,64 @@ struct Served {
     short_names: Vec<String>,
 }
 
-impl Served {
-    fn is_called(&self, wanted: &str, group: &str) -> bool {
-        wanted == self.name
-            || wanted == self.singular_name
-            || wanted == self.kind.to_ascii_lowercase()
-            || self.short_names.iter().any(|short| short == wanted)
-            || wanted.split_once('.') == Some((self.name.as_str(), group))
+impl DiscoveredResource {
+    fn has_name(&self, query: &str, group: &str) -> bool {
+        query == self.name
+            || query == self.singular_name
+            || query == self.kind.to_ascii_lowercase()
+            || self.short_names.iter().any(|short| short == query)
+            || query.split_once('.') == Some((self.name.as_str(), group))
     }
 }
 
-/// The kind of this name, or an error with those that it may have been meant for.
-pub(super) async fn find(management: &Management, name: &str) -> Result<Resource> {
-    if let Some(found) = known(name) {
-        return Ok(found);
+/// Resolves a kind by name. If it is unknown, the error suggests similar names.
+pub(super) async fn find(management: &ManagementClient, name: &str) -> Result<Resource> {
+    if let Some(builtin) = find_builtin(name) {
+        return Ok(builtin);
     }
-    let wanted = name.to_ascii_lowercase();
-    let served = served(management).await;
-    for (group_version, one) in &served {
+    let query = name.to_ascii_lowercase();
+    let discovered = discover(management).await;
+    for (group_version, resource) in &discovered {
         let (group, version) = group_version.split_once('/').unwrap_or(("", group_version));
-        if one.is_called(&wanted, group) {
+        if resource.has_name(&query, group) {
             return Ok(Resource {
                 group: group.to_owned(),
                 version: version.to_owned(),
-                plural: one.name.clone(),
-                namespaced: one.namespaced,
+                plural: resource.name.clone(),
+                namespaced: resource.namespaced,
             });
         }
     }
     let mut names: Vec<&str> = KINDS.iter().map(|(short, _)| *short).collect();
-    for (_, one) in &served {
-        if known(&one.name).is_none() && !names.contains(&one.name.as_str()) {
-            names.push(&one.name);
+    for (_, resource) in &discovered {
+        if find_builtin(&resource.name).is_none() && !names.contains(&resource.name.as_str()) {
+            names.push(&resource.name);
         }
     }
-    Err(none("kind", name, &names))
+    Err(unknown_name("kind", name, &names))
 }
 
-/// All kinds that the server tells of, each with its group and version. What it does not tell is not there.
-async fn served(management: &Management) -> Vec<(String, Served)> {
-    let groups: Value = management.fetch(&format!("{ROOT}/apis")).await.unwrap_or_default();
+/// Returns all resources from API discovery, each with its group and version. Groups that cannot be fetched are
+/// skipped.
+async fn discover(management: &ManagementClient) -> Vec<(String, DiscoveredResource)> {
+    let groups: Value = management.fetch(&format!("{API_ROOT}/apis")).await.unwrap_or_default();
     let groups = groups["groups"].as_array().map(Vec::as_slice).unwrap_or_default();
     let versions = groups
         .iter()
         .filter_map(|group| group["versions"][0]["groupVersion"].as_str());
     let roots = versions
-        .take(GROUPS_MAX)
-        .map(|version| format!("{ROOT}/apis/{version}"));
-    let roots: Vec<String> = std::iter::once(format!("{ROOT}/api/v1")).chain(roots).collect();
+        .take(MAX_GROUPS)
+        .map(|version| format!("{API_ROOT}/apis/{version}"));
+    let roots: Vec<String> = std::iter::once(format!("{API_ROOT}/api/v1")).chain(roots).collect();
     let lists = join_all(roots.iter().map(|root| management.fetch::<Value>(root))).await;
     let mut all = Vec::new();
     for list in lists.into_iter().flatten() {
         let version = list["groupVersion"].as_str().unwrap_or_default();
         let items = list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let items = items.iter().filter_map(|item| Served::deserialize(item).ok());
-        // The others are parts of objects.
+        let items = items
+            .iter()
+            .filter_map(|item| DiscoveredResource::deserialize(item).ok());
+        // Skip subresources.
         let items = items.filter(|item| !item.name.contains('/'));
         all.extend(items.map(|item| (version.to_owned(), item)));
     }
@@ -174,40 +177,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verb_or_kind_that_is_none_is_refused_with_those_that_are_near() {
+    fn unknown_verb_or_kind_gets_suggestions() {
         assert!(check_verb("use").is_ok());
-        let wrong = check_verb("crate").unwrap_err();
-        assert_eq!(wrong.to_string(), "there is no verb \"crate\"");
+        let error = check_verb("crate").unwrap_err();
+        assert_eq!(error.to_string(), "there is no verb \"crate\"");
         assert!(
-            wrong
+            error
                 .remedy()
                 .unwrap()
                 .starts_with("did you mean create? the verbs are: get, ")
         );
         assert!(check_verb("*").is_err());
         let names = ["tenant", "configmaps"];
-        let wrong = none("kind", "tenat", &names);
+        let error = unknown_name("kind", "tenat", &names);
         assert_eq!(
-            wrong.remedy(),
+            error.remedy(),
             Some("did you mean tenant? the kinds are: tenant, configmaps")
         );
     }
 
     #[test]
-    fn kinds_are_found_by_each_of_their_names() {
+    fn kinds_are_found_by_any_name() {
         for name in ["tenant", "tenants", "virtualclusterinstances", "VirtualClusterInstance"] {
-            assert_eq!(known(name).unwrap().plural, "virtualclusterinstances", "{name}");
+            assert_eq!(find_builtin(name).unwrap().plural, "virtualclusterinstances", "{name}");
         }
-        let lease = Served {
+        let lease = DiscoveredResource {
             name: "leases".into(),
             singular_name: "lease".into(),
             kind: "Lease".into(),
             short_names: vec!["ls".into()],
-            ..Served::default()
+            ..DiscoveredResource::default()
         };
         for name in ["leases", "lease", "ls", "leases.coordination.k8s.io"] {
-            assert!(lease.is_called(name, "coordination.k8s.io"), "{name}");
+            assert!(lease.has_name(name, "coordination.k8s.io"), "{name}");
         }
-        assert!(!lease.is_called("leases.apps", "coordination.k8s.io"));
+        assert!(!lease.has_name("leases.apps", "coordination.k8s.io"));
     }
 }

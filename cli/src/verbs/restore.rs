@@ -1,22 +1,21 @@
-//! `restore`: a data directory from a backup, or one tenant's key space back into the running system
-//! (docs/design/0011-backup.md).
+//! `hanse restore`: restores a data directory offline, or one tenant's key space online (docs/design/0011-backup.md).
 //!
-//! A file for the running system is read to its end here before anything is sent, decrypted here, and only the tenant's part
-//! of it is sent.
+//! For an online restore, the client verifies the whole file first, decrypts it locally, and uploads only the tenant's
+//! part.
 
-use super::backup::{Tenants, is_sealed, mib, passphrase, show, unfit};
+use super::backup::{TenantNames, backup_error, format_mib, is_sealed, print_summary, read_passphrase};
 use super::{print_document, tenant};
 use crate::app::App;
 use crate::backup_args::RestoreArgs;
-use crate::client::http::{Call, Upload};
-use crate::client::management::refusal;
-use crate::error::{Error, Kind, Result};
+use crate::client::http::{HttpRequest, Upload};
+use crate::client::management::status_error;
+use crate::error::{Error, ErrorClass, Result};
 use crate::output::progress::Step;
 use crate::output::table::Table;
 use ::http::Method;
 use bytes::Bytes;
 use hanse_api::name::check_label;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_server::backup_file::{self, BackupError, KeySpace, Passphrase, Summary};
 use hanse_server::restore as offline;
 use serde_json::Value;
@@ -24,67 +23,73 @@ use std::io;
 use std::path::PathBuf;
 use tokio::sync::mpsc;
 
-/// Pieces of the file read ahead of the connection.
-const AHEAD: usize = 4;
-/// Largest line that the server sends.
-const MAX_LINE: usize = 64 * 1024;
-/// Key spaces that an error shows.
-const SHOWN: usize = 8;
+/// Number of chunks that are read ahead of the upload.
+const READ_AHEAD_CHUNKS: usize = 4;
+/// Maximum length of a line in the server's response.
+const MAX_LINE_BYTES: usize = 64 * 1024;
+/// Maximum number of key spaces listed in an error.
+const MAX_LISTED_KEY_SPACES: usize = 8;
 
-/// `restore FILE`.
+/// Runs `hanse restore`.
 pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
     let passphrase = match &args.passphrase.passphrase_file {
-        Some(_) => Some(passphrase(&args.passphrase, false)?),
-        None if is_sealed(&args.file)? => Some(passphrase(&args.passphrase, false)?),
+        Some(_) => Some(read_passphrase(&args.passphrase, false)?),
+        None if is_sealed(&args.file)? => Some(read_passphrase(&args.passphrase, false)?),
         None => None,
     };
     if let Some(tenant) = &args.tenant {
-        return put_back(app, args, tenant, passphrase).await;
+        return restore_tenant(app, args, tenant, passphrase).await;
     }
     let Some(config) = &args.config else {
-        let summary = offline::verify(&args.file, passphrase.as_ref()).map_err(unfit)?;
-        return show(&app.output, args.output.output, &args.file, &summary, &Tenants::new());
+        let summary = offline::verify(&args.file, passphrase.as_ref()).map_err(backup_error)?;
+        return print_summary(
+            &app.output,
+            args.output.output,
+            &args.file,
+            &summary,
+            &TenantNames::new(),
+        );
     };
     let step = Step::start(app.output, &app.clock, "restore");
-    let restored = offline::restore(config, &args.file, passphrase.as_ref()).map_err(unfit)?;
-    step.done(&format!("hash {:016x}, as in the backup", restored.summary.hash()));
+    let restored = offline::restore(config, &args.file, passphrase.as_ref()).map_err(backup_error)?;
+    step.done(&format!("hash {:016x} matches the backup", restored.summary.hash()));
     if restored.servers.len() > 1 {
         app.output.note(&format!(
-            "do the same with the same file on each of {}, then start them",
+            "restore the same file on each of {}, then start them",
             restored.servers.join(", ")
         ));
     }
-    show(
+    print_summary(
         &app.output,
         args.output.output,
         &args.file,
         &restored.summary,
-        &Tenants::new(),
+        &TenantNames::new(),
     )
 }
 
-/// Puts the tenant's key space back.
-async fn put_back(app: &App, args: &RestoreArgs, name: &str, phrase: Option<Passphrase>) -> Result<()> {
+/// Restores one tenant's key space into the running installation.
+async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: Option<Passphrase>) -> Result<()> {
     let project = &args.project.project;
     for name in [project.as_str(), name] {
-        check_label(name).map_err(|why| Error::usage(format!("{name:?} is no name: {why}")))?;
+        check_label(name).map_err(|reason| Error::usage(format!("{name:?} is not a valid name: {reason}")))?;
     }
-    let step = Step::start(app.output, &app.clock, "check");
-    let summary = offline::verify(&args.file, phrase.as_ref()).map_err(unfit)?;
-    step.done("whole");
+    let step = Step::start(app.output, &app.clock, "verify");
+    let summary = offline::verify(&args.file, passphrase.as_ref()).map_err(backup_error)?;
+    step.done("the backup is complete");
     let management = app.management()?;
     tenant::require(&management, project, name).await?;
     let path = format!("/restore?project={project}&name={name}");
-    // The tenant cluster is there, so it is the question that is not known.
-    let found: Value = management.fetch(&path).await.map_err(|error| match error.kind() {
-        Kind::NotFound => Error::failed(
-            "the server that answered cannot put back one tenant cluster alone: all servers must run a version that has it",
+    // The tenant cluster exists, so a 404 means that the server lacks this endpoint.
+    let target: Value = management.fetch(&path).await.map_err(|error| match error.kind() {
+        ErrorClass::NotFound => Error::failed(
+            "this server cannot restore a single tenant cluster: upgrade all servers to a version that supports it",
         ),
         _ => error,
     })?;
-    let id = tenant::text(&found, "/tenant").to_owned();
-    holds(args, &summary, (project, name), &id)?;
-    let restored = send(app, args, path, id, phrase).await?;
+    let id = tenant::text(&target, "/tenant").to_owned();
+    check_contains_tenant(args, &summary, (project, name), &id)?;
+    let restored = upload(app, args, path, id, passphrase).await?;
     if print_document(&app.output, args.output.output, &restored)? {
         return Ok(());
     }
@@ -99,22 +104,26 @@ async fn put_back(app: &App, args: &RestoreArgs, name: &str, phrase: Option<Pass
     app.output.print(&table.render(app.output.out))
 }
 
-/// Whether the file has the tenant's key space, before it is sent.
-fn holds(args: &RestoreArgs, summary: &Summary, (project, name): (&str, &str), id: &str) -> Result<()> {
-    let known = summary.spaces.iter().find(|space| space.space.tenant() == id);
+/// Checks that the backup contains the tenant's key space, before anything is uploaded.
+fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, (project, name): (&str, &str), id: &str) -> Result<()> {
+    let matching = summary.spaces.iter().find(|space| space.space.tenant() == id);
     let file = args.file.display();
-    match known {
-        Some(space) if space.dropped => Err(Error::failed(chain(&BackupError::Gone(id.to_owned())))),
+    match matching {
+        Some(space) if space.dropped => Err(Error::failed(error_chain(&BackupError::TenantDropped(id.to_owned())))),
         Some(_) => Ok(()),
         None => {
-            let message = format!("{file} does not hold the key space of tenant cluster {project}/{name} ({id})");
-            let held: Vec<&str> = summary.spaces.iter().map(|space| space.space.tenant()).collect();
-            let held: Vec<&str> = held.into_iter().filter(|id| !id.is_empty()).take(SHOWN).collect();
-            let hint = match held.is_empty() {
-                true => "it holds none of a tenant".to_owned(),
+            let message = format!("{file} does not contain the key space of tenant cluster {project}/{name} ({id})");
+            let available: Vec<&str> = summary.spaces.iter().map(|space| space.space.tenant()).collect();
+            let available: Vec<&str> = available
+                .into_iter()
+                .filter(|id| !id.is_empty())
+                .take(MAX_LISTED_KEY_SPACES)
+                .collect();
+            let hint = match available.is_empty() {
+                true => "it contains no tenant key spaces".to_owned(),
                 false => format!(
-                    "it holds {}; a cluster that was deleted and made anew has another key space than before",
-                    held.join(", ")
+                    "it contains {}; a tenant cluster that was deleted and recreated has a new key space",
+                    available.join(", ")
                 ),
             };
             Err(Error::not_found(message).hint(hint))
@@ -122,112 +131,120 @@ fn holds(args: &RestoreArgs, summary: &Summary, (project, name): (&str, &str), i
     }
 }
 
-/// Sends the tenant's part of the file and answers what the server says at last.
-async fn send(app: &App, args: &RestoreArgs, path: String, id: String, phrase: Option<Passphrase>) -> Result<Value> {
+/// Uploads the tenant's part of the file, and returns the server's final result.
+async fn upload(
+    app: &App,
+    args: &RestoreArgs,
+    path: String,
+    id: String,
+    passphrase: Option<Passphrase>,
+) -> Result<Value> {
     let http = app.http(&app.login()?)?;
-    let (sender, pieces) = mpsc::channel(AHEAD);
-    let reader = Reading {
+    let (sender, chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
+    let reader = BackupReader {
         file: args.file.clone(),
-        phrase,
+        passphrase,
         sender,
     };
-    // A thread of its own: reading, decrypting and waiting for the connection all hold it up.
-    let reading = std::thread::Builder::new().name("restore".to_owned());
-    let reading = reading
+    // Use a dedicated thread, because reading, decrypting and sending to the channel all block.
+    let thread = std::thread::Builder::new().name("restore".to_owned());
+    let thread = thread
         .spawn(move || reader.run(id))
         .map_err(|error| Error::failed(format!("cannot start a thread: {error}")))?;
-    let call = Call {
+    let request = HttpRequest {
         method: Method::POST,
         path,
         body: None,
     };
-    let mut lines = Lines {
+    let mut lines = ProgressParser {
         step: Step::start(app.output, &app.clock, "restore"),
-        rest: Vec::new(),
+        buffer: Vec::new(),
         last: None,
     };
-    let mut take = |piece: &[u8]| lines.take(piece);
-    let sent = http.upload(&call, Upload::new(pieces), &mut take).await;
-    // What is wrong with the file explains why the connection broke.
-    if let Ok(Err(error)) = reading.join()
+    let mut on_chunk = |chunk: &[u8]| lines.feed_chunk(chunk);
+    let sent = http.upload(&request, Upload::new(chunks), &mut on_chunk).await;
+    // An error in the file is the root cause of a broken upload, so report it first.
+    if let Ok(Err(error)) = thread.join()
         && !matches!(error, BackupError::Io(_))
     {
-        return Err(Error::failed(format!("{}: {}", args.file.display(), chain(&error))));
+        return Err(Error::failed(format!(
+            "{}: {}",
+            args.file.display(),
+            error_chain(&error)
+        )));
     }
-    if let Some(reply) = sent.map_err(unsure)? {
-        return Err(refusal(&http.base().to_string(), &reply));
+    if let Some(reply) = sent.map_err(with_retry_hint)? {
+        return Err(status_error(&http.base().to_string(), &reply));
     }
-    lines.end()
+    lines.finish()
 }
 
-/// After a connection broke nobody knows how far the server came.
-fn unsure(error: Error) -> Error {
-    error.hint("if the tenant does not answer, its key space is closed: give the same command again")
+/// Adds the hint for a restore whose outcome is unknown.
+fn with_retry_hint(error: Error) -> Error {
+    error.hint("if the tenant cluster does not respond, its key space is still closed: run the same command again")
 }
 
-/// Reads the tenant's part of a file for the connection.
-struct Reading {
+/// Reads the tenant's part of a backup file and sends it to the upload.
+struct BackupReader {
     file: PathBuf,
-    phrase: Option<Passphrase>,
+    passphrase: Option<Passphrase>,
     sender: mpsc::Sender<io::Result<Bytes>>,
 }
 
-impl Reading {
+impl BackupReader {
     fn run(self, id: String) -> std::result::Result<(), BackupError> {
         let read = self.read(id);
         if let Err(error) = &read {
-            let fault = io::Error::other(chain(error));
-            // Whoever is gone needs no error.
-            self.sender.blocking_send(Err(fault)).ok();
+            let io_error = io::Error::other(error_chain(error));
+            // If the receiver is gone, there is no need to deliver the error.
+            self.sender.blocking_send(Err(io_error)).ok();
         }
         read
     }
 
     fn read(&self, id: String) -> std::result::Result<(), BackupError> {
         let file = std::fs::File::open(&self.file).map_err(BackupError::Io)?;
-        let input = backup_file::open(io::BufReader::new(file), self.phrase.as_ref())?;
-        backup_file::extract(input, &KeySpace::Tenant(id), &mut |piece| {
-            let gone = |_| BackupError::Io(io::Error::other("the connection is gone"));
-            self.sender.blocking_send(Ok(piece)).map_err(gone)
+        let input = backup_file::open(io::BufReader::new(file), self.passphrase.as_ref())?;
+        backup_file::extract(input, &KeySpace::Tenant(id), &mut |chunk| {
+            let closed = |_| BackupError::Io(io::Error::other("the connection was closed"));
+            self.sender.blocking_send(Ok(chunk)).map_err(closed)
         })
     }
 }
 
-/// The lines that the server sends.
-struct Lines {
+/// Parses the JSON lines of the server's response: progress updates, then the result.
+struct ProgressParser {
     step: Step,
-    rest: Vec<u8>,
+    buffer: Vec<u8>,
     last: Option<Value>,
 }
 
-impl Lines {
-    fn take(&mut self, piece: &[u8]) -> Result<()> {
-        self.rest.extend_from_slice(piece);
-        while let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = self.rest.drain(..=end).collect();
+impl ProgressParser {
+    fn feed_chunk(&mut self, chunk: &[u8]) -> Result<()> {
+        self.buffer.extend_from_slice(chunk);
+        while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = self.buffer.drain(..=end).collect();
             let value: Value = serde_json::from_slice(&line)
-                .map_err(|error| Error::failed(format!("the server's answer cannot be read: {error}")))?;
+                .map_err(|error| Error::failed(format!("cannot decode the server's response: {error}")))?;
             match value["bytes"].as_u64() {
-                Some(bytes) => self.step.say(&mib(bytes)),
+                Some(bytes) => self.step.set_status(&format_mib(bytes)),
                 None => self.last = Some(value),
             }
         }
-        match self.rest.len() > MAX_LINE {
-            true => Err(Error::failed(
-                "the server's answer cannot be read: a line without an end",
-            )),
+        match self.buffer.len() > MAX_LINE_BYTES {
+            true => Err(Error::failed("cannot decode the server's response: a line is too long")),
             false => Ok(()),
         }
     }
 
-    fn end(self) -> Result<Value> {
+    fn finish(self) -> Result<Value> {
         let Some(mut last) = self.last else {
-            let message = "the server broke off before it said what became of the restore";
-            return Err(unsure(Error::new(Kind::Unreachable, message)));
+            let message = "the response ended before the server reported the result of the restore";
+            return Err(with_retry_hint(Error::new(ErrorClass::Unreachable, message)));
         };
-        if let Some(why) = last["failed"].as_str() {
-            let message = format!("the key space could not be restored: {why}");
-            return Err(unsure(Error::failed(message)));
+        if let Some(reason) = last["failed"].as_str() {
+            let message = format!("the key space could not be restored: {reason}");
+            return Err(with_retry_hint(Error::failed(message)));
         }
         let restored = last["restored"].take();
         self.step.done(&format!("hash {}", tenant::text(&restored, "/hash")));

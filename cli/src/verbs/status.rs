@@ -1,21 +1,21 @@
-//! `status`: regions, servers, agents and tenants at one glance.
+//! `hanse status`: an overview of regions, servers, agents and tenant clusters.
 
 use super::{list, print_document, tenant};
 use crate::app::App;
-use crate::error::{Kind, Result};
+use crate::error::{ErrorClass, Result};
 use crate::local::installation::Installation;
 use crate::local::service::Service;
 use crate::output::Format;
-use crate::output::style::Paint;
+use crate::output::style::Painter;
 use crate::output::table::Table;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, REGIONS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use serde::Serialize;
 use serde_json::Value;
 
-/// What is shown; with `-o json|yaml` as it is.
+/// Data shown by `status`. `-o json` and `-o yaml` print it unchanged.
 #[derive(Debug, Default, Serialize)]
-struct Status {
+struct StatusReport {
     server: String,
     regions: Vec<Value>,
     servers: Vec<Value>,
@@ -23,25 +23,25 @@ struct Status {
     tenants: Vec<Value>,
 }
 
-/// `status`.
+/// Runs `hanse status`.
 pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
-    let gathered = futures::try_join!(
+    let lists_result = futures::try_join!(
         management.list(&REGIONS, None),
         management.list(&SERVERS, None),
         management.list(&CLUSTERS, None),
         management.list(&VIRTUAL_CLUSTER_INSTANCES, None),
     );
-    let (regions, servers, clusters, tenants) = match gathered {
+    let (regions, servers, clusters, tenants) = match lists_result {
         Ok(lists) => lists,
-        Err(error) if error.kind() == Kind::Unreachable => {
-            let local = local(app);
+        Err(error) if error.kind() == ErrorClass::Unreachable => {
+            let local = local_hint(app);
             return Err(if local.is_empty() { error } else { error.hint(local) });
         }
         Err(error) => return Err(error),
     };
     let server = management.http().base().to_string();
-    let status = Status {
+    let status = StatusReport {
         server,
         regions,
         servers,
@@ -59,8 +59,8 @@ pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
     ))
 }
 
-/// What runs of this machine's installation, as a remedy where no gateway answers.
-fn local(app: &App) -> String {
+/// Returns a hint that lists the running local processes, for when no gateway is reachable.
+fn local_hint(app: &App) -> String {
     let Ok(layout) = app.layout() else { return String::new() };
     let Ok(Some(installation)) = Installation::load(&layout) else {
         return String::new();
@@ -72,15 +72,15 @@ fn local(app: &App) -> String {
         .map(Service::title)
         .collect();
     if running.is_empty() {
-        return "nothing of this machine's installation runs: `hanse up` starts it".to_owned();
+        return "the local installation is not running: start it with `hanse up`".to_owned();
     }
     format!(
-        "of this machine's installation run: {}; `hanse up` starts the rest",
+        "running local processes: {}; start the rest with `hanse up`",
         running.join(", ")
     )
 }
 
-fn render(status: &Status, now: Timestamp, wide: bool, paint: Paint) -> String {
+fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> String {
     let mut out = String::new();
     let mut section = |title: &str, table: Option<Table>, rest: &str| {
         if !out.is_empty() {
@@ -94,18 +94,26 @@ fn render(status: &Status, now: Timestamp, wide: bool, paint: Paint) -> String {
         }
         out.push_str(rest);
     };
-    let some = |list: &[Value], table: Table| (!list.is_empty()).then_some(table);
-    section("Regions", some(&status.regions, regions(&status.regions)), "");
-    section("Servers", some(&status.servers, servers(&status.servers, wide)), "");
+    let non_empty = |list: &[Value], table: Table| (!list.is_empty()).then_some(table);
+    section("Regions", non_empty(&status.regions, regions(&status.regions)), "");
+    section(
+        "Servers",
+        non_empty(&status.servers, servers(&status.servers, wide)),
+        "",
+    );
     let table = agents(&status.clusters, &status.servers, &status.tenants, wide);
-    section("Agents", some(&status.clusters, table), &revoked(&status.clusters));
+    section(
+        "Agents",
+        non_empty(&status.clusters, table),
+        &revoked_messages(&status.clusters),
+    );
     let tenants = list::table(&status.tenants, now, wide);
     let hint = if status.tenants.is_empty() {
         "none; `hanse create NAME` makes one\n"
     } else {
         ""
     };
-    section("Tenants", some(&status.tenants, tenants), hint);
+    section("Tenants", non_empty(&status.tenants, tenants), hint);
     out
 }
 
@@ -121,13 +129,13 @@ fn regions(regions: &[Value]) -> Table {
     table
 }
 
-/// One row per server and Raft group.
+/// Builds the table of servers, with one row per server and Raft group.
 fn servers(servers: &[Value], wide: bool) -> Table {
-    let mut heads = vec!["NAME", "REGION", "ONLINE", "GROUP", "ROLE", "TERM", "APPLIED", "LAG"];
+    let mut headers = vec!["NAME", "REGION", "ONLINE", "GROUP", "ROLE", "TERM", "APPLIED", "LAG"];
     if wide {
-        heads.extend(["LEADER", "REVISION", "VERSION", "GATEWAY"]);
+        headers.extend(["LEADER", "REVISION", "VERSION", "GATEWAY"]);
     }
-    let mut table = Table::new(&heads);
+    let mut table = Table::new(&headers);
     for server in servers {
         let groups = server
             .pointer("/status/groups")
@@ -167,35 +175,36 @@ fn group_name(group: &Value) -> String {
     }
 }
 
-/// Servers that the cluster's agent is connected to, as they tell it. Sooner than the cluster's own status, which changes
-/// only after a period of grace.
+/// Returns the servers that report a session with the cluster's agent. This is more current than the cluster's own
+/// status, which changes only after a grace period.
 fn sessions<'a>(servers: &'a [Value], cluster: &str) -> Vec<&'a str> {
-    let holds = |server: &&Value| {
+    let has_session = |server: &&Value| {
         let agents = server.pointer("/status/agents").and_then(Value::as_array);
         agents.is_some_and(|agents| agents.iter().any(|agent| agent == cluster))
     };
-    servers.iter().filter(holds).map(tenant::name).collect()
+    servers.iter().filter(has_session).map(tenant::name).collect()
 }
 
-/// What happened to clusters whose agents were revoked, and what to do: a line for each.
-pub(super) fn revoked(clusters: &[Value]) -> String {
-    let of = clusters.iter().filter(|cluster| is_revoked(cluster));
-    of.map(|cluster| format!("{}\n", tenant::text(cluster, "/status/message")))
+/// Returns the status message of each cluster whose agent was revoked, one per line.
+pub(super) fn revoked_messages(clusters: &[Value]) -> String {
+    let revoked_clusters = clusters.iter().filter(|cluster| is_revoked(cluster));
+    revoked_clusters
+        .map(|cluster| format!("{}\n", tenant::text(cluster, "/status/message")))
         .collect()
 }
 
-/// Whether the agent of a cluster was revoked and none has come in its place.
+/// Returns true if the cluster's agent was revoked and has not been replaced.
 pub(crate) fn is_revoked(cluster: &Value) -> bool {
     tenant::text(cluster, "/status/reason") == "AgentRevoked"
 }
 
-/// Connected clusters with their agents.
+/// Builds the table of connected clusters and their agents.
 pub(super) fn agents(clusters: &[Value], servers: &[Value], tenants: &[Value], wide: bool) -> Table {
-    let mut heads = vec!["CLUSTER", "REGION", "ONLINE", "SESSIONS", "PHASE", "TENANTS"];
+    let mut headers = vec!["CLUSTER", "REGION", "ONLINE", "SESSIONS", "PHASE", "TENANTS"];
     if wide {
-        heads.push("MESSAGE");
+        headers.push("MESSAGE");
     }
-    let mut table = Table::new(&heads);
+    let mut table = Table::new(&headers);
     for cluster in clusters {
         let name = tenant::name(cluster);
         let hosted = tenants
@@ -245,8 +254,8 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn one_glance() {
-        let status = Status {
+    fn renders_all_sections() {
+        let status = StatusReport {
             server: "https://a".into(),
             regions: vec![
                 json!({"metadata": {"name": "eu"}, "status": {"coordinator": "eu-1", "coordinatorEpoch": 7}}),
@@ -272,7 +281,7 @@ mod tests {
             ],
             tenants: vec![],
         };
-        let text = render(&status, Timestamp::from_millis(0), false, Paint::new(false));
+        let text = render(&status, Timestamp::from_millis(0), false, Painter::new(false));
         let expected = "\
 Regions
 NAME   COORDINATOR   EPOCH

@@ -1,37 +1,40 @@
-//! `server store-pass`: what etcdctl needs to see to the store of a tenant cluster. It comes from the host of a server, as the first
-//! administrator does ([`super::admin_key`]).
+//! `hanse server etcd-cert`: issues a client certificate for etcdctl access to a tenant cluster's store.
+//!
+//! Like [`super::admin_key`], it must run on a server's host.
 
 use crate::app::App;
 use crate::error::{Error, Result};
 use crate::files::{self, PRIVATE, PUBLIC};
-use crate::server_args::StorePassArgs;
+use crate::server_args::EtcdCertArgs;
 use hanse_api::name::check_label;
 use hanse_runtime::config::load;
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use hanse_server::{ServerConfig, operators};
 
-/// Writes the files, and prints what a shell is to know of them.
-pub(crate) fn make(app: &App, args: &StorePassArgs) -> Result<()> {
-    for (what, name) in [("tenant cluster", &args.name), ("project", &args.project)] {
-        check_label(name).map_err(|why| Error::usage(format!("{what} {name:?}: {why}")))?;
+/// Writes the certificate files, and prints the shell exports for etcdctl.
+pub(crate) fn issue_etcd_cert(app: &App, args: &EtcdCertArgs) -> Result<()> {
+    for (noun, name) in [("tenant cluster", &args.name), ("project", &args.project)] {
+        check_label(name).map_err(|reason| Error::usage(format!("{noun} {name:?}: {reason}")))?;
     }
     let config: ServerConfig = load(&args.config).map_err(|error| Error::usage(error.to_string()))?;
-    let pass = operators::pass(&config, &args.project, &args.name, app.clock.wall());
-    let pass = pass.map_err(|error| Error::failed(chain(&error)))?;
+    let credentials = operators::issue_credentials(&config, &args.project, &args.name, app.clock.wall());
+    let credentials = credentials.map_err(|error| Error::failed(error_chain(&error)))?;
     files::create_dir(&args.dir, true)?;
     let dir = args
         .dir
         .canonicalize()
-        .map_err(|error| Error::io("find", &args.dir, &error))?;
+        .map_err(|error| Error::io("resolve", &args.dir, &error))?;
     app.output.note(&format!(
-        "for a day, whoever has these files may read and change all that {}/{} keeps, past its API server. In a shell: eval \"$(hanse server store-pass ...)\"",
+        "for one day, these files grant read and write access to all data of {}/{}, bypassing its API server. To \
+         use them in a shell: eval \"$(hanse server store-pass ...)\"",
         args.project, args.name
     ));
-    app.output.line(&format!("export ETCDCTL_ENDPOINTS={}", pass.url))?;
+    app.output
+        .line(&format!("export ETCDCTL_ENDPOINTS={}", credentials.url))?;
     for (variable, file, text, mode) in [
-        ("ETCDCTL_CACERT", "ca.pem", &pass.ca_pem, PUBLIC),
-        ("ETCDCTL_CERT", "operator.pem", &pass.pair.cert, PUBLIC),
-        ("ETCDCTL_KEY", "operator-key.pem", &pass.pair.key, PRIVATE),
+        ("ETCDCTL_CACERT", "ca.pem", &credentials.ca_pem, PUBLIC),
+        ("ETCDCTL_CERT", "operator.pem", &credentials.pair.cert, PUBLIC),
+        ("ETCDCTL_KEY", "operator-key.pem", &credentials.pair.key, PRIVATE),
     ] {
         let path = dir.join(file);
         files::write(&path, text.as_bytes(), mode)?;

@@ -1,31 +1,31 @@
-//! What the verbs know about tenant clusters: finding them, waiting for them, saying what they wait for.
+//! Helpers for tenant clusters: look them up, wait for them, and describe what they are waiting for.
 
-use crate::client::http::Call;
-use crate::client::{Management, Stage};
-use crate::error::{Error, Kind, Result};
-use crate::kubeconfig::Names;
-use crate::output::progress::{Step, seconds};
+use crate::client::http::HttpRequest;
+use crate::client::{FailureStage, ManagementClient};
+use crate::error::{Error, ErrorClass, Result};
+use crate::kubeconfig::ContextTarget;
+use crate::output::progress::{Step, format_duration};
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Between two looks at an object that is waited for.
-const POLL: Duration = Duration::from_millis(250);
-/// Names that a message lists.
-const LISTED_MAX: usize = 20;
+/// Interval between polls while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of names listed in a message.
+const MAX_LISTED_NAMES: usize = 20;
 
-/// A text in an object, empty when it is not there.
+/// Returns the string at the JSON `pointer`, or an empty string if there is none.
 pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The object's name.
+/// Returns the object's name.
 pub(crate) fn name(object: &Value) -> &str {
     text(object, "/metadata/name")
 }
 
-/// Life cycle as people see it.
+/// Returns the phase that is shown to users.
 pub(crate) fn phase(vci: &Value) -> &str {
     if vci.pointer("/metadata/deletionTimestamp").is_some_and(|t| !t.is_null()) {
         return "Terminating";
@@ -36,162 +36,170 @@ pub(crate) fn phase(vci: &Value) -> &str {
     }
 }
 
-/// What it waits for: the first condition that does not hold, else the summary.
+/// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.
 pub(crate) fn waiting_for(vci: &Value) -> String {
     let conditions = vci.pointer("/status/conditions").and_then(Value::as_array);
-    let open = conditions.into_iter().flatten().find(|c| text(c, "/status") != "True");
-    let said = open.map(|c| match text(c, "/message") {
+    let unmet = conditions.into_iter().flatten().find(|c| text(c, "/status") != "True");
+    let description = unmet.map(|c| match text(c, "/message") {
         "" => text(c, "/type"),
         message => message,
     });
-    match said
+    match description
         .filter(|s| !s.is_empty())
         .unwrap_or_else(|| text(vci, "/status/message"))
     {
         "" => phase(vci).to_owned(),
-        said => said.to_owned(),
+        description => description.to_owned(),
     }
 }
 
-/// Whether nothing happens before somebody lets an agent in again.
-fn waits_in_vain(vci: &Value) -> bool {
+/// Returns true if the tenant cluster cannot progress until a revoked agent is replaced.
+fn is_blocked_by_revoked_agent(vci: &Value) -> bool {
     let conditions = vci.pointer("/status/conditions").and_then(Value::as_array);
     let mut conditions = conditions.into_iter().flatten();
     conditions.any(|c| text(c, "/status") != "True" && text(c, "/reason") == "AgentRevoked")
 }
 
-/// Fails when the project does not exist, with those that do.
-pub(crate) async fn require_project(management: &Management, project: &str) -> Result<()> {
+/// Checks that the project exists. The error lists the existing projects.
+pub(crate) async fn require_project(management: &ManagementClient, project: &str) -> Result<()> {
     if check_label(project).is_ok() && management.get::<Value>(&PROJECTS, None, project).await?.is_some() {
         return Ok(());
     }
     let error = Error::not_found(format!("there is no project {project:?}"));
     let all: Vec<Value> = management.list(&PROJECTS, None).await?;
-    Err(error.hint(match listed(&all) {
-        known if known.is_empty() => "there are no projects that you may see".to_owned(),
-        known => format!("the projects are: {known}"),
+    Err(error.hint(match name_list(&all) {
+        existing if existing.is_empty() => "no projects are visible to you".to_owned(),
+        existing => format!("the projects are: {existing}"),
     }))
 }
 
-/// The tenant cluster, or an error with those that there are.
-pub(crate) async fn require(management: &Management, project: &str, tenant: &str) -> Result<Value> {
+/// Returns the tenant cluster. If it does not exist, the error lists the existing ones.
+pub(crate) async fn require(management: &ManagementClient, project: &str, tenant: &str) -> Result<Value> {
     let namespace = project_namespace(project);
     if check_label(tenant).is_ok() && check_label(project).is_ok() {
-        let found = management
+        let instance = management
             .get(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), tenant)
             .await?;
-        if let Some(found) = found {
-            return Ok(found);
+        if let Some(instance) = instance {
+            return Ok(instance);
         }
     }
     require_project(management, project).await?;
     let all: Vec<Value> = management.list(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace)).await?;
     let error = Error::not_found(format!("there is no tenant cluster {tenant:?} in project {project:?}"));
-    Err(error.hint(match listed(&all) {
-        known if known.is_empty() => format!("there is none yet: `hanse create {tenant} --project {project}`"),
-        known => format!("there are: {known}; --project NAME looks in another project"),
+    Err(error.hint(match name_list(&all) {
+        existing if existing.is_empty() => format!("create it with `hanse create {tenant} --project {project}`"),
+        existing => format!("the tenant clusters are: {existing}; use --project NAME for another project"),
     }))
 }
 
-pub(crate) fn listed(objects: &[Value]) -> String {
-    let names: Vec<&str> = objects.iter().take(LISTED_MAX).map(name).collect();
-    let more = if objects.len() > LISTED_MAX { ", ..." } else { "" };
+pub(crate) fn name_list(objects: &[Value]) -> String {
+    let names: Vec<&str> = objects.iter().take(MAX_LISTED_NAMES).map(name).collect();
+    let more = if objects.len() > MAX_LISTED_NAMES { ", ..." } else { "" };
     format!("{}{more}", names.join(", "))
 }
 
-/// Waits until the tenant's API answers through the gateway, telling `step` what is waited for.
+/// Waits until the tenant's API server is ready through the gateway, and shows progress in `step`.
 pub(crate) async fn wait_ready(
-    management: &Management,
+    management: &ManagementClient,
     project: &str,
     tenant: &str,
     step: &mut Step,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<()> {
     let clock = management.http().clock().clone();
-    let end = clock.mono() + limit;
+    let deadline = clock.mono() + timeout;
     loop {
         let vci = require(management, project, tenant).await?;
         match phase(&vci) {
             "Failed" => {
                 let message = format!("tenant cluster {tenant} failed: {}", waiting_for(&vci));
-                return Err(Error::failed(message).hint(format!("`hanse get {tenant} --project {project}` tells more")));
+                return Err(
+                    Error::failed(message).hint(format!("run `hanse get {tenant} --project {project}` for details"))
+                );
             }
             "Terminating" => {
                 let message = format!("tenant cluster {tenant} is being deleted");
-                return Err(Error::new(Kind::Conflict, message).hint("wait until it is gone, or choose another name"));
+                return Err(Error::new(ErrorClass::Conflict, message)
+                    .hint("wait for the deletion to finish, or choose another name"));
             }
             "Ready" => {
-                let names = Names::Tenant {
+                let target = ContextTarget::Tenant {
                     project: project.to_owned(),
                     name: tenant.to_owned(),
                 };
-                if answers(management, &names).await? {
+                if is_api_ready(management, &target).await? {
                     return Ok(());
                 }
-                step.say("waiting for its API to answer through the gateway");
+                step.set_status("waiting for its API server to be reachable through the gateway");
             }
-            _ if waits_in_vain(&vci) => {
-                let message = format!("tenant cluster {tenant} has no place: {}", waiting_for(&vci));
-                return Err(Error::new(Kind::Conflict, message)
-                    .hint("`hanse agent list` says more; it is placed by itself once an agent is there"));
+            _ if is_blocked_by_revoked_agent(&vci) => {
+                let message = format!("tenant cluster {tenant} cannot be placed: {}", waiting_for(&vci));
+                return Err(Error::new(ErrorClass::Conflict, message)
+                    .hint("see `hanse agent list`; it is placed automatically once an agent is available"));
             }
-            _ => step.say(&waiting_for(&vci)),
+            _ => step.set_status(&waiting_for(&vci)),
         }
-        if clock.mono() >= end {
+        if clock.mono() >= deadline {
             let message = format!(
                 "tenant cluster {tenant} is not ready after {}: {}",
-                seconds(limit),
+                format_duration(timeout),
                 waiting_for(&vci)
             );
-            return Err(Error::new(Kind::TimedOut, message).hint(format!(
-                "it goes on without this command; `hanse get {tenant} --project {project}` shows how far it is"
+            return Err(Error::new(ErrorClass::TimedOut, message).hint(format!(
+                "startup continues in the background; check it with `hanse get {tenant} --project {project}`"
             )));
         }
-        clock.sleep(POLL).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether `/readyz` of what `names` leads to answers well.
-pub(crate) async fn answers(management: &Management, names: &Names) -> Result<bool> {
+/// Returns true if `/readyz` of `target` succeeds through the gateway.
+pub(crate) async fn is_api_ready(management: &ManagementClient, target: &ContextTarget) -> Result<bool> {
     let http = management.http();
-    match http.once(&Call::get(format!("{}/readyz", names.path()))).await {
-        Ok(reply) if reply.status.as_u16() == 401 => management.checked(reply).map(|_| true),
+    match http
+        .send_once(&HttpRequest::get(format!("{}/readyz", target.path())))
+        .await
+    {
+        Ok(reply) if reply.status.as_u16() == 401 => management.check_status(reply).map(|_| true),
         Ok(reply) => Ok(reply.status.is_success()),
-        Err(fault) if matches!(fault.stage, Stage::Untrusted | Stage::Resolve) => Err(http.explain(&fault)),
+        Err(error) if matches!(error.stage, FailureStage::Untrusted | FailureStage::Resolve) => {
+            Err(http.to_user_error(&error))
+        }
         Err(_) => Ok(false),
     }
 }
 
-/// Waits until the tenant cluster is gone.
-pub(crate) async fn wait_gone(
-    management: &Management,
+/// Waits until the tenant cluster is deleted.
+pub(crate) async fn wait_deleted(
+    management: &ManagementClient,
     project: &str,
     tenant: &str,
     step: &mut Step,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<()> {
     let clock = management.http().clock().clone();
-    let end = clock.mono() + limit;
+    let deadline = clock.mono() + timeout;
     let namespace = project_namespace(project);
     loop {
-        let found: Option<Value> = management
+        let instance: Option<Value> = management
             .get(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), tenant)
             .await?;
-        let Some(vci) = found else { return Ok(()) };
+        let Some(vci) = instance else { return Ok(()) };
         if phase(&vci) != "Terminating" {
-            let message = format!("another tenant cluster {tenant} was created meanwhile");
-            return Err(Error::new(Kind::Conflict, message));
+            let message = format!("tenant cluster {tenant} was recreated in the meantime");
+            return Err(Error::new(ErrorClass::Conflict, message));
         }
-        step.say(&waiting_for(&vci));
-        if clock.mono() >= end {
+        step.set_status(&waiting_for(&vci));
+        if clock.mono() >= deadline {
             let message = format!(
-                "tenant cluster {tenant} is not gone after {}: {}",
-                seconds(limit),
+                "tenant cluster {tenant} still exists after {}: {}",
+                format_duration(timeout),
                 waiting_for(&vci)
             );
-            return Err(Error::new(Kind::TimedOut, message).hint("it goes on without this command"));
+            return Err(Error::new(ErrorClass::TimedOut, message).hint("the deletion continues in the background"));
         }
-        clock.sleep(POLL).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -201,7 +209,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn phases_and_what_is_waited_for() {
+    fn reports_phase_and_pending_condition() {
         for (vci, shown, waits) in [
             (json!({}), "Pending", "Pending"),
             (json!({"status": {"phase": "", "message": "m"}}), "Pending", "m"),
@@ -234,11 +242,11 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_of_names_are_cut() {
+    fn long_name_lists_are_truncated() {
         let many: Vec<Value> = (0..30)
             .map(|n| json!({"metadata": {"name": format!("n{n}")}}))
             .collect();
-        assert!(listed(&many).ends_with("n19, ..."));
-        assert_eq!(listed(&many[..2]), "n0, n1");
+        assert!(name_list(&many).ends_with("n19, ..."));
+        assert_eq!(name_list(&many[..2]), "n0, n1");
     }
 }

@@ -1,79 +1,87 @@
-//! `token`: a token for an hour, for one cluster. kubectl asks for it where `connect --no-key` wrote no key into the kubeconfig.
+//! `hanse token`: prints a one-hour token for one cluster. It is also kubectl's exec credential plugin after
+//! `connect --no-key`.
 
-use super::people::require_named;
+use super::people::require_exists;
 use super::tenant;
 use crate::app::App;
-use crate::client::Management;
+use crate::client::ManagementClient;
 use crate::error::{Error, Result};
-use crate::kubeconfig::Names;
+use crate::kubeconfig::ContextTarget;
 use hanse_api::kinds::{CLUSTERS, SCOPED_TOKENS};
 use serde_json::{Value, json};
 
-/// Variable in which kubectl says which cluster it wants to talk to (`provideClusterInfo`).
-const ASKED: &str = "KUBERNETES_EXEC_INFO";
+/// Environment variable in which kubectl passes the target cluster (`provideClusterInfo`).
+const EXEC_INFO_ENV_VAR: &str = "KUBERNETES_EXEC_INFO";
 
-/// Prints a token for `names`; without them kubectl has asked, and gets an answer in its own form.
-pub(crate) async fn token(app: &App, names: Option<Names>) -> Result<()> {
-    if let Some(names) = names {
-        is_there(app, &names).await?;
-        let (token, _) = of(app, &names).await?;
+/// Prints a token for `target`. Without a target, it acts as kubectl's credential plugin and prints an
+/// `ExecCredential`.
+pub(crate) async fn token(app: &App, target: Option<ContextTarget>) -> Result<()> {
+    if let Some(target) = target {
+        require_target(app, &target).await?;
+        let (token, _) = issue_token(app, &target).await?;
         return app.output.line(&token);
     }
-    let asked = std::env::var(ASKED).map_err(|_| {
-        Error::usage("whose token?")
-            .hint("name a tenant cluster, or a connected one with --cluster; kubectl asks without")
+    let exec_info = std::env::var(EXEC_INFO_ENV_VAR).map_err(|_| {
+        Error::usage("no cluster specified")
+            .hint("specify a tenant cluster, or a connected cluster with --cluster; only kubectl may omit it")
     })?;
-    let names =
-        asked_for(&asked).ok_or_else(|| Error::usage(format!("{ASKED} names no cluster of an installation")))?;
-    let (token, expires) = of(app, &names).await?;
-    let answer = json!({
+    let target = target_from_exec_info(&exec_info).ok_or_else(|| {
+        Error::usage(format!(
+            "{EXEC_INFO_ENV_VAR} does not refer to a cluster of a Hanse installation"
+        ))
+    })?;
+    let (token, expires) = issue_token(app, &target).await?;
+    let credential = json!({
         "apiVersion": "client.authentication.k8s.io/v1", "kind": "ExecCredential",
         "status": { "token": token, "expirationTimestamp": expires },
     });
-    app.output.line(&answer.to_string())
+    app.output.line(&credential.to_string())
 }
 
-/// Who types a name is told that there is no such cluster; a token for it would only open nothing.
-async fn is_there(app: &App, names: &Names) -> Result<()> {
+/// Checks that the cluster exists, because a token for a mistyped name would be silently useless.
+async fn require_target(app: &App, target: &ContextTarget) -> Result<()> {
     let management = app.management()?;
-    match names {
-        Names::Tenant { project, name } => tenant::require(&management, project, name).await.map(|_| ()),
-        Names::Cluster { name } => require_named(&management, &CLUSTERS, "cluster", name).await,
-        Names::Management => Ok(()),
+    match target {
+        ContextTarget::Tenant { project, name } => tenant::require(&management, project, name).await.map(|_| ()),
+        ContextTarget::Cluster { name } => require_exists(&management, &CLUSTERS, "cluster", name).await,
+        ContextTarget::Management => Ok(()),
     }
 }
 
-/// A token and its end. The management API as a whole is open to the access key only, which then is not in the kubeconfig at least.
-async fn of(app: &App, names: &Names) -> Result<(String, Value)> {
+/// Returns a token and its expiry time.
+///
+/// No scoped token covers the whole management API, so the access key itself is returned for it. That still keeps the
+/// key out of the kubeconfig.
+async fn issue_token(app: &App, target: &ContextTarget) -> Result<(String, Value)> {
     let login = app.login()?;
-    let scope = match names {
-        Names::Tenant { project, name } => {
+    let scope = match target {
+        ContextTarget::Tenant { project, name } => {
             json!({ "virtualClusters": [{ "project": project, "virtualCluster": name }] })
         }
-        Names::Cluster { name } => json!({ "clusters": [{ "cluster": name }] }),
-        Names::Management => return Ok((login.access_key, Value::Null)),
+        ContextTarget::Cluster { name } => json!({ "clusters": [{ "cluster": name }] }),
+        ContextTarget::Management => return Ok((login.access_key, Value::Null)),
     };
-    let management = Management::new(app.http(&login)?);
+    let management = ManagementClient::new(app.http(&login)?);
     let body = json!({ "spec": { "scope": scope } });
-    let made: Value = management.create(&SCOPED_TOKENS, None, &body).await?;
-    let token = made["status"]["token"].as_str();
-    let token = token.ok_or_else(|| Error::failed("the server's answer holds no token"))?;
-    Ok((token.to_owned(), made["status"]["expirationTimestamp"].clone()))
+    let created: Value = management.create(&SCOPED_TOKENS, None, &body).await?;
+    let token = created["status"]["token"].as_str();
+    let token = token.ok_or_else(|| Error::failed("the server's response has no token"))?;
+    Ok((token.to_owned(), created["status"]["expirationTimestamp"].clone()))
 }
 
-/// What a context leads to, by the address that kubectl has of it.
-fn asked_for(info: &str) -> Option<Names> {
+/// Determines the target from the server URL in kubectl's exec info.
+fn target_from_exec_info(info: &str) -> Option<ContextTarget> {
     let info: Value = serde_json::from_str(info).ok()?;
     let server = info.pointer("/spec/cluster/server")?.as_str()?;
     let (_, path) = server.split_once("/kubernetes/")?;
-    let own = |text: &str| text.to_owned();
+    let owned = |text: &str| text.to_owned();
     match path.trim_end_matches('/').split('/').collect::<Vec<_>>().as_slice() {
-        ["project", project, "virtualcluster", name] => Some(Names::Tenant {
-            project: own(project),
-            name: own(name),
+        ["project", project, "virtualcluster", name] => Some(ContextTarget::Tenant {
+            project: owned(project),
+            name: owned(name),
         }),
-        ["cluster", name] => Some(Names::Cluster { name: own(name) }),
-        ["management"] => Some(Names::Management),
+        ["cluster", name] => Some(ContextTarget::Cluster { name: owned(name) }),
+        ["management"] => Some(ContextTarget::Management),
         _ => None,
     }
 }
@@ -83,28 +91,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubectl_says_where_it_goes() {
-        let asked = |server: &str| {
+    fn target_is_parsed_from_exec_info() {
+        let target_of = |server: &str| {
             let info = json!({ "kind": "ExecCredential", "spec": { "cluster": { "server": server } } });
-            asked_for(&info.to_string())
+            target_from_exec_info(&info.to_string())
         };
-        for names in [
-            Names::Tenant {
+        for target in [
+            ContextTarget::Tenant {
                 project: "shop".into(),
                 name: "web".into(),
             },
-            Names::Cluster { name: "eu".into() },
-            Names::Management,
+            ContextTarget::Cluster { name: "eu".into() },
+            ContextTarget::Management,
         ] {
-            assert_eq!(asked(&format!("https://h:8443{}", names.path())), Some(names));
+            assert_eq!(target_of(&format!("https://h:8443{}", target.path())), Some(target));
         }
         for other in [
             "https://h:6443",
             "https://h/kubernetes/project/shop",
             "https://h/kubernetes/",
         ] {
-            assert_eq!(asked(other), None, "{other}");
+            assert_eq!(target_of(other), None, "{other}");
         }
-        assert_eq!(asked_for("{}"), None);
+        assert_eq!(target_from_exec_info("{}"), None);
     }
 }

@@ -1,15 +1,15 @@
-//! `version`: of this program, and of the server if there is one.
+//! `hanse version`: prints the client version and, if logged in, the server version.
 
 use super::print_document;
 use crate::app::App;
-use crate::client::http::Call;
+use crate::client::http::HttpRequest;
 use crate::error::Result;
 use crate::output::Format;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Of this program.
-pub(crate) const OWN: &str = env!("CARGO_PKG_VERSION");
+/// Version of this binary.
+pub(crate) const CLIENT_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(Debug, Serialize)]
 struct Versions {
@@ -18,35 +18,39 @@ struct Versions {
     server: Option<Value>,
 }
 
-/// `version`. A server that does not answer is no failure of this verb.
+/// Runs `hanse version`. An unreachable server does not make the command fail.
 pub(crate) async fn version(app: &App, format: Format) -> Result<()> {
     let (server, note) = match app.login() {
         Err(_) => (None, None),
         Ok(login) => {
             let http = app.http(&login)?;
-            match http.once(&Call::get("/version")).await {
+            match http.send_once(&HttpRequest::get("/version")).await {
                 Ok(reply) if reply.status.is_success() => (serde_json::from_slice::<Value>(&reply.body).ok(), None),
                 Ok(reply) => (
                     None,
-                    Some(format!("{} answers HTTP {}", login.server, reply.status.as_u16())),
+                    Some(format!(
+                        "{} responded with HTTP {}",
+                        login.server,
+                        reply.status.as_u16()
+                    )),
                 ),
-                Err(fault) => (None, Some(http.explain(&fault).to_string())),
+                Err(error) => (None, Some(http.to_user_error(&error).to_string())),
             }
         }
     };
     let versions = Versions {
-        client: OWN.to_owned(),
+        client: CLIENT_VERSION.to_owned(),
         server,
     };
     if !print_document(&app.output, format, &versions)? {
-        app.output.line(&format!("hanse {OWN}"))?;
+        app.output.line(&format!("hanse {CLIENT_VERSION}"))?;
         if let Some(server) = &versions.server {
-            let shown = server
+            let server_version = server
                 .get("hanseVersion")
                 .or_else(|| server.get("gitVersion"))
                 .and_then(Value::as_str);
             app.output
-                .line(&format!("server {}", shown.unwrap_or("of unknown version")))?;
+                .line(&format!("server {}", server_version.unwrap_or("version unknown")))?;
         }
     }
     if let Some(note) = note {

@@ -1,4 +1,4 @@
-//! Runs the binary with a home and configuration of its own, and a small HTTPS server for it to talk to.
+//! Test support: runs the binary with an isolated home directory, and provides a fake HTTPS server.
 
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{Clock as _, SystemClock};
@@ -11,12 +11,12 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// A user with nothing but a folder.
+/// A test user with an empty home directory.
 pub(crate) struct User {
     dir: tempfile::TempDir,
 }
 
-/// What a run of the binary gave.
+/// Exit code and output of one run of the binary.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) code: i32,
@@ -71,7 +71,7 @@ impl User {
         finish(child.wait_with_output().unwrap())
     }
 
-    /// Logs in at `server`.
+    /// Logs in to `server`.
     pub(crate) fn log_in(&self, server: &Server) {
         let ca = self.write("ca.pem", &server.ca);
         let args = [
@@ -95,33 +95,33 @@ pub(crate) fn finish(output: Output) -> Run {
     }
 }
 
-/// The key that the server takes.
+/// The access key that the fake server accepts.
 pub(crate) const GOOD_KEY: &str = "hak1.test.c2VjcmV0";
 
-/// What a server answers: status and body, by method and path.
-pub(crate) type Answer = dyn Fn(&str, &str, &str) -> (u16, String) + Send + Sync;
+/// Request handler: maps method, path and body to a status code and body.
+pub(crate) type Handler = dyn Fn(&str, &str, &str) -> (u16, String) + Send + Sync;
 
-/// A server of the management API in miniature: one thread per connection, one request per connection.
+/// Fake management API server, with one thread and one request per connection.
 pub(crate) struct Server {
     pub(crate) url: String,
     pub(crate) ca: String,
-    /// Request lines, without the key.
+    /// Method and path of each request received.
     pub(crate) seen: Arc<Mutex<Vec<String>>>,
 }
 
 impl Server {
-    pub(crate) fn start(answer: impl Fn(&str, &str, &str) -> (u16, String) + Send + Sync + 'static) -> Self {
+    pub(crate) fn start(handler: impl Fn(&str, &str, &str) -> (u16, String) + Send + Sync + 'static) -> Self {
         let now = SystemClock::new().wall();
         let ca = Ca::generate("test", 1, now).unwrap();
         let config = Arc::new(tls(&ca, now));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let (log, answer): (_, Arc<Answer>) = (seen.clone(), Arc::new(answer));
+        let (log, handler): (_, Arc<Handler>) = (seen.clone(), Arc::new(handler));
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (config, log, answer) = (config.clone(), log.clone(), answer.clone());
-                thread::spawn(move || serve(stream, config, &log, &*answer));
+                let (config, log, handler) = (config.clone(), log.clone(), handler.clone());
+                thread::spawn(move || serve(stream, config, &log, &*handler));
             }
         });
         Self {
@@ -152,7 +152,7 @@ fn tls(ca: &Ca, now: Timestamp) -> ServerConfig {
         .unwrap()
 }
 
-fn serve(stream: TcpStream, config: Arc<ServerConfig>, log: &Mutex<Vec<String>>, answer: &Answer) {
+fn serve(stream: TcpStream, config: Arc<ServerConfig>, log: &Mutex<Vec<String>>, handler: &Handler) {
     let mut tls = StreamOwned::new(ServerConnection::new(config).unwrap(), stream);
     let mut request = Vec::new();
     let mut buffer = [0; 4096];
@@ -183,9 +183,9 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, log: &Mutex<Vec<String>>,
         .lines()
         .any(|l| l.eq_ignore_ascii_case(&format!("authorization: Bearer {GOOD_KEY}")));
     let (status, text) = if authorized {
-        answer(method, path, &body)
+        handler(method, path, &body)
     } else {
-        (401, refusal(401, "Unauthorized", "who are you"))
+        (401, status_body(401, "Unauthorized", "who are you"))
     };
     let reply = format!(
         "HTTP/1.1 {status} X\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}",
@@ -196,14 +196,14 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, log: &Mutex<Vec<String>>,
     let _closed = tls.flush().is_ok();
 }
 
-/// A Status as the gateway writes it.
-pub(crate) fn refusal(code: u16, reason: &str, message: &str) -> String {
+/// Returns a `Status` body in the gateway's format.
+pub(crate) fn status_body(code: u16, reason: &str, message: &str) -> String {
     format!(
         r#"{{"kind":"Status","apiVersion":"v1","status":"Failure","code":{code},"reason":"{reason}","message":"{message}"}}"#
     )
 }
 
-/// Whether the file at `path` is for its owner alone.
+/// Returns true if only the owner can access the file at `path`.
 pub(crate) fn is_private(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt as _;
     std::fs::metadata(path).unwrap().permissions().mode() & 0o777 == 0o600

@@ -1,13 +1,13 @@
-//! Programs that tests start, and where they listen.
+//! Helpers for tests that start external processes: tool lookup, readiness and free ports.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Child;
 
-/// Where a pinned tool lies, if it was built on this machine. Tests without their tools are skipped at a desk, never in CI.
+/// Returns the path of a pinned tool if it has been built. A missing tool skips the test locally, but fails it in CI.
 pub(crate) fn tool(name: &str) -> Option<PathBuf> {
-    let found = folders()
+    let found = tool_dirs()
         .into_iter()
         .map(|dir| dir.join(name))
         .find(|file| file.is_file());
@@ -16,27 +16,27 @@ pub(crate) fn tool(name: &str) -> Option<PathBuf> {
     found
 }
 
-fn folders() -> Vec<PathBuf> {
-    let given = std::env::var_os("HANSE_KUBE_TOOLS").filter(|given| !given.is_empty());
-    if given.as_ref().is_some_and(|given| given == "PATH") {
+fn tool_dirs() -> Vec<PathBuf> {
+    let configured = std::env::var_os("HANSE_KUBE_TOOLS").filter(|configured| !configured.is_empty());
+    if configured.as_ref().is_some_and(|configured| configured == "PATH") {
         return std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     }
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
     let tools = cache.map(|cache| cache.join("hanse/kube-tools"));
-    // What only tests run lies beside what the program runs.
-    let own = tools
+    // Test-only tools are stored next to the tools that Hanse runs.
+    let cached = tools
         .iter()
-        .flat_map(|tools| ["current", "etcd-suite"].map(|folder| tools.join(folder)));
-    given
+        .flat_map(|tools| ["current", "etcd-suite"].map(|directory| tools.join(directory)));
+    configured
         .map(PathBuf::from)
         .into_iter()
-        .chain(own)
+        .chain(cached)
         .map(|dir| dir.join("bin"))
         .collect()
 }
 
-/// Reads a process' standard error until it says that it serves.
+/// Reads the standard error of `process` until it reports that it is serving.
 pub(crate) fn wait_until_ready(process: &mut Child) {
     let mut lines = BufReader::new(process.stderr.take().unwrap())
         .lines()
@@ -45,12 +45,12 @@ pub(crate) fn wait_until_ready(process: &mut Child) {
         lines.any(|line| line.contains("ready to serve client requests")),
         "a member ended"
     );
-    // Whatever it says later must not fill the pipe.
+    // Drain later output so that the pipe does not fill up.
     std::thread::spawn(move || lines.for_each(drop));
 }
 
 pub(crate) fn free_ports(count: usize) -> Vec<String> {
-    // All are bound at once, so that they differ.
+    // Bind all ports at once so that they are distinct.
     let ports: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     ports
         .iter()

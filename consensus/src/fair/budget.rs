@@ -1,169 +1,188 @@
-//! How many bytes loud spaces may write in a second while other spaces write as well.
+//! Adaptive limit on the bytes per second that throttled key spaces may write while others are writing.
 //!
-//! A byte costs twice: a little at once, in the log, and far more later, when the engine writes it out and merges it. Syncs wait for that, and
-//! nothing that is done then can undo the writes that caused it. So beside the share, which follows every round, there is a rate that follows minutes.
+//! A byte costs a little when it is appended to the log, and much more later, when the engine flushes and compacts it.
+//! Log syncs stall during that work, and by then it is too late to hold back the writes that caused it. The concurrency
+//! limit reacts within one round. This rate limit complements it and adapts over minutes.
 //!
-//! Each space has a debt: what it wrote, less what time has paid. One that owes much is loud. Loud ones divide the rate evenly, as flows do a line in
-//! fair queueing (Demers and others, 1989), and a write waits while its space owes more than a burst. The rate grows while somebody waits for it, and sinks while the
-//! log stalls; both are even when it stalls for one part in two hundred of the time, which leaves the 99th percentile of everybody's writes alone.
+//! Each key space has a debt: the bytes that it wrote, minus what has drained over time. A key space with a large debt
+//! is throttled. Throttled key spaces split the rate evenly, as flows do in fair queueing (Demers et al., 1989). A
+//! write waits while its key space's debt exceeds the burst size. The rate increases while writes wait for it, and
+//! decreases while the log stalls. The two balance when the log stalls 0.5% of the time, which leaves the 99th
+//! percentile of write latency unaffected.
 //!
-//! Pure: times are arguments.
+//! This module reads no clock. Callers pass in the time.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
-/// Bytes per second that every space has, however many are loud: the leases of a thousand nodes.
-const OWN: f64 = 65_536.0;
-/// A space that owes more is loud.
-const LOUD: f64 = OWN;
-/// What a space may owe before its writes wait: more than the largest of them.
-const BURST: f64 = 2_097_152.0;
-/// A write that costs no more goes before its space's others, one in each [`TICK`]: a control plane that cannot renew its leases ends.
-const SMALL: f64 = 2048.0;
-/// Between two payments.
-const TICK: Duration = Duration::from_millis(100);
-/// By which part the rate grows in a second.
-const GROWTH: f64 = 0.05;
-/// The part of the time in which the log may stall.
-const STALLED: f64 = 0.005;
-/// The log stalls while a write takes twice its time at rest, and at least so much longer than that time: less is any disk's own noise.
-const NOTICED: Duration = Duration::from_millis(4);
-/// No more of one stall counts: so long ones are elections or lost packets.
-const LONGEST: Duration = Duration::from_millis(100);
-/// Stalls at the least rate are remembered, as a rate down to this part of it: the engine's work comes in heaps, a minute apart.
-const DEPTH: f64 = 0.05;
-/// Bytes per second that no log takes.
-const MOST: f64 = 1e9;
+/// Bytes per second guaranteed to every key space. It is enough for the leases of a thousand nodes.
+const GUARANTEED_RATE: f64 = 65_536.0;
+/// Debt in bytes above which a key space is throttled.
+const THROTTLE_THRESHOLD: f64 = GUARANTEED_RATE;
+/// Debt in bytes above which writes wait. It exceeds the size of the largest write.
+const BURST_BYTES: f64 = 2_097_152.0;
+/// Size up to which one write per [`DRAIN_INTERVAL`] may skip the wait. A control plane that cannot renew its leases
+/// exits.
+const SMALL_WRITE_BYTES: f64 = 2048.0;
+/// Interval at which debts are drained.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
+/// Relative increase of the rate per second.
+const GROWTH_PER_SECOND: f64 = 0.05;
+/// Target fraction of time during which the log stalls.
+const TARGET_STALL_FRACTION: f64 = 0.005;
+/// Minimum extra latency that counts as a stall. Less is normal disk jitter. The latency must also be twice the
+/// baseline.
+const MIN_STALL: Duration = Duration::from_millis(4);
+/// Maximum duration counted for one stall. Longer stalls are caused by elections or packet loss.
+const MAX_STALL: Duration = Duration::from_millis(100);
+/// Fraction of the minimum rate to which the internal rate may fall. This remembers stalls that occur at the minimum
+/// rate, because the engine works in bursts about a minute apart.
+const RATE_FLOOR_FRACTION: f64 = 0.05;
+/// Upper bound of the rate in bytes per second, beyond what any log can sustain.
+const MAX_RATE: f64 = 1e9;
 
-/// A rate was used up for longer than a write waits.
+/// Error for a write that would have to wait too long for a rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TooFast;
+pub(crate) struct RateLimited;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Debt {
     bytes: f64,
-    /// Whether a small write went first in this tick.
-    overtaken: bool,
+    /// True if a small write has skipped the wait in this interval.
+    small_write_skipped: bool,
 }
 
-/// The rate, and who owes what.
+/// The shared rate and each key space's debt.
 #[derive(Debug)]
-pub(crate) struct Budget<K> {
-    least: f64,
+pub(crate) struct RateLimiter<K> {
+    min_rate: f64,
     rate: f64,
     debts: HashMap<K, Debt>,
-    /// Loud spaces at the last payment.
-    loud: usize,
-    paid: Duration,
-    /// Until when somebody waits for the rate.
-    wanted: Duration,
-    /// Up to when stalls are counted: all writes under way see the same one.
+    /// Number of throttled key spaces at the last drain.
+    throttled: usize,
+    last_drain: Duration,
+    /// Time until which some write is waiting for the rate.
+    demand_until: Duration,
+    /// Time up to which stalls have been counted. All writes in flight observe the same stall.
     stalled: Duration,
 }
 
-impl<K: Clone + Eq + Hash> Budget<K> {
-    /// Begins with `least` bytes per second, and never has fewer.
-    pub(crate) fn new(least: u64) -> Self {
-        let least = (least as f64).clamp(OWN, MOST);
+impl<K: Clone + Eq + Hash> RateLimiter<K> {
+    /// Creates a limiter that starts at `min_rate` bytes per second and never allows less.
+    pub(crate) fn new(min_rate: u64) -> Self {
+        let min_rate = (min_rate as f64).clamp(GUARANTEED_RATE, MAX_RATE);
         Self {
-            least,
-            rate: least,
+            min_rate,
+            rate: min_rate,
             debts: HashMap::new(),
-            loud: 0,
-            paid: Duration::ZERO,
-            wanted: Duration::ZERO,
+            throttled: 0,
+            last_drain: Duration::ZERO,
+            demand_until: Duration::ZERO,
             stalled: Duration::ZERO,
         }
     }
 
-    /// Bytes per second of one loud space.
-    fn each(&self) -> f64 {
-        (self.rate.max(self.least) / self.loud.max(1) as f64).max(OWN)
+    /// Returns the bytes per second available to one throttled key space.
+    fn rate_per_space(&self) -> f64 {
+        (self.rate.max(self.min_rate) / self.throttled.max(1) as f64).max(GUARANTEED_RATE)
     }
 
-    fn pay(&mut self, now: Duration) {
-        let since = now.saturating_sub(self.paid);
-        if since < TICK {
+    fn drain(&mut self, now: Duration) {
+        let since = now.saturating_sub(self.last_drain);
+        if since < DRAIN_INTERVAL {
             return;
         }
-        self.loud = self.debts.values().filter(|debt| debt.bytes > LOUD).count();
-        let (own, each) = (OWN * since.as_secs_f64(), self.each() * since.as_secs_f64());
+        self.throttled = self
+            .debts
+            .values()
+            .filter(|debt| debt.bytes > THROTTLE_THRESHOLD)
+            .count();
+        let (guaranteed, per_space) = (
+            GUARANTEED_RATE * since.as_secs_f64(),
+            self.rate_per_space() * since.as_secs_f64(),
+        );
         self.debts.retain(|_, debt| {
-            // The rate is for what a space owes beyond the little that anybody may.
-            debt.bytes = (debt.bytes - each).max((debt.bytes - own).min(LOUD));
-            debt.overtaken = false;
+            // The shared rate drains only the debt above the threshold. The rest drains at the guaranteed rate.
+            debt.bytes = (debt.bytes - per_space).max((debt.bytes - guaranteed).min(THROTTLE_THRESHOLD));
+            debt.small_write_skipped = false;
             debt.bytes > 0.0
         });
-        self.change(GROWTH * self.wanted.min(now).saturating_sub(self.paid).as_secs_f64());
-        self.paid = now;
+        self.scale_rate(GROWTH_PER_SECOND * self.demand_until.min(now).saturating_sub(self.last_drain).as_secs_f64());
+        self.last_drain = now;
     }
 
-    fn change(&mut self, exponent: f64) {
-        self.rate = (self.rate * exponent.exp()).clamp(self.least * DEPTH, MOST);
+    fn scale_rate(&mut self, exponent: f64) {
+        self.rate = (self.rate * exponent.exp()).clamp(self.min_rate * RATE_FLOOR_FRACTION, MAX_RATE);
     }
 
-    /// Charges a write, and says how long it must wait. It is refused if that is longer than `patience`, or if more than `line` bytes wait before it.
+    /// Charges a write and returns how long it must wait. Fails if that exceeds `max_wait`, or if more than
+    /// `max_backlog` bytes are waiting before it.
     pub(crate) fn charge(
         &mut self,
         now: Duration,
         key: &K,
         cost: usize,
-        (patience, line): (Duration, usize),
-    ) -> Result<Duration, TooFast> {
-        self.pay(now);
-        let (cost, each) = (cost as f64, self.each());
+        (max_wait, max_backlog): (Duration, usize),
+    ) -> Result<Duration, RateLimited> {
+        self.drain(now);
+        let (cost, per_space) = (cost as f64, self.rate_per_space());
         let debt = self.debts.entry(key.clone()).or_default();
-        let before = (debt.bytes - BURST).max(0.0);
-        let mut wait = Duration::from_secs_f64(before / each).saturating_sub(now.saturating_sub(self.paid));
-        if before > 0.0 && cost <= SMALL && !std::mem::replace(&mut debt.overtaken, true) {
+        let backlog = (debt.bytes - BURST_BYTES).max(0.0);
+        let mut wait = Duration::from_secs_f64(backlog / per_space).saturating_sub(now.saturating_sub(self.last_drain));
+        if backlog > 0.0 && cost <= SMALL_WRITE_BYTES && !std::mem::replace(&mut debt.small_write_skipped, true) {
             wait = Duration::ZERO;
-        } else if wait > patience || before > line as f64 {
-            return Err(TooFast);
+        } else if wait > max_wait || backlog > max_backlog as f64 {
+            return Err(RateLimited);
         }
         debt.bytes += cost;
-        if debt.bytes > BURST {
-            let even = self.paid + Duration::from_secs_f64((debt.bytes - BURST) / each);
-            self.wanted = self.wanted.max(even);
+        if debt.bytes > BURST_BYTES {
+            let drained_at = self.last_drain + Duration::from_secs_f64((debt.bytes - BURST_BYTES) / per_space);
+            self.demand_until = self.demand_until.max(drained_at);
         }
         Ok(wait)
     }
 
-    /// A write that was charged is not made.
+    /// Refunds a write that was charged but not proposed.
     pub(crate) fn refund(&mut self, key: &K, cost: usize) {
         if let Some(debt) = self.debts.get_mut(key) {
             debt.bytes -= cost as f64;
         }
     }
 
-    /// A space wrote through another member. That one has a rate of its own, so no more than a burst is owed for it here.
-    pub(crate) fn saw(&mut self, now: Duration, key: &K, cost: usize) {
-        self.pay(now);
+    /// Records a write that another member proposed. That member applies its own limit, so the debt here is capped at
+    /// the burst size.
+    pub(crate) fn record_remote_write(&mut self, now: Duration, key: &K, cost: usize) {
+        self.drain(now);
         let debt = self.debts.entry(key.clone()).or_default();
-        debt.bytes = debt.bytes.max((debt.bytes + cost as f64).min(BURST));
+        debt.bytes = debt.bytes.max((debt.bytes + cost as f64).min(BURST_BYTES));
     }
 
-    pub(crate) fn is_loud(&self, key: &K) -> bool {
-        self.debts.get(key).is_some_and(|debt| debt.bytes > LOUD)
+    pub(crate) fn is_throttled(&self, key: &K) -> bool {
+        self.debts.get(key).is_some_and(|debt| debt.bytes > THROTTLE_THRESHOLD)
     }
 
-    /// A write ended that took `time`, where one at rest takes `rest`.
-    pub(crate) fn took(&mut self, now: Duration, time: Duration, rest: Duration) {
-        let late = time.saturating_sub(rest + rest.max(NOTICED));
-        // What stalls while nobody is loud is not the rate's doing.
-        if late.is_zero() || self.loud == 0 {
+    /// Records the `latency` of a completed write, and lowers the rate if it indicates a stall.
+    pub(crate) fn record_latency(&mut self, now: Duration, latency: Duration, baseline: Duration) {
+        let excess = latency.saturating_sub(baseline + baseline.max(MIN_STALL));
+        // A stall while no key space is throttled is not caused by the rate.
+        if excess.is_zero() || self.throttled == 0 {
             return;
         }
-        let new = late.min(now.saturating_sub(self.stalled)).min(LONGEST);
+        let new = excess.min(now.saturating_sub(self.stalled)).min(MAX_STALL);
         self.stalled = now;
-        self.change(-GROWTH / STALLED * new.as_secs_f64());
+        self.scale_rate(-GROWTH_PER_SECOND / TARGET_STALL_FRACTION * new.as_secs_f64());
     }
 
-    /// Loud spaces, and their bytes per second.
-    pub(crate) fn figures(&mut self, now: Duration) -> (usize, u64) {
-        self.pay(now);
-        let loud = self.debts.values().filter(|debt| debt.bytes > LOUD).count();
-        (loud, self.rate.max(self.least) as u64)
+    /// Returns the number of throttled key spaces and their combined rate in bytes per second.
+    pub(crate) fn stats(&mut self, now: Duration) -> (usize, u64) {
+        self.drain(now);
+        let throttled = self
+            .debts
+            .values()
+            .filter(|debt| debt.bytes > THROTTLE_THRESHOLD)
+            .count();
+        (throttled, self.rate.max(self.min_rate) as u64)
     }
 }
 
@@ -173,49 +192,51 @@ mod tests {
     use proptest::prelude::*;
 
     const MIB: usize = 1 << 20;
-    const LEAST: u64 = 1 << 20;
+    const MIN_RATE: u64 = 1 << 20;
     const BOUNDS: (Duration, usize) = (Duration::from_secs(5), 16 * MIB);
-    const REST: Duration = Duration::from_millis(2);
-    /// Of the time in a [`Bench`].
+    const BASELINE: Duration = Duration::from_millis(2);
+    /// Time step of a [`Simulation`].
     const STEP: Duration = Duration::from_millis(1);
 
-    /// Spaces that each write one value after the other, as soon as they are let.
-    struct Bench {
-        budget: Budget<usize>,
+    /// Simulates key spaces that each write sequentially, as fast as the limiter allows.
+    struct Simulation {
+        limiter: RateLimiter<usize>,
         now: Duration,
-        /// Size of each one's values, and when he writes the next.
+        /// Value size and next write time of each key space.
         writers: Vec<(usize, Duration)>,
     }
 
-    impl Bench {
+    impl Simulation {
         fn new(sizes: &[usize]) -> Self {
             Self {
-                budget: Budget::new(LEAST),
+                limiter: RateLimiter::new(MIN_RATE),
                 now: Duration::ZERO,
                 writers: sizes.iter().map(|size| (*size, Duration::ZERO)).collect(),
             }
         }
 
-        /// Goes on for so many seconds; after `heap` bytes the log stalls for `stall` steps. Answers bytes per second by space, and the part of the time in stalls.
-        fn run(&mut self, seconds: u32, (heap, stall): (usize, u32)) -> (Vec<f64>, f64) {
-            let (mut written, mut piled, mut left, mut stalled) = (vec![0; self.writers.len()], 0, 0, 0);
+        /// Runs for `seconds`. After every `stall_every` bytes the log stalls for `stall` steps. Returns each key
+        /// space's bytes per second, and the fraction of time spent stalled.
+        fn run(&mut self, seconds: u32, (stall_every, stall): (usize, u32)) -> (Vec<f64>, f64) {
+            let (mut written, mut unflushed, mut left, mut stalled) = (vec![0; self.writers.len()], 0, 0, 0);
             for _ in 0..seconds * 1000 {
                 self.now += STEP;
                 for (key, (size, next)) in self.writers.iter_mut().enumerate() {
                     if *next <= self.now
-                        && let Ok(wait) = self.budget.charge(self.now, &key, *size, BOUNDS)
+                        && let Ok(wait) = self.limiter.charge(self.now, &key, *size, BOUNDS)
                     {
                         *next = self.now + wait;
                         written[key] += *size;
-                        piled += *size;
+                        unflushed += *size;
                     }
                 }
-                if piled >= heap {
-                    (piled, left) = (piled - heap, left + stall);
+                if unflushed >= stall_every {
+                    (unflushed, left) = (unflushed - stall_every, left + stall);
                 }
                 if left > 0 {
                     (left, stalled) = (left - 1, stalled + 1);
-                    self.budget.took(self.now, REST + NOTICED + STEP, REST);
+                    self.limiter
+                        .record_latency(self.now, BASELINE + MIN_STALL + STEP, BASELINE);
                 }
             }
             let rates = written.iter().map(|bytes| *bytes as f64 / f64::from(seconds));
@@ -223,120 +244,133 @@ mod tests {
         }
     }
 
-    /// Whatever is written, the log stalls.
+    /// The log stalls regardless of what is written.
     const ALWAYS: (usize, u32) = (0, 1);
     const NEVER: (usize, u32) = (usize::MAX, 0);
 
     #[test]
-    fn loud_spaces_divide_the_rate_evenly_whatever_their_sizes() {
-        let mut bench = Bench::new(&[1000, 4096, 65_536, MIB]);
-        bench.run(20, ALWAYS);
-        for rate in bench.run(200, ALWAYS).0 {
-            assert!((rate / (LEAST / 4) as f64 - 1.0).abs() < 0.05, "{rate}");
+    fn throttled_spaces_split_the_rate_evenly_regardless_of_write_size() {
+        let mut simulation = Simulation::new(&[1000, 4096, 65_536, MIB]);
+        simulation.run(20, ALWAYS);
+        for rate in simulation.run(200, ALWAYS).0 {
+            assert!((rate / (MIN_RATE / 4) as f64 - 1.0).abs() < 0.05, "{rate}");
         }
     }
 
     #[test]
-    fn however_many_are_loud_each_has_a_little_and_a_quiet_one_never_waits() {
-        let mut bench = Bench::new(&[8192; 100]);
+    fn every_throttled_space_gets_the_guaranteed_rate_and_a_quiet_one_never_waits() {
+        let mut simulation = Simulation::new(&[8192; 100]);
         for _ in 0..3000 {
-            bench.now += Duration::from_millis(10);
+            simulation.now += Duration::from_millis(10);
             for key in 0..100 {
-                bench.budget.charge(bench.now, &key, 8192, BOUNDS).ok();
+                simulation.limiter.charge(simulation.now, &key, 8192, BOUNDS).ok();
             }
-            assert_eq!(bench.budget.charge(bench.now, &100, 500, BOUNDS), Ok(Duration::ZERO));
-            assert!(!bench.budget.is_loud(&100));
+            assert_eq!(
+                simulation.limiter.charge(simulation.now, &100, 500, BOUNDS),
+                Ok(Duration::ZERO)
+            );
+            assert!(!simulation.limiter.is_throttled(&100));
         }
-        for rate in bench.run(30, ALWAYS).0 {
-            assert!(rate > 0.8 * OWN && rate < 1.1 * OWN, "{rate}");
+        for rate in simulation.run(30, ALWAYS).0 {
+            assert!(rate > 0.8 * GUARANTEED_RATE && rate < 1.1 * GUARANTEED_RATE, "{rate}");
         }
         let largest = hanse_state::machine::MAX_REQUEST_BYTES;
         for size in [largest, 4096] {
-            assert_eq!(bench.budget.charge(bench.now, &100, size, BOUNDS), Ok(Duration::ZERO));
+            assert_eq!(
+                simulation.limiter.charge(simulation.now, &100, size, BOUNDS),
+                Ok(Duration::ZERO)
+            );
         }
     }
 
     #[test]
-    fn the_rate_grows_while_it_is_wanted_and_nothing_stalls() {
-        let mut bench = Bench::new(&[65_536]);
-        bench.run(60, NEVER);
-        let (loud, rate) = bench.budget.figures(bench.now);
-        assert!(loud == 1 && rate > 15 * LEAST, "{loud} loud, {rate}");
-        let mut modest = Bench::new(&[500]);
+    fn rate_grows_under_demand_without_stalls() {
+        let mut simulation = Simulation::new(&[65_536]);
+        simulation.run(60, NEVER);
+        let (throttled, rate) = simulation.limiter.stats(simulation.now);
+        assert!(throttled == 1 && rate > 15 * MIN_RATE, "{throttled} throttled, {rate}");
+        let mut modest = Simulation::new(&[500]);
         modest.run(60, NEVER);
-        assert_eq!(modest.budget.figures(modest.now).1, LEAST, "nobody has waited");
+        assert_eq!(modest.limiter.stats(modest.now).1, MIN_RATE, "no write has waited");
     }
 
-    /// As an engine does that writes its memory out: the harm comes long after most of its cause.
+    /// Models an engine that flushes its memtable: the stall comes long after most of the writes that caused it.
     #[test]
-    fn stalls_that_come_in_heaps_take_their_part_of_the_time_and_no_more() {
+    fn bursty_stalls_converge_to_the_target_fraction() {
         for stall in [20, 50, 150] {
-            let mut bench = Bench::new(&[65_536]);
-            bench.run(300, (48 * MIB, stall));
-            let (_, stalled) = bench.run(1000, (48 * MIB, stall));
-            assert!((stalled / STALLED - 1.0).abs() < 0.25, "{stall} ms: {stalled}");
+            let mut simulation = Simulation::new(&[65_536]);
+            simulation.run(300, (48 * MIB, stall));
+            let (_, stalled) = simulation.run(1000, (48 * MIB, stall));
+            assert!(
+                (stalled / TARGET_STALL_FRACTION - 1.0).abs() < 0.25,
+                "{stall} ms: {stalled}"
+            );
         }
     }
 
     #[test]
-    fn a_stall_counts_once_and_only_beside_a_loud_space() {
-        let after = |writes: usize, loud: bool| {
-            let mut bench = Bench::new(&[65_536]);
-            bench.run(30, NEVER);
-            if !loud {
-                bench.writers[0].0 = 10;
-                bench.run(10, NEVER);
-                bench.now += TICK;
+    fn stall_counts_once_and_only_while_a_space_is_throttled() {
+        let after = |writes: usize, throttled: bool| {
+            let mut simulation = Simulation::new(&[65_536]);
+            simulation.run(30, NEVER);
+            if !throttled {
+                simulation.writers[0].0 = 10;
+                simulation.run(10, NEVER);
+                simulation.now += DRAIN_INTERVAL;
             }
-            let before = bench.budget.figures(bench.now).1;
-            (0..writes).for_each(|_| bench.budget.took(bench.now, Duration::from_millis(26), REST));
-            bench.budget.figures(bench.now).1 * 100 / before
+            let before = simulation.limiter.stats(simulation.now).1;
+            (0..writes).for_each(|_| {
+                simulation
+                    .limiter
+                    .record_latency(simulation.now, Duration::from_millis(26), BASELINE)
+            });
+            simulation.limiter.stats(simulation.now).1 * 100 / before
         };
         assert_eq!([after(1, true), after(100, true), after(100, false)], [81, 81, 100]);
     }
 
     #[test]
-    fn a_space_that_is_refused_can_still_renew_its_leases() {
-        let (mut budget, mut now) = (Budget::new(LEAST), Duration::ZERO);
+    fn rate_limited_space_can_still_renew_its_leases() {
+        let (mut limiter, mut now) = (RateLimiter::new(MIN_RATE), Duration::ZERO);
         for _ in 0..100 {
-            now += TICK;
+            now += DRAIN_INTERVAL;
             let taken = (0..100)
-                .take_while(|_| budget.charge(now, &0, MIB, BOUNDS).is_ok())
+                .take_while(|_| limiter.charge(now, &0, MIB, BOUNDS).is_ok())
                 .count();
             assert!(taken < 10, "{taken}");
-            assert_eq!(budget.charge(now, &0, 700, BOUNDS), Ok(Duration::ZERO));
-            assert_ne!(budget.charge(now, &0, 700, BOUNDS), Ok(Duration::ZERO));
+            assert_eq!(limiter.charge(now, &0, 700, BOUNDS), Ok(Duration::ZERO));
+            assert_ne!(limiter.charge(now, &0, 700, BOUNDS), Ok(Duration::ZERO));
         }
     }
 
     #[test]
-    fn who_is_loud_through_another_member_takes_his_part() {
-        let (mut bench, mut rate) = (Bench::new(&[4096]), 0.0);
+    fn remote_writer_counts_toward_the_shared_rate() {
+        let (mut simulation, mut rate) = (Simulation::new(&[4096]), 0.0);
         for _ in 0..10 {
-            bench.budget.saw(bench.now, &1, 100 * MIB);
-            rate = bench.run(1, ALWAYS).0[0];
+            simulation.limiter.record_remote_write(simulation.now, &1, 100 * MIB);
+            rate = simulation.run(1, ALWAYS).0[0];
         }
-        assert!((rate / (LEAST / 2) as f64 - 1.0).abs() < 0.1, "{rate}");
-        bench.run(10, ALWAYS);
-        assert!(!bench.budget.is_loud(&1), "he has stopped");
+        assert!((rate / (MIN_RATE / 2) as f64 - 1.0).abs() < 0.1, "{rate}");
+        simulation.run(10, ALWAYS);
+        assert!(!simulation.limiter.is_throttled(&1), "it has stopped writing");
     }
 
     proptest! {
-        /// Nobody waits beyond the bounds, nobody owes without end, and whoever has stopped is forgotten.
+        /// Waits and debts are bounded, and idle key spaces are forgotten.
         #[test]
-        fn it_keeps_its_bounds(
+        fn waits_and_debts_stay_bounded(
             steps in prop::collection::vec((0..4_usize, 0..2 * MIB, 0..200_u64, 0..300_u64), 1..500),
-            least in prop_oneof![Just(0), Just(LEAST), any::<u64>()],
+            min_rate in prop_oneof![Just(0), Just(MIN_RATE), any::<u64>()],
         ) {
-            let (mut budget, mut now) = (Budget::new(least), Duration::ZERO);
-            for (key, cost, later, took) in steps {
+            let (mut limiter, mut now) = (RateLimiter::new(min_rate), Duration::ZERO);
+            for (key, cost, later, latency) in steps {
                 now += Duration::from_millis(later);
-                prop_assert!(budget.charge(now, &key, cost, BOUNDS).unwrap_or_default() <= BOUNDS.0);
-                budget.took(now, Duration::from_millis(took), REST);
-                prop_assert!(budget.debts[&key].bytes <= BURST + (BOUNDS.1 + 2 * MIB) as f64);
+                prop_assert!(limiter.charge(now, &key, cost, BOUNDS).unwrap_or_default() <= BOUNDS.0);
+                limiter.record_latency(now, Duration::from_millis(latency), BASELINE);
+                prop_assert!(limiter.debts[&key].bytes <= BURST_BYTES + (BOUNDS.1 + 2 * MIB) as f64);
             }
-            prop_assert_eq!(budget.figures(now + Duration::from_secs(3600)).0, 0);
-            prop_assert!(budget.debts.is_empty());
+            prop_assert_eq!(limiter.stats(now + Duration::from_secs(3600)).0, 0);
+            prop_assert!(limiter.debts.is_empty());
         }
     }
 }

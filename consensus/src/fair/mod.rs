@@ -1,13 +1,13 @@
-//! Whose writes go into the log next.
+//! Flow control for writes: decides whose write is proposed next.
 //!
-//! Every write of a group that this member proposes takes a turn first. A space that is alone has all of them. While several write, here or
-//! through other members, three things keep whoever writes much from slowing whoever writes little:
+//! Every write that this member proposes first acquires a permit. A key space that writes alone can use all permits.
+//! While several write, on this member or through others, three mechanisms protect light writers from noisy neighbours:
 //!
-//! - `lines`: each space waits in a line of its own. One that is full refuses, which its own space hears and no other.
-//! - `share`: how many writes may be under way, since what is in the log cannot be overtaken.
-//! - `budget`: how many bytes in a second, since the disk has to work for them again later.
+//! - `lines`: each key space has its own queue. A full queue rejects writes of that key space only.
+//! - `share`: limits the writes in flight, because an entry in the log cannot be overtaken.
+//! - `budget`: limits bytes per second, because the engine has to flush and compact them later.
 //!
-//! A write whose caller has gone away keeps its turn until its fate is known: it is in the log's hands all the same.
+//! A write whose caller has gone away keeps its permit until its outcome is known, because it still occupies the log.
 
 mod budget;
 mod lines;
@@ -15,12 +15,12 @@ mod share;
 
 pub use lines::Limits;
 
-use budget::TooFast;
+use budget::RateLimited;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::meter::{Family, Histogram, Stopwatch};
 use hanse_state::StoreError;
-use hanse_state::meters::Count;
-use lines::{Lines, Went};
+use hanse_state::meters::Counter;
+use lines::{Dispatch, FairQueue};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::hash::Hash;
@@ -28,162 +28,169 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Who wants a write.
+/// Origin of a write, which determines the limits that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whose {
-    /// Those whose space it is.
-    Tenants {
-        /// Writes that the space is limited to; 0: not limited.
+pub enum WriteClass {
+    /// A write by the key space's own clients.
+    Tenant {
+        /// The key space's limit in writes per second, or 0 for no limit.
         per_second: u32,
     },
-    /// An operator, who brings a space back: it takes turns, but has neither a rate nor a budget.
-    Operators,
+    /// An administrator's restore. It is queued fairly, but exempt from both rate limits.
+    Admin,
 }
 
-impl From<TooFast> for StoreError {
-    fn from(_: TooFast) -> Self {
+impl From<RateLimited> for StoreError {
+    fn from(_: RateLimited) -> Self {
         Self::Overloaded
     }
 }
 
-/// What a write has cost its space, and is given back if it gets no turn: else callers who give up could use all of a budget.
-struct Charge<'a, K: Clone + Eq + Hash>(Option<(&'a Inner<K>, &'a K, usize)>);
+/// Refunds a write's charge to the rate limiter if it is dropped without a permit. Otherwise cancelled writes could use
+/// up the whole rate.
+struct RefundGuard<'a, K: Clone + Eq + Hash>(Option<(&'a Inner<K>, &'a K, usize)>);
 
-impl<K: Clone + Eq + Hash> Drop for Charge<'_, K> {
+impl<K: Clone + Eq + Hash> Drop for RefundGuard<'_, K> {
     fn drop(&mut self) {
         if let Some((inner, key, bytes)) = self.0 {
-            inner.lines.lock().refund(key, bytes);
+            inner.queue.lock().refund(key, bytes);
         }
     }
 }
 
 struct Inner<K: Clone + Eq + Hash> {
-    lines: Mutex<Lines<K, oneshot::Sender<Turn<K>>>>,
-    /// How long a write waits in its line at most.
-    patience: Duration,
+    queue: Mutex<FairQueue<K, oneshot::Sender<Permit<K>>>>,
+    /// Maximum time that a write waits in its queue.
+    max_wait: Duration,
     clock: SharedClock,
     stopwatch: Stopwatch,
-    waited: Histogram,
-    refused: Count,
+    wait_duration: Histogram,
+    rejected: Counter,
 }
 
-/// Turns of one group on this member. Cheap to clone.
+/// Flow controller of one group on this member. Cheap to clone.
 #[derive(Clone)]
-pub struct Turns<K: Clone + Eq + Hash> {
+pub struct FlowController<K: Clone + Eq + Hash> {
     inner: Arc<Inner<K>>,
 }
 
-impl<K: Clone + Eq + Hash> std::fmt::Debug for Turns<K> {
+impl<K: Clone + Eq + Hash> std::fmt::Debug for FlowController<K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Turns(..)")
+        f.write_str("FlowController(..)")
     }
 }
 
-/// A write that may go on; the next one may when this is dropped.
-pub struct Turn<K: Clone + Eq + Hash> {
+/// Permission to have one write in flight. Dropping it admits the next write.
+pub struct Permit<K: Clone + Eq + Hash> {
     key: Option<K>,
-    went: Went,
+    dispatch: Dispatch,
     inner: Arc<Inner<K>>,
 }
 
-impl<K: Clone + Eq + Hash> std::fmt::Debug for Turn<K> {
+impl<K: Clone + Eq + Hash> std::fmt::Debug for Permit<K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Turn(..)")
+        f.write_str("Permit(..)")
     }
 }
 
 impl<K: Clone + Eq + Hash> Inner<K> {
-    /// Hands turns to who waits for them. One who is gone gives his back at once.
-    fn hand_out(self: &Arc<Self>, served: Vec<(K, oneshot::Sender<Turn<K>>)>, went: Went) {
-        let mut served = VecDeque::from(served);
-        while let Some((key, ticket)) = served.pop_front() {
-            let turn = Turn {
+    /// Sends permits to admitted writes. The permit of a cancelled write is released immediately.
+    fn grant_permits(self: &Arc<Self>, admitted: Vec<(K, oneshot::Sender<Permit<K>>)>, dispatch: Dispatch) {
+        let mut admitted = VecDeque::from(admitted);
+        while let Some((key, sender)) = admitted.pop_front() {
+            let permit = Permit {
                 key: Some(key),
-                went,
+                dispatch,
                 inner: Arc::clone(self),
             };
-            if let Err(mut unwanted) = ticket.send(turn)
-                && let Some(key) = unwanted.key.take()
+            if let Err(mut undelivered) = sender.send(permit)
+                && let Some(key) = undelivered.key.take()
             {
                 let now = self.clock.mono();
-                served.extend(self.lines.lock().leave(now, &key));
+                admitted.extend(self.queue.lock().release(now, &key));
             }
         }
     }
 }
 
-impl<K: Clone + Eq + Hash> Drop for Turn<K> {
+impl<K: Clone + Eq + Hash> Drop for Permit<K> {
     fn drop(&mut self) {
         if let Some(key) = self.key.take() {
             let now = self.inner.clock.mono();
-            let (served, went) = {
-                let mut lines = self.inner.lines.lock();
-                (lines.end(now, &key, self.went), lines.went(now))
+            let (admitted, dispatch) = {
+                let mut queue = self.inner.queue.lock();
+                (queue.complete(now, &key, self.dispatch), queue.dispatch(now))
             };
-            self.inner.hand_out(served, went);
+            self.inner.grant_permits(admitted, dispatch);
         }
     }
 }
 
-impl<K: Clone + Eq + Hash> Turns<K> {
-    /// Nobody waits yet. Nobody will wait in a line for longer than `patience`.
-    pub fn new(limits: Limits, patience: Duration, clock: SharedClock) -> Self {
+impl<K: Clone + Eq + Hash> FlowController<K> {
+    /// Creates a controller in which a write is queued for at most `max_wait`.
+    pub fn new(limits: Limits, max_wait: Duration, clock: SharedClock) -> Self {
         Self {
             inner: Arc::new(Inner {
-                lines: Mutex::new(Lines::new(limits)),
-                patience,
+                queue: Mutex::new(FairQueue::new(limits)),
+                max_wait,
                 clock,
                 stopwatch: Stopwatch::default(),
-                waited: Histogram::of_requests(),
-                refused: Count::default(),
+                wait_duration: Histogram::of_requests(),
+                rejected: Counter::default(),
             }),
         }
     }
 
-    /// Waits for a turn for a write of so many bytes.
-    pub async fn take(&self, key: &K, bytes: usize, whose: Whose) -> Result<Turn<K>, StoreError> {
+    /// Waits for a permit for a write of `bytes` to the key space `key`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Overloaded` if the queue is full, a rate limit is exceeded, or the wait times out.
+    pub async fn acquire(&self, key: &K, bytes: usize, class: WriteClass) -> Result<Permit<K>, StoreError> {
         let Inner {
             stopwatch,
-            waited,
-            refused,
+            wait_duration,
+            rejected,
             ..
         } = self.inner.as_ref();
-        let taken = stopwatch.time_async(waited, self.wait(key, bytes, whose)).await;
-        taken.inspect_err(|_| refused.add(1))
+        let result = stopwatch
+            .time_async(wait_duration, self.wait_for_permit(key, bytes, class))
+            .await;
+        result.inspect_err(|_| rejected.add(1))
     }
 
-    /// Writes of so many bytes that other members proposed are in the log.
-    pub(crate) fn saw(&self, writes: &[(K, usize)]) {
+    /// Records the sizes of committed writes that other members proposed.
+    pub(crate) fn record_remote_writes(&self, writes: &[(K, usize)]) {
         if writes.is_empty() {
             return;
         }
-        let (mut lines, now) = (self.inner.lines.lock(), self.inner.clock.mono());
+        let (mut queue, now) = (self.inner.queue.lock(), self.inner.clock.mono());
         for (key, bytes) in writes {
-            lines.saw(now, key, *bytes);
+            queue.record_remote_write(now, key, *bytes);
         }
     }
 
-    async fn wait(&self, key: &K, bytes: usize, whose: Whose) -> Result<Turn<K>, StoreError> {
+    async fn wait_for_permit(&self, key: &K, bytes: usize, class: WriteClass) -> Result<Permit<K>, StoreError> {
         let Inner {
-            lines, clock, patience, ..
+            queue, clock, max_wait, ..
         } = self.inner.as_ref();
-        let Whose::Tenants { per_second } = whose else {
-            return self.wait_in_line(key, bytes).await;
+        let WriteClass::Tenant { per_second } = class else {
+            return self.wait_in_queue(key, bytes).await;
         };
         if per_second > 0 {
-            let pace = lines.lock().pace(clock.mono(), key, per_second);
+            let pace = queue.lock().pace(clock.mono(), key, per_second);
             self.pause(pace?).await;
         }
-        let charged = lines.lock().charge(clock.mono(), key, bytes, *patience);
+        let charged = queue.lock().charge(clock.mono(), key, bytes, *max_wait);
         let Some(pause) = charged.transpose()? else {
-            return self.wait_in_line(key, bytes).await;
+            return self.wait_in_queue(key, bytes).await;
         };
         let inner = self.inner.as_ref();
-        let mut charge = Charge(Some((inner, key, bytes)));
+        let mut guard = RefundGuard(Some((inner, key, bytes)));
         self.pause(pause).await;
-        let turn = self.wait_in_line(key, bytes).await?;
-        charge.0 = None;
-        Ok(turn)
+        let permit = self.wait_in_queue(key, bytes).await?;
+        guard.0 = None;
+        Ok(permit)
     }
 
     async fn pause(&self, time: Duration) {
@@ -192,61 +199,63 @@ impl<K: Clone + Eq + Hash> Turns<K> {
         }
     }
 
-    async fn wait_in_line(&self, key: &K, bytes: usize) -> Result<Turn<K>, StoreError> {
+    async fn wait_in_queue(&self, key: &K, bytes: usize) -> Result<Permit<K>, StoreError> {
         let Inner {
-            lines, clock, patience, ..
+            queue, clock, max_wait, ..
         } = self.inner.as_ref();
-        let (ticket, turn) = oneshot::channel();
-        let (served, went) = {
-            let (mut lines, now) = (lines.lock(), clock.mono());
-            (lines.enter(now, key, bytes, ticket), lines.went(now))
+        let (sender, permit) = oneshot::channel();
+        let (admitted, dispatch) = {
+            let (mut queue, now) = (queue.lock(), clock.mono());
+            (queue.enqueue(now, key, bytes, sender), queue.dispatch(now))
         };
-        self.inner.hand_out(served.map_err(|_| StoreError::Overloaded)?, went);
-        // Nothing was proposed yet, so this is a refusal and not a write of unknown fate.
-        let turn = timeout(clock.as_ref(), *patience, turn).await;
-        turn.map_err(|_| StoreError::Overloaded)?
+        self.inner
+            .grant_permits(admitted.map_err(|_| StoreError::Overloaded)?, dispatch);
+        // Nothing has been proposed yet, so a timeout is a rejection and not an unknown outcome.
+        let permit = timeout(clock.as_ref(), *max_wait, permit).await;
+        permit
+            .map_err(|_| StoreError::Overloaded)?
             .map_err(|_| StoreError::Stopped)
     }
 
-    /// As they are shown.
+    /// Returns the flow control metrics.
     pub(crate) fn families(&self) -> [Family; 7] {
-        let figures = self.inner.lines.lock().figures(self.inner.clock.mono());
+        let stats = self.inner.queue.lock().stats(self.inner.clock.mono());
         [
             Family::gauge(
                 "hanse_store_writes_under_way",
-                "Writes of this member in the log's hands.",
-                figures.under_way as u64,
+                "Number of writes from this member that are in flight.",
+                stats.in_flight as u64,
             ),
             Family::gauge(
                 "hanse_store_writes_waiting",
-                "Writes of this member that wait for their turn.",
-                figures.waiting as u64,
+                "Number of writes from this member that are queued for a permit.",
+                stats.waiting as u64,
             ),
             Family::gauge(
                 "hanse_store_writes_share",
-                "Writes of one space that may be under way while others write.",
-                figures.share as u64,
+                "Concurrency limit for the writes of one key space while others are writing.",
+                stats.concurrency_limit as u64,
             ),
             Family::gauge(
                 "hanse_store_loud_spaces",
-                "Spaces that write so much beside others that they have one share and one budget together.",
-                figures.loud as u64,
+                "Number of throttled key spaces. They share one concurrency limit and one rate limit.",
+                stats.throttled as u64,
             ),
             Family::gauge(
                 "hanse_store_loud_bytes_per_second",
-                "What loud spaces may write together.",
-                figures.budget,
+                "Combined rate limit of the throttled key spaces, in bytes per second.",
+                stats.budget,
             ),
             Family::counter(
                 "hanse_store_writes_refused_total",
-                "Writes that were refused because their space has too many.",
-                self.inner.refused.get(),
+                "Number of writes rejected by flow control.",
+                self.inner.rejected.get(),
             ),
             Family::histogram(
                 "hanse_store_turn_duration_seconds",
-                "Time that a write waited for its turn.",
+                "Time that a write waited for a permit.",
                 Vec::new(),
-                &self.inner.waited,
+                &self.inner.wait_duration,
             ),
         ]
     }
@@ -259,74 +268,83 @@ mod tests {
     use hanse_runtime::clock::SystemClock;
     use hanse_runtime::clock::testing::ManualClock;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
-    const FREE: Whose = Whose::Tenants { per_second: 0 };
+    const MAX_WAIT: Duration = Duration::from_secs(60);
+    const UNLIMITED: WriteClass = WriteClass::Tenant { per_second: 0 };
 
-    fn under_way(turns: &Turns<char>) -> usize {
-        turns.inner.lines.lock().figures(turns.inner.clock.mono()).under_way
+    fn in_flight(controller: &FlowController<char>) -> usize {
+        controller
+            .inner
+            .queue
+            .lock()
+            .stats(controller.inner.clock.mono())
+            .in_flight
     }
 
     #[tokio::test]
-    async fn only_what_tenants_write_beside_others_is_charged() {
-        let turns = Turns::new(Limits::default(), PATIENCE, Arc::new(ManualClock::default()));
-        let goes = |whose| futures::FutureExt::now_or_never(turns.take(&'a', 1 << 20, whose)).is_some();
-        assert!((0..10).all(|_| goes(FREE)), "alone");
-        turns.saw(&[('b', 1)]);
-        assert!((0..10).all(|_| goes(Whose::Operators)));
-        assert_eq!([goes(FREE), goes(FREE), goes(FREE)], [true, true, false]);
+    async fn only_contended_tenant_writes_are_rate_limited() {
+        let controller = FlowController::new(Limits::default(), MAX_WAIT, Arc::new(ManualClock::default()));
+        let is_admitted = |class| futures::FutureExt::now_or_never(controller.acquire(&'a', 1 << 20, class)).is_some();
+        assert!((0..10).all(|_| is_admitted(UNLIMITED)), "alone");
+        controller.record_remote_writes(&[('b', 1)]);
+        assert!((0..10).all(|_| is_admitted(WriteClass::Admin)));
+        assert_eq!(
+            [is_admitted(UNLIMITED), is_admitted(UNLIMITED), is_admitted(UNLIMITED)],
+            [true, true, false]
+        );
     }
 
     #[tokio::test]
-    async fn who_gives_up_waiting_for_his_budget_pays_nothing() {
+    async fn cancelled_write_is_refunded() {
         let clock = ManualClock::default();
-        let turns = Turns::new(Limits::default(), PATIENCE, Arc::new(clock.clone()));
-        turns.saw(&[('b', 1)]);
-        let goes = || futures::FutureExt::now_or_never(turns.take(&'a', 1 << 20, FREE)).map(Result::unwrap);
-        assert_eq!((0..100).filter_map(|_| goes()).count(), 2);
+        let controller = FlowController::new(Limits::default(), MAX_WAIT, Arc::new(clock.clone()));
+        controller.record_remote_writes(&[('b', 1)]);
+        let is_admitted =
+            || futures::FutureExt::now_or_never(controller.acquire(&'a', 1 << 20, UNLIMITED)).map(Result::unwrap);
+        assert_eq!((0..100).filter_map(|_| is_admitted()).count(), 2);
         clock.advance(Duration::from_secs(1));
-        assert!(goes().is_some());
+        assert!(is_admitted().is_some());
     }
 
     #[tokio::test]
-    async fn who_gives_up_waiting_holds_nobody_up() {
-        let turns = Turns::new(limits(1, 1, 10), PATIENCE, SystemClock::shared());
-        let first = turns.take(&'a', 1, FREE).await.unwrap();
+    async fn cancelled_write_does_not_block_others() {
+        let controller = FlowController::new(limits(1, 1, 10), MAX_WAIT, SystemClock::shared());
+        let first = controller.acquire(&'a', 1, UNLIMITED).await.unwrap();
         for _ in 0..5 {
-            let waits = turns.take(&'a', 1, FREE);
+            let waits = controller.acquire(&'a', 1, UNLIMITED);
             assert!(futures::FutureExt::now_or_never(waits).is_none());
         }
-        let last = turns.take(&'b', 1, FREE);
-        let (turn, ()) = tokio::join!(last, async { drop(first) });
-        drop(turn.unwrap());
-        assert_eq!(under_way(&turns), 0);
-        drop(turns.take(&'a', 1, FREE).await.unwrap());
+        let last = controller.acquire(&'b', 1, UNLIMITED);
+        let (permit, ()) = tokio::join!(last, async { drop(first) });
+        drop(permit.unwrap());
+        assert_eq!(in_flight(&controller), 0);
+        drop(controller.acquire(&'a', 1, UNLIMITED).await.unwrap());
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_ever() {
+    async fn queued_write_times_out() {
         let clock = ManualClock::default();
-        let turns = Turns::new(limits(1, 1, 10), PATIENCE, Arc::new(clock.clone()));
-        let first = turns.take(&'a', 1, FREE).await.unwrap();
-        let mut second = std::pin::pin!(turns.take(&'b', 1, FREE));
+        let controller = FlowController::new(limits(1, 1, 10), MAX_WAIT, Arc::new(clock.clone()));
+        let first = controller.acquire(&'a', 1, UNLIMITED).await.unwrap();
+        let mut second = std::pin::pin!(controller.acquire(&'b', 1, UNLIMITED));
         assert!(futures::poll!(second.as_mut()).is_pending());
-        clock.advance(PATIENCE);
+        clock.advance(MAX_WAIT);
         assert_eq!(second.await.unwrap_err(), StoreError::Overloaded);
         drop(first);
-        drop(turns.take(&'c', 1, FREE).await.unwrap());
-        assert_eq!(under_way(&turns), 0);
+        drop(controller.acquire(&'c', 1, UNLIMITED).await.unwrap());
+        assert_eq!(in_flight(&controller), 0);
     }
 
     #[tokio::test]
-    async fn a_full_line_is_too_many_requests() {
-        let turns = Turns::new(limits(1, 1, 1), PATIENCE, SystemClock::shared());
-        let _first = turns.take(&'a', 1, FREE).await.unwrap();
-        let mut second = std::pin::pin!(turns.take(&'a', 1, FREE));
+    async fn full_queue_returns_too_many_requests() {
+        let controller = FlowController::new(limits(1, 1, 1), MAX_WAIT, SystemClock::shared());
+        let _first = controller.acquire(&'a', 1, UNLIMITED).await.unwrap();
+        let mut second = std::pin::pin!(controller.acquire(&'a', 1, UNLIMITED));
         assert!(futures::poll!(second.as_mut()).is_pending());
-        let third = turns.take(&'a', 1, FREE).await.unwrap_err();
+        let third = controller.acquire(&'a', 1, UNLIMITED).await.unwrap_err();
         assert_eq!(third, StoreError::Overloaded);
         assert_eq!(third.status().message(), "etcdserver: too many requests");
         assert!(
-            futures::poll!(std::pin::pin!(turns.take(&'b', 1, FREE))).is_pending(),
+            futures::poll!(std::pin::pin!(controller.acquire(&'b', 1, UNLIMITED))).is_pending(),
             "another space may wait"
         );
     }

@@ -1,54 +1,58 @@
-//! How many writes of one space, or of all loud ones together, may be under way while other spaces write as well.
+//! Adaptive concurrency limit for one key space, or for all throttled ones together, while others are writing.
 //!
-//! What is in the log cannot be overtaken: a quiet space's write waits for whatever a loud one has put there before it. How much of that
-//! is too much depends on disks, processors and distances, so it is not a number but a time. As many writes as were under way together are a
-//! round, and a round is late if they took one and a half times what a write takes at rest. A late round cuts the number by much, any other adds
-//! a little, so the two steps decide how many rounds are late in the long run: about one in twenty, more at a small number. That bounds the slow writes, which is what
-//! a tenant feels; a number that holds the mean at that time lets half of them be later.
+//! An entry in the log cannot be overtaken, so a quiet key space waits for whatever a noisy one has proposed before it.
+//! How much is too much depends on disks, CPUs and distances, so the target is a latency and not a count. A round
+//! consists of as many writes as were in flight together. It is late if their mean latency exceeds 1.5 times the
+//! baseline. A late round lowers the limit sharply, and any other round raises it slightly. The ratio of the two steps
+//! sets the long-run share of late rounds: about one in twenty, and more at small limits. This bounds tail latency,
+//! which is what tenants notice. A limit that held the mean at the target would leave half of the writes above it.
 //!
-//! The time at rest is the lowest mean that writes had lately, as BBR finds a path's round trip (Cardwell and others, 2016). Any writes
-//! can lower it. It rises only by those that had (almost) no company, and only when all of them were slower for seconds: neither a load that goes on
-//! for hours nor a bad moment of the disk becomes the measure. If rest itself gets slower, the number sinks to its least, and there it is learned anew.
-//! If it gets faster under load, a dip of the number now and then shows that.
+//! The baseline latency is a windowed minimum of mean write latency, like BBR's `min_rtt` (Cardwell et al., 2016). Any
+//! sample can lower it. It rises only when nearly uncontended writes stay slower for several seconds, so neither
+//! sustained load nor a brief disk stall becomes the baseline. If the true baseline rises, the limit falls to its
+//! minimum, where the baseline is measured again. If it falls under load, periodic probes at a reduced limit detect
+//! that.
 //!
-//! Pure: times are arguments.
+//! This module reads no clock. Callers pass in the latencies.
 
 use std::time::Duration;
 
-/// A space may always have so many, however slow it is.
-const LEAST: usize = 2;
-/// A write under way with no more than so many, itself included, shows what one takes at rest. A round has at least as many.
-const COMPANY: usize = 4;
-/// How many times its time at rest the writes of a round may take: less than twice, because the slowest ones spread wider.
-const STRETCH: f64 = 1.5;
-/// What is left of the number after a round that was just late; half of it after one that was far too late.
-const CUT: f64 = 0.8;
-/// By which part it grows in any other round.
+/// Minimum concurrency limit, however slow the log is.
+const MIN_LIMIT: usize = 2;
+/// Concurrency up to which a write counts as uncontended. It is also the minimum size of a round.
+const UNCONTENDED_CONCURRENCY: usize = 4;
+/// Target latency as a multiple of the baseline. It is below 2, because the slowest writes spread more widely than the
+/// mean.
+const TARGET_LATENCY_RATIO: f64 = 1.5;
+/// Factor applied to the limit after a slightly late round. A very late round halves it.
+const DECREASE_FACTOR: f64 = 0.8;
+/// Relative increase of the limit after a round that was not late.
 const GROWTH: f64 = 0.01;
-/// Writes per second that are hardly the reason when the log is slow.
-const HARMLESS: f64 = 2000.0;
-/// By which part the number grows while it allows fewer than that: a long line that loses a packet now and then must not starve anybody.
-const CATCH_UP: f64 = 0.1;
-/// Writes whose mean may be the time at rest.
-const BATCH: usize = 32;
-/// Seconds that the log must have worked for writes at rest, none of their means as low as the known one, before that is forgotten.
-const REMEMBERED: f64 = 3.0;
-/// Seconds of a write from which a space that stays at its least would starve.
-const LONG: f64 = 0.01;
-/// Seconds of the log's work between two dips.
-const DIP_EVERY: f64 = 10.0;
-/// In a dip, a space has one in so many parts of the number.
-const DIP: usize = 4;
+/// Writes per second that are too few to be the cause of a slow log.
+const HARMLESS_WRITE_RATE: f64 = 2000.0;
+/// Relative increase while the limit allows fewer writes than that. A long link with occasional packet loss must not
+/// starve a key space.
+const FAST_GROWTH: f64 = 0.1;
+/// Number of writes that are averaged into one baseline sample.
+const BASELINE_BATCH: usize = 32;
+/// Seconds of uncontended writes, all slower than the baseline, after which the baseline is replaced.
+const BASELINE_WINDOW_SECONDS: f64 = 3.0;
+/// Latency in seconds at which a key space at the minimum limit would starve.
+const STARVATION_LATENCY_SECONDS: f64 = 0.01;
+/// Seconds of log activity between baseline probes.
+const PROBE_INTERVAL_SECONDS: f64 = 10.0;
+/// Divisor applied to the limit during a baseline probe.
+const PROBE_DIVISOR: usize = 4;
 
-/// Times of some writes.
+/// Accumulates write latencies.
 #[derive(Clone, Debug, Default)]
-struct Batch {
+struct LatencyBatch {
     seconds: f64,
     count: usize,
 }
 
-impl Batch {
-    /// Adds one. Once there are `enough` it answers their mean, and begins anew.
+impl LatencyBatch {
+    /// Adds a sample. Once there are `enough`, returns their mean and resets.
     fn add(&mut self, seconds: f64, enough: usize) -> Option<f64> {
         self.seconds += seconds;
         self.count += 1;
@@ -57,140 +61,143 @@ impl Batch {
     }
 }
 
-/// What a write takes when nothing is in its way.
+/// Estimates the latency of an uncontended write.
 #[derive(Clone, Debug, Default)]
-struct Rest {
+struct BaselineLatency {
     seconds: Option<f64>,
-    alone: Batch,
-    in_company: Batch,
-    /// The lowest mean of writes at rest since `seconds` was last reached.
-    next: Option<f64>,
-    /// Seconds that the log has worked for these.
+    uncontended: LatencyBatch,
+    contended: LatencyBatch,
+    /// Lowest mean of uncontended writes since the baseline was last set.
+    candidate: Option<f64>,
+    /// Seconds that the log has spent on these writes.
     age: f64,
 }
 
-impl Rest {
-    fn took(&mut self, seconds: f64, company: usize) {
-        if company <= COMPANY {
-            self.shown(seconds, company);
+impl BaselineLatency {
+    fn record(&mut self, seconds: f64, concurrency: usize) {
+        if concurrency <= UNCONTENDED_CONCURRENCY {
+            self.record_uncontended(seconds, concurrency);
         } else {
-            self.bounded(seconds);
+            self.record_contended(seconds);
         }
     }
 
-    /// A write took so long, and its company was not the reason.
-    fn shown(&mut self, seconds: f64, company: usize) {
-        self.age += seconds / company.max(1) as f64;
-        let Some(mean) = self.alone.add(seconds, BATCH) else {
+    /// Records a latency that was not caused by contention.
+    fn record_uncontended(&mut self, seconds: f64, concurrency: usize) {
+        self.age += seconds / concurrency.max(1) as f64;
+        let Some(mean) = self.uncontended.add(seconds, BASELINE_BATCH) else {
             return;
         };
-        let next = self.next.map_or(mean, |next| next.min(mean));
-        self.next = Some(next);
-        if self.age >= REMEMBERED || self.seconds.is_none_or(|known| next <= known) {
-            self.is(next);
+        let candidate = self.candidate.map_or(mean, |candidate| candidate.min(mean));
+        self.candidate = Some(candidate);
+        if self.age >= BASELINE_WINDOW_SECONDS || self.seconds.is_none_or(|current| candidate <= current) {
+            self.set(candidate);
         }
     }
 
-    /// A write in company took so long: one at rest takes no longer.
-    fn bounded(&mut self, seconds: f64) {
-        let mean = self.in_company.add(seconds, BATCH);
-        if let Some(mean) = mean.filter(|mean| self.seconds.is_some_and(|known| *mean < known)) {
-            self.is(mean);
+    /// Records a contended latency, which is an upper bound for the baseline.
+    fn record_contended(&mut self, seconds: f64) {
+        let mean = self.contended.add(seconds, BASELINE_BATCH);
+        if let Some(mean) = mean.filter(|mean| self.seconds.is_some_and(|current| *mean < current)) {
+            self.set(mean);
         }
     }
 
-    fn is(&mut self, seconds: f64) {
-        (self.seconds, self.next, self.age) = (Some(seconds), None, 0.0);
+    fn set(&mut self, seconds: f64) {
+        (self.seconds, self.candidate, self.age) = (Some(seconds), None, 0.0);
     }
 }
 
-/// The number, and what it is moved by.
+/// Concurrency limit that grows gradually and shrinks sharply with write latency.
 #[derive(Clone, Debug)]
-pub(crate) struct Share {
+pub(crate) struct AimdLimit {
     limit: f64,
-    most: f64,
-    rest: Rest,
-    round: Batch,
-    /// The most that one space had under way in this round.
-    used: usize,
-    /// Seconds that the log has worked since the last dip.
-    worked: f64,
-    /// Writes that must end before this dip does.
-    dip: usize,
+    max_limit: f64,
+    baseline: BaselineLatency,
+    round: LatencyBatch,
+    /// Highest number of in-flight writes of one key space in this round.
+    peak_in_flight: usize,
+    /// Seconds of log activity since the last baseline probe.
+    seconds_since_probe: f64,
+    /// Number of writes that must complete before the current probe ends.
+    probe_writes_left: usize,
 }
 
-impl Share {
-    /// Begins with `limit`; never more than `most`.
-    pub(crate) fn new(limit: usize, most: usize) -> Self {
+impl AimdLimit {
+    /// Creates a limit that starts at `limit` and never exceeds `max_limit`.
+    pub(crate) fn new(limit: usize, max_limit: usize) -> Self {
         Self {
-            limit: limit.clamp(1, most.max(1)) as f64,
-            most: most.max(1) as f64,
-            rest: Rest::default(),
-            round: Batch::default(),
-            used: 0,
-            worked: 0.0,
-            dip: 0,
+            limit: limit.clamp(1, max_limit.max(1)) as f64,
+            max_limit: max_limit.max(1) as f64,
+            baseline: BaselineLatency::default(),
+            round: LatencyBatch::default(),
+            peak_in_flight: 0,
+            seconds_since_probe: 0.0,
+            probe_writes_left: 0,
         }
     }
 
-    /// How many now.
+    /// Returns the current limit.
     pub(crate) fn limit(&self) -> usize {
         let limit = self.limit as usize;
-        match (self.dip, self.rest.seconds) {
+        match (self.probe_writes_left, self.baseline.seconds) {
             (0, _) => limit,
-            (_, None) => limit.min(LEAST),
-            (_, Some(_)) => (limit / DIP).max(limit.min(LEAST)),
+            (_, None) => limit.min(MIN_LIMIT),
+            (_, Some(_)) => (limit / PROBE_DIVISOR).max(limit.min(MIN_LIMIT)),
         }
     }
 
-    /// What a write takes when nothing is in its way, once that is known.
-    pub(crate) fn rest(&self) -> Option<Duration> {
-        self.rest.seconds.map(Duration::from_secs_f64)
+    /// Returns the baseline latency, once it is known.
+    pub(crate) fn baseline(&self) -> Option<Duration> {
+        self.baseline.seconds.map(Duration::from_secs_f64)
     }
 
-    /// A write took so long while several spaces wrote. `company`: how many were under way with it, itself included; `own`: how many of
-    /// its own space.
-    pub(crate) fn took(&mut self, time: Duration, company: usize, own: usize) {
-        let seconds = time.as_secs_f64();
-        // Where several spaces have their least, nobody is ever without company; but so few writes in a second are not what makes them slow.
-        let starves = self.limit().max(own) <= LEAST && seconds >= LONG;
-        if starves && company as f64 <= HARMLESS * seconds {
-            self.rest.shown(seconds, company);
+    /// Records the latency of a write while several key spaces were active. `concurrency` is the number of writes in
+    /// flight, including this one. `own` is how many of them count against its limit.
+    pub(crate) fn record(&mut self, latency: Duration, concurrency: usize, own: usize) {
+        let seconds = latency.as_secs_f64();
+        // With several key spaces at the minimum limit, no write is ever uncontended. But so few writes per second
+        // cannot be what makes them slow.
+        let starves = self.limit().max(own) <= MIN_LIMIT && seconds >= STARVATION_LATENCY_SECONDS;
+        if starves && concurrency as f64 <= HARMLESS_WRITE_RATE * seconds {
+            self.baseline.record_uncontended(seconds, concurrency);
         } else {
-            self.rest.took(seconds, company);
+            self.baseline.record(seconds, concurrency);
         }
-        self.dip = self.dip.saturating_sub(1);
-        self.worked += seconds / company.max(1) as f64;
-        // A member that has had nothing but loud writes since its start has never seen one at rest.
-        if self.worked >= DIP_EVERY || (self.rest.seconds.is_none() && company > COMPANY) {
-            // Those under way end first; then one whole batch at least is of the dip.
-            (self.worked, self.dip) = (0.0, company + 2 * BATCH);
+        self.probe_writes_left = self.probe_writes_left.saturating_sub(1);
+        self.seconds_since_probe += seconds / concurrency.max(1) as f64;
+        // A member that has been under heavy load since startup has no baseline yet.
+        if self.seconds_since_probe >= PROBE_INTERVAL_SECONDS
+            || (self.baseline.seconds.is_none() && concurrency > UNCONTENDED_CONCURRENCY)
+        {
+            // Let the writes in flight complete first, then collect at least one full batch.
+            (self.seconds_since_probe, self.probe_writes_left) = (0.0, concurrency + 2 * BASELINE_BATCH);
         }
-        self.used = self.used.max(own);
-        if let Some(mean) = self.round.add(seconds, company.max(COMPANY)) {
-            let used = std::mem::take(&mut self.used);
-            self.move_by(mean, used);
+        self.peak_in_flight = self.peak_in_flight.max(own);
+        if let Some(mean) = self.round.add(seconds, concurrency.max(UNCONTENDED_CONCURRENCY)) {
+            let peak_in_flight = std::mem::take(&mut self.peak_in_flight);
+            self.adjust(mean, peak_in_flight);
         }
     }
 
-    /// A write took so long while no other space wrote: that moves nothing, but tells of the time at rest.
-    pub(crate) fn took_alone(&mut self, time: Duration, company: usize) {
-        self.rest.took(time.as_secs_f64(), company);
+    /// Records the latency of a write while no other key space was active. It updates only the baseline.
+    pub(crate) fn record_single_space(&mut self, latency: Duration, concurrency: usize) {
+        self.baseline.record(latency.as_secs_f64(), concurrency);
     }
 
-    fn move_by(&mut self, mean: f64, used: usize) {
-        let Some(rest) = self.rest.seconds else { return };
-        let factor = if mean > STRETCH * rest {
-            (STRETCH * rest / mean).clamp(0.5, CUT)
-        } else if used.saturating_mul(2) <= self.limit as usize {
-            // A number that nobody uses has not been tried, and the next burst would have all of it (RFC 7661).
+    fn adjust(&mut self, mean: f64, peak_in_flight: usize) {
+        let Some(baseline) = self.baseline.seconds else { return };
+        let factor = if mean > TARGET_LATENCY_RATIO * baseline {
+            (TARGET_LATENCY_RATIO * baseline / mean).clamp(0.5, DECREASE_FACTOR)
+        } else if peak_in_flight.saturating_mul(2) <= self.limit as usize {
+            // An unused limit is untested, so do not raise it: the next burst would use all of it (RFC 7661).
             1.0
-        } else if self.limit < HARMLESS * rest {
-            1.0 + CATCH_UP
+        } else if self.limit < HARMLESS_WRITE_RATE * baseline {
+            1.0 + FAST_GROWTH
         } else {
             1.0 + GROWTH
         };
-        self.limit = (self.limit * factor).clamp(self.most.min(LEAST as f64), self.most);
+        self.limit = (self.limit * factor).clamp(self.max_limit.min(MIN_LIMIT as f64), self.max_limit);
     }
 }
 
@@ -199,16 +206,16 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A log on which a write takes so many milliseconds, and so much longer for every other that is under way.
+    /// Model of a log: the base latency in milliseconds, and the additional latency per write in flight.
     #[derive(Clone, Copy, Debug)]
     struct Log {
         alone: f64,
         each: f64,
     }
 
-    /// Next door, and it has to work for each write.
+    /// A nearby log with a significant cost per write.
     const NEAR: Log = Log { alone: 1.5, each: 0.15 };
-    /// 80 ms of way, and hardly any work.
+    /// A log 80 ms away with almost no cost per write.
     const FAR: Log = Log {
         alone: 80.0,
         each: 0.05,
@@ -217,144 +224,157 @@ mod tests {
     const SLOW: Log = Log { alone: 30.0, each: 0.3 };
 
     impl Log {
-        fn time(self, under_way: usize) -> Duration {
-            Duration::from_secs_f64((self.alone + self.each * under_way as f64) / 1000.0)
+        fn time(self, in_flight: usize) -> Duration {
+            Duration::from_secs_f64((self.alone + self.each * in_flight as f64) / 1000.0)
         }
 
-        /// A share that has seen this log at rest.
-        fn known(self, begin: usize) -> Share {
-            let mut share = Share::new(begin, 1024);
-            (0..100).for_each(|_| share.took_alone(self.time(1), 1));
-            share
+        /// Returns a limit that has learned this log's baseline.
+        fn calibrated(self, begin: usize) -> AimdLimit {
+            let mut limiter = AimdLimit::new(begin, 1024);
+            (0..100).for_each(|_| limiter.record_single_space(self.time(1), 1));
+            limiter
         }
 
-        /// So many loud spaces have all they may, and a quiet one writes. Answers how many times its time at rest that took, by round.
-        fn goes_on(self, share: &mut Share, loud: usize, rounds: usize) -> Vec<f64> {
+        /// Runs `noisy` key spaces at their limit, plus one quiet writer. Returns each round's latency as a multiple of
+        /// the baseline.
+        fn simulate(self, limiter: &mut AimdLimit, noisy: usize, rounds: usize) -> Vec<f64> {
             let round = |_| {
-                let (own, company) = (share.limit(), share.limit() * loud + 1);
-                (0..company).for_each(|_| share.took(self.time(company), company, own));
-                self.time(company).div_duration_f64(self.time(1))
+                let (own, concurrency) = (limiter.limit(), limiter.limit() * noisy + 1);
+                (0..concurrency).for_each(|_| limiter.record(self.time(concurrency), concurrency, own));
+                self.time(concurrency).div_duration_f64(self.time(1))
             };
             (0..rounds).map(round).collect()
         }
     }
 
     #[test]
-    fn rest_is_learned_under_a_load_that_was_there_from_the_start() {
-        for (log, wanted) in [(FAR, 640..=830), (NEAR, 3..=8)] {
-            let mut share = Share::new(64, 1024);
-            log.goes_on(&mut share, 1, 500);
-            assert!(wanted.contains(&(share.limit as usize)), "{log:?}: {}", share.limit);
+    fn baseline_is_learned_under_load_from_startup() {
+        for (log, expected) in [(FAR, 640..=830), (NEAR, 3..=8)] {
+            let mut limiter = AimdLimit::new(64, 1024);
+            log.simulate(&mut limiter, 1, 500);
+            assert!(
+                expected.contains(&(limiter.limit as usize)),
+                "{log:?}: {}",
+                limiter.limit
+            );
         }
     }
 
     #[test]
-    fn it_begins_within_its_bounds() {
-        assert_eq!(Share::new(64, 1024).limit(), 64);
-        assert_eq!(Share::new(64, 10).limit(), 10);
-        assert_eq!(Share::new(0, 0).limit(), 1);
+    fn initial_limit_is_clamped() {
+        assert_eq!(AimdLimit::new(64, 1024).limit(), 64);
+        assert_eq!(AimdLimit::new(64, 10).limit(), 10);
+        assert_eq!(AimdLimit::new(0, 0).limit(), 1);
     }
 
     #[test]
-    fn a_far_log_takes_many_and_a_busy_one_few() {
-        for (log, wanted) in [(FAR, 640..=810), (NEAR, 3..=6)] {
-            let mut share = log.known(64);
-            log.goes_on(&mut share, 1, 500);
-            assert!(wanted.contains(&(share.limit as usize)), "{log:?}: {}", share.limit);
+    fn limit_is_high_for_a_distant_log_and_low_for_a_busy_one() {
+        for (log, expected) in [(FAR, 640..=810), (NEAR, 3..=6)] {
+            let mut limiter = log.calibrated(64);
+            log.simulate(&mut limiter, 1, 500);
+            assert!(
+                expected.contains(&(limiter.limit as usize)),
+                "{log:?}: {}",
+                limiter.limit
+            );
         }
     }
 
     #[test]
-    fn when_rest_gets_slower_that_is_learned_within_seconds() {
-        for loud in [1, 2, 5] {
-            let mut share = FAST.known(64);
-            FAST.goes_on(&mut share, loud, 200);
-            SLOW.goes_on(&mut share, loud, 10);
-            assert_eq!(share.limit(), LEAST);
-            // Some ten seconds.
-            SLOW.goes_on(&mut share, loud, 400);
-            assert!(share.limit as usize * loud > 25, "{loud} loud ones: {}", share.limit);
+    fn slower_baseline_is_learned_within_seconds() {
+        for noisy in [1, 2, 5] {
+            let mut limiter = FAST.calibrated(64);
+            FAST.simulate(&mut limiter, noisy, 200);
+            SLOW.simulate(&mut limiter, noisy, 10);
+            assert_eq!(limiter.limit(), MIN_LIMIT);
+            // About ten seconds.
+            SLOW.simulate(&mut limiter, noisy, 400);
+            assert!(
+                limiter.limit as usize * noisy > 25,
+                "{noisy} noisy key spaces: {}",
+                limiter.limit
+            );
         }
     }
 
     #[test]
-    fn a_bad_moment_of_the_disk_is_not_the_measure() {
-        let mut share = NEAR.known(LEAST);
-        // A second, of a quiet space and a loud one.
-        (0..100).for_each(|_| share.took(SLOW.time(LEAST + 1), LEAST + 1, LEAST));
-        let stretches = NEAR.goes_on(&mut share, 1, 500);
-        assert!(stretches.iter().all(|stretch| *stretch < 1.7), "{stretches:?}");
+    fn brief_disk_stall_does_not_become_the_baseline() {
+        let mut limiter = NEAR.calibrated(MIN_LIMIT);
+        // One second of a quiet and a noisy key space.
+        (0..100).for_each(|_| limiter.record(SLOW.time(MIN_LIMIT + 1), MIN_LIMIT + 1, MIN_LIMIT));
+        let ratios = NEAR.simulate(&mut limiter, 1, 500);
+        assert!(ratios.iter().all(|ratio| *ratio < 1.7), "{ratios:?}");
     }
 
     #[test]
-    fn a_long_bad_time_is_forgotten_under_load() {
-        let mut share = NEAR.known(LEAST);
-        SLOW.goes_on(&mut share, 1, 1000);
+    fn long_slowdown_is_forgotten_under_load() {
+        let mut limiter = NEAR.calibrated(MIN_LIMIT);
+        SLOW.simulate(&mut limiter, 1, 1000);
         // Less than a minute.
-        NEAR.goes_on(&mut share, 1, 10_000);
-        let stretches = NEAR.goes_on(&mut share, 1, 500);
-        // Nobody is ever alone here, so what a few take together passes for rest.
-        assert!(stretches.iter().all(|stretch| *stretch < 2.2), "{stretches:?}");
+        NEAR.simulate(&mut limiter, 1, 10_000);
+        let ratios = NEAR.simulate(&mut limiter, 1, 500);
+        // No write is ever alone here, so the latency at low concurrency becomes the baseline.
+        assert!(ratios.iter().all(|ratio| *ratio < 2.2), "{ratios:?}");
     }
 
     #[test]
-    fn many_loud_spaces_are_not_the_measure() {
-        let mut share = NEAR.known(64);
-        NEAR.goes_on(&mut share, 20, 2000);
-        assert_eq!(share.limit(), LEAST);
+    fn many_noisy_spaces_do_not_raise_the_baseline() {
+        let mut limiter = NEAR.calibrated(64);
+        NEAR.simulate(&mut limiter, 20, 2000);
+        assert_eq!(limiter.limit(), MIN_LIMIT);
     }
 
     #[test]
-    fn a_first_write_that_waited_for_a_leader_is_not_the_measure() {
-        let mut share = Share::new(64, 1024);
-        share.took_alone(Duration::from_secs(5), 1);
-        (0..100).for_each(|_| share.took_alone(NEAR.time(1), 1));
-        NEAR.goes_on(&mut share, 1, 500);
-        assert!(share.limit() <= 6, "{}", share.limit());
+    fn first_write_delayed_by_an_election_does_not_set_the_baseline() {
+        let mut limiter = AimdLimit::new(64, 1024);
+        limiter.record_single_space(Duration::from_secs(5), 1);
+        (0..100).for_each(|_| limiter.record_single_space(NEAR.time(1), 1));
+        NEAR.simulate(&mut limiter, 1, 500);
+        assert!(limiter.limit() <= 6, "{}", limiter.limit());
     }
 
     #[test]
-    fn a_long_line_that_loses_packets_starves_nobody() {
-        let (again, mut share) = (Log { alone: 160.0, ..FAR }, FAR.known(64));
+    fn lossy_long_link_does_not_starve_writers() {
+        let (lossy, mut limiter) = (Log { alone: 160.0, ..FAR }, FAR.calibrated(64));
         for _ in 0..100 {
-            again.goes_on(&mut share, 1, 1);
-            FAR.goes_on(&mut share, 1, 9);
+            lossy.simulate(&mut limiter, 1, 1);
+            FAR.simulate(&mut limiter, 1, 9);
         }
-        assert!(share.limit() >= 160, "{}", share.limit());
+        assert!(limiter.limit() >= 160, "{}", limiter.limit());
     }
 
     #[test]
-    fn what_nobody_uses_does_not_grow() {
-        let mut share = FAST.known(8);
-        (0..10_000).for_each(|_| share.took(FAST.time(1), 1, 1));
-        assert_eq!(share.limit(), 8);
+    fn unused_limit_does_not_grow() {
+        let mut limiter = FAST.calibrated(8);
+        (0..10_000).for_each(|_| limiter.record(FAST.time(1), 1, 1));
+        assert_eq!(limiter.limit(), 8);
     }
 
     proptest! {
-        /// However slow a log is for one and for each, few rounds are late and none by much, and the log is used, where the bounds allow it.
+        /// For any log, few rounds are late, none by much, and the log is well utilized within the limit's bounds.
         #[test]
-        fn it_finds_the_number(alone in 0.2..100.0_f64, each in 0.01..2.0_f64, begin in 1..1024_usize) {
+        fn limit_converges_for_any_log(alone in 0.2..100.0_f64, each in 0.01..2.0_f64, begin in 1..1024_usize) {
             let log = Log { alone, each };
-            let mut share = log.known(begin);
-            log.goes_on(&mut share, 1, 600);
-            let mut stretches = log.goes_on(&mut share, 1, 200);
-            stretches.sort_by(f64::total_cmp);
-            let (middle, high) = (stretches[100], stretches[199]);
-            // What a few take together may pass for rest.
-            let allowed = STRETCH * log.time(COMPANY).div_duration_f64(log.time(1));
-            let late = stretches.iter().filter(|stretch| **stretch > allowed).count();
-            // The number is a whole one.
+            let mut limiter = log.calibrated(begin);
+            log.simulate(&mut limiter, 1, 600);
+            let mut ratios = log.simulate(&mut limiter, 1, 200);
+            ratios.sort_by(f64::total_cmp);
+            let (middle, high) = (ratios[100], ratios[199]);
+            // The latency at low concurrency may become the baseline.
+            let allowed = TARGET_LATENCY_RATIO * log.time(UNCONTENDED_CONCURRENCY).div_duration_f64(log.time(1));
+            let late = ratios.iter().filter(|ratio| **ratio > allowed).count();
+            // The limit is an integer.
             let steps = 2.0 * each / (alone + each);
             prop_assert!(high < allowed * 1.1 + steps && late <= 200 / 3, "up to {high}, {late} late");
-            prop_assert!(middle > 1.25 || share.limit >= 1024.0, "{middle} with {}", share.limit);
+            prop_assert!(middle > 1.25 || limiter.limit >= 1024.0, "{middle} with {}", limiter.limit);
         }
 
         #[test]
-        fn it_keeps_its_bounds(times in prop::collection::vec((0..10_000_000_u64, 0..40_usize), 0..1000), most in 1..100_usize) {
-            let mut share = Share::new(64, most);
-            for (micros, company) in times {
-                share.took(Duration::from_micros(micros), company, company / 3 + 1);
-                prop_assert!((1..=most).contains(&share.limit()));
+        fn limit_stays_within_bounds(times in prop::collection::vec((0..10_000_000_u64, 0..40_usize), 0..1000), max_limit in 1..100_usize) {
+            let mut limiter = AimdLimit::new(64, max_limit);
+            for (micros, concurrency) in times {
+                limiter.record(Duration::from_micros(micros), concurrency, concurrency / 3 + 1);
+                prop_assert!((1..=max_limit).contains(&limiter.limit()));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The suite that every store must pass, on one member, on three, and through a follower.
+//! Runs the store conformance suite on a single member, on a leader and on a follower.
 
 use crate::harness::Cluster;
 use hanse_consensus::{GroupId, NodeId, Settings};
@@ -9,24 +9,24 @@ async fn run(cluster: &Cluster, id: NodeId, prefix: &str) {
 }
 
 #[tokio::test]
-async fn one_member() {
+async fn single_member_conforms() {
     let cluster = Cluster::start(1, true, Settings::default()).await;
     run(&cluster, 1, "alone").await;
 }
 
 #[tokio::test]
-async fn the_leader_of_three() {
+async fn leader_conforms() {
     let cluster = Cluster::start(3, true, Settings::default()).await;
     run(&cluster, cluster.leader(GroupId::TENANTS).await, "leader").await;
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
 #[tokio::test]
-async fn a_follower_of_three() {
+async fn follower_conforms() {
     let cluster = Cluster::start(3, false, Settings::default()).await;
     let leader = cluster.leader(GroupId::TENANTS).await;
     let follower = (1..=3).find(|id| *id != leader).expect("a follower");
     run(&cluster, follower, "follower").await;
-    registry_suite(cluster.store(follower, GroupId::COUNCIL), "follower").await;
-    cluster.agree().await;
+    registry_suite(cluster.store(follower, GroupId::MANAGEMENT), "follower").await;
+    cluster.assert_consistent().await;
 }

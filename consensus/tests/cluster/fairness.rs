@@ -1,4 +1,4 @@
-//! A tenant with many writes beside one with few.
+//! Tests of flow control between a noisy tenant and a quiet one.
 
 use crate::TENANTS;
 use crate::harness::*;
@@ -9,28 +9,28 @@ use hanse_state::{Access, Store as _, StoreError};
 use std::future::poll_fn;
 use std::task::Poll;
 
-/// All of them wait for the log at once. With [`LINE`] they are fewer than a line takes.
-const NOISE: usize = 5_000;
-/// As many in the line are more than the writes that one which comes last may have to wait for.
-const LINE: usize = 3_000;
+/// Number of writes submitted at once. Together with [`BACKLOG`] they still fit in one queue.
+const NOISY_WRITES: usize = 5_000;
+/// Queue length that exceeds the number of writes that a new write may have to wait for.
+const BACKLOG: usize = 3_000;
 
-/// One figure of a store, by its name.
-fn figure(store: &ReplicatedStore, name: &str) -> f64 {
-    let text = hanse_runtime::meter::text(&store.families());
+/// Returns the value of one of the store's metrics.
+fn metric(store: &ReplicatedStore, name: &str) -> f64 {
+    let text = hanse_runtime::meter::text(&store.metric_families());
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap().trim().parse().unwrap()
 }
 
-/// One that comes last has to wait for what is in the log's hands already, not for the whole line of another.
+/// A new write waits for the writes in flight, but not for another key space's whole queue.
 #[tokio::test]
-async fn a_single_write_overtakes_the_line_of_another_space() {
-    // At the least share, a slow machine would not be through with the line in time.
-    let turns = fair::Limits {
-        adapts: false,
+async fn single_write_overtakes_the_backlog_of_another_space() {
+    // At the minimum concurrency limit, a slow machine would not drain the queue in time.
+    let limits = fair::Limits {
+        adaptive: false,
         ..fair::Limits::default()
     };
     let settings = Settings {
-        turns,
+        flow_control: limits,
         ..Settings::default()
     };
     let cluster = Cluster::start(1, false, settings).await;
@@ -38,12 +38,12 @@ async fn a_single_write_overtakes_the_line_of_another_space() {
     let (noisy, quiet) = (Access::tenant("noisy"), Access::tenant("quiet"));
     let mut noise = FuturesUnordered::new();
     let mut sent = 0;
-    // As many as it takes for a line, however fast the log is meanwhile.
-    while figure(&store, "hanse_store_writes_waiting") < LINE as f64 {
-        assert!(sent < 20 * NOISE, "no line forms");
-        let more = (sent..sent + NOISE).map(|n| store.txn(&noisy, put(&format!("k{n}"), "v")));
+    // Keep submitting until a backlog forms, however fast the log is.
+    while metric(&store, "hanse_store_writes_waiting") < BACKLOG as f64 {
+        assert!(sent < 20 * NOISY_WRITES, "no backlog forms");
+        let more = (sent..sent + NOISY_WRITES).map(|n| store.txn(&noisy, put(&format!("k{n}"), "v")));
         let mut more: Vec<_> = more.collect();
-        // Every one of them takes its place in the line: the runtime must not end the poll early.
+        // Every write must be enqueued, so disable tokio's cooperative yielding.
         let once = poll_fn(|cx| {
             more.retain_mut(|write| match write.as_mut().poll(cx) {
                 Poll::Ready(done) => done.map(|_| false).unwrap(),
@@ -53,7 +53,7 @@ async fn a_single_write_overtakes_the_line_of_another_space() {
         });
         tokio::task::unconstrained(once).await;
         noise.extend(more);
-        sent += NOISE;
+        sent += NOISY_WRITES;
     }
     let mut single = std::pin::pin!(store.txn(&quiet, put("k", "v")));
     let mut before = 0;
@@ -70,7 +70,11 @@ async fn a_single_write_overtakes_the_line_of_another_space() {
             }
         }
     }
-    let fair::Limits { window, share, .. } = fair::Limits::default();
+    let fair::Limits {
+        max_in_flight: window,
+        concurrency_limit: share,
+        ..
+    } = fair::Limits::default();
     assert!(before <= 2 * window + share, "{before} of {sent} writes went before it");
     while let Some(done) = noise.next().await {
         done.unwrap();
@@ -78,10 +82,10 @@ async fn a_single_write_overtakes_the_line_of_another_space() {
 }
 
 #[tokio::test]
-async fn a_space_with_too_many_writes_is_told_so_and_no_other() {
+async fn full_queue_rejects_only_the_noisy_space() {
     let settings = Settings {
-        turns: fair::Limits {
-            line: 100,
+        flow_control: fair::Limits {
+            queue: 100,
             ..fair::Limits::default()
         },
         ..Settings::default()
@@ -91,42 +95,45 @@ async fn a_space_with_too_many_writes_is_told_so_and_no_other() {
     let (noisy, quiet) = (Access::tenant("noisy"), Access::tenant("quiet"));
     let writes = (0..3_000).map(|n| store.txn(&noisy, put(&format!("k{n}"), "v")));
     let single = store.txn(&quiet, put("k", "v"));
-    let (answers, single) = tokio::join!(futures::future::join_all(writes), single);
+    let (responses, single) = tokio::join!(futures::future::join_all(writes), single);
     single.unwrap();
-    let refused: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
-    assert!(refused.len() >= 1_500, "{} refused", refused.len());
-    for error in refused {
+    let rejected: Vec<_> = responses
+        .iter()
+        .filter_map(|response| response.as_ref().err())
+        .collect();
+    assert!(rejected.len() >= 1_500, "{} refused", rejected.len());
+    for error in rejected {
         assert_eq!(error.status().message(), "etcdserver: too many requests");
     }
 }
 
-/// Tenants of different regions write through different members, none of which has a call of both.
+/// Tenants in different regions write through different members, so no member receives requests from both.
 #[tokio::test]
-async fn a_space_is_held_back_for_one_that_writes_through_another_member() {
+async fn space_is_throttled_when_another_writes_through_a_different_member() {
     let settings = Settings {
-        // A debt lasts for many seconds.
-        turns: fair::Limits {
+        // At the minimum rate, a debt lasts for many seconds.
+        flow_control: fair::Limits {
             budget: 0,
             ..fair::Limits::default()
         },
-        ..patient(Settings::default())
+        ..with_long_election_timeout(Settings::default())
     };
     let cluster = Cluster::start(3, false, settings).await;
-    let (tenant, value) = (Access::tenant("loud"), "v".repeat(1 << 20));
-    let loud_after_a_write = async || {
+    let (tenant, value) = (Access::tenant("noisy"), "v".repeat(1 << 20));
+    let throttled_after_a_write = async || {
         cluster.store(2, TENANTS).txn(&tenant, put("k", &value)).await.unwrap();
         cluster.get(3, "k").await.unwrap();
-        [2, 3].map(|id| figure(&cluster.store(id, TENANTS), "hanse_store_loud_spaces") > 0.0)
+        [2, 3].map(|id| metric(&cluster.store(id, TENANTS), "hanse_store_loud_spaces") > 0.0)
     };
-    assert_eq!(loud_after_a_write().await, [false; 2], "it is alone");
+    assert_eq!(throttled_after_a_write().await, [false; 2], "it is alone");
     cluster.put(1, "k", "v").await.unwrap();
     cluster.get(2, "k").await.unwrap();
-    assert_eq!(loud_after_a_write().await, [true; 2]);
+    assert_eq!(throttled_after_a_write().await, [true; 2]);
 }
 
-/// Who gives up at once has no more writes under way than who waits: the log has them all the same.
+/// A client that cancels immediately gets no more writes in flight than one that waits.
 #[tokio::test]
-async fn writes_that_nobody_waits_for_keep_their_turns() {
+async fn cancelled_writes_keep_their_permits() {
     let mut cluster = Cluster::start(3, false, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let store = cluster.store(leader, TENANTS);
@@ -134,7 +141,7 @@ async fn writes_that_nobody_waits_for_keep_their_turns() {
         cluster.kill(id);
     }
     let noisy = Access::tenant("noisy");
-    let mut writes: Vec<_> = (0..NOISE)
+    let mut writes: Vec<_> = (0..NOISY_WRITES)
         .map(|n| store.txn(&noisy, put(&format!("k{n}"), "v")))
         .collect();
     let once = poll_fn(|cx| {
@@ -147,33 +154,33 @@ async fn writes_that_nobody_waits_for_keep_their_turns() {
         Poll::Ready(())
     });
     tokio::task::unconstrained(once).await;
-    let window = fair::Limits::default().window as f64;
-    assert!(figure(&store, "hanse_store_writes_under_way") >= window);
+    let window = fair::Limits::default().max_in_flight as f64;
+    assert!(metric(&store, "hanse_store_writes_under_way") >= window);
     drop(writes);
     assert!(
-        figure(&store, "hanse_store_writes_under_way") >= window,
+        metric(&store, "hanse_store_writes_under_way") >= window,
         "they are given up, not gone"
     );
     wait_for("the end of the abandoned writes", || {
-        let left = figure(&store, "hanse_store_writes_under_way") + figure(&store, "hanse_store_writes_waiting");
-        (left < 1.0).then_some(())
+        let remaining = metric(&store, "hanse_store_writes_under_way") + metric(&store, "hanse_store_writes_waiting");
+        (remaining < 1.0).then_some(())
     })
     .await;
     let more = store.txn(&noisy, put("k", "v")).await;
     assert!(
         !matches!(more, Ok(_) | Err(StoreError::Overloaded)),
-        "not refused for want of a turn: {more:?}"
+        "must not be rejected for lack of a permit: {more:?}"
     );
 }
 
-/// A fence must not wait behind the writes that it is to end.
+/// A fence must not queue behind the writes that it is meant to stop.
 #[tokio::test]
-async fn what_is_done_about_a_tenant_does_not_wait_for_its_turn() {
+async fn fence_bypasses_flow_control() {
     let settings = Settings {
-        turns: fair::Limits {
-            window: 2,
-            share: 1,
-            line: 1,
+        flow_control: fair::Limits {
+            max_in_flight: 2,
+            concurrency_limit: 1,
+            queue: 1,
             ..fair::Limits::default()
         },
         ..Settings::default()
@@ -181,22 +188,22 @@ async fn what_is_done_about_a_tenant_does_not_wait_for_its_turn() {
     let cluster = Cluster::start(1, false, settings).await;
     let store = cluster.store(1, TENANTS);
     let noisy = Access::tenant("noisy").with_epoch(1);
-    // All under way, and the line is full; nobody looks after them.
+    // Take all permits and fill the queue, then stop polling these writes.
     let mut writes: Vec<_> = (0..10)
         .map(|n| Box::pin(store.txn(&noisy, put(&format!("k{n}"), "v"))))
         .collect();
-    let refused = writes
+    let rejected = writes
         .iter_mut()
         .filter_map(|write| futures::FutureExt::now_or_never(write.as_mut()))
-        .filter(|answer| matches!(answer, Err(StoreError::Overloaded)))
+        .filter(|response| matches!(response, Err(StoreError::Overloaded)))
         .count();
-    // Two under way and one in the line; the log may have ended some of them meanwhile.
-    assert!((1..=7).contains(&refused), "{refused} refused");
+    // Two writes are in flight and one is queued. Some may have completed in the meantime.
+    assert!((1..=7).contains(&rejected), "{rejected} refused");
     store.set_fence("noisy", 2).await.unwrap();
     drop(writes);
-    // One that gave up in the line leaves it when its turn has come.
-    wait_for("an empty line", || {
-        (figure(&store, "hanse_store_writes_waiting") < 1.0).then_some(())
+    // A cancelled write leaves the queue when it reaches the front.
+    wait_for("an empty queue", || {
+        (metric(&store, "hanse_store_writes_waiting") < 1.0).then_some(())
     })
     .await;
     let late = store.txn(&noisy, put("k", "v")).await;

@@ -7,22 +7,22 @@ use hanse_state::Store as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Enough for the bounds that HTTP/2 libraries set on streams that are reset before their answer has come.
+/// Enough writes to exceed the limits that HTTP/2 libraries place on reset streams.
 const WRITES: usize = 6_000;
-const LANES: usize = 64;
+const WRITERS: usize = 64;
 
-/// A forwarded write is often seen applied here before the leader's answer arrives. Its call must not be cut off then: that
-/// resets a stream, and a connection with too many resets is given up, with all other writes on it.
+/// A forwarded write is often applied locally before the leader responds. Its call must not be cancelled then, because
+/// that resets a stream, and too many resets close the connection with all other writes on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_forwarded_writes_keep_their_connection() {
     let cluster = Cluster::start_linked(3, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let follower = cluster.processes.keys().copied().find(|id| *id != leader).unwrap();
     cluster.put(follower, "first", "").await.unwrap();
-    let made = || cluster.links[&(follower, leader)].connections.load(Ordering::SeqCst);
-    let before = made();
+    let connections = || cluster.links[&(follower, leader)].connections.load(Ordering::SeqCst);
+    let before = connections();
     let next = Arc::new(AtomicUsize::new(0));
-    let lanes = (0..LANES).map(|_| {
+    let writers = (0..WRITERS).map(|_| {
         let (store, next) = (cluster.store(follower, TENANTS), Arc::clone(&next));
         cluster.processes[&follower].spawn(async move {
             loop {
@@ -34,9 +34,9 @@ async fn many_forwarded_writes_keep_their_connection() {
             }
         })
     });
-    for lane in futures::future::join_all(lanes).await {
-        lane.unwrap();
+    for writer in futures::future::join_all(writers).await {
+        writer.unwrap();
     }
-    assert_eq!(made(), before, "the follower had to connect to the leader again");
-    cluster.agree().await;
+    assert_eq!(connections(), before, "the follower had to connect to the leader again");
+    cluster.assert_consistent().await;
 }

@@ -1,16 +1,15 @@
-//! Servers in one process, each on a runtime of its own, joined by real TLS over loopback. Killing one drops its runtime
-//! and with it every task, timer and socket at once, as close to `kill -9` as one process gets.
+//! Test cluster in one process. Each server has its own runtime, and they connect with real TLS over loopback.
+//!
+//! Killing a server drops its runtime with all tasks, timers and sockets, which is the closest equivalent of `kill -9`.
 
 use hanse_api::Timestamp;
-use hanse_consensus::{
-    GROUPS, GroupId, Member, Node, NodeConfig, NodeId, NodeParts, ReplicatedStore, Settings, TlsPem,
-};
+use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, ReplicatedStore, Settings, TlsPem};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::machine::level::LEVEL;
+use hanse_state::machine::level::MAX_LEVEL;
 use hanse_state::pb::{self, compare, request_op::Request};
 use hanse_state::{Access, Store, StoreError};
 use std::collections::BTreeMap;
@@ -26,7 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-/// For whatever should happen soon; generous, because test machines are slow and busy.
+/// Timeout for events that should happen quickly. It is generous, because test machines are slow and busy.
 pub const SOON: Duration = Duration::from_secs(120);
 
 pub fn now() -> Timestamp {
@@ -38,7 +37,7 @@ pub fn leaf(ca: &Ca, uri: &str) -> TlsPem {
     leaf_at(ca, uri, Ipv4Addr::LOCALHOST.into())
 }
 
-/// For a server that listens at `ip`, and dials from 127.0.0.1.
+/// Issues a certificate for a server that listens on `ip` and connects from 127.0.0.1.
 fn leaf_at(ca: &Ca, uri: &str, ip: IpAddr) -> TlsPem {
     let spec = LeafSpec {
         common_name: "server".into(),
@@ -57,7 +56,7 @@ fn leaf_at(ca: &Ca, uri: &str, ip: IpAddr) -> TlsPem {
     }
 }
 
-/// What of a server outlives its process.
+/// The state of a server that survives a restart.
 pub struct Machine {
     pub member: Member,
     pub dir: TempDir,
@@ -68,13 +67,13 @@ pub struct Machine {
 /// A running server.
 pub struct Process {
     pub node: Node,
-    /// What failed in it, if anything did.
+    /// Supervisor of its tasks, which records any failure.
     pub supervisor: Supervisor,
     runtime: Option<Runtime>,
 }
 
 impl Process {
-    /// Runs `task` in the server's runtime; none if the server was killed meanwhile.
+    /// Runs `task` on the server's runtime. Returns `None` if the server is killed meanwhile.
     pub async fn run<T, F>(&self, task: impl FnOnce(Node) -> F) -> Option<T>
     where
         F: Future<Output = T> + Send + 'static,
@@ -107,14 +106,14 @@ pub struct Cluster {
     pub processes: BTreeMap<NodeId, Process>,
     pub settings: Settings,
     pub rocks: bool,
-    /// Members at the formation.
-    pub founders: BTreeMap<NodeId, Member>,
-    /// Ways from a server to another that tests can cut; empty: they go straight.
+    /// The initial members.
+    pub initial_members: BTreeMap<NodeId, Member>,
+    /// Proxies between pairs of servers, for fault injection. If empty, servers connect directly.
     pub links: BTreeMap<(NodeId, NodeId), Link>,
 }
 
 impl Cluster {
-    /// Machines, none of which runs.
+    /// Creates the machines without starting them.
     pub fn prepare(servers: u64, rocks: bool, settings: Settings) -> Self {
         let mut cluster = Self {
             ca: Ca::generate("test", 10, now()).unwrap(),
@@ -122,13 +121,13 @@ impl Cluster {
             processes: BTreeMap::new(),
             settings,
             rocks,
-            founders: BTreeMap::new(),
+            initial_members: BTreeMap::new(),
             links: BTreeMap::new(),
         };
         for id in 1..=servers {
             cluster.add_machine(id);
         }
-        cluster.founders = cluster
+        cluster.initial_members = cluster
             .machines
             .iter()
             .map(|(id, machine)| (*id, machine.member.clone()))
@@ -138,11 +137,11 @@ impl Cluster {
 
     pub async fn start(servers: u64, rocks: bool, settings: Settings) -> Self {
         let mut cluster = Self::prepare(servers, rocks, settings);
-        cluster.form().await;
+        cluster.bootstrap().await;
         cluster
     }
 
-    /// The same, with every way between two servers through a link.
+    /// Starts a cluster in which all peer connections go through a [`Link`].
     pub async fn start_linked(servers: u64, settings: Settings) -> Self {
         let mut cluster = Self::prepare(servers, false, settings);
         for from in 1..=servers {
@@ -151,13 +150,14 @@ impl Cluster {
                 cluster.links.insert((from, to), link);
             }
         }
-        cluster.form().await;
+        cluster.bootstrap().await;
         cluster
     }
 
-    async fn form(&mut self) {
+    async fn bootstrap(&mut self) {
         self.boot_all().await;
-        // Founders that stand all at once may split their votes, and time decides. Where that takes minutes, one goes first.
+        // Simultaneous candidates may split the vote and wait for the election timeout. If that is very long, start one
+        // first.
         if self.settings.election_max >= SOON {
             let formed = self.processes[&1].run(|node| async move { node.initialize(SOON).await });
             formed.await.unwrap().unwrap();
@@ -165,7 +165,7 @@ impl Cluster {
         self.ready().await;
     }
 
-    /// Nothing goes through between `id` and the others any more, in both directions, or everything does again.
+    /// Partitions `id` from all other servers in both directions, or heals the partition.
     pub fn isolate(&self, id: NodeId, cut: bool) {
         for ((from, to), link) in &self.links {
             if *from == id || *to == id {
@@ -175,8 +175,8 @@ impl Cluster {
     }
 
     pub fn add_machine(&mut self, id: NodeId) {
-        // Bound once to learn a free port; the server binds it again.
-        let listener = std::net::TcpListener::bind((own_address(), 0)).unwrap();
+        // Bind once to find a free port. The server binds it again.
+        let listener = std::net::TcpListener::bind((unique_address(), 0)).unwrap();
         let address = listener.local_addr().unwrap();
         let member = Member {
             name: format!("s{id}"),
@@ -199,23 +199,23 @@ impl Cluster {
         self.machines[&id].dir.path().to_owned()
     }
 
-    /// The disk of a server that does not run, as it is now.
-    pub async fn image(&self, id: NodeId) -> TempDir {
-        // Whoever was killed may still be letting go of it.
+    /// Returns a copy of a stopped server's data directory.
+    pub async fn disk_image(&self, id: NodeId) -> TempDir {
+        // A killed server may still have the database open.
         drop(open_rocks(self.data_dir(id).join("db")).await);
-        let image = tempfile::tempdir().unwrap();
+        let disk_image = tempfile::tempdir().unwrap();
         let mut copy = std::process::Command::new("cp");
-        copy.arg("-a").arg(self.data_dir(id).join(".")).arg(image.path());
+        copy.arg("-a").arg(self.data_dir(id).join(".")).arg(disk_image.path());
         assert!(copy.status().unwrap().success());
-        image
+        disk_image
     }
 
-    /// The disk of a server that does not run is another from now on.
-    pub fn insert_disk(&mut self, id: NodeId, disk: TempDir) {
+    /// Replaces the data directory of a stopped server.
+    pub fn replace_disk(&mut self, id: NodeId, disk: TempDir) {
         self.machines.get_mut(&id).unwrap().dir = disk;
     }
 
-    /// Everything that the server of this id had on disk is gone.
+    /// Deletes all data of a server.
     pub fn wipe(&mut self, id: NodeId) {
         let machine = self.machines.get_mut(&id).unwrap();
         machine.dir = tempfile::tempdir().unwrap();
@@ -225,18 +225,18 @@ impl Cluster {
             .map(|_| Arc::new(MemoryEngine::new()) as SharedEngine);
     }
 
-    /// The machine of `old` is from now on that of `new`, without data.
+    /// Reassigns the machine of `old` to `new`, and wipes it.
     pub fn renumber(&mut self, old: NodeId, new: NodeId) {
         let machine = self.machines.remove(&old).unwrap();
         self.machines.insert(new, machine);
-        self.founders.remove(&old);
+        self.initial_members.remove(&old);
         self.wipe(new);
     }
 
-    /// Starts a server, as its process would: opens the engine, listens, joins.
+    /// Starts a server as its process would: opens the engine, listens and starts the node.
     pub async fn try_boot(&mut self, id: NodeId) -> Result<(), hanse_consensus::ConsensusError> {
         let machine = &self.machines[&id];
-        let mut members = self.founders.clone();
+        let mut members = self.initial_members.clone();
         members.insert(id, machine.member.clone());
         let config = NodeConfig {
             id,
@@ -271,14 +271,14 @@ impl Cluster {
         let parts_supervisor = supervisor.clone();
         let address = machine.address;
         let started = runtime.spawn(async move {
-            let parts = NodeParts {
+            let deps = NodeDeps {
                 writer: LogWriter::start(engine, WriterOptions::default()).unwrap(),
                 supervisor: parts_supervisor,
                 clock: SystemClock::shared(),
                 rng: SystemRng::shared(),
                 listener: Some(bind(address).await),
             };
-            Node::start(config, parts).await
+            Node::start(config, deps).await
         });
         match started.await.unwrap() {
             Ok(node) => {
@@ -309,7 +309,7 @@ impl Cluster {
         }
     }
 
-    /// Forms or joins, on all servers at once, and waits for leaders.
+    /// Initializes all servers concurrently and waits for leaders.
     pub async fn ready(&self) {
         let joins = self.processes.values().map(|process| {
             process.run(|node| async move {
@@ -330,54 +330,54 @@ impl Cluster {
         self.processes[&id].node.store(group).unwrap()
     }
 
-    /// Who leads a group, in the view of the servers that run.
+    /// Waits for a running server that considers itself leader of `group`.
     pub async fn leader(&self, group: GroupId) -> NodeId {
         wait_for("a leader", || {
             let views = self
                 .processes
                 .values()
                 .map(|process| process.node.leadership(group).unwrap().borrow().clone());
-            let mut leaders = views.filter(|view| view.here).map(|view| (view.term, view.leader));
+            let mut leaders = views.filter(|view| view.is_local).map(|view| (view.term, view.leader));
             leaders.next().and_then(|(_, leader)| leader)
         })
         .await
     }
 
-    /// A write on one server.
+    /// Writes a key through one server.
     pub async fn put(&self, id: NodeId, key: &str, value: &str) -> Result<i64, StoreError> {
         let process = self.processes.get(&id).ok_or(StoreError::Stopped)?;
         let (store, request) = (process.node.tenants(), put(key, value));
-        let answer = process
+        let response = process
             .run(|_| async move { store.txn(&access(), request).await })
             .await;
-        answer
+        response
             .unwrap_or(Err(StoreError::Stopped))
             .map(|response| response.header.unwrap().revision)
     }
 
-    /// A linearizable read on one server.
+    /// Reads a key linearizably through one server.
     pub async fn get(&self, id: NodeId, key: &str) -> Result<Option<String>, StoreError> {
         let (store, request) = (self.store(id, GroupId::TENANTS), get(key));
-        let answer = self.processes[&id]
+        let response = self.processes[&id]
             .run(|_| async move { store.range(&access(), request).await })
             .await;
-        let response = answer.unwrap_or(Err(StoreError::Stopped))?;
+        let response = response.unwrap_or(Err(StoreError::Stopped))?;
         Ok(response
             .kvs
             .first()
             .map(|kv| String::from_utf8(kv.value.to_vec()).unwrap()))
     }
 
-    /// No vital task of any server has failed.
-    pub fn healthy(&self) {
+    /// Asserts that no critical task has failed on any server.
+    pub fn assert_healthy(&self) {
         for (id, process) in &self.processes {
             assert_eq!(process.supervisor.failure(), None, "server {id}");
         }
     }
 
-    /// Waits until every running server has applied what the leader has, and compares their content.
-    pub async fn agree(&self) {
-        self.healthy();
+    /// Waits until all running servers are at the same revision, and asserts that their content is equal.
+    pub async fn assert_consistent(&self) {
+        self.assert_healthy();
         for group in GROUPS {
             let stores: Vec<_> = self.processes.keys().map(|id| self.store(*id, group)).collect();
             wait_for("equal revisions", || {
@@ -403,20 +403,20 @@ impl Cluster {
     }
 }
 
-/// A way between two servers. While it is cut, bytes stay where they are and new connections get no answer.
+/// TCP proxy from one server to another. While it is cut, it forwards no bytes and new connections hang.
 pub struct Link {
     pub address: SocketAddr,
-    /// Connections that were made through it.
+    /// Number of connections accepted.
     pub connections: Arc<AtomicUsize>,
-    /// Bytes that went through it to its target.
+    /// Bytes forwarded to the target.
     pub bytes: Arc<AtomicU64>,
-    /// A connection breaks when so many have gone through since the last one broke.
+    /// Number of bytes after which a connection is closed, counted from the last time this happened.
     pub breaks_after: Arc<AtomicU64>,
-    /// It is cut when so many have gone through.
+    /// Total number of bytes at which the link is cut.
     pub cuts_at: Arc<AtomicU64>,
     cut: watch::Sender<bool>,
     mute: watch::Sender<bool>,
-    /// Counts up to end the connections that there are.
+    /// Incremented to close all current connections.
     broken: watch::Sender<u32>,
     listening: tokio::task::AbortHandle,
 }
@@ -430,8 +430,8 @@ impl Link {
         let breaks = broken.clone();
         let (bytes, breaks_after) = (Arc::<AtomicU64>::default(), Arc::new(AtomicU64::new(u64::MAX)));
         let (cuts_at, mute) = (Arc::new(AtomicU64::new(u64::MAX)), watch::Sender::new(false));
-        let answers = mute.subscribe();
-        let meter = Meter {
+        let muted = mute.subscribe();
+        let counter = ByteCounter {
             bytes: Arc::clone(&bytes),
             breaks_after: Arc::clone(&breaks_after),
             broke_at: Arc::default(),
@@ -441,15 +441,15 @@ impl Link {
         let listening = tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 count.fetch_add(1, Ordering::SeqCst);
-                let (state, answers, mut broken) = (state.clone(), answers.clone(), breaks.subscribe());
-                let meter = meter.clone();
+                let (state, muted, mut broken) = (state.clone(), muted.clone(), breaks.subscribe());
+                let counter = counter.clone();
                 tokio::spawn(async move {
-                    open(&state).await?;
+                    wait_until_open(&state).await?;
                     let far = TcpStream::connect(target).await.ok()?;
                     let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
                     tokio::select! {
-                        _ = pump(near_in, far_out, vec![state.clone()], Some(meter)) => {}
-                        _ = pump(far_in, near_out, vec![state, answers], None) => {}
+                        _ = pump(near_in, far_out, vec![state.clone()], Some(counter)) => {}
+                        _ = pump(far_in, near_out, vec![state, muted], None) => {}
                         _ = broken.changed() => {}
                     }
                     Some(())
@@ -469,13 +469,13 @@ impl Link {
         }
     }
 
-    /// Ends the connections that go through now. New ones can be made.
-    pub fn break_off(&self) {
+    /// Closes all current connections. New ones are still accepted.
+    pub fn close_connections(&self) {
         self.broken.send_modify(|count| *count += 1);
     }
 
-    /// From now on nobody listens: connections are refused. Those that are open stay.
-    pub fn close(&self) {
+    /// Stops listening, so that new connections are refused. Open connections are unaffected.
+    pub fn stop_listening(&self) {
         self.listening.abort();
     }
 
@@ -483,19 +483,19 @@ impl Link {
         self.cut.send_replace(cut);
     }
 
-    /// Holds back what the other side answers.
+    /// Holds back the bytes from the target while `mute` is true.
     pub fn mute(&self, mute: bool) {
         self.mute.send_replace(mute);
     }
 }
 
-async fn open(state: &watch::Receiver<bool>) -> Option<()> {
+async fn wait_until_open(state: &watch::Receiver<bool>) -> Option<()> {
     state.clone().wait_for(|cut| !cut).await.ok().map(|_| ())
 }
 
-/// Counts what goes through a link, breaks a connection every so many bytes, and cuts the link after so many.
+/// Counts a link's bytes and injects the faults that depend on them.
 #[derive(Clone)]
-struct Meter {
+struct ByteCounter {
     bytes: Arc<AtomicU64>,
     breaks_after: Arc<AtomicU64>,
     broke_at: Arc<AtomicU64>,
@@ -503,8 +503,8 @@ struct Meter {
     cut: watch::Sender<bool>,
 }
 
-impl Meter {
-    /// None: the connection breaks.
+impl ByteCounter {
+    /// Counts bytes. Returns `None` if the connection must be closed.
     fn count(&self, more: usize) -> Option<()> {
         let bytes = self.bytes.fetch_add(more as u64, Ordering::SeqCst) + more as u64;
         if bytes >= self.cuts_at.load(Ordering::SeqCst) {
@@ -522,30 +522,30 @@ async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     states: Vec<watch::Receiver<bool>>,
-    meter: Option<Meter>,
+    counter: Option<ByteCounter>,
 ) -> Option<()> {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         let read = from.read(&mut buffer).await.ok().filter(|read| *read > 0)?;
         for state in &states {
-            open(state).await?;
+            wait_until_open(state).await?;
         }
         to.write_all(&buffer[..read]).await.ok()?;
-        if let Some(meter) = &meter {
-            meter.count(read)?;
+        if let Some(counter) = &counter {
+            counter.count(read)?;
         }
     }
 }
 
-/// A loopback address that nobody else uses: on 127.0.0.1 the port of a server that is down may become that of some connection.
-fn own_address() -> Ipv4Addr {
+/// Returns a unique loopback address. On 127.0.0.1, an outgoing connection could take the port of a stopped server.
+fn unique_address() -> Ipv4Addr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 128 | high, low, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 async fn bind(address: SocketAddr) -> TcpListener {
-    // The killed process's sockets are closed by its runtime's threads, a moment after.
+    // The runtime of a killed server closes its sockets asynchronously.
     wait_for("the port", || {
         let listener = std::net::TcpListener::bind(address).ok()?;
         listener.set_nonblocking(true).ok()?;
@@ -554,7 +554,7 @@ async fn bind(address: SocketAddr) -> TcpListener {
     .await
 }
 
-/// Waits until nobody else has it, a server that was killed included.
+/// Opens the database once its lock is free. A killed server releases it asynchronously.
 pub async fn open_rocks(path: PathBuf) -> SharedEngine {
     let options = RocksOptions {
         block_cache: 4 << 20,
@@ -569,21 +569,21 @@ pub async fn open_rocks(path: PathBuf) -> SharedEngine {
     .await
 }
 
-pub async fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub async fn wait_for<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return found;
         }
-        assert!(start.elapsed() < SOON, "no {what} within {SOON:?}");
+        assert!(start.elapsed() < SOON, "no {description} within {SOON:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Whether it comes true within `limit`.
-pub async fn wait_until(limit: Duration, mut look: impl FnMut() -> bool) -> bool {
+/// Returns true if `check` succeeds within `limit`.
+pub async fn wait_until(limit: Duration, mut check: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
-    while !look() {
+    while !check() {
         if start.elapsed() > limit {
             return false;
         }
@@ -610,7 +610,7 @@ pub fn put(key: &str, value: &str) -> pb::TxnRequest {
     }
 }
 
-/// A put that succeeds only if the key does not exist.
+/// Builds a put that succeeds only if the key does not exist.
 pub fn create(key: &str, value: &str) -> pb::TxnRequest {
     let absent = pb::Compare {
         result: compare::CompareResult::Equal as i32,
@@ -632,9 +632,9 @@ pub fn get(key: &str) -> pb::RangeRequest {
     }
 }
 
-/// A leader that the machine gives no time for a second or two keeps its office. For tests in which no write may fail although no leader
-/// dies: with the usual times a busy machine changes leaders by itself.
-pub fn patient(settings: Settings) -> Settings {
+/// Lengthens the election timeouts, for tests in which no write may fail. With the defaults, a busy machine causes
+/// spurious leader changes.
+pub fn with_long_election_timeout(settings: Settings) -> Settings {
     Settings {
         election_min: Duration::from_secs(2),
         election_max: Duration::from_secs(4),
@@ -642,7 +642,7 @@ pub fn patient(settings: Settings) -> Settings {
     }
 }
 
-/// Many entries, so that logs are purged early.
+/// Returns settings that take snapshots and purge the log after few entries.
 pub fn eager_snapshots() -> Settings {
     Settings {
         snapshot_every: 60,
@@ -656,8 +656,8 @@ pub fn others(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
     cluster.machines.keys().copied().filter(|id| *id != leader).collect()
 }
 
-/// By time alone, nobody would stand for election before `election_max` and `election_min` have passed.
-pub fn no_election_by_time() -> Settings {
+/// Returns settings whose election timeout is too long to expire during a test.
+pub fn without_election_timeouts() -> Settings {
     Settings {
         election_min: SOON / 4,
         election_max: SOON,
@@ -665,14 +665,15 @@ pub fn no_election_by_time() -> Settings {
     }
 }
 
-/// Returns when all logs are equal and stay so, and each leader is connected to everybody.
+/// Waits until all logs are equal and stable, and every leader is connected to all followers.
 ///
-/// Equal logs alone show neither: a new leader is about to write entries of its own, and a restarted member knows its leader from its disk.
-pub async fn at_rest(cluster: &Cluster) {
-    for (group, access) in [(GroupId::COUNCIL, Access::registry()), (GroupId::TENANTS, access())] {
+/// Equal logs alone prove neither: a new leader is about to append its own entries, and a restarted member knows its
+/// leader from disk.
+pub async fn wait_until_idle(cluster: &Cluster) {
+    for (group, access) in [(GroupId::MANAGEMENT, Access::registry()), (GroupId::TENANTS, access())] {
         let id = cluster.leader(group).await;
         let leader = cluster.store(id, group);
-        wait_for("the level", || (leader.machine().level() == LEVEL).then_some(())).await;
+        wait_for("the level", || (leader.machine().level() == MAX_LEVEL).then_some(())).await;
         let revision = leader
             .txn(&access, put("k", "v"))
             .await

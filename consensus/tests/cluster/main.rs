@@ -1,4 +1,4 @@
-//! Three servers and what can happen to them.
+//! Integration tests of a Raft cluster under failures.
 #![expect(unreachable_pub, clippy::unwrap_used, reason = "test code")]
 
 mod conformance;
@@ -17,7 +17,7 @@ mod vacancy;
 mod writers;
 
 use hanse_consensus::tls::Tls;
-use hanse_consensus::{Change, ConsensusError, GROUPS, GroupId, NodeId, Settings, Trust};
+use hanse_consensus::{ConsensusError, GROUPS, GroupId, MembershipChange, NodeId, Settings, Trust};
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest};
 use harness::{Cluster, SOON, access, eager_snapshots, get, leaf, put, wait_for};
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ async fn every_member_writes_and_reads_both_groups() {
     for writer in 1..=3 {
         let key = format!("k{writer}");
         let revision = cluster.put(writer, &key, "v").await.unwrap();
-        // The writer reads its write even without asking the leader.
+        // The writing member sees its own write without a ReadIndex request.
         assert!(cluster.store(writer, TENANTS).revision() >= revision);
         for reader in 1..=3 {
             assert_eq!(
@@ -43,26 +43,26 @@ async fn every_member_writes_and_reads_both_groups() {
             );
         }
     }
-    let council = cluster.store(2, GroupId::COUNCIL);
+    let management = cluster.store(2, GroupId::MANAGEMENT);
     let done = cluster.processes[&2]
-        .run(|_| async move { council.txn(&Access::registry(), put("/a", "1")).await })
+        .run(|_| async move { management.txn(&Access::registry(), put("/a", "1")).await })
         .await;
     assert_eq!(
         done.unwrap().unwrap().header.unwrap().revision,
         2,
         "each group counts its own revisions"
     );
-    let wrong = cluster.store(1, GroupId::COUNCIL);
+    let wrong = cluster.store(1, GroupId::MANAGEMENT);
     assert!(matches!(
         wrong.range(&access(), get("k1")).await,
         Err(StoreError::WrongGroup { .. })
     ));
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
-/// Servers that stand in for etcd's know each other as etcd's do.
+/// Covers the peer authentication modes that are used when the store replaces etcd.
 #[tokio::test]
-async fn servers_by_host_and_open_servers_are_clusters_too() {
+async fn clusters_work_with_host_based_and_open_trust() {
     for trust in [Trust::Hosts, Trust::Open] {
         let settings = Settings {
             trust,
@@ -74,12 +74,12 @@ async fn servers_by_host_and_open_servers_are_clusters_too() {
             cluster.put(writer, &key, "v").await.unwrap();
         }
         assert_eq!(cluster.get(1, "k3").await.unwrap().as_deref(), Some("v"), "{trust:?}");
-        cluster.agree().await;
+        cluster.assert_consistent().await;
     }
 }
 
 #[tokio::test]
-async fn one_server_is_a_cluster() {
+async fn single_server_keeps_its_data_across_a_restart() {
     let mut cluster = Cluster::start(1, true, Settings::default()).await;
     for n in 0..20 {
         cluster.put(1, &format!("k{n}"), "v").await.unwrap();
@@ -92,12 +92,12 @@ async fn one_server_is_a_cluster() {
     }
 }
 
-/// Everything that a watch of all keys yields: key to revision, in order, until `until` were seen.
-type Seen = Arc<Mutex<Vec<(String, i64)>>>;
+/// The keys and revisions that a watch of all keys has yielded, in order.
+type WatchedEvents = Arc<Mutex<Vec<(String, i64)>>>;
 
-fn watch_all(cluster: &Cluster, id: NodeId) -> (Seen, tokio::task::JoinHandle<()>) {
-    let (store, seen) = (cluster.store(id, TENANTS), Seen::default());
-    let into = Arc::clone(&seen);
+fn watch_all(cluster: &Cluster, id: NodeId) -> (WatchedEvents, tokio::task::JoinHandle<()>) {
+    let (store, observed) = (cluster.store(id, TENANTS), WatchedEvents::default());
+    let sink = Arc::clone(&observed);
     let task = cluster.processes[&id].spawn(async move {
         let all = WatchRequest {
             key: "\0".into(),
@@ -111,29 +111,29 @@ fn watch_all(cluster: &Cluster, id: NodeId) -> (Seen, tokio::task::JoinHandle<()
                 WatchItem::Events { revision, events } => {
                     let keys = events.iter().map(|event| event.kv.as_ref().unwrap());
                     let keys = keys.map(|kv| (String::from_utf8(kv.key.to_vec()).unwrap(), revision));
-                    into.lock().unwrap().extend(keys);
+                    sink.lock().unwrap().extend(keys);
                 }
                 WatchItem::Progress { .. } => {}
                 other => panic!("the watch was cut: {other:?}"),
             }
         }
     });
-    (seen, task)
+    (observed, task)
 }
 
 #[tokio::test]
-async fn the_leader_dies_and_nothing_acknowledged_is_lost() {
+async fn leader_failure_loses_no_acknowledged_write() {
     let mut cluster = Cluster::start(3, true, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
-    let (seen, _watching) = watch_all(&cluster, others[0]);
+    let (observed, _watching) = watch_all(&cluster, others[0]);
     let writers = Writers::start(&cluster, &[1, 2, 3]);
-    writers.more(100).await;
+    writers.wait_for_more_than(100).await;
     let killed = Instant::now();
     cluster.kill(leader);
-    // Those that were acknowledged a moment ago have been counted by now.
+    // Take the count after the kill, so that it includes all writes that the old leader acknowledged.
     let before = writers.count();
-    writers.more(before + 50).await;
+    writers.wait_for_more_than(before + 50).await;
     let outage = killed.elapsed();
     println!("writes went on {outage:?} after the leader died");
     assert!(outage < Duration::from_secs(10), "writes resumed only after {outage:?}");
@@ -142,15 +142,15 @@ async fn the_leader_dies_and_nothing_acknowledged_is_lost() {
     cluster.boot(leader).await;
     cluster.ready().await;
     let before = writers.count();
-    writers.more(before + 50).await;
+    writers.wait_for_more_than(before + 50).await;
     let (acknowledged, unknown) = writers.finish().await;
     assert_eq!(
         unknown,
         BTreeSet::new(),
         "the survivors learn the fate of every write from the next term"
     );
-    cluster.agree().await;
-    // Every member has every acknowledged write, at the revision that was told.
+    cluster.assert_consistent().await;
+    // Every member has every acknowledged write, at the acknowledged revision.
     for id in 1..=3 {
         let store = cluster.store(id, TENANTS);
         for (key, revision) in &acknowledged {
@@ -171,15 +171,18 @@ async fn the_leader_dies_and_nothing_acknowledged_is_lost() {
             );
         }
     }
-    // The follower's watch saw each write once, in order, without a gap, over the leader's death.
+    // The follower's watch saw each write once, in order and without gaps, across the failover.
     let last = cluster.store(others[0], TENANTS).revision();
-    wait_for("the watch", || (seen.lock().unwrap().last()?.1 == last).then_some(())).await;
-    let seen = seen.lock().unwrap().clone();
-    let revisions: Vec<i64> = seen.iter().map(|(_, revision)| *revision).collect();
+    wait_for("the watch", || {
+        (observed.lock().unwrap().last()?.1 == last).then_some(())
+    })
+    .await;
+    let observed = observed.lock().unwrap().clone();
+    let revisions: Vec<i64> = observed.iter().map(|(_, revision)| *revision).collect();
     assert_eq!(revisions, (2..=last).collect::<Vec<_>>(), "gap, repeat or disorder");
-    let keys: BTreeSet<&String> = seen.iter().map(|(key, _)| key).collect();
+    let keys: BTreeSet<&String> = observed.iter().map(|(key, _)| key).collect();
     assert!(acknowledged.keys().all(|key| keys.contains(key)));
-    // What is there but was not acknowledged is what its writer did not hear of: of the killed server, or of unknown outcome.
+    // A stored but unacknowledged write must come from the killed server or have an unknown outcome.
     let of_killed = format!("w{leader}-");
     let unexplained = keys
         .iter()
@@ -192,10 +195,10 @@ async fn the_leader_dies_and_nothing_acknowledged_is_lost() {
 }
 
 #[tokio::test]
-async fn all_die_at_once_and_come_back_with_everything() {
+async fn simultaneous_crash_of_all_servers_loses_no_acknowledged_write() {
     let mut cluster = Cluster::start(3, true, Settings::default()).await;
     let writers = Writers::start(&cluster, &[1, 2, 3]);
-    writers.more(300).await;
+    writers.wait_for_more_than(300).await;
     for id in 1..=3 {
         cluster.kill(id);
     }
@@ -213,11 +216,11 @@ async fn all_die_at_once_and_come_back_with_everything() {
     };
     let count = cluster.store(2, TENANTS).range(&access(), all).await.unwrap().count;
     assert!(usize::try_from(count).unwrap() >= acknowledged.len());
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
 #[tokio::test]
-async fn a_member_far_behind_catches_up_by_a_snapshot() {
+async fn lagging_member_catches_up_from_a_snapshot() {
     let mut cluster = Cluster::start(3, true, eager_snapshots()).await;
     cluster.put(1, "first", "v").await.unwrap();
     let leader = cluster.leader(TENANTS).await;
@@ -232,13 +235,13 @@ async fn a_member_far_behind_catches_up_by_a_snapshot() {
     .await;
     assert_eq!(cluster.get(behind, "f0399").await.unwrap().as_deref(), Some("v"));
     assert_eq!(cluster.get(behind, "first").await.unwrap().as_deref(), Some("v"));
-    // It goes on as a full member, also after another start on what the snapshot left on disk.
+    // It works as a full member, also after a restart from the installed snapshot.
     cluster.put(behind, "after", "v").await.unwrap();
     cluster.kill(behind);
     cluster.boot(behind).await;
     cluster.ready().await;
     assert_eq!(cluster.get(behind, "after").await.unwrap().as_deref(), Some("v"));
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
 async fn fill(cluster: &Cluster, id: NodeId, from: usize, to: usize) {
@@ -256,7 +259,7 @@ async fn fill(cluster: &Cluster, id: NodeId, from: usize, to: usize) {
 }
 
 #[tokio::test]
-async fn a_wiped_server_is_refused_and_comes_back_under_a_new_id() {
+async fn wiped_server_is_rejected_and_can_be_added_under_a_new_id() {
     let mut cluster = Cluster::start(3, true, eager_snapshots()).await;
     let leader = cluster.leader(TENANTS).await;
     fill(&cluster, leader, 0, 300).await;
@@ -271,32 +274,34 @@ async fn a_wiped_server_is_refused_and_comes_back_under_a_new_id() {
     cluster.machines.remove(&lost);
     cluster.add_machine(4);
     cluster.boot(4).await;
-    let left = (1..=3).find(|id| *id != lost).unwrap();
-    membership::change(&cluster, left, Change::Remove(lost)).await.unwrap();
-    let added = membership::added(&cluster, 4, false);
-    membership::change(&cluster, left, added).await.unwrap();
+    let survivor = (1..=3).find(|id| *id != lost).unwrap();
+    membership::change(&cluster, survivor, MembershipChange::Remove(lost))
+        .await
+        .unwrap();
+    let added = membership::add_member(&cluster, 4, false);
+    membership::change(&cluster, survivor, added).await.unwrap();
     let all: Vec<NodeId> = (1..=4).filter(|id| *id != lost).collect();
-    membership::voters(&cluster, left, &all).await;
+    membership::wait_for_voters(&cluster, survivor, &all).await;
     assert_eq!(cluster.get(4, "f0299").await.unwrap().as_deref(), Some("v"));
     cluster.put(4, "new", "v").await.unwrap();
-    cluster.agree().await;
-    // It carries the quorum: with one of the old servers gone, writes go on.
-    let gone = (1..=3).find(|id| *id != lost).unwrap();
-    cluster.kill(gone);
+    cluster.assert_consistent().await;
+    // The new member counts toward the quorum: writes succeed with one of the old servers down.
+    let stopped = (1..=3).find(|id| *id != lost).unwrap();
+    cluster.kill(stopped);
     cluster.put(4, "still", "v").await.unwrap();
     let ids: Vec<NodeId> = cluster.processes[&4].node.members().keys().copied().collect();
     assert!(ids.contains(&4) && !ids.contains(&lost), "{ids:?}");
 }
 
 #[tokio::test]
-async fn without_a_quorum_nothing_is_acknowledged_and_local_reads_go_on() {
+async fn without_a_quorum_writes_fail_and_serializable_reads_succeed() {
     let settings = Settings {
         request_timeout: Duration::from_secs(2),
         ..Settings::default()
     };
     let mut cluster = Cluster::start(3, false, settings).await;
     cluster.put(1, "k", "v").await.unwrap();
-    cluster.agree().await;
+    cluster.assert_consistent().await;
     cluster.kill(2);
     cluster.kill(3);
     let error = cluster.put(1, "k", "w").await.unwrap_err();
@@ -309,7 +314,7 @@ async fn without_a_quorum_nothing_is_acknowledged_and_local_reads_go_on() {
     let found = cluster.store(1, TENANTS).range(&access(), local).await.unwrap();
     assert_eq!(&found.kvs[0].value[..], b"v");
     let store = cluster.store(1, TENANTS);
-    for (serializable, goes_on) in [(true, true), (false, false)] {
+    for (serializable, succeeds) in [(true, true), (false, false)] {
         let range = hanse_state::pb::RangeRequest {
             serializable,
             ..get("k")
@@ -323,7 +328,7 @@ async fn without_a_quorum_nothing_is_acknowledged_and_local_reads_go_on() {
         };
         assert_eq!(
             store.txn(&access(), txn).await.is_ok(),
-            goes_on,
+            succeeds,
             "a transaction that reads"
         );
     }
@@ -337,7 +342,7 @@ async fn without_a_quorum_nothing_is_acknowledged_and_local_reads_go_on() {
 }
 
 #[tokio::test]
-async fn a_leaving_leader_hands_over_first() {
+async fn leader_transfers_leadership_before_shutdown() {
     let mut cluster = Cluster::start(3, false, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let other = (1..=3).find(|id| *id != leader).unwrap();
@@ -367,7 +372,7 @@ async fn a_leaving_leader_hands_over_first() {
 }
 
 #[tokio::test]
-async fn leases_end_by_the_leaders_clock_and_outlive_it() {
+async fn leases_survive_a_failover_and_then_expire() {
     let mut cluster = Cluster::start(3, false, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let other = (1..=3).find(|id| *id != leader).unwrap();
@@ -391,25 +396,25 @@ async fn leases_end_by_the_leaders_clock_and_outlive_it() {
         "extended by the new leader"
     );
     let store = cluster.store(other, TENANTS);
-    let gone = async {
+    let expired = async {
         while !store.range(&access(), get("leased")).await.unwrap().kvs.is_empty() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(SOON, gone).await.unwrap();
+    tokio::time::timeout(SOON, expired).await.unwrap();
     assert!(store.leases(&access()).await.unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn only_servers_of_our_ca_get_in() {
+async fn only_server_certificates_from_the_ca_are_accepted() {
     use hanse_consensus::codec::pb;
     let cluster = Cluster::start(1, false, Settings::default()).await;
     let address = cluster.machines[&1].member.address.clone();
-    let ask = |tls: Tls, name: &'static str| {
+    let fetch_name = |tls: Tls, name: &'static str| {
         let address = address.clone();
         async move {
             let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{address}")).unwrap();
-            let channel = tls.secure(endpoint, name).unwrap().connect().await.ok()?;
+            let channel = tls.configure_endpoint(endpoint, name).unwrap().connect().await.ok()?;
             let mut client = pb::consensus_client::ConsensusClient::new(channel);
             client
                 .status(pb::StatusRequest {})
@@ -419,12 +424,16 @@ async fn only_servers_of_our_ca_get_in() {
         }
     };
     let ours = Tls::new(&leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
-    assert_eq!(ask(ours.clone(), "s1").await.as_deref(), Some("s1"));
-    assert_eq!(ask(ours, "s2").await, None, "another server's name");
+    assert_eq!(fetch_name(ours.clone(), "s1").await.as_deref(), Some("s1"));
+    assert_eq!(fetch_name(ours, "s2").await, None, "another server's name");
     let other_ca = hanse_runtime::pki::Ca::generate("other", 10, harness::now()).unwrap();
-    let mut stranger = leaf(&other_ca, "hanse://server/x");
-    stranger.ca = cluster.ca.cert_pem().to_owned();
-    assert_eq!(ask(Tls::new(&stranger, "x").unwrap(), "s1").await, None, "another CA");
+    let mut untrusted = leaf(&other_ca, "hanse://server/x");
+    untrusted.ca = cluster.ca.cert_pem().to_owned();
+    assert_eq!(
+        fetch_name(Tls::new(&untrusted, "x").unwrap(), "s1").await,
+        None,
+        "another CA"
+    );
     let mut agent = leaf(&cluster.ca, "hanse://server/x");
     let as_agent = leaf(&cluster.ca, "hanse://agent/x");
     (agent.cert, agent.key) = (as_agent.cert, as_agent.key);
@@ -435,7 +444,7 @@ async fn only_servers_of_our_ca_get_in() {
 }
 
 #[tokio::test]
-async fn a_revoked_key_is_heard_no_more_also_on_a_connection_that_is_there() {
+async fn revoked_key_is_rejected_on_new_and_existing_connections() {
     use hanse_consensus::codec::pb;
     use hanse_runtime::pki::{cert_key_sha256, load_certs};
     let cluster = Cluster::start(1, false, Settings::default()).await;
@@ -443,7 +452,7 @@ async fn a_revoked_key_is_heard_no_more_also_on_a_connection_that_is_there() {
     let client = |pem: &hanse_consensus::TlsPem| {
         let tls = Tls::new(pem, "x").unwrap();
         let endpoint = tonic::transport::Endpoint::from_shared(url.clone()).unwrap();
-        let channel = tls.secure(endpoint, "s1").unwrap().connect_lazy();
+        let channel = tls.configure_endpoint(endpoint, "s1").unwrap().connect_lazy();
         pb::consensus_client::ConsensusClient::new(channel)
     };
     let (removed, other) = (
@@ -451,31 +460,31 @@ async fn a_revoked_key_is_heard_no_more_also_on_a_connection_that_is_there() {
         leaf(&cluster.ca, "hanse://server/x"),
     );
     let (mut removed_client, mut other_client) = (client(&removed), client(&other));
-    let ask = pb::ReadIndexRequest::default;
-    removed_client.read_index(ask()).await.unwrap();
-    other_client.read_index(ask()).await.unwrap();
+    let request = pb::ReadIndexRequest::default;
+    removed_client.read_index(request()).await.unwrap();
+    other_client.read_index(request()).await.unwrap();
     let key = cert_key_sha256(&load_certs(&removed.cert).unwrap()[0]).unwrap();
     cluster.processes[&1].node.revoke(BTreeSet::from([key]));
-    for mut refused in [removed_client.clone(), client(&removed)] {
-        let status = refused.read_index(ask()).await.unwrap_err();
+    for mut rejected in [removed_client.clone(), client(&removed)] {
+        let status = rejected.read_index(request()).await.unwrap_err();
         assert_eq!(status.code(), tonic::Code::PermissionDenied, "{status:?}");
-        let vote = refused.vote(pb::VoteRequest::default()).await.unwrap_err();
+        let vote = rejected.vote(pb::VoteRequest::default()).await.unwrap_err();
         assert_eq!(vote.code(), tonic::Code::PermissionDenied, "{vote:?}");
-        // By this it learns that it was removed.
-        refused.status(pb::StatusRequest {}).await.unwrap();
+        // Status requests still work, so that the server can learn of its removal.
+        rejected.status(pb::StatusRequest {}).await.unwrap();
     }
-    other_client.read_index(ask()).await.unwrap();
+    other_client.read_index(request()).await.unwrap();
 }
 
 #[tokio::test]
-async fn lost_log_entries_stop_the_start() {
+async fn lost_log_entries_prevent_startup() {
     let mut cluster = Cluster::start(1, true, Settings::default()).await;
     cluster.put(1, "k", "v").await.unwrap();
     cluster.kill(1);
-    // What is left of it writes the mark as it goes.
+    // Wait until the killed server has released its files, because it may still write the watermark.
     drop(harness::open_rocks(cluster.data_dir(1).join("db")).await);
-    let mark = cluster.data_dir(1).join("log-tenants.mark");
-    std::fs::write(&mark, "hanse log mark 1\n100000\n").unwrap();
+    let watermark = cluster.data_dir(1).join("log-tenants.mark");
+    std::fs::write(&watermark, "hanse log mark 1\n100000\n").unwrap();
     let error = cluster.try_boot(1).await.unwrap_err();
     assert!(
         matches!(error, ConsensusError::LogLost { expected: 99_999, .. }),

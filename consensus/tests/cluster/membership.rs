@@ -1,103 +1,105 @@
-//! Servers that come and go while the cluster works.
+//! Tests of membership changes in a running cluster.
 
 use crate::TENANTS;
-use crate::harness::{Cluster, Link, SOON, access, eager_snapshots, get, patient, put, wait_for};
+use crate::harness::{Cluster, Link, SOON, access, eager_snapshots, get, put, wait_for, with_long_election_timeout};
 use crate::writers::Writers;
-use hanse_consensus::{Change, ConsensusError, GROUPS, GroupId, NodeId, Refusal, Roster, Settings};
+use hanse_consensus::{
+    ClusterMembership, ConsensusError, GROUPS, GroupId, MembershipChange, MembershipRejection, NodeId, Settings,
+};
 use hanse_state::Store;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const COUNCIL: GroupId = GroupId::COUNCIL;
+const MANAGEMENT: GroupId = GroupId::MANAGEMENT;
 
-/// Asks one server for a change.
-pub(crate) async fn change(cluster: &Cluster, at: NodeId, change: Change) -> Result<(), ConsensusError> {
-    let asked = cluster.processes[&at].run(move |node| async move { node.change(change).await });
-    asked.await.unwrap()
+/// Requests a membership change through the server `at`.
+pub(crate) async fn change(cluster: &Cluster, at: NodeId, change: MembershipChange) -> Result<(), ConsensusError> {
+    let requested = cluster.processes[&at].run(move |node| async move { node.change_membership(change).await });
+    requested.await.unwrap()
 }
 
-/// A server with a vote to be, or a learner.
-pub(crate) fn added(cluster: &Cluster, id: NodeId, learner: bool) -> Change {
-    Change::Add {
+/// Builds a change that adds a server as a voter or as a learner.
+pub(crate) fn add_member(cluster: &Cluster, id: NodeId, learner: bool) -> MembershipChange {
+    MembershipChange::Add {
         id,
         member: cluster.machines[&id].member.clone(),
         learner,
     }
 }
 
-fn roster(cluster: &Cluster, at: NodeId) -> Roster {
-    cluster.processes[&at].node.roster()
+fn membership(cluster: &Cluster, at: NodeId) -> ClusterMembership {
+    cluster.processes[&at].node.membership()
 }
 
-pub(crate) async fn voters(cluster: &Cluster, at: NodeId, wanted: &[NodeId]) {
-    let wanted: BTreeSet<NodeId> = wanted.iter().copied().collect();
+pub(crate) async fn wait_for_voters(cluster: &Cluster, at: NodeId, expected: &[NodeId]) {
+    let expected: BTreeSet<NodeId> = expected.iter().copied().collect();
     wait_for("the voters", || {
-        let now = roster(cluster, at);
-        (now.voters == wanted && !now.joint).then_some(())
+        let current = membership(cluster, at);
+        (current.voters == expected && !current.joint).then_some(())
     })
     .await;
 }
 
-/// Waits until the leader has written down that these servers hold data.
-pub(crate) async fn held(cluster: &Cluster, at: NodeId, ids: &[NodeId]) {
-    wait_for("the notes of who holds data", || {
-        let now = roster(cluster, at);
-        ids.iter().all(|id| now.seats[id].held).then_some(())
+/// Waits until the membership records that these servers have acknowledged entries.
+pub(crate) async fn wait_for_acknowledged(cluster: &Cluster, at: NodeId, ids: &[NodeId]) {
+    wait_for("the acknowledgement flags", || {
+        let current = membership(cluster, at);
+        ids.iter().all(|id| current.members[id].has_acknowledged).then_some(())
     })
     .await;
 }
 
-/// Writes one key after the other at one member; every single write must succeed.
-pub(crate) struct Strict {
+/// Sequential writers on one member. Every write must succeed.
+pub(crate) struct StrictWriters {
     stop: Arc<AtomicBool>,
     done: Arc<Mutex<BTreeMap<String, i64>>>,
-    lanes: Vec<tokio::task::JoinHandle<Result<(), String>>>,
+    tasks: Vec<tokio::task::JoinHandle<Result<(), String>>>,
 }
 
-impl Strict {
+impl StrictWriters {
     pub(crate) fn start(cluster: &Cluster, at: NodeId) -> Self {
         let (stop, done) = (Arc::<AtomicBool>::default(), Arc::<Mutex<BTreeMap<_, _>>>::default());
-        let lane = |lane: usize| {
+        let writer = |writer: usize| {
             let (stop, done, store) = (Arc::clone(&stop), Arc::clone(&done), cluster.store(at, TENANTS));
             cluster.processes[&at].spawn(async move {
                 for n in 0.. {
                     if stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    let key = format!("w{lane}-{n:06}");
-                    let answer = store.txn(&access(), put(&key, "v")).await;
-                    let answer = answer.map_err(|error| format!("{key}: {error}"))?;
-                    done.lock().unwrap().insert(key, answer.header.unwrap().revision);
+                    let key = format!("w{writer}-{n:06}");
+                    let response = store.txn(&access(), put(&key, "v")).await;
+                    let response = response.map_err(|error| format!("{key}: {error}"))?;
+                    done.lock().unwrap().insert(key, response.header.unwrap().revision);
                 }
                 Ok(())
             })
         };
-        let lanes = (0..4).map(lane).collect();
-        Self { stop, done, lanes }
+        let tasks = (0..4).map(writer).collect();
+        Self { stop, done, tasks }
     }
 
     fn count(&self) -> usize {
         self.done.lock().unwrap().len()
     }
 
-    pub(crate) async fn more(&self, n: usize) {
+    pub(crate) async fn wait_for_more(&self, n: usize) {
         let until = self.count() + n;
         wait_for("writes", || (self.count() > until).then_some(())).await;
     }
 
     pub(crate) async fn finish(self) -> BTreeMap<String, i64> {
         self.stop.store(true, Ordering::Relaxed);
-        for lane in self.lanes {
-            assert_eq!(lane.await.unwrap(), Ok(()), "a write failed");
+        for writer in self.tasks {
+            assert_eq!(writer.await.unwrap(), Ok(()), "a write failed");
         }
         self.done.lock().unwrap().clone()
     }
 }
 
-/// Every write is at the member, at the revision that was told.
-pub(crate) async fn has_all(cluster: &Cluster, at: NodeId, written: &BTreeMap<String, i64>) {
+/// Asserts that the member has every write at its acknowledged revision.
+pub(crate) async fn assert_has_writes(cluster: &Cluster, at: NodeId, written: &BTreeMap<String, i64>) {
     let store = cluster.store(at, TENANTS);
     cluster.get(at, "linearize").await.unwrap();
     for (key, revision) in written {
@@ -112,17 +114,17 @@ pub(crate) async fn has_all(cluster: &Cluster, at: NodeId, written: &BTreeMap<St
 }
 
 #[tokio::test]
-async fn one_server_becomes_three_and_one_again_without_a_failed_write() {
-    let mut cluster = Cluster::start(1, true, patient(eager_snapshots())).await;
-    let writers = Strict::start(&cluster, 1);
-    writers.more(200).await;
+async fn cluster_grows_to_three_and_shrinks_to_one_without_a_failed_write() {
+    let mut cluster = Cluster::start(1, true, with_long_election_timeout(eager_snapshots())).await;
+    let writers = StrictWriters::start(&cluster, 1);
+    writers.wait_for_more(200).await;
     for (id, at) in [(2, 1), (3, 2)] {
         cluster.add_machine(id);
         cluster.boot(id).await;
         // The third is added through a follower.
-        change(&cluster, at, added(&cluster, id, false)).await.unwrap();
-        voters(&cluster, 1, &(1..=id).collect::<Vec<_>>()).await;
-        writers.more(100).await;
+        change(&cluster, at, add_member(&cluster, id, false)).await.unwrap();
+        wait_for_voters(&cluster, 1, &(1..=id).collect::<Vec<_>>()).await;
+        writers.wait_for_more(100).await;
     }
     for group in GROUPS {
         let status = cluster.processes[&1]
@@ -140,31 +142,33 @@ async fn one_server_becomes_three_and_one_again_without_a_failed_write() {
         );
     }
     for id in [3, 2] {
-        change(&cluster, 1, Change::Remove(id)).await.unwrap();
+        change(&cluster, 1, MembershipChange::Remove(id)).await.unwrap();
         cluster.kill(id);
-        writers.more(100).await;
+        writers.wait_for_more(100).await;
     }
     let written = writers.finish().await;
-    assert_eq!(roster(&cluster, 1).seats.len(), 1);
-    has_all(&cluster, 1, &written).await;
+    assert_eq!(membership(&cluster, 1).members.len(), 1);
+    assert_has_writes(&cluster, 1, &written).await;
 }
 
 #[tokio::test]
-async fn a_leader_that_is_removed_hands_over_stops_and_stays_out() {
-    let mut cluster = Cluster::start(3, true, patient(Settings::default())).await;
-    let leader = cluster.leader(COUNCIL).await;
+async fn removed_leader_transfers_leadership_stops_and_cannot_return() {
+    let mut cluster = Cluster::start(3, true, with_long_election_timeout(Settings::default())).await;
+    let leader = cluster.leader(MANAGEMENT).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
-    held(&cluster, leader, &[1, 2, 3]).await;
-    let writers = Strict::start(&cluster, others[0]);
-    writers.more(50).await;
-    change(&cluster, others[0], Change::Remove(leader)).await.unwrap();
-    voters(&cluster, others[0], &others).await;
-    writers.more(50).await;
+    wait_for_acknowledged(&cluster, leader, &[1, 2, 3]).await;
+    let writers = StrictWriters::start(&cluster, others[0]);
+    writers.wait_for_more(50).await;
+    change(&cluster, others[0], MembershipChange::Remove(leader))
+        .await
+        .unwrap();
+    wait_for_voters(&cluster, others[0], &others).await;
+    writers.wait_for_more(50).await;
     let supervisor = cluster.processes[&leader].supervisor.clone();
     let failure = wait_for("the end of the removed server", || supervisor.failure()).await;
     assert!(failure.contains("was removed from the cluster"), "{failure}");
     cluster.kill(leader);
-    // With its data it hears of it only while it runs; without, at once.
+    // With its data, the server learns of its removal only after it has started. Without data, it fails to start.
     cluster.boot(leader).await;
     let supervisor = cluster.processes[&leader].supervisor.clone();
     wait_for("the end of the server that came back", || supervisor.failure()).await;
@@ -175,25 +179,25 @@ async fn a_leader_that_is_removed_hands_over_stops_and_stays_out() {
         matches!(error, ConsensusError::Removed { id } if id == leader),
         "{error}"
     );
-    let again = change(&cluster, others[0], added(&cluster, leader, false))
+    let again = change(&cluster, others[0], add_member(&cluster, leader, false))
         .await
         .unwrap_err();
     assert!(
-        matches!(again, ConsensusError::Refused(Refusal::IdUsed { id }) if id == leader),
+        matches!(again, ConsensusError::ChangeRejected(MembershipRejection::IdUsed { id }) if id == leader),
         "{again}"
     );
     let written = writers.finish().await;
-    has_all(&cluster, others[1], &written).await;
+    assert_has_writes(&cluster, others[1], &written).await;
 }
 
 #[tokio::test]
-async fn a_wiped_server_is_refused_also_while_nobody_leads() {
+async fn wiped_server_is_rejected_even_without_a_leader() {
     let mut cluster = Cluster::start(3, false, Settings::default()).await;
-    let leader = cluster.leader(COUNCIL).await;
+    let leader = cluster.leader(MANAGEMENT).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
-    let (wiped, left) = (others[0], others[1]);
-    held(&cluster, left, &[1, 2, 3]).await;
-    // No leader has word of anybody's entries now, nor will a new one have at first.
+    let (wiped, survivor) = (others[0], others[1]);
+    wait_for_acknowledged(&cluster, survivor, &[1, 2, 3]).await;
+    // Now no leader knows any member's progress, and a new leader would not at first.
     cluster.kill(leader);
     cluster.kill(wiped);
     cluster.wipe(wiped);
@@ -202,120 +206,130 @@ async fn a_wiped_server_is_refused_also_while_nobody_leads() {
         matches!(error, ConsensusError::DataGone { id, .. } if id == wiped),
         "{error}"
     );
-    // While the others are down it starts, but has no part in an election: only the old leader has all entries.
-    cluster.kill(left);
+    // While the others are down, the wiped server starts, but it must not vote: only the old leader has all entries.
+    cluster.kill(survivor);
     cluster.boot(wiped).await;
-    cluster.boot(left).await;
+    cluster.boot(survivor).await;
     let supervisor = cluster.processes[&wiped].supervisor.clone();
     let failure = wait_for("the end of the wiped server", || supervisor.failure()).await;
-    assert!(failure.contains("must come back under a new id"), "{failure}");
-    // It may still take the dead one for the leader; it would lead itself only with the wiped one's vote.
+    assert!(failure.contains("must rejoin under a new id"), "{failure}");
+    // The survivor may still consider the dead server its leader. It could become leader only with the wiped server's
+    // vote.
     for group in GROUPS {
-        let view = cluster.processes[&left]
+        let view = cluster.processes[&survivor]
             .node
             .leadership(group)
             .unwrap()
             .borrow()
             .clone();
         assert!(
-            !view.here,
+            !view.is_local,
             "elected by a server without data in group {group}: {view:?}"
         );
     }
     cluster.kill(wiped);
     cluster.boot(leader).await;
-    cluster.put(left, "k", "v").await.unwrap();
+    cluster.put(survivor, "k", "v").await.unwrap();
 }
 
 #[tokio::test]
-async fn a_change_that_would_cost_the_quorum_is_refused_with_numbers() {
+async fn change_that_would_lose_the_quorum_is_rejected_with_counts() {
     let mut cluster = Cluster::start(3, false, Settings::default()).await;
-    let leader = cluster.leader(COUNCIL).await;
-    held(&cluster, leader, &[1, 2, 3]).await;
+    let leader = cluster.leader(MANAGEMENT).await;
+    wait_for_acknowledged(&cluster, leader, &[1, 2, 3]).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
     let (dead, alive) = (others[0], others[1]);
     cluster.kill(dead);
     cluster.add_machine(4);
-    let refused = |error: ConsensusError| match error {
-        ConsensusError::Refused(refusal) => refusal,
+    let rejection_of = |error: ConsensusError| match error {
+        ConsensusError::ChangeRejected(rejection) => rejection,
         other => panic!("{other}"),
     };
-    let error = change(&cluster, alive, Change::Remove(alive)).await.unwrap_err();
+    let error = change(&cluster, alive, MembershipChange::Remove(alive))
+        .await
+        .unwrap_err();
     let (voters, present, needed) = (2, 1, 2);
     assert_eq!(
-        refused(error),
-        Refusal::Unreachable {
+        rejection_of(error),
+        MembershipRejection::TooFewReachable {
             voters,
             present,
             needed
         }
     );
-    let error = change(&cluster, leader, added(&cluster, 4, false)).await.unwrap_err();
+    let error = change(&cluster, leader, add_member(&cluster, 4, false))
+        .await
+        .unwrap_err();
     let (voters, present, needed) = (4, 2, 3);
     assert_eq!(
-        refused(error),
-        Refusal::Unreachable {
+        rejection_of(error),
+        MembershipRejection::TooFewReachable {
             voters,
             present,
             needed
         }
     );
-    let error = change(&cluster, leader, Change::Promote(9)).await.unwrap_err();
-    assert_eq!(refused(error), Refusal::NoSuchMember { id: 9 });
-    change(&cluster, alive, Change::Remove(dead)).await.unwrap();
-    change(&cluster, alive, added(&cluster, 4, true)).await.unwrap();
-    let error = change(&cluster, alive, Change::Promote(4)).await.unwrap_err();
-    assert_eq!(refused(error), Refusal::Behind { id: 4, behind: None });
+    let error = change(&cluster, leader, MembershipChange::Promote(9))
+        .await
+        .unwrap_err();
+    assert_eq!(rejection_of(error), MembershipRejection::NoSuchMember { id: 9 });
+    change(&cluster, alive, MembershipChange::Remove(dead)).await.unwrap();
+    change(&cluster, alive, add_member(&cluster, 4, true)).await.unwrap();
+    let error = change(&cluster, alive, MembershipChange::Promote(4)).await.unwrap_err();
+    assert_eq!(
+        rejection_of(error),
+        MembershipRejection::NotCaughtUp { id: 4, behind: None }
+    );
     cluster.boot(4).await;
     let deadline = std::time::Instant::now() + SOON;
-    while let Err(error) = change(&cluster, alive, Change::Promote(4)).await {
-        assert!(matches!(refused(error), Refusal::Behind { .. }));
+    while let Err(error) = change(&cluster, alive, MembershipChange::Promote(4)).await {
+        assert!(matches!(rejection_of(error), MembershipRejection::NotCaughtUp { .. }));
         assert!(std::time::Instant::now() < deadline, "the learner does not catch up");
     }
-    let all: BTreeSet<NodeId> = roster(&cluster, leader).voters;
+    let all: BTreeSet<NodeId> = membership(&cluster, leader).voters;
     assert_eq!(all, BTreeSet::from([leader, alive, 4]));
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
-/// A leader without other voters gets no answers that would tell it that it leads.
+/// A leader without other voters receives no responses that confirm its leadership.
 #[tokio::test]
-async fn one_server_that_was_idle_takes_a_second_in() {
+async fn idle_single_server_can_add_a_second() {
     let mut cluster = Cluster::start(1, false, Settings::default()).await;
     cluster.put(1, "k", "v").await.unwrap();
-    // Longer than a leader that hears of nobody is believed.
+    // Wait longer than a leader without quorum contact is considered valid.
     tokio::time::sleep(Settings::default().election_max * 3).await;
     assert!(cluster.store(1, TENANTS).has_leader());
     cluster.add_machine(2);
-    change(&cluster, 1, added(&cluster, 2, true)).await.unwrap();
+    change(&cluster, 1, add_member(&cluster, 2, true)).await.unwrap();
     cluster.boot(2).await;
     assert_eq!(cluster.get(2, "k").await.unwrap().as_deref(), Some("v"));
 }
 
 #[tokio::test]
-async fn a_learner_that_dies_while_it_is_filled_costs_nothing() {
-    let mut cluster = Cluster::start(1, true, patient(eager_snapshots())).await;
-    let writers = Strict::start(&cluster, 1);
-    writers.more(500).await;
+async fn learner_crash_during_catch_up_does_not_affect_writes() {
+    let mut cluster = Cluster::start(1, true, with_long_election_timeout(eager_snapshots())).await;
+    let writers = StrictWriters::start(&cluster, 1);
+    writers.wait_for_more(500).await;
     cluster.add_machine(2);
-    change(&cluster, 1, added(&cluster, 2, false)).await.unwrap();
+    change(&cluster, 1, add_member(&cluster, 2, false)).await.unwrap();
     for _ in 0..3 {
         cluster.boot(2).await;
         let store = cluster.store(2, TENANTS);
         wait_for("the first entries", || (store.revision() > 1).then_some(())).await;
         cluster.kill(2);
-        writers.more(100).await;
+        writers.wait_for_more(100).await;
     }
     cluster.boot(2).await;
-    voters(&cluster, 1, &[1, 2]).await;
+    wait_for_voters(&cluster, 1, &[1, 2]).await;
     let written = writers.finish().await;
-    has_all(&cluster, 2, &written).await;
-    cluster.agree().await;
+    assert_has_writes(&cluster, 2, &written).await;
+    cluster.assert_consistent().await;
 }
 
 #[tokio::test]
-async fn a_member_that_moved_is_found_where_it_is_now() {
+async fn member_is_reachable_after_an_address_update() {
     let mut cluster = Cluster::start(3, true, Settings::default()).await;
-    let leader = cluster.leader(COUNCIL).await;
+    let leader = cluster.leader(MANAGEMENT).await;
     let moved = (1..=3).find(|id| *id != leader).unwrap();
     cluster.kill(moved);
     let old = cluster.machines.remove(&moved).unwrap();
@@ -323,21 +337,21 @@ async fn a_member_that_moved_is_found_where_it_is_now() {
     cluster.machines.get_mut(&moved).unwrap().dir = old.dir;
     let address = cluster.machines[&moved].member.address.clone();
     assert_ne!(address, old.member.address);
-    let update = Change::Update {
+    let update = MembershipChange::Update {
         id: moved,
         address: address.clone(),
     };
     change(&cluster, leader, update.clone()).await.unwrap();
-    // Once more changes nothing.
+    // Repeating the change has no effect.
     change(&cluster, leader, update).await.unwrap();
     cluster.put(leader, "k", "v").await.unwrap();
     cluster.boot(moved).await;
     assert_eq!(cluster.get(moved, "k").await.unwrap().as_deref(), Some("v"));
     assert_eq!(cluster.processes[&leader].node.members()[&moved].address, address);
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
-/// Three founders and two more, all ways through links.
+/// Starts three initial members and two spare servers, all connected through links.
 async fn linked_five() -> Cluster {
     let settings = Settings {
         request_timeout: Duration::from_secs(2),
@@ -361,41 +375,42 @@ async fn linked_five() -> Cluster {
     cluster
 }
 
-/// Who led which term, as every server saw it.
-type Reigns = Arc<Mutex<BTreeMap<(u32, u64), BTreeSet<NodeId>>>>;
+/// The leaders that any server observed, by group and term.
+type LeadersByTerm = Arc<Mutex<BTreeMap<(u32, u64), BTreeSet<NodeId>>>>;
 
-fn watch_reigns(cluster: &Cluster) -> Reigns {
-    let reigns = Reigns::default();
+fn record_leaders(cluster: &Cluster) -> LeadersByTerm {
+    let leaders_by_term = LeadersByTerm::default();
     for process in cluster.processes.values() {
         for group in GROUPS {
-            let (mut seen, reigns) = (process.node.leadership(group).unwrap(), Arc::clone(&reigns));
+            let (mut observed, leaders_by_term) =
+                (process.node.leadership(group).unwrap(), Arc::clone(&leaders_by_term));
             process.spawn(async move {
                 loop {
-                    let now = seen.borrow_and_update().clone();
-                    if let Some(leader) = now.leader {
-                        reigns
+                    let current = observed.borrow_and_update().clone();
+                    if let Some(leader) = current.leader {
+                        leaders_by_term
                             .lock()
                             .unwrap()
-                            .entry((group.0, now.term))
+                            .entry((group.0, current.term))
                             .or_default()
                             .insert(leader);
                     }
-                    if seen.changed().await.is_err() {
+                    if observed.changed().await.is_err() {
                         return;
                     }
                 }
             });
         }
     }
-    reigns
+    leaders_by_term
 }
 
-/// A change and a partition of every kind, in an order that the seed fixes. Changes may be refused or run out of time while
-/// servers are cut off; what was acknowledged stays, and no term has two leaders.
-async fn members_change_while_servers_are_cut_off(seed: u64) {
+/// Interleaves membership changes and partitions in an order that depends on `seed`. Changes may be rejected or time
+/// out, but acknowledged writes must survive and no term may have two leaders.
+async fn change_membership_during_partitions(seed: u64) {
     let cluster = linked_five().await;
-    let reigns = watch_reigns(&cluster);
-    // Two founders stay; writes go through them.
+    let leaders_by_term = record_leaders(&cluster);
+    // Members 1 and 2 are never removed, so the writes go through them.
     let writers = Writers::start(&cluster, &[1, 2]);
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut below = move |n: u64| {
@@ -408,28 +423,28 @@ async fn members_change_while_servers_are_cut_off(seed: u64) {
     for round in 0..4 {
         let victim = 1 + below(5);
         cluster.isolate(victim, true);
-        let now = roster(&cluster, 1);
-        let asked = match below(3) {
+        let current = membership(&cluster, 1);
+        let requested = match below(3) {
             0 if next <= 5 => {
                 next += 1;
-                added(&cluster, next - 1, false)
+                add_member(&cluster, next - 1, false)
             }
-            1 if now.seats.contains_key(&3) => Change::Remove(3),
+            1 if current.members.contains_key(&3) => MembershipChange::Remove(3),
             _ if next <= 5 => {
                 next += 1;
-                added(&cluster, next - 1, false)
+                add_member(&cluster, next - 1, false)
             }
-            _ => Change::Remove(3),
+            _ => MembershipChange::Remove(3),
         };
         let at = 1 + below(2);
-        let (asking, healing) = (change(&cluster, at, asked.clone()), async {
+        let (changing, healing) = (change(&cluster, at, requested.clone()), async {
             tokio::time::sleep(Duration::from_millis(200 + below(1800))).await;
             cluster.isolate(victim, false);
         });
-        let (outcome, ()) = tokio::join!(asking, healing);
-        println!("seed {seed}, round {round}: {victim} cut off, {asked:?}: {outcome:?}");
+        let (outcome, ()) = tokio::join!(changing, healing);
+        println!("seed {seed}, round {round}: {victim} cut off, {requested:?}: {outcome:?}");
     }
-    writers.more(writers.count() + 20).await;
+    writers.wait_for_more_than(writers.count() + 20).await;
     let (written, _unknown) = writers.finish().await;
     let revisions: BTreeSet<i64> = written.values().copied().collect();
     assert_eq!(
@@ -437,11 +452,11 @@ async fn members_change_while_servers_are_cut_off(seed: u64) {
         written.len(),
         "seed {seed}: one revision was given twice"
     );
-    let members: Vec<NodeId> = roster(&cluster, 1).seats.keys().copied().collect();
+    let members: Vec<NodeId> = membership(&cluster, 1).members.keys().copied().collect();
     for id in members {
-        has_all(&cluster, id, &written).await;
+        assert_has_writes(&cluster, id, &written).await;
     }
-    for ((group, term), leaders) in reigns.lock().unwrap().iter() {
+    for ((group, term), leaders) in leaders_by_term.lock().unwrap().iter() {
         assert!(
             leaders.len() == 1,
             "seed {seed}: group {group}, term {term}: {leaders:?}"
@@ -450,10 +465,10 @@ async fn members_change_while_servers_are_cut_off(seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_change_during_partitions_and_nothing_acknowledged_is_lost() {
+async fn membership_changes_during_partitions_lose_no_acknowledged_write() {
     let given = std::env::var("HANSE_SEED").ok().and_then(|seed| seed.parse().ok());
     let seeds = given.map_or_else(|| vec![1, 2, 3], |seed| vec![seed]);
     for seed in seeds {
-        members_change_while_servers_are_cut_off(seed).await;
+        change_membership_during_partitions(seed).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Servers that run but cannot reach each other.
+//! Tests of network partitions.
 
 use crate::harness::{Cluster, SOON, access, create, put, wait_for};
 use hanse_consensus::{GroupId, NodeId, Settings};
@@ -14,7 +14,7 @@ fn term(cluster: &Cluster, id: NodeId) -> u64 {
 }
 
 #[tokio::test]
-async fn a_returning_follower_does_not_depose_the_leader() {
+async fn returning_follower_does_not_depose_the_leader() {
     let cluster = Cluster::start_linked(3, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
@@ -23,46 +23,47 @@ async fn a_returning_follower_does_not_depose_the_leader() {
     cluster.isolate(follower, true);
     let store = cluster.store(follower, TENANTS);
     wait_for("the loss of the leader", || (!store.has_leader()).then_some(())).await;
-    // Long enough for several elections, if it stood for any.
+    // Long enough for several election timeouts.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    // What is read there without asking says how old it may be.
-    let silent = cluster.store(leader, TENANTS).silence();
+    // The time since the last contact shows how stale a local read may be.
+    let leader_silence = cluster.store(leader, TENANTS).staleness();
     assert!(
-        store.silence() >= Duration::from_secs(4) && silent < Duration::from_secs(4),
-        "{silent:?}"
+        store.staleness() >= Duration::from_secs(4) && leader_silence < Duration::from_secs(4),
+        "{leader_silence:?}"
     );
     cluster.put(leader, "during", "v").await.unwrap();
     assert_eq!(
         term(&cluster, follower),
         before,
-        "it must not raise its term while nobody would vote for it"
+        "it must not raise its term without winning a pre-vote"
     );
     cluster.isolate(follower, false);
     wait_for("the leader", || store.has_leader().then_some(())).await;
     assert_eq!(cluster.get(follower, "during").await.unwrap().as_deref(), Some("v"));
     assert_eq!(term(&cluster, leader), before);
     assert_eq!(cluster.leader(TENANTS).await, leader);
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
-/// Raft's leader takes no more writes once it was asked to hand over, so somebody else has to lead where the heir cannot.
+/// After a leadership transfer starts, the leader accepts no more writes. If the target is unreachable, another server
+/// must take over.
 #[tokio::test]
-async fn a_hand_over_to_nobody_does_not_end_all_writes() {
+async fn writes_resume_after_a_transfer_to_an_unreachable_member() {
     let cluster = Cluster::start_linked(3, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
-    let heir = (1..=3).find(|id| *id != leader).unwrap();
-    cluster.isolate(heir, true);
-    let handed =
-        cluster.processes[&leader].run(move |node| async move { node.transfer_leadership(TENANTS, heir).await });
-    handed.await.unwrap().unwrap();
+    let target = (1..=3).find(|id| *id != leader).unwrap();
+    cluster.isolate(target, true);
+    let transferred =
+        cluster.processes[&leader].run(move |node| async move { node.transfer_leadership(TENANTS, target).await });
+    transferred.await.unwrap().unwrap();
     let written = async { while cluster.put(leader, "after", "v").await.is_err() {} };
     tokio::time::timeout(SOON, written).await.expect("writes go on");
-    cluster.isolate(heir, false);
-    cluster.agree().await;
+    cluster.isolate(target, false);
+    cluster.assert_consistent().await;
 }
 
 #[tokio::test]
-async fn an_isolated_leader_acknowledges_nothing_and_gives_way() {
+async fn isolated_leader_acknowledges_nothing_and_steps_down() {
     let settings = Settings {
         request_timeout: Duration::from_secs(3),
         ..Settings::default()
@@ -73,7 +74,7 @@ async fn an_isolated_leader_acknowledges_nothing_and_gives_way() {
     cluster.put(old, "k", "0").await.unwrap();
     cluster.isolate(old, true);
     let start = Instant::now();
-    // Retried by its member until the new leader takes it; each key may be written only once.
+    // Retry until the new leader accepts the write. It must be applied at most once.
     let created = {
         let store = cluster.store(others[0], TENANTS);
         cluster.processes[&others[0]].run(|_| async move {
@@ -93,8 +94,8 @@ async fn an_isolated_leader_acknowledges_nothing_and_gives_way() {
         start.elapsed()
     );
     match created.unwrap() {
-        Ok(answer) => assert!(answer.succeeded),
-        // The connection to the old leader hung with the request in it: nobody can say more.
+        Ok(response) => assert!(response.succeeded),
+        // The request was in flight to the old leader, so its outcome is unknown.
         Err(error) => assert!(error.outcome_unknown(), "{error}"),
     }
     assert!(lost.is_err(), "acknowledged without a quorum");
@@ -103,7 +104,14 @@ async fn an_isolated_leader_acknowledges_nothing_and_gives_way() {
         Err(StoreError::Timeout | StoreError::NoLeader)
     ));
     let new = wait_for("a new leader", || {
-        let here = |id: &&NodeId| cluster.processes[id].node.leadership(TENANTS).unwrap().borrow().here;
+        let here = |id: &&NodeId| {
+            cluster.processes[id]
+                .node
+                .leadership(TENANTS)
+                .unwrap()
+                .borrow()
+                .is_local
+        };
         others.iter().find(here).copied()
     })
     .await;
@@ -114,16 +122,16 @@ async fn an_isolated_leader_acknowledges_nothing_and_gives_way() {
     })
     .await;
     assert_eq!(cluster.get(old, "k").await.unwrap().as_deref(), Some("1"));
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
 #[tokio::test]
-async fn a_leader_that_is_heard_but_cannot_hear_is_replaced() {
-    // Followers get its heartbeats over connections that bring no answers back: openraft's #2080.
+async fn leader_in_an_asymmetric_partition_is_replaced() {
+    // Followers receive the leader's heartbeats, but their responses are lost (openraft #2080).
     let cluster = Cluster::start_linked(3, Settings::default()).await;
     let old = cluster.leader(TENANTS).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != old).collect();
-    // The leader's own connections die; theirs to it live.
+    // Cut the leader's outgoing connections. The followers' connections to it stay up.
     for other in &others {
         cluster.links[&(old, *other)].cut(true);
     }
@@ -133,7 +141,7 @@ async fn a_leader_that_is_heard_but_cannot_hear_is_replaced() {
         cluster.links[&(old, *other)].cut(false);
     }
     cluster.put(old, "after", "v").await.unwrap();
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
 async fn wait_for_put(cluster: &Cluster, id: NodeId) -> Duration {
@@ -145,7 +153,7 @@ async fn wait_for_put(cluster: &Cluster, id: NodeId) -> Duration {
 }
 
 #[tokio::test]
-async fn reads_are_never_stale_while_leaders_come_and_go() {
+async fn reads_are_never_stale_across_leader_changes() {
     let cluster = Cluster::start_linked(3, Settings::default()).await;
     let (acknowledged, reads) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicUsize::new(0)));
     let mut tasks = Vec::new();
@@ -154,16 +162,19 @@ async fn reads_are_never_stale_while_leaders_come_and_go() {
         let (acknowledged, reads) = (Arc::clone(&acknowledged), Arc::clone(&reads));
         tasks.push(cluster.processes[&id].spawn(async move {
             loop {
-                let floor = acknowledged.load(Ordering::SeqCst);
-                if let Ok(answer) = store.range(&access(), crate::harness::get("n")).await {
-                    let read = answer
+                let lower_bound = acknowledged.load(Ordering::SeqCst);
+                if let Ok(response) = store.range(&access(), crate::harness::get("n")).await {
+                    let read = response
                         .kvs
                         .first()
                         .map_or(0, |kv| String::from_utf8_lossy(&kv.value).parse().unwrap());
-                    assert!(read >= floor, "member {id} read {read} after {floor} was acknowledged");
+                    assert!(
+                        read >= lower_bound,
+                        "member {id} read {read} after {lower_bound} was acknowledged"
+                    );
                     reads.fetch_add(1, Ordering::SeqCst);
                 }
-                // Reads that never wait must not keep everything else from running.
+                // Yield, so that reads that never wait do not starve other tasks.
                 tokio::task::yield_now().await;
             }
         }));
@@ -176,7 +187,7 @@ async fn reads_are_never_stale_while_leaders_come_and_go() {
             number += 1;
             let store = cluster.store(writer, TENANTS);
             let request = put("n", &number.to_string());
-            // An unknown outcome only makes the floor lower than it might be.
+            // A write with an unknown outcome only leaves the lower bound lower than it could be.
             if cluster.processes[&writer]
                 .run(|_| async move { store.txn(&access(), request).await })
                 .await
@@ -186,14 +197,14 @@ async fn reads_are_never_stale_while_leaders_come_and_go() {
                 acknowledged.store(number, Ordering::SeqCst);
             }
         }
-        let (before, seen) = (acknowledged.load(Ordering::SeqCst), reads.load(Ordering::SeqCst));
+        let (before, observed) = (acknowledged.load(Ordering::SeqCst), reads.load(Ordering::SeqCst));
         cluster.isolate(leader, true);
         number += 1;
         wait_for_number(&cluster, writer, number).await;
         acknowledged.store(number, Ordering::SeqCst);
         cluster.isolate(leader, false);
         wait_for("more reads", || {
-            (reads.load(Ordering::SeqCst) > seen + 20).then_some(())
+            (reads.load(Ordering::SeqCst) > observed + 20).then_some(())
         })
         .await;
         assert!(before > 0, "round {round}");
@@ -202,7 +213,7 @@ async fn reads_are_never_stale_while_leaders_come_and_go() {
         assert!(!task.is_finished(), "{:?}", task.await);
         task.abort();
     }
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
 async fn wait_for_number(cluster: &Cluster, writer: NodeId, number: i64) {
@@ -213,7 +224,7 @@ async fn wait_for_number(cluster: &Cluster, writer: NodeId, number: i64) {
 }
 
 #[tokio::test]
-async fn a_server_without_a_quorum_stops_at_once() {
+async fn server_without_a_quorum_shuts_down_promptly() {
     let settings = Settings {
         request_timeout: SOON * 4,
         ..Settings::default()
@@ -226,15 +237,12 @@ async fn a_server_without_a_quorum_stops_at_once() {
     let process = &cluster.processes[&last];
     let (store, supervisor) = (cluster.store(last, TENANTS), process.supervisor.clone());
     let ended = process.run(|_| async move {
-        // Its caller gives up; the log still has it.
+        // The caller cancels, but the write stays in flight.
         let tenant = access();
         let write = store.txn(&tenant, put("k", "v"));
-        let given_up = tokio::time::timeout(Duration::from_millis(100), write).await;
-        assert!(given_up.is_err(), "acknowledged without a quorum");
+        let cancelled = tokio::time::timeout(Duration::from_millis(100), write).await;
+        assert!(cancelled.is_err(), "acknowledged without a quorum");
         tokio::time::timeout(SOON, supervisor.shut_down(SOON * 2)).await
     });
-    assert!(
-        ended.await.unwrap().is_ok(),
-        "it waited for a write that nobody asks for"
-    );
+    assert!(ended.await.unwrap().is_ok(), "shutdown waited for a cancelled write");
 }

@@ -1,7 +1,7 @@
-//! Who must be asked before a linearizable read.
+//! Tests of the messages that a linearizable read needs.
 
 use crate::TENANTS;
-use crate::harness::{Cluster, leaf, patient};
+use crate::harness::{Cluster, leaf, with_long_election_timeout};
 use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
 use hanse_consensus::tls::Tls;
 use hanse_consensus::{NodeId, Settings};
@@ -9,78 +9,78 @@ use hanse_state::Store;
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
-/// To the Raft port of a server.
+/// Returns a client for a server's Raft port.
 fn client(cluster: &Cluster, id: NodeId) -> ConsensusClient<Channel> {
     let tls = Tls::new(&leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
     let member = &cluster.machines[&id].member;
     let endpoint = Endpoint::from_shared(format!("https://{}", member.address)).unwrap();
-    ConsensusClient::new(tls.secure(endpoint, &member.name).unwrap().connect_lazy())
+    ConsensusClient::new(tls.configure_endpoint(endpoint, &member.name).unwrap().connect_lazy())
 }
 
-/// A server that is alone has nobody to ask, and sees all that was acknowledged nevertheless.
+/// A single voter needs no ReadIndex round, and still sees every acknowledged write.
 #[tokio::test]
-async fn a_server_alone_reads_without_a_question() {
+async fn single_server_reads_without_a_read_index_round() {
     let cluster = Cluster::start(1, false, Settings::default()).await;
     let rounds = || {
-        let families = cluster.store(1, TENANTS).families();
+        let families = cluster.store(1, TENANTS).metric_families();
         let rounds = families.iter().find(|one| one.name == "hanse_store_read_rounds_total");
         format!("{:?}", rounds.unwrap().samples)
     };
     cluster.put(1, "k0", "v").await.unwrap();
     let before = rounds();
     for n in 0..20 {
-        let keys: Vec<String> = (0..8).map(|lane| format!("{n}-{lane}")).collect();
-        let seen = keys.iter().map(async |key| {
+        let keys: Vec<String> = (0..8).map(|n_writer| format!("{n}-{n_writer}")).collect();
+        let values = keys.iter().map(async |key| {
             cluster.put(1, key, "v").await.unwrap();
             cluster.get(1, key).await.unwrap()
         });
-        for value in futures::future::join_all(seen).await {
+        for value in futures::future::join_all(values).await {
             assert_eq!(value.as_deref(), Some("v"));
         }
     }
     assert_eq!(rounds(), before);
 }
 
-/// The question of a member is its word that it knows of no later leader: with three members that and the leader's own are enough. Nobody
-/// else's word is, nor one about another term.
+/// A ReadIndex request shows that its sender has seen no later term. With three voters, that and the leader form a
+/// majority. A request from a non-voter or for another term does not count.
 #[tokio::test]
-async fn a_member_reads_by_its_word_and_the_leaders_alone() {
+async fn read_index_request_counts_toward_the_quorum() {
     let settings = Settings {
         request_timeout: Duration::from_secs(3),
-        ..patient(Settings::default())
+        ..with_long_election_timeout(Settings::default())
     };
     let cluster = Cluster::start_linked(3, settings).await;
     let leader = cluster.leader(TENANTS).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
     cluster.put(leader, "k", "v").await.unwrap();
     for other in &others {
-        // It has applied what there is.
+        // Make sure that the follower has caught up.
         assert_eq!(cluster.get(*other, "k").await.unwrap().as_deref(), Some("v"));
     }
-    // The leader's own connections die, and with them its heartbeats; those of the others to it live.
+    // Cut the leader's outgoing connections, and with them its heartbeats. Its incoming connections stay up.
     for other in &others {
         cluster.links[&(leader, *other)].cut(true);
     }
     assert_eq!(cluster.get(others[0], "k").await.unwrap().as_deref(), Some("v"));
     let term = cluster.store(leader, TENANTS).status().term;
-    let ask = |member: NodeId, term: u64| {
+    let is_confirmed = |member: NodeId, term: u64| {
         let mut client = client(&cluster, leader);
         async move {
-            let question = pb::ReadIndexRequest {
+            let request = pb::ReadIndexRequest {
                 group: TENANTS.0,
                 member,
                 term,
             };
-            client.read_index(question).await.unwrap().into_inner().leader
+            client.read_index(request).await.unwrap().into_inner().leader
         }
     };
-    let answers = tokio::join!(
-        ask(others[0], term),
-        ask(others[0], term - 1),
-        ask(others[0], term + 1),
-        ask(others[0], 0),
-        ask(leader, term),
-        ask(77, term),
+    let responses = tokio::join!(
+        is_confirmed(others[0], term),
+        is_confirmed(others[0], term - 1),
+        is_confirmed(others[0], term + 1),
+        is_confirmed(others[0], 0),
+        is_confirmed(leader, term),
+        is_confirmed(77, term),
     );
-    assert_eq!(answers, (true, false, false, false, false, false));
+    assert_eq!(responses, (true, false, false, false, false, false));
 }

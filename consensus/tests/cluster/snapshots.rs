@@ -1,4 +1,4 @@
-//! Snapshots on a bad way: a transfer whose connection breaks goes on where it was, even when its receiver is restarted.
+//! Tests that a snapshot transfer resumes after a broken connection or a restart of its receiver.
 
 use crate::TENANTS;
 use crate::harness::{Cluster, Link, SOON, eager_snapshots, wait_for, wait_until};
@@ -9,43 +9,43 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Bytes of one value.
-const LARGE: usize = 128 * 1024;
-/// Values that the snapshot holds: so many entries that logs are purged.
-const MANY: usize = 90;
-/// Bytes after which a connection breaks, or a link is cut: far fewer than the snapshot has.
-const SOME: u64 = 3 << 20;
-/// For the rest of a snapshot over connections that bring no answers: they are given up after five seconds.
-const PATIENT: Duration = Duration::from_secs(15);
-/// A leader that is elected meanwhile begins anew with a snapshot of its own: then the test does, too.
-const TRIES: usize = 8;
+/// Size of one value.
+const VALUE_BYTES: usize = 128 * 1024;
+/// Number of values in the snapshot. It is large enough that logs are purged.
+const VALUES: usize = 90;
+/// Bytes after which a fault is injected. This is far less than the snapshot's size.
+const FAULT_AFTER_BYTES: u64 = 3 << 20;
+/// Time allowed for the rest of a snapshot over a muted link. Keepalives close such a connection after five seconds.
+const MUTED_TIMEOUT: Duration = Duration::from_secs(15);
+/// Attempts per scenario. A new leader starts its own snapshot, which invalidates the attempt.
+const MAX_ATTEMPTS: usize = 8;
 
 const LOG: &str = "hanse_store_log_bytes ";
-const HELD: &str = "hanse_store_snapshot_held_bytes ";
+const SPOOLED: &str = "hanse_store_snapshot_held_bytes ";
 const RECEIVED: &str = "hanse_store_snapshot_received_bytes_total ";
 const INSTALLED: &str = "hanse_store_snapshot_installed_bytes_total ";
 const RESUMED: &str = "hanse_store_snapshots_resumed_total ";
 
-/// A group with a member that is down and needs a snapshot when it comes back.
-struct Scene {
+/// A cluster with a stopped member that will need a snapshot when it restarts.
+struct Scenario {
     cluster: Cluster,
     leader: NodeId,
     term: u64,
     behind: NodeId,
 }
 
-impl Scene {
-    async fn set() -> Self {
-        Self::set_with(eager_snapshots()).await
+impl Scenario {
+    async fn new() -> Self {
+        Self::with_settings(eager_snapshots()).await
     }
 
-    async fn set_with(settings: Settings) -> Self {
+    async fn with_settings(settings: Settings) -> Self {
         let mut cluster = Cluster::start_linked(3, settings).await;
         let first = cluster.leader(TENANTS).await;
         let behind = (1..=3).find(|id| *id != first).unwrap();
         cluster.kill(behind);
-        let value = "x".repeat(LARGE);
-        for n in 0..MANY {
+        let value = "x".repeat(VALUE_BYTES);
+        for n in 0..VALUES {
             let start = Instant::now();
             while let Err(error) = cluster.put(first, &format!("k{n}"), &value).await {
                 assert!(start.elapsed() < SOON, "k{n}: {error}");
@@ -53,75 +53,76 @@ impl Scene {
         }
         let leader = cluster.leader(TENANTS).await;
         let term = term(&cluster, leader);
-        let scene = Self {
+        let scenario = Self {
             cluster,
             leader,
             term,
             behind,
         };
-        // Before that, who is behind takes entries and no snapshot.
+        // Until the log is purged, the lagging member would receive entries instead of a snapshot.
         wait_for("a purge", || {
-            (scene.figure(leader, LOG) < (LARGE * MANY) as u64 * 3 / 4).then_some(())
+            (scenario.metric(leader, LOG) < (VALUE_BYTES * VALUES) as u64 * 3 / 4).then_some(())
         })
         .await;
-        scene
+        scenario
     }
 
-    /// The ways to the member that is behind.
-    fn ways(&self) -> impl Iterator<Item = &Link> {
+    /// Returns the links to the lagging member.
+    fn incoming_links(&self) -> impl Iterator<Item = &Link> {
         let links = self.cluster.links.iter();
         links.filter(|((_, to), _)| *to == self.behind).map(|(_, link)| link)
     }
 
-    fn figure(&self, id: NodeId, name: &str) -> u64 {
-        let text = hanse_runtime::meter::text(&self.cluster.store(id, TENANTS).families());
+    fn metric(&self, id: NodeId, name: &str) -> u64 {
+        let text = hanse_runtime::meter::text(&self.cluster.store(id, TENANTS).metric_families());
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.unwrap().trim().parse().unwrap()
     }
 
-    /// Lets a part of a snapshot come in, and kills its receiver. Answers the file and how much came in for sure.
-    async fn killed_midway(&mut self) -> (Option<PathBuf>, u64) {
-        for link in self.ways() {
-            let cuts_at = link.bytes.load(Ordering::SeqCst) + SOME;
+    /// Kills the receiver in the middle of a transfer. Returns the partial file and a lower bound of the bytes
+    /// received.
+    async fn kill_receiver_midway(&mut self) -> (Option<PathBuf>, u64) {
+        for link in self.incoming_links() {
+            let cuts_at = link.bytes.load(Ordering::SeqCst) + FAULT_AFTER_BYTES;
             link.cuts_at.store(cuts_at, Ordering::SeqCst);
         }
         self.cluster.boot(self.behind).await;
-        let held = wait_for("a part of the snapshot", || {
-            let held = self.figure(self.behind, HELD);
-            (held > SOME / 2).then_some(held)
+        let spooled = wait_for("a part of the snapshot", || {
+            let spooled = self.metric(self.behind, SPOOLED);
+            (spooled > FAULT_AFTER_BYTES / 2).then_some(spooled)
         })
         .await;
         self.cluster.kill(self.behind);
         let entries = fs::read_dir(self.cluster.data_dir(self.behind)).unwrap();
         let mut paths = entries.map(|entry| entry.unwrap().path());
         let part = paths.find(|path| path.to_string_lossy().contains("snapshot-tenants.part-"));
-        (part, held)
+        (part, spooled)
     }
 
-    async fn back(&mut self) -> bool {
-        for link in self.ways() {
+    async fn restart_receiver(&mut self) -> bool {
+        for link in self.incoming_links() {
             link.cuts_at.store(u64::MAX, Ordering::SeqCst);
             link.cut(false);
         }
         self.cluster.boot(self.behind).await;
-        self.arrived().await
+        self.wait_for_state().await
     }
 
-    /// Waits for all of the state. False: the leader is another meanwhile.
-    async fn arrived(&self) -> bool {
+    /// Waits until the lagging member has the whole state. Returns false if the leader has changed.
+    async fn wait_for_state(&self) -> bool {
         let (cluster, id) = (&self.cluster, self.behind);
         wait_for("the state", || {
-            (cluster.store(id, TENANTS).revision() > i64::try_from(MANY).unwrap()).then_some(())
+            (cluster.store(id, TENANTS).revision() > i64::try_from(VALUES).unwrap()).then_some(())
         })
         .await;
-        cluster.agree().await;
+        cluster.assert_consistent().await;
         let store = cluster.store(id, TENANTS);
         assert_eq!(store.revision(), cluster.store(self.leader, TENANTS).revision());
-        let moved = term(cluster, self.leader) != self.term;
-        if moved {
-            println!("the leader is another meanwhile: once more");
+        let leader_changed = term(cluster, self.leader) != self.term;
+        if leader_changed {
+            println!("the leader has changed: retrying");
         }
-        !moved
+        !leader_changed
     }
 }
 
@@ -129,143 +130,143 @@ fn term(cluster: &Cluster, id: NodeId) -> u64 {
     cluster.processes[&id].node.leadership(TENANTS).unwrap().borrow().term
 }
 
-async fn breaks() -> bool {
-    let mut scene = Scene::set().await;
-    for link in scene.ways() {
-        link.breaks_after.store(SOME, Ordering::SeqCst);
+async fn connection_breaks() -> bool {
+    let mut scenario = Scenario::new().await;
+    for link in scenario.incoming_links() {
+        link.breaks_after.store(FAULT_AFTER_BYTES, Ordering::SeqCst);
     }
-    scene.cluster.boot(scene.behind).await;
-    if !scene.arrived().await {
+    scenario.cluster.boot(scenario.behind).await;
+    if !scenario.wait_for_state().await {
         return false;
     }
     let (resumed, installed) = (
-        scene.figure(scene.leader, RESUMED),
-        scene.figure(scene.behind, INSTALLED),
+        scenario.metric(scenario.leader, RESUMED),
+        scenario.metric(scenario.behind, INSTALLED),
     );
-    assert!(installed > (LARGE * MANY) as u64, "{installed}");
-    let received = scene.figure(scene.behind, RECEIVED);
-    shown(
+    assert!(installed > (VALUE_BYTES * VALUES) as u64, "{installed}");
+    let received = scenario.metric(scenario.behind, RECEIVED);
+    conclusive(
         resumed >= 2 && received == installed,
         &format!("it went on {resumed} times, and of {installed} bytes {received} came in"),
     )
 }
 
-async fn loses_its_answer() -> bool {
-    let mut scene = Scene::set_with(Settings {
-        // Slow enough for what has to happen before the end of it.
+async fn response_is_lost() -> bool {
+    let mut scenario = Scenario::with_settings(Settings {
+        // Slow enough to mute the link before the transfer ends.
         snapshot_rate: 4 << 20,
         ..eager_snapshots()
     })
     .await;
-    scene.cluster.boot(scene.behind).await;
-    // What is left is less than goes out without an answer.
+    scenario.cluster.boot(scenario.behind).await;
+    // The remainder is small enough to be sent without any response.
     wait_for("most of the snapshot", || {
-        (scene.figure(scene.behind, HELD) > 2 * SOME).then_some(())
+        (scenario.metric(scenario.behind, SPOOLED) > 2 * FAULT_AFTER_BYTES).then_some(())
     })
     .await;
-    for link in scene.ways() {
+    for link in scenario.incoming_links() {
         link.mute(true);
     }
-    // On a busy machine the connection may be given up, for want of answers, before the end of the snapshot went out.
-    let installed = wait_until(PATIENT, || {
-        scene.figure(scene.behind, INSTALLED) > (LARGE * MANY) as u64
+    // On a busy machine, the muted connection may time out before the whole snapshot is sent.
+    let installed = wait_until(MUTED_TIMEOUT, || {
+        scenario.metric(scenario.behind, INSTALLED) > (VALUE_BYTES * VALUES) as u64
     });
     let installed = installed.await;
-    for link in scene.ways() {
-        link.break_off();
+    for link in scenario.incoming_links() {
+        link.close_connections();
         link.mute(false);
     }
     if !installed {
         println!("the connection ended before the snapshot: once more");
         return false;
     }
-    if !scene.arrived().await {
+    if !scenario.wait_for_state().await {
         return false;
     }
     let (installed, received) = (
-        scene.figure(scene.behind, INSTALLED),
-        scene.figure(scene.behind, RECEIVED),
+        scenario.metric(scenario.behind, INSTALLED),
+        scenario.metric(scenario.behind, RECEIVED),
     );
-    shown(
+    conclusive(
         received == installed,
         &format!("of {installed} bytes {received} came in"),
     )
 }
 
-async fn restarts() -> bool {
-    let mut scene = Scene::set().await;
-    let (Some(part), before) = scene.killed_midway().await else {
+async fn receiver_restarts() -> bool {
+    let mut scenario = Scenario::new().await;
+    let (Some(part), before) = scenario.kill_receiver_midway().await else {
         return false;
     };
-    if !scene.back().await {
+    if !scenario.restart_receiver().await {
         return false;
     }
     let (installed, received) = (
-        scene.figure(scene.behind, INSTALLED),
-        scene.figure(scene.behind, RECEIVED),
+        scenario.metric(scenario.behind, INSTALLED),
+        scenario.metric(scenario.behind, RECEIVED),
     );
     assert!(!part.exists(), "it was installed");
-    shown(
+    conclusive(
         received + before <= installed,
         &format!("{before} were there of {installed}, and {received} came in after"),
     )
 }
 
-async fn is_damaged() -> bool {
-    let mut scene = Scene::set().await;
-    let (Some(part), _) = scene.killed_midway().await else {
+async fn partial_file_is_damaged() -> bool {
+    let mut scenario = Scenario::new().await;
+    let (Some(part), _) = scenario.kill_receiver_midway().await else {
         return false;
     };
     let mut bytes = fs::read(&part).unwrap();
     bytes[1 << 20] ^= 1;
     fs::write(&part, bytes).unwrap();
-    if !scene.back().await {
+    if !scenario.restart_receiver().await {
         return false;
     }
     let (installed, received) = (
-        scene.figure(scene.behind, INSTALLED),
-        scene.figure(scene.behind, RECEIVED),
+        scenario.metric(scenario.behind, INSTALLED),
+        scenario.metric(scenario.behind, RECEIVED),
     );
-    shown(
+    conclusive(
         received > installed,
         &format!("of {installed} bytes {received} came in, and not the damaged ones once more"),
     )
 }
 
-/// A leader may begin anew with another view at any time, as it does when a disk stands still: then this try shows nothing. What must
-/// hold in every try is asserted.
-fn shown(holds: bool, otherwise: &str) -> bool {
-    if !holds {
-        println!("{otherwise}: once more");
+/// Returns `succeeded`, and logs the reason for a retry. A leader may restart a transfer at any time, for example after
+/// a disk stall, so a failed attempt is inconclusive. Invariants of every attempt are asserted directly.
+fn conclusive(succeeded: bool, details: &str) -> bool {
+    if !succeeded {
+        println!("{details}: once more");
     }
-    holds
+    succeeded
 }
 
-async fn undisturbed<F: Future<Output = bool>>(scene: impl Fn() -> F) {
-    for _ in 0..TRIES {
-        if scene().await {
+async fn retry_until_conclusive<F: Future<Output = bool>>(scenario: impl Fn() -> F) {
+    for _ in 0..MAX_ATTEMPTS {
+        if scenario().await {
             return;
         }
     }
-    panic!("in none of {TRIES} tries it went as it should");
+    panic!("none of {MAX_ATTEMPTS} attempts was conclusive");
 }
 
 #[tokio::test]
-async fn a_snapshot_arrives_although_its_connection_breaks_again_and_again() {
-    undisturbed(breaks).await;
+async fn snapshot_completes_despite_repeated_disconnects() {
+    retry_until_conclusive(connection_breaks).await;
 }
 
 #[tokio::test]
-async fn a_snapshot_is_not_sent_again_when_only_its_answer_was_lost() {
-    undisturbed(loses_its_answer).await;
+async fn snapshot_is_not_resent_when_only_the_response_was_lost() {
+    retry_until_conclusive(response_is_lost).await;
 }
 
 #[tokio::test]
-async fn a_snapshot_goes_on_after_its_receiver_was_restarted() {
-    undisturbed(restarts).await;
+async fn snapshot_resumes_after_the_receiver_restarts() {
+    retry_until_conclusive(receiver_restarts).await;
 }
 
 #[tokio::test]
-async fn a_snapshot_of_which_a_part_was_damaged_meanwhile_begins_anew() {
-    undisturbed(is_damaged).await;
+async fn snapshot_restarts_if_the_partial_file_is_damaged() {
+    retry_until_conclusive(partial_file_is_damaged).await;
 }

@@ -1,6 +1,6 @@
-//! A leader whose process is gone, and leaders that only seem to be.
+//! Tests of leader failure detection, including false alarms.
 
-use crate::harness::{Cluster, at_rest, no_election_by_time, others, wait_for};
+use crate::harness::{Cluster, others, wait_for, wait_until_idle, without_election_timeouts};
 use hanse_consensus::{GROUPS, GroupId, NodeId, Settings};
 use hanse_state::Store;
 use std::time::{Duration, Instant};
@@ -11,14 +11,14 @@ fn term(cluster: &Cluster, id: NodeId) -> u64 {
     cluster.store(id, TENANTS).status().term
 }
 
-/// Where chance says who stands first, two that are far apart often stand at once, and neither wins.
+/// With random timeouts, two distant followers often campaign at once and split the vote.
 ///
-/// From the second kill in a group on, the next in line has just backed the election of the one who is killed.
+/// From the second kill in a group onward, the next candidate has just granted a pre-vote to the killed leader.
 #[tokio::test]
-async fn a_killed_leader_is_followed_by_the_next_in_line_in_one_election() {
-    let mut cluster = Cluster::start(3, false, no_election_by_time()).await;
+async fn next_voter_replaces_a_killed_leader_in_one_election() {
+    let mut cluster = Cluster::start(3, false, without_election_timeouts()).await;
     for group in GROUPS.into_iter().flat_map(|group| [group; 3]) {
-        at_rest(&cluster).await;
+        wait_until_idle(&cluster).await;
         let leader = cluster.leader(group).await;
         let before = cluster.store(leader, group).status();
         cluster.kill(leader);
@@ -29,56 +29,58 @@ async fn a_killed_leader_is_followed_by_the_next_in_line_in_one_election() {
         cluster.boot(leader).await;
         cluster.ready().await;
     }
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
-/// The first in line gets its pre-vote but never hears so, which to the second looks like an election across a long line.
+/// The first candidate's pre-vote is granted, but the response is lost. To the second, that looks like an election over
+/// a slow link.
 #[tokio::test]
-async fn the_second_in_line_lets_an_election_that_it_backed_take_its_time() {
-    let mut cluster = Cluster::start_linked(3, no_election_by_time()).await;
-    at_rest(&cluster).await;
+async fn second_candidate_waits_after_granting_a_pre_vote() {
+    let mut cluster = Cluster::start_linked(3, without_election_timeouts()).await;
+    wait_until_idle(&cluster).await;
     let leader = cluster.leader(TENANTS).await;
     let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // No connection can be made without answers, so it must be there.
-    let asked = cluster.processes[&first].run(|node| async move { node.cluster_status().await });
-    assert!(asked.await.unwrap().iter().all(|member| member.online));
+    // Open the connection first, because a muted link cannot complete a handshake.
+    let statuses = cluster.processes[&first].run(|node| async move { node.cluster_status().await });
+    assert!(statuses.await.unwrap().iter().all(|member| member.online));
     cluster.links[&(first, second)].mute(true);
     let killed = Instant::now();
     cluster.kill(leader);
     assert_eq!(cluster.leader(TENANTS).await, second);
-    // Its turn is after a third. A slow machine only makes this longer.
+    // The second candidate would otherwise campaign after a third of the timeout. A slow machine only lengthens the
+    // wait.
     let (waited, round) = (killed.elapsed(), cluster.settings.election_min / 2);
     assert!(
         waited >= round,
-        "it stood after {waited:?}, within the {round:?} of the first"
+        "it campaigned after {waited:?}, within the first candidate's {round:?}"
     );
 }
 
-/// A link refuses nobody: it takes the connection and closes it, as a load balancer without a backend does.
+/// A link accepts the connection and then closes it, like a load balancer without a backend.
 #[tokio::test]
-async fn a_killed_leader_behind_a_load_balancer_is_not_waited_for_nor_is_a_successor_that_lags() {
-    let mut cluster = Cluster::start_linked(3, no_election_by_time()).await;
+async fn failover_is_fast_behind_a_load_balancer_and_skips_a_lagging_voter() {
+    let mut cluster = Cluster::start_linked(3, without_election_timeouts()).await;
     let leader = cluster.leader(TENANTS).await;
-    let lags = leader % 3 + 1;
-    cluster.links[&(leader, lags)].cut(true);
+    let lagging = leader % 3 + 1;
+    cluster.links[&(leader, lagging)].cut(true);
     cluster.put(leader, "k", "v").await.unwrap();
     cluster.kill(leader);
-    cluster.links[&(leader, lags)].break_off();
-    assert_eq!(cluster.leader(TENANTS).await, lags % 3 + 1);
-    assert_eq!(cluster.get(lags, "k").await.unwrap().as_deref(), Some("v"));
+    cluster.links[&(leader, lagging)].close_connections();
+    assert_eq!(cluster.leader(TENANTS).await, lagging % 3 + 1);
+    assert_eq!(cluster.get(lagging, "k").await.unwrap().as_deref(), Some("v"));
 }
 
-/// Each append of a search would be a round trip in which nothing is committed.
+/// Each probe of a binary search would be a round trip in which nothing is committed.
 #[tokio::test]
-async fn a_new_leader_does_not_search_for_the_end_of_its_voters_log() {
+async fn new_leader_does_not_probe_for_the_end_of_its_voters_logs() {
     const VALUE: u64 = 10_000;
-    let mut cluster = Cluster::start_linked(3, no_election_by_time()).await;
+    let mut cluster = Cluster::start_linked(3, without_election_timeouts()).await;
     let leader = cluster.leader(TENANTS).await;
-    // A search through so many takes six probes of eight entries.
+    // A binary search over this many entries takes six probes of eight entries.
     for _ in 0..700 {
         cluster.put(leader, "k", &"v".repeat(VALUE as usize)).await.unwrap();
     }
-    cluster.agree().await;
+    cluster.assert_consistent().await;
     let between_the_others = |cluster: &Cluster| -> u64 {
         let links = cluster
             .links
@@ -96,18 +98,18 @@ async fn a_new_leader_does_not_search_for_the_end_of_its_voters_log() {
         sent < 4 * VALUE,
         "{sent} bytes were sent to a follower that had everything"
     );
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
 #[tokio::test]
-async fn a_leader_whose_connections_break_stays() {
+async fn leader_survives_broken_connections() {
     let cluster = Cluster::start_linked(3, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let before = term(&cluster, leader);
     for _ in 0..5 {
-        // Also those on which the followers have asked after it.
+        // Also close the connections on which the followers have probed the leader.
         for other in others(&cluster, leader) {
-            cluster.links[&(other, leader)].break_off();
+            cluster.links[&(other, leader)].close_connections();
         }
         let links = || {
             others(&cluster, leader)
@@ -115,32 +117,32 @@ async fn a_leader_whose_connections_break_stays() {
                 .map(|other| &cluster.links[&(leader, other)])
         };
         for link in links() {
-            let made = link.connections.load(std::sync::atomic::Ordering::SeqCst);
-            link.break_off();
+            let connections = link.connections.load(std::sync::atomic::Ordering::SeqCst);
+            link.close_connections();
             wait_for("a new connection", || {
-                (link.connections.load(std::sync::atomic::Ordering::SeqCst) > made).then_some(())
+                (link.connections.load(std::sync::atomic::Ordering::SeqCst) > connections).then_some(())
             })
             .await;
         }
         cluster.put(leader, "k", "v").await.unwrap();
     }
     assert_eq!(term(&cluster, leader), before);
-    cluster.agree().await;
+    cluster.assert_consistent().await;
 }
 
 #[tokio::test]
-async fn a_leader_that_refuses_only_one_follower_stays() {
+async fn leader_survives_a_false_alarm_on_one_follower() {
     let cluster = Cluster::start_linked(3, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let before = term(&cluster, leader);
     let misled = others(&cluster, leader)[0];
-    // To this follower it looks as if the leader's process were gone, until the leader reaches it again.
-    cluster.links[&(misled, leader)].close();
-    cluster.links[&(leader, misled)].break_off();
-    // Long enough for all the elections it stands for, which the other follower does not want.
+    // To this follower the leader appears dead until the leader reconnects.
+    cluster.links[&(misled, leader)].stop_listening();
+    cluster.links[&(leader, misled)].close_connections();
+    // Long enough for all its election attempts, which the other follower rejects.
     tokio::time::sleep(Duration::from_secs(4)).await;
     cluster.put(leader, "k", "v").await.unwrap();
     assert_eq!(term(&cluster, leader), before);
     assert_eq!(cluster.leader(TENANTS).await, leader);
-    cluster.healthy();
+    cluster.assert_healthy();
 }

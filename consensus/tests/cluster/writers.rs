@@ -1,4 +1,4 @@
-//! Load on a cluster, and the account of it.
+//! Background write load that records the outcome of every write.
 
 use crate::TENANTS;
 use crate::harness::{Cluster, access, put, wait_for};
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Writers on given members: each writes fresh keys one after the other until told to stop.
+/// Tasks that write new keys sequentially on the given members until they are stopped.
 pub struct Writers {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<Mutex<BTreeMap<String, i64>>>,
@@ -17,7 +17,7 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// Four on each of `members`.
+    /// Starts four writers on each of `members`.
     pub fn start(cluster: &Cluster, members: &[NodeId]) -> Self {
         let (stop, acknowledged, unknown) = (Arc::<AtomicBool>::default(), Arc::default(), Arc::default());
         let mut this = Self {
@@ -27,7 +27,7 @@ impl Writers {
             tasks: Vec::new(),
         };
         for id in members {
-            for lane in 0..4 {
+            for writer in 0..4 {
                 let store = cluster.store(*id, TENANTS);
                 let (stop, id) = (Arc::clone(&this.stop), *id);
                 let (acknowledged, unknown) = (Arc::clone(&this.acknowledged), Arc::clone(&this.unknown));
@@ -36,13 +36,13 @@ impl Writers {
                         if stop.load(Ordering::Relaxed) {
                             return;
                         }
-                        let key = format!("w{id}-{lane}-{n:06}");
+                        let key = format!("w{id}-{writer}-{n:06}");
                         match store.txn(&access(), put(&key, "v")).await {
-                            Ok(answer) => {
+                            Ok(response) => {
                                 acknowledged
                                     .lock()
                                     .unwrap()
-                                    .insert(key, answer.header.unwrap().revision);
+                                    .insert(key, response.header.unwrap().revision);
                             }
                             Err(error) if error.outcome_unknown() => {
                                 unknown.lock().unwrap().insert(key);
@@ -56,17 +56,17 @@ impl Writers {
         this
     }
 
-    /// How many writes were acknowledged so far.
+    /// Returns the number of acknowledged writes.
     pub fn count(&self) -> usize {
         self.acknowledged.lock().unwrap().len()
     }
 
-    /// Waits for more than so many.
-    pub async fn more(&self, than: usize) {
-        wait_for("acknowledged writes", || (self.count() > than).then_some(())).await;
+    /// Waits until more than `count` writes have been acknowledged.
+    pub async fn wait_for_more_than(&self, count: usize) {
+        wait_for("acknowledged writes", || (self.count() > count).then_some(())).await;
     }
 
-    /// Ends them; those of killed servers are gone already. Answers what was acknowledged, with revisions, and what nobody knows.
+    /// Stops the writers. Returns the acknowledged keys with their revisions, and the keys whose outcome is unknown.
     pub async fn finish(self) -> (BTreeMap<String, i64>, BTreeSet<String>) {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {

@@ -1,7 +1,7 @@
-//! A server on one data directory, and everything that can be asked of its stores, as text. Shared by the program that makes the
-//! golden directory and the test that opens it, so that both mean the same.
+//! Runs a server on a data directory and dumps its stores as text. Shared by the golden directory's generator and its
+//! test.
 
-use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeParts, ReplicatedStore, Settings, TlsPem, Trust};
+use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeDeps, ReplicatedStore, Settings, TlsPem, Trust};
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// For whatever should happen soon.
+/// Timeout for events that should happen quickly.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 
-/// A server, alone.
+/// A single-member server.
 pub(crate) struct Server {
     pub(crate) node: Node,
     writer: LogWriter,
@@ -26,7 +26,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Opens a data directory, forms a cluster of one in it if it is empty, and waits until it can write.
+    /// Opens a data directory, bootstraps a single-member cluster if it is empty, and waits for a leader.
     pub(crate) async fn start(dir: &Path) -> Self {
         let raft = dir.join("raft");
         std::fs::create_dir_all(&raft).unwrap();
@@ -63,14 +63,14 @@ impl Server {
             Supervisor::default(),
             LogWriter::start(Arc::new(engine), WriterOptions::default()).unwrap(),
         );
-        let parts = NodeParts {
+        let deps = NodeDeps {
             writer: writer.clone(),
             supervisor: supervisor.clone(),
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
             listener: Some(listener),
         };
-        let node = Node::start(config, parts).await.unwrap();
+        let node = Node::start(config, deps).await.unwrap();
         node.initialize(SOON).await.unwrap();
         node.wait_for_leaders(SOON).await.unwrap();
         Self {
@@ -80,7 +80,7 @@ impl Server {
         }
     }
 
-    /// Ends it, so that nothing of it is open any more.
+    /// Stops the server and waits until its files are closed.
     pub(crate) async fn stop(self) {
         let Self {
             node,
@@ -91,22 +91,25 @@ impl Server {
         drop(node);
         let engine = Arc::downgrade(writer.engine());
         drop(writer);
-        until("the engine is closed", || engine.strong_count() == 0).await;
+        wait_until("the engine is closed", || engine.strong_count() == 0).await;
     }
 }
 
-/// Waits for something that must come true soon.
-pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
+/// Waits until `condition` is true, or panics.
+pub(crate) async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let clock = SystemClock::new();
     let wait = async {
-        while !holds() {
+        while !condition() {
             clock.sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(timeout(&clock, SOON, wait).await.is_ok(), "{what}: not within {SOON:?}");
+    assert!(
+        timeout(&clock, SOON, wait).await.is_ok(),
+        "{description}: not within {SOON:?}"
+    );
 }
 
-/// The spaces of the golden directory.
+/// Returns the key spaces of the golden directory.
 pub(crate) fn spaces() -> [Access; 4] {
     [
         Access::registry(),
@@ -116,12 +119,12 @@ pub(crate) fn spaces() -> [Access; 4] {
     ]
 }
 
-/// Spaces that were put back from a backup, wholly and in part; those of feature level 2 have none.
+/// Returns the fully and the partly restored key space. Directories of feature level 2 have neither.
 pub(crate) fn restored() -> [Access; 2] {
     [Access::tenant("again"), Access::tenant("closed")]
 }
 
-/// All that can be asked of a server without changing it.
+/// Returns a text dump of everything that can be read from the server.
 pub(crate) async fn describe(node: &Node) -> String {
     let mut text = String::new();
     for group in GROUPS {
@@ -134,7 +137,7 @@ pub(crate) async fn describe(node: &Node) -> String {
         )
         .unwrap();
     }
-    for member in node.roster().voters {
+    for member in node.membership().voters {
         writeln!(text, "voter {member}").unwrap();
     }
     for access in spaces() {
@@ -157,7 +160,7 @@ pub(crate) async fn describe(node: &Node) -> String {
 }
 
 async fn space(text: &mut String, store: &ReplicatedStore, access: &Access) {
-    let name = if access.space.group() == GroupId::COUNCIL {
+    let name = if access.space.group() == GroupId::MANAGEMENT {
         "registry"
     } else {
         access.space.tenant()
@@ -171,7 +174,12 @@ async fn space(text: &mut String, store: &ReplicatedStore, access: &Access) {
         Err(error) => panic!("{name}: {error}"),
     };
     let usage = store.machine().usage(access).unwrap();
-    writeln!(text, "\nspace {name} hash {:016x} floor {}", hash.hash, hash.floor).unwrap();
+    writeln!(
+        text,
+        "\nspace {name} hash {:016x} floor {}",
+        hash.hash, hash.compact_revision
+    )
+    .unwrap();
     writeln!(text, "live keys {} bytes {}", usage.live_keys, usage.live_bytes).unwrap();
     let limits = usage.limits;
     if !limits.is_none() {
@@ -195,7 +203,7 @@ async fn space(text: &mut String, store: &ReplicatedStore, access: &Access) {
         ..Default::default()
     };
     keys(text, "now", &store.range(access, all.clone()).await.unwrap().kvs);
-    let oldest = hash.floor.max(2);
+    let oldest = hash.compact_revision.max(2);
     let then = pb::RangeRequest {
         revision: oldest,
         ..all
@@ -228,7 +236,7 @@ fn short(value: &[u8]) -> String {
     if value.len() <= 40 {
         return format!("{:?}", bytes::Bytes::copy_from_slice(value));
     }
-    // FNV-1a, written out: what compares versions must not change with a library.
+    // FNV-1a is implemented here, so that the expected output cannot change with a library.
     let sum = value.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     });
@@ -246,9 +254,9 @@ async fn history(text: &mut String, store: &ReplicatedStore, access: &Access, fr
     let mut watch = store.watch(access, request).await.unwrap();
     let clock = SystemClock::new();
     writeln!(text, "events:").unwrap();
-    // A watch that says how far it is has said everything before.
+    // Once the watch reports progress, it has delivered all earlier events.
     while watch.progress().is_none() {
-        // It may have nothing to say although it is not done: then it is asked again.
+        // The watch may catch up without yielding an item, so time out and check again.
         let Ok(item) = timeout(&clock, Duration::from_millis(200), watch.next()).await else {
             continue;
         };

@@ -1,5 +1,5 @@
-//! A bit flips in a file of a closed server, its end is missing, or it is gone: the server refuses to start and says what to do, or it has
-//! every entry, its vote, and the state that follows from them.
+//! Corrupts, truncates or deletes each file of a stopped server. The server must either refuse to start with a clear
+//! error, or still have every entry, its vote and the matching state.
 
 use crate::server::{KEYS, Server, entry};
 use hanse_consensus::types::Vote;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 const ENTRIES: u64 = 400;
 const TERM: u64 = 3;
-/// Places in each file.
-const PLACES: usize = 7;
+/// Number of offsets to damage in each file.
+const OFFSETS: usize = 7;
 
 fn open(dir: &Path) -> Result<Server, String> {
     let options = RocksOptions {
@@ -24,32 +24,32 @@ fn open(dir: &Path) -> Result<Server, String> {
     Server::open(Arc::new(engine), &dir.join("raft")).map_err(|error| error.to_string())
 }
 
-/// Everything that a server has written, down to its own small files.
+/// Lists the server's data files.
 fn files(dir: &Path) -> Vec<PathBuf> {
-    let list = |folder: &str| {
-        fs::read_dir(dir.join(folder))
+    let list = |subdir: &str| {
+        fs::read_dir(dir.join(subdir))
             .unwrap()
             .map(|entry| entry.unwrap().path())
     };
-    // The first is locked by who uses the store, the others are for people.
+    // Skip RocksDB's `LOCK` file and its `LOG` diagnostics.
     let data = |path: &PathBuf| !path.file_name().unwrap().to_str().unwrap().starts_with("LO");
     let mut files: Vec<PathBuf> = list("store").chain(list("raft")).filter(data).collect();
     files.sort();
     files
 }
 
-/// Puts one folder of a server into `to`, as it is now.
-fn copy(folder: &str, from: &Path, to: &Path) {
-    fs::create_dir(to.join(folder)).unwrap();
-    for file in files(from).iter().filter(|file| file.starts_with(from.join(folder))) {
+/// Copies one subdirectory of a server to `to`.
+fn copy(subdir: &str, from: &Path, to: &Path) {
+    fs::create_dir(to.join(subdir)).unwrap();
+    for file in files(from).iter().filter(|file| file.starts_with(from.join(subdir))) {
         fs::copy(file, to.join(file.strip_prefix(from).unwrap())).unwrap();
     }
 }
 
-/// A server's life up to the entry `last`, a multiple of ten; what is given back still has its files open.
+/// Writes entries up to `last`, a multiple of ten. The returned server still has its files open.
 async fn write(dir: &Path, last: u64) -> Server {
-    for folder in ["store", "raft"] {
-        fs::create_dir(dir.join(folder)).unwrap();
+    for subdir in ["store", "raft"] {
+        fs::create_dir(dir.join(subdir)).unwrap();
     }
     let mut server = open(dir).unwrap();
     server.log.save_vote(&Vote::new(TERM, 1)).await.unwrap();
@@ -64,11 +64,11 @@ async fn write(dir: &Path, last: u64) -> Server {
     server
 }
 
-/// What is missing at the next start, if `file` has other content.
-async fn missing(dir: &Path, file: &Path, content: Option<&[u8]>) -> Result<Option<String>, String> {
+/// Starts a copy of the server in which `file` has `content`, and describes any data that is missing.
+async fn missing_data(dir: &Path, file: &Path, content: Option<&[u8]>) -> Result<Option<String>, String> {
     let work = tempfile::tempdir().unwrap();
-    for folder in ["store", "raft"] {
-        fs::create_dir(work.path().join(folder)).unwrap();
+    for subdir in ["store", "raft"] {
+        fs::create_dir(work.path().join(subdir)).unwrap();
     }
     for each in files(dir) {
         let target = work.path().join(each.strip_prefix(dir).unwrap());
@@ -94,70 +94,71 @@ async fn missing(dir: &Path, file: &Path, content: Option<&[u8]>) -> Result<Opti
     }
     server.apply(ENTRIES).await.map_err(|error| error.to_string())?;
     let newest = |key| (1..=ENTRIES).rev().find(|index| index % KEYS == key).unwrap();
-    let wanted: Vec<String> = (0..KEYS).map(|key| format!("{} of term {TERM}", newest(key))).collect();
+    let expected: Vec<String> = (0..KEYS).map(|key| format!("{} of term {TERM}", newest(key))).collect();
     let found = server.values();
-    Ok((found != wanted).then(|| format!("its keys hold {found:?}")))
+    Ok((found != expected).then(|| format!("its keys hold {found:?}")))
 }
 
-/// Damages each file in many ways, and tells how many were found, and how many of them by the mark beside the store.
+/// Damages each file in several ways. Returns how many cases were detected, and how many of those by the watermark.
 async fn damage(dir: &Path) -> (usize, usize) {
-    let (mut refused, mut by_the_mark) = (0, 0);
+    let (mut detected, mut by_watermark) = (0, 0);
     for file in files(dir) {
         let content = fs::read(&file).unwrap();
         let name = file.strip_prefix(dir).unwrap().display();
         let mut cases = vec![("gone".to_owned(), None)];
-        for place in (0..PLACES).map(|n| content.len().saturating_sub(1) * n / (PLACES - 1)) {
-            if place < content.len() {
+        for offset in (0..OFFSETS).map(|n| content.len().saturating_sub(1) * n / (OFFSETS - 1)) {
+            if offset < content.len() {
                 let mut flipped = content.clone();
-                flipped[place] ^= 1 << (place % 8);
-                cases.push((format!("a bit of byte {place} flipped"), Some(flipped)));
-                cases.push((format!("cut at {place}"), Some(content[..place].to_vec())));
+                flipped[offset] ^= 1 << (offset % 8);
+                cases.push((format!("a bit of byte {offset} flipped"), Some(flipped)));
+                cases.push((format!("cut at {offset}"), Some(content[..offset].to_vec())));
             }
         }
-        for (what, content) in cases {
-            match missing(dir, &file, content.as_deref()).await {
+        for (case, content) in cases {
+            match missing_data(dir, &file, content.as_deref()).await {
                 Ok(None) => {}
-                Ok(Some(missing)) => panic!("{name}, {what}: the server starts, and {missing}"),
+                Ok(Some(missing_data)) => panic!("{name}, {case}: the server starts, and {missing_data}"),
                 Err(text) => {
-                    refused += 1;
-                    by_the_mark += usize::from(text.contains("had written entry"));
+                    detected += 1;
+                    by_watermark += usize::from(text.contains("had written entry"));
                 }
             }
         }
     }
-    println!("{refused} damages were found, {by_the_mark} of them by the mark beside the store");
-    (refused, by_the_mark)
+    println!("{detected} damaged files were detected, {by_watermark} of them by the watermark");
+    (detected, by_watermark)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_with_a_damaged_file_refuses_to_start_or_lacks_nothing() {
+async fn server_with_a_damaged_file_fails_to_start_or_has_all_data() {
     let dir = tempfile::tempdir().unwrap();
-    write(dir.path(), ENTRIES).await.log.settle().unwrap();
-    let (refused, by_the_mark) = damage(dir.path()).await;
-    assert!(refused > 10 && by_the_mark > 0, "{refused}, {by_the_mark}");
+    write(dir.path(), ENTRIES).await.log.checkpoint().unwrap();
+    let (detected, by_watermark) = damage(dir.path()).await;
+    assert!(detected > 10 && by_watermark > 0, "{detected}, {by_watermark}");
 }
 
-/// Its files are those that `kill -9` leaves: nothing was said at the end.
+/// Uses the files as `kill -9` leaves them, without a final checkpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_is_found_also_where_a_server_was_killed() {
+async fn damage_is_detected_after_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = write(dir.path(), ENTRIES).await;
-    // What the last sync covered is noted when it was acknowledged; one more write finds that done.
+    // The live watermark is written after the acknowledgement. One more write ensures that it is done.
     running.log.save_vote(&Vote::new(TERM, 1)).await.unwrap();
     let killed = tempfile::tempdir().unwrap();
-    for folder in ["store", "raft"] {
-        copy(folder, dir.path(), killed.path());
+    for subdir in ["store", "raft"] {
+        copy(subdir, dir.path(), killed.path());
     }
     drop(running);
-    let (refused, by_the_mark) = damage(killed.path()).await;
-    assert!(refused > 10 && by_the_mark > 0, "{refused}, {by_the_mark}");
+    let (detected, by_watermark) = damage(killed.path()).await;
+    assert!(detected > 10 && by_watermark > 0, "{detected}, {by_watermark}");
 }
 
-/// The last write is synced and acknowledged, the note of it is not on the disk yet: only the log itself can tell of the damage.
+/// The last write is synced and acknowledged, but its watermark is not durable yet. Only the log itself can reveal the
+/// damage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_in_the_last_write_before_a_loss_of_power_is_found() {
+async fn flipped_bit_in_the_last_write_before_a_power_loss_is_detected() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    write(dir.path(), ENTRIES - 10).await.log.settle().unwrap();
+    write(dir.path(), ENTRIES - 10).await.log.checkpoint().unwrap();
     copy("raft", dir.path(), disk.path());
     let mut server = open(dir.path()).unwrap();
     let last = (ENTRIES - 9..=ENTRIES).map(|index| entry(TERM, index));
@@ -167,15 +168,16 @@ async fn a_flipped_bit_in_the_last_write_before_a_loss_of_power_is_found() {
     let is_log = |file: &PathBuf| file.extension().is_some_and(|ending| ending == "log");
     let log = files(disk.path()).into_iter().rfind(is_log).unwrap();
     let content = fs::read(&log).unwrap();
-    assert_eq!(missing(disk.path(), &log, Some(&content)).await, Ok(None));
-    // Nobody can tell this from a write that was never acknowledged. That the server starts shows that no mark helps below.
-    let cut = missing(disk.path(), &log, Some(&[])).await;
+    assert_eq!(missing_data(disk.path(), &log, Some(&content)).await, Ok(None));
+    // A truncation is indistinguishable from an unacknowledged write. That the server starts proves that the watermark
+    // does not help below.
+    let cut = missing_data(disk.path(), &log, Some(&[])).await;
     assert!(matches!(cut, Ok(Some(_))), "{cut:?}");
-    for place in (0..content.len()).step_by(content.len() / 20) {
+    for offset in (0..content.len()).step_by(content.len() / 20) {
         let mut flipped = content.clone();
-        flipped[place] ^= 1 << (place % 8);
-        let start = missing(disk.path(), &log, Some(&flipped)).await;
+        flipped[offset] ^= 1 << (offset % 8);
+        let start = missing_data(disk.path(), &log, Some(&flipped)).await;
         let named = start.as_ref().is_err_and(|text| text.contains("a bit is flipped"));
-        assert!(named, "byte {place}: {start:?}");
+        assert!(named, "byte {offset}: {start:?}");
     }
 }

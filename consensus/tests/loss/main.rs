@@ -1,4 +1,4 @@
-//! What Raft keeps on a server whose power failed, and on one whose files were damaged.
+//! Tests of Raft's durable state after a power loss or file corruption.
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod damage;

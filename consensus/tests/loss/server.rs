@@ -1,7 +1,7 @@
-//! The log and the state of one group, as a server has them, and entries whose effects are known.
+//! The log and state machine of one group without Raft, and entries with known effects.
 
 use hanse_consensus::log_store::LogStore;
-use hanse_consensus::pending::Pending;
+use hanse_consensus::pending::PendingWrites;
 use hanse_consensus::spool::Spool;
 use hanse_consensus::state_machine::StateMachine;
 use hanse_consensus::types::{Entry, LogId, Proposal, ProposalId, TypeConfig};
@@ -20,7 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) const GROUP: GroupId = GroupId::TENANTS;
-/// Keys that entries write, in turns.
+/// Number of keys that the entries write in rotation.
 pub(crate) const KEYS: u64 = 4;
 
 pub(crate) struct Server {
@@ -33,7 +33,7 @@ fn access() -> Access {
     Access::tenant("t")
 }
 
-/// An entry that puts its index into one of the keys.
+/// Returns an entry that writes its index and term to one of the keys.
 pub(crate) fn entry(term: u64, index: u64) -> Entry {
     let put = pb::PutRequest {
         key: format!("k{}", index % KEYS).into(),
@@ -67,18 +67,18 @@ impl Server {
         let writer = LogWriter::start(Arc::clone(&engine), WriterOptions::default()).unwrap();
         let log = LogStore::open(GROUP, writer, Some(dir))?;
         let machine = Arc::new(Machine::open(GROUP, Arc::clone(&engine))?);
-        let (spool, pending) = (Spool::new(dir, GROUP), Pending::new(&SystemRng));
+        let (spool, pending) = (Spool::new(dir, GROUP), PendingWrites::new(&SystemRng));
         let state = StateMachine::open(GROUP, Arc::clone(&machine), engine, pending, spool)?;
         Ok(Self { log, state, machine })
     }
 
-    /// The last entry that is applied; 0: none.
+    /// Returns the index of the last applied entry, or 0.
     pub(crate) async fn applied(&mut self) -> u64 {
         let (last, _) = self.state.applied_state().await.unwrap();
         last.map_or(0, |id| id.index)
     }
 
-    /// Applies entries up to `upto`, as Raft does it: from the log.
+    /// Applies the log's entries up to `upto`, as Raft would.
     pub(crate) async fn apply(&mut self, upto: u64) -> io::Result<()> {
         let from = self.applied().await + 1;
         let entries = self.log.try_get_log_entries(from..=upto).await?;
@@ -91,7 +91,7 @@ impl Server {
         self.state.apply(futures::stream::iter(entries)).await
     }
 
-    /// What the keys hold.
+    /// Returns the values of all keys.
     pub(crate) fn values(&self) -> Vec<String> {
         let all = pb::RangeRequest {
             key: "k".into(),
@@ -105,8 +105,8 @@ impl Server {
             success: vec![op],
             ..Default::default()
         };
-        let answer = self.machine.read_txn(&access(), &txn).unwrap();
-        let Some(Response::ResponseRange(found)) = answer.responses.into_iter().next().unwrap().response else {
+        let response = self.machine.read_txn(&access(), &txn).unwrap();
+        let Some(Response::ResponseRange(found)) = response.responses.into_iter().next().unwrap().response else {
             panic!("no range")
         };
         let values = found

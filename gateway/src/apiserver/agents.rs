@@ -1,32 +1,35 @@
-//! Revocation of agents: the agent of a connected cluster is known by the key that enrolled last, and here by none any more. Every
-//! server sees that as soon as it has applied it, and ends the agent's sessions; a new token lets one with a new key in.
+//! Agent revocation. A connected cluster's agent is identified by the key that enrolled last, and revocation clears
+//! that key.
+//!
+//! Each server closes the agent's sessions as soon as it applies the change. A new enrolment token admits an agent with
+//! a new key.
 
-use super::backend::{Backend, failed};
-use super::special::typed;
+use super::backend::{Backend, registry_error};
+use super::special::get_typed;
 use hanse_api::kinds::{AGENT_KEYS, CLUSTERS};
 use hanse_api::resources::{AgentKey, Cluster, agent_key};
 use hanse_api::status::{Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
 
-/// Tries when somebody enrols or revokes at the same moment.
-const TRIES: usize = 5;
+/// Maximum number of attempts when an enrolment or revocation conflicts.
+const MAX_ATTEMPTS: usize = 5;
 
-/// What lets no agent of `cluster` in that has enrolled so far, nor any by a token that was made so far.
-pub(crate) async fn revocation(backend: &Backend, cluster: &str) -> Result<Op, Box<Status>> {
+/// Returns the operation that invalidates the current agent key of `cluster` and all enrolment tokens issued so far.
+pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> Result<Op, Box<Status>> {
     let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
-    let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
-    let found = match &stored {
+    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let current = match &stored {
         Some(stored) => {
-            let found: AgentKey = serde_json::from_slice(&stored.value).map_err(|error| {
+            let current: AgentKey = serde_json::from_slice(&stored.value).map_err(|error| {
                 let message = format!("the stored key of the agent of cluster {cluster:?} cannot be read: {error}");
                 Box::new(Status::new(Reason::InternalError, message))
             })?;
-            Some((found, stored.revision))
+            Some((current, stored.revision))
         }
         None => None,
     };
-    let value = super::keys::stored_json(&agent_key(found, cluster, None, backend.clock.wall()))?;
+    let value = super::keys::stored_json(&agent_key(current, cluster, None, backend.clock.wall()))?;
     Ok(match stored {
         Some(stored) => Op::Update {
             key,
@@ -39,18 +42,18 @@ pub(crate) async fn revocation(backend: &Backend, cluster: &str) -> Result<Op, B
 
 /// Revokes the agent of `cluster`.
 pub(super) async fn revoke(backend: &Backend, cluster: &str) -> Result<Value, Box<Status>> {
-    typed::<Cluster>(backend, &CLUSTERS, cluster).await?;
-    let mut tries = 0;
+    get_typed::<Cluster>(backend, &CLUSTERS, cluster).await?;
+    let mut attempts = 0;
     loop {
-        tries += 1;
-        let op = revocation(backend, cluster).await?;
+        attempts += 1;
+        let op = revocation_op(backend, cluster).await?;
         match backend.objects.commit(vec![op]).await {
             Ok(_) => break,
-            Err(ObjectError::Failed { .. }) if tries < TRIES => {}
-            Err(error) => return Err(failed(&error)),
+            Err(ObjectError::PreconditionFailed { .. }) if attempts < MAX_ATTEMPTS => {}
+            Err(error) => return Err(registry_error(&error)),
         }
     }
-    tracing::info!(cluster, "the agent of a cluster was revoked");
+    tracing::info!(cluster, "revoked cluster agent");
     Ok(json!({
         "kind": "AgentRevocation",
         "apiVersion": CLUSTERS.api_version(),

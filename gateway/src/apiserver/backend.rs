@@ -1,11 +1,11 @@
-//! What the API server stands on: the registry and the sources of time, chance and live status.
+//! Dependencies of the API server: the object registry, caches, clock, RNG and live server status.
 
-use super::burst::Burst;
+use super::burst::EncodeCache;
 use super::{object, sealed};
-use crate::authn::activity::Activity;
-use crate::directory::{Directory, Found};
+use crate::authn::activity::ActivityTracker;
+use crate::directory::{LookupCache, RbacCache};
 use crate::kinds::{Kind, api_version};
-use crate::named::Named;
+use crate::named::SubjectIndex;
 use crate::oidc::Oidc;
 use crate::parts::ClusterStatus;
 use crate::passwords::Passwords;
@@ -16,80 +16,80 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_state::StoreError;
-use hanse_state::objects::{Author, ObjectError, Objects, Stored};
+use hanse_state::objects::{AuditAuthor, ObjectError, Objects, StoredObject};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a reader waits for this server to catch up with a revision that he has seen elsewhere.
-const CATCH_UP: Duration = Duration::from_secs(3);
-/// Pause between two looks at the applied revision.
-const CATCH_UP_STEP: Duration = Duration::from_millis(10);
+/// Maximum wait for this server to apply a revision that the client has seen on another server.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval at which the applied revision is polled.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Handles that every part of the API server needs.
+/// Shared dependencies of all API server handlers.
 #[derive(Clone)]
 pub(crate) struct Backend {
     pub(crate) objects: Objects,
     pub(crate) clock: SharedClock,
     pub(crate) rng: SharedRng,
-    /// Seals what no log may hold in clear.
+    /// Seals secrets before they enter the Raft log.
     pub(crate) sealer: Sealer,
     pub(crate) cluster_status: Arc<dyn ClusterStatus>,
-    /// SHA-256 of the system's CA certificate, for enrolment tokens.
+    /// SHA-256 of the installation's CA certificate, for enrolment tokens.
     pub(crate) ca_sha256: String,
-    /// The system's CA certificates, PEM, for those who are to come back.
+    /// The installation's CA certificates in PEM, for kubeconfigs and agents.
     pub(crate) ca_pem: String,
-    /// Teams and roles.
-    pub(crate) directory: Directory,
-    /// By project and name: the connected cluster that a tenant cluster runs on, and its id.
-    pub(crate) hosts: Found<(String, String)>,
-    /// Who is named where.
-    pub(crate) named: Named,
-    /// What watches are told just now.
-    pub(crate) burst: Burst,
-    /// When access keys were used.
-    pub(crate) activity: Activity,
-    /// How people log in, where they can.
+    /// Cache of teams and roles.
+    pub(crate) rbac: RbacCache,
+    /// Cache from a tenant cluster's project and name to its host cluster and its ID.
+    pub(crate) hosts: LookupCache<(String, String)>,
+    /// Index from subjects to the objects that name them.
+    pub(crate) subject_index: SubjectIndex,
+    /// Cache of recently encoded watch events.
+    pub(crate) encode_cache: EncodeCache,
+    /// Last use of each access key.
+    pub(crate) activity: ActivityTracker,
+    /// Login configuration, if login is enabled.
     pub(crate) oidc: Option<Arc<Oidc>>,
-    /// What checks passwords.
+    /// Password verifier.
     pub(crate) passwords: Passwords,
 }
 
 impl Backend {
-    /// The same for one request that changes something: its changes carry their audit events.
-    pub(crate) fn by(&self, author: Arc<dyn Author>) -> Self {
+    /// Returns a backend whose writes carry audit events from `author`.
+    pub(crate) fn with_author(&self, author: Arc<dyn AuditAuthor>) -> Self {
         let mut audited = self.clone();
-        audited.objects = self.objects.by(author);
+        audited.objects = self.objects.with_author(author);
         audited
     }
 
-    /// The stored object with its `resourceVersion`.
-    pub(crate) fn parse(stored: &Stored) -> Result<Value, Box<Status>> {
-        let mut value: Value = serde_json::from_slice(&stored.value).map_err(|e| Self::unreadable(stored, &e))?;
+    /// Decodes a stored object and sets its `resourceVersion`.
+    pub(crate) fn parse(stored: &StoredObject) -> Result<Value, Box<Status>> {
+        let mut value: Value = serde_json::from_slice(&stored.value).map_err(|e| Self::decode_error(stored, &e))?;
         object::meta_mut(&mut value).insert("resourceVersion".into(), stored.revision.to_string().into());
         Ok(value)
     }
 
-    /// 500 about a stored object.
-    pub(crate) fn unreadable(stored: &Stored, error: &serde_json::Error) -> Box<Status> {
-        let Stored { namespace, name, .. } = stored;
+    /// Returns the 500 error for an undecodable stored object.
+    pub(crate) fn decode_error(stored: &StoredObject, error: &serde_json::Error) -> Box<Status> {
+        let StoredObject { namespace, name, .. } = stored;
         let message = format!("the stored object {namespace}/{name} cannot be read: {error}");
         Box::new(Status::new(Reason::InternalError, message))
     }
 
-    /// The same for one request that changes nothing, whatever it does.
-    pub(crate) fn dry(&self) -> Self {
+    /// Returns a backend that discards all writes, for dry runs.
+    pub(crate) fn dry_run(&self) -> Self {
         let mut dry = self.clone();
-        dry.objects = self.objects.dry();
+        dry.objects = self.objects.dry_run();
         dry
     }
 
-    /// What clients see of an object of `kind` that [`Backend::parse`] gave.
+    /// Converts the result of [`Backend::parse`] into the form that clients see.
     pub(crate) fn present(&self, kind: &dyn Kind, parsed: Value) -> Result<Value, Box<Status>> {
         sealed::open(self, kind, parsed).map(|object| kind.present(object))
     }
 
-    /// An object of `kind` as it is stored: by whichever of its names it was written.
+    /// Encodes an object for storage. An alias is converted to its stored kind.
     pub(crate) fn encode(&self, kind: &dyn Kind, object: &Value) -> Result<Bytes, Box<Status>> {
         let stored = kind.stored_as();
         if stored == kind.names() {
@@ -102,27 +102,27 @@ impl Backend {
     }
 
     /// Waits until this server has applied `revision`.
-    pub(crate) async fn caught_up(&self, revision: i64) -> Result<(), Box<Status>> {
+    pub(crate) async fn wait_for_revision(&self, revision: i64) -> Result<(), Box<Status>> {
         let store = self.objects.store();
         let wait = async {
             while store.revision() < revision {
-                self.clock.sleep(CATCH_UP_STEP).await;
+                self.clock.sleep(CATCH_UP_POLL_INTERVAL).await;
             }
         };
-        timeout(self.clock.as_ref(), CATCH_UP, wait)
+        timeout(self.clock.as_ref(), CATCH_UP_TIMEOUT, wait)
             .await
             .map_err(|_| too_large_version(revision, store.revision()))
     }
 
-    /// Refuses with 409 while an object of `kind` satisfies `uses`; `refusal` says what it is about.
-    pub(crate) async fn refuse_while_used(
+    /// Fails with 409 if any object of `kind` satisfies `uses`. The error message starts with `prefix`.
+    pub(crate) async fn ensure_unused(
         &self,
         kind: &KindName,
-        refusal: &str,
+        prefix: &str,
         uses: impl Fn(&Value) -> bool + Send,
     ) -> Result<(), Box<Status>> {
-        let mut pages = self.objects.walk(kind, None);
-        while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+        let mut pages = self.objects.pager(kind, None);
+        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
                 if uses(&Self::parse(stored)?) {
                     let namespaced = if stored.namespace.is_empty() {
@@ -130,7 +130,7 @@ impl Backend {
                     } else {
                         format!("{}/", stored.namespace)
                     };
-                    let message = format!("{refusal} ({namespaced}{}); delete them first", stored.name);
+                    let message = format!("{prefix} ({namespaced}{}); delete them first", stored.name);
                     return Err(Box::new(Status::new(Reason::Conflict, message)));
                 }
             }
@@ -139,8 +139,9 @@ impl Backend {
     }
 }
 
-/// 504 in the words by which client-go recognises that it is ahead of the server.
-fn too_large_version(wanted: i64, current: i64) -> Box<Status> {
+/// Returns the 504 error by which client-go recognizes that it is ahead of the server. The wording must match
+/// Kubernetes.
+fn too_large_version(requested: i64, current: i64) -> Box<Status> {
     let details = Details {
         causes: vec![Cause {
             reason: "ResourceVersionTooLarge".into(),
@@ -150,21 +151,25 @@ fn too_large_version(wanted: i64, current: i64) -> Box<Status> {
         retry_after_seconds: Some(1),
         ..Details::default()
     };
-    let message = format!("Timeout: Too large resource version: {wanted}, current: {current}");
+    let message = format!("Timeout: Too large resource version: {requested}, current: {current}");
     Box::new(Status::new(Reason::Timeout, message).with_details(details))
 }
 
-/// What a caller is told when the registry fails.
-pub(crate) fn failed(error: &ObjectError) -> Box<Status> {
+/// Converts a registry error into an API error.
+pub(crate) fn registry_error(error: &ObjectError) -> Box<Status> {
     let status = match error {
-        ObjectError::Failed { .. } => Status::new(Reason::Conflict, "the object has been modified; please try again"),
-        ObjectError::InvalidKey(_) | ObjectError::NoRevision(_) => Status::new(Reason::BadRequest, error.to_string()),
-        ObjectError::Store(error) => store_failed(error),
+        ObjectError::PreconditionFailed { .. } => {
+            Status::new(Reason::Conflict, "the object has been modified; please try again")
+        }
+        ObjectError::InvalidKey(_) | ObjectError::MissingRevision(_) => {
+            Status::new(Reason::BadRequest, error.to_string())
+        }
+        ObjectError::Store(error) => store_error(error),
     };
     Box::new(status)
 }
 
-fn store_failed(error: &StoreError) -> Status {
+fn store_error(error: &StoreError) -> Status {
     match error {
         StoreError::Compacted { .. } => expired(),
         StoreError::FutureRevision { current } => *too_large_version(current.saturating_add(1), *current),
@@ -173,9 +178,9 @@ fn store_failed(error: &StoreError) -> Status {
             "Request entity too large: the object does not fit the store",
         ),
         StoreError::Overloaded => {
-            Status::new(Reason::TooManyRequests, "the store has too much to do; try again").retry_after(1)
+            Status::new(Reason::TooManyRequests, "the store is overloaded; try again later").retry_after(1)
         }
-        // Nobody was asked, so trying again is safe for every verb.
+        // The request was never proposed, so a retry is safe for every verb.
         StoreError::NoLeader => Status::new(
             Reason::ServiceUnavailable,
             "the control plane has no leader now (no quorum); try again",
@@ -185,17 +190,19 @@ fn store_failed(error: &StoreError) -> Status {
             Status::new(Reason::ServiceUnavailable, error.to_string()).retry_after(5)
         }
         StoreError::LeaderChanged | StoreError::Timeout | StoreError::Stopped => {
-            let message = format!("the store did not confirm: {error}; look before you try again");
+            let message = format!(
+                "the store did not confirm the request: {error}; check whether it took effect before you retry"
+            );
             Status::new(Reason::Timeout, message)
         }
         other => {
-            tracing::error!(error = %other, "the store failed a request");
+            tracing::error!(error = %other, "store request failed");
             Status::new(Reason::InternalError, format!("the store failed: {other}"))
         }
     }
 }
 
-/// 410: the wanted revision is gone.
+/// Returns the 410 error for a compacted revision.
 pub(crate) fn expired() -> Status {
     Status::new(
         Reason::Expired,

@@ -1,145 +1,152 @@
-//! What many watches are told at the same moment, read and written once. The store gives all of them the same bytes of memory; by those
-//! a change is known here.
+//! Cache that decodes and encodes each watch event once for all watchers, like `cachingObject` in Kubernetes.
+//!
+//! The store gives every watcher the same buffer, so entries are keyed by the buffer's address.
 
 use super::backend::Backend;
-use super::negotiation::Form;
-use super::table::{Include, Shaper};
+use super::negotiation::ResponseFormat;
+use super::table::{IncludeObject, Renderer};
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::kinds::KindName;
 use hanse_api::status::Status;
-use hanse_state::objects::Stored;
+use hanse_state::objects::StoredObject;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Changes that others may be told of just now. Older ones are made anew by who is late.
-const KEPT: usize = 64;
-/// Bytes of all lines that are kept, and of all objects as text. A larger one is not kept.
-const LINES: usize = 8 << 20;
-const OBJECTS: usize = 2 << 20;
+/// Maximum number of cached events. Watchers that lag further behind encode their own.
+const MAX_ENTRIES: usize = 64;
+/// Maximum total bytes of cached lines, and of cached objects (as JSON). A larger entry is not cached.
+const MAX_LINE_BYTES: usize = 8 << 20;
+const MAX_OBJECT_BYTES: usize = 2 << 20;
 
-/// Shared by all watches of a server.
+/// Cache of encoded events and decoded objects, shared by all watches of a server.
 #[derive(Clone, Debug)]
-pub(crate) struct Burst {
-    lines: Arc<Mutex<Recent<Line, Bytes>>>,
-    objects: Arc<Mutex<Recent<i64, Arc<Value>>>>,
+pub(crate) struct EncodeCache {
+    lines: Arc<Mutex<FifoCache<LineKey, Bytes>>>,
+    objects: Arc<Mutex<FifoCache<i64, Arc<Value>>>>,
 }
 
-/// What a line says beside the stored object, and how.
+/// Everything besides the stored object that affects an encoded watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Line {
-    of: &'static str,
-    /// The `resourceVersion` that is shown.
+pub(crate) struct LineKey {
+    event_type: &'static str,
+    /// The `resourceVersion` in the event.
     revision: i64,
     kind: &'static KindName,
-    form: Form,
-    /// Of tables alone: what a row holds, whether it is the first, and the second in which ages are told.
-    row: Option<(Include, bool, i64)>,
+    form: ResponseFormat,
+    /// For tables only: what a row includes, whether it is the first row, and the second at which ages are computed.
+    row: Option<(IncludeObject, bool, i64)>,
 }
 
-impl Line {
-    /// Of an event `of` about an object at `revision`; `first` says whether no event came before.
-    pub(crate) fn new(of: &'static str, revision: i64, shaper: &Shaper, first: bool, now: Timestamp) -> Self {
-        let is_table = matches!(shaper.form, Form::Table(_));
+impl LineKey {
+    /// Creates the key for an event about an object at `revision`. `first` is true for the first event of a watch.
+    pub(crate) fn new(
+        event_type: &'static str,
+        revision: i64,
+        renderer: &Renderer,
+        first: bool,
+        now: Timestamp,
+    ) -> Self {
+        let is_table = matches!(renderer.format, ResponseFormat::Table(_));
         Self {
-            of,
+            event_type,
             revision,
-            kind: shaper.kind.names(),
-            form: shaper.form,
-            row: is_table.then(|| (shaper.include, first, now.as_millis().div_euclid(1000))),
+            kind: renderer.kind.names(),
+            form: renderer.format,
+            row: is_table.then(|| (renderer.include, first, now.as_millis().div_euclid(1000))),
         }
     }
 }
 
-impl Default for Burst {
+impl Default for EncodeCache {
     fn default() -> Self {
         Self {
-            lines: Arc::new(Mutex::new(Recent::new(LINES))),
-            objects: Arc::new(Mutex::new(Recent::new(OBJECTS))),
+            lines: Arc::new(Mutex::new(FifoCache::new(MAX_LINE_BYTES))),
+            objects: Arc::new(Mutex::new(FifoCache::new(MAX_OBJECT_BYTES))),
         }
     }
 }
 
-impl Burst {
-    /// The line about a stored object; `write` makes it, unless another watch was just told the same.
+impl EncodeCache {
+    /// Returns the cached line for a stored object, or calls `encode` and caches the result.
     pub(crate) fn line(
         &self,
-        line: Line,
+        key: LineKey,
         stored: &Bytes,
-        write: impl FnOnce() -> Result<Bytes, Box<Status>>,
+        encode: impl FnOnce() -> Result<Bytes, Box<Status>>,
     ) -> Result<Bytes, Box<Status>> {
-        if let Some(found) = self.lines.lock().find(stored, &line) {
-            return Ok(found);
+        if let Some(cached) = self.lines.lock().get(stored, &key) {
+            return Ok(cached);
         }
-        // Not under the lock: others have lines of their own to look for. Two may write the same one.
-        let written = write()?;
-        let size = written.len();
-        self.lines.lock().keep(stored, line, written.clone(), size);
-        Ok(written)
+        // Encode outside the lock, so that other lookups are not blocked. Two watchers may encode the same line.
+        let encoded = encode()?;
+        let size = encoded.len();
+        self.lines.lock().insert(stored, key, encoded.clone(), size);
+        Ok(encoded)
     }
 
-    /// A stored object as [`Backend::parse`] reads it.
-    pub(crate) fn object(&self, stored: &Stored) -> Result<Arc<Value>, Box<Status>> {
-        if let Some(found) = self.objects.lock().find(&stored.value, &stored.revision) {
-            return Ok(found);
+    /// Returns the cached result of [`Backend::parse`] for a stored object.
+    pub(crate) fn object(&self, stored: &StoredObject) -> Result<Arc<Value>, Box<Status>> {
+        if let Some(cached) = self.objects.lock().get(&stored.value, &stored.revision) {
+            return Ok(cached);
         }
         let object = Arc::new(Backend::parse(stored)?);
         let size = stored.value.len();
         self.objects
             .lock()
-            .keep(&stored.value, stored.revision, Arc::clone(&object), size);
+            .insert(&stored.value, stored.revision, Arc::clone(&object), size);
         Ok(object)
     }
 }
 
-/// What was made last of stored objects, within bounds.
+/// Bounded FIFO cache of values derived from stored objects.
 #[derive(Debug)]
-struct Recent<K, V> {
-    made: VecDeque<Made<K, V>>,
+struct FifoCache<K, V> {
+    entries: VecDeque<CacheEntry<K, V>>,
     size: usize,
-    most: usize,
+    max_size: usize,
 }
 
 #[derive(Debug)]
-struct Made<K, V> {
-    /// Held, so that its place in memory is nobody else's meanwhile.
+struct CacheEntry<K, V> {
+    /// Keeps the buffer alive, so that its address is not reused.
     stored: Bytes,
     key: K,
-    what: V,
+    value: V,
     size: usize,
 }
 
-impl<K: PartialEq, V: Clone> Recent<K, V> {
-    const fn new(most: usize) -> Self {
+impl<K: PartialEq, V: Clone> FifoCache<K, V> {
+    const fn new(max_size: usize) -> Self {
         Self {
-            made: VecDeque::new(),
+            entries: VecDeque::new(),
             size: 0,
-            most,
+            max_size,
         }
     }
 
-    fn find(&self, stored: &Bytes, key: &K) -> Option<V> {
-        let is_same = |made: &&Made<K, V>| std::ptr::eq(&*made.stored, &**stored) && made.key == *key;
-        // Whoever is told now asks for the last ones.
-        self.made.iter().rev().find(is_same).map(|made| made.what.clone())
+    fn get(&self, stored: &Bytes, key: &K) -> Option<V> {
+        let is_same = |entry: &&CacheEntry<K, V>| std::ptr::eq(&*entry.stored, &**stored) && entry.key == *key;
+        // Search from the back, because most lookups are for the newest events.
+        self.entries.iter().rev().find(is_same).map(|entry| entry.value.clone())
     }
 
-    fn keep(&mut self, stored: &Bytes, key: K, what: V, size: usize) {
-        if size > self.most {
+    fn insert(&mut self, stored: &Bytes, key: K, value: V, size: usize) {
+        if size > self.max_size {
             return;
         }
         self.size += size;
         let stored = stored.clone();
-        self.made.push_back(Made {
+        self.entries.push_back(CacheEntry {
             stored,
             key,
-            what,
+            value,
             size,
         });
-        while self.size > self.most || self.made.len() > KEPT {
-            let Some(oldest) = self.made.pop_front() else { return };
+        while self.size > self.max_size || self.entries.len() > MAX_ENTRIES {
+            let Some(oldest) = self.entries.pop_front() else { return };
             self.size -= oldest.size;
         }
     }
@@ -150,76 +157,93 @@ mod tests {
     use super::*;
     use crate::kinds::find;
 
-    fn shaper(form: Form) -> Shaper {
-        Shaper {
+    fn renderer(form: ResponseFormat) -> Renderer {
+        Renderer {
             kind: find("management.loft.sh", "v1", "projects").unwrap(),
-            form,
-            include: Include::Metadata,
+            format: form,
+            include: IncludeObject::Metadata,
         }
     }
 
     #[test]
-    fn a_line_is_written_once_for_all_who_are_shown_the_same() {
-        let (burst, stored) = (Burst::default(), Bytes::from("an object"));
+    fn identical_lines_are_encoded_once() {
+        let (cache, stored) = (EncodeCache::default(), Bytes::from("an object"));
         let now = Timestamp::from_millis;
-        let line = |form, first, millis| Line::new("ADDED", 7, &shaper(form), first, now(millis));
-        let written = |line, stored: &Bytes| {
+        let line = |form, first, millis| LineKey::new("ADDED", 7, &renderer(form), first, now(millis));
+        let encode_count = |line, stored: &Bytes| {
             let mut count = 0;
-            let write = || {
+            let encode = || {
                 count += 1;
                 Ok(Bytes::from("a line"))
             };
-            assert_eq!(burst.line(line, stored, write).unwrap(), "a line");
+            assert_eq!(cache.line(line, stored, encode).unwrap(), "a line");
             count
         };
-        let table = Form::Table("v1");
-        assert_eq!(written(line(Form::Objects, true, 0), &stored), 1);
-        assert_eq!(written(line(Form::Objects, false, 5000), &stored.clone()), 0);
+        let table = ResponseFormat::Table("v1");
+        assert_eq!(encode_count(line(ResponseFormat::Objects, true, 0), &stored), 1);
         assert_eq!(
-            written(Line::new("DELETED", 7, &shaper(Form::Objects), true, now(0)), &stored),
+            encode_count(line(ResponseFormat::Objects, false, 5000), &stored.clone()),
+            0
+        );
+        assert_eq!(
+            encode_count(
+                LineKey::new("DELETED", 7, &renderer(ResponseFormat::Objects), true, now(0)),
+                &stored
+            ),
             1
         );
         assert_eq!(
-            written(Line::new("ADDED", 8, &shaper(Form::Objects), true, now(0)), &stored),
+            encode_count(
+                LineKey::new("ADDED", 8, &renderer(ResponseFormat::Objects), true, now(0)),
+                &stored
+            ),
             1
         );
-        assert_eq!(written(line(table, true, 1000), &stored), 1);
-        assert_eq!(written(line(table, true, 1999), &stored), 0);
-        assert_eq!(written(line(table, true, 2000), &stored), 1, "it is a second older");
-        assert_eq!(written(line(table, false, 2000), &stored), 1, "it has no headings");
+        assert_eq!(encode_count(line(table, true, 1000), &stored), 1);
+        assert_eq!(encode_count(line(table, true, 1999), &stored), 0);
+        assert_eq!(
+            encode_count(line(table, true, 2000), &stored),
+            1,
+            "it is a second older"
+        );
+        assert_eq!(encode_count(line(table, false, 2000), &stored), 1, "it has no headings");
         let equal = Bytes::copy_from_slice(&stored);
-        assert_eq!(written(line(Form::Objects, true, 0), &equal), 1, "another object");
+        assert_eq!(
+            encode_count(line(ResponseFormat::Objects, true, 0), &equal),
+            1,
+            "another object"
+        );
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
-        let mut recent = Recent::new(100);
+    fn cache_is_bounded_by_entries_and_bytes() {
+        let mut cache = FifoCache::new(100);
         let stored: Vec<Bytes> = (0..200).map(|n| Bytes::from(format!("object {n}"))).collect();
         for object in &stored {
-            recent.keep(object, (), object.clone(), 1);
+            cache.insert(object, (), object.clone(), 1);
         }
-        assert_eq!((recent.made.len(), recent.size), (KEPT, KEPT));
-        assert_eq!(recent.find(&stored[199], &()), Some(stored[199].clone()));
-        assert_eq!(recent.find(&stored[0], &()), None);
-        recent.keep(&stored[0], (), stored[0].clone(), 101);
-        assert_eq!(recent.find(&stored[0], &()), None, "too large");
-        recent.keep(&stored[1], (), stored[1].clone(), 100);
-        assert_eq!((recent.made.len(), recent.size), (1, 100));
+        assert_eq!((cache.entries.len(), cache.size), (MAX_ENTRIES, MAX_ENTRIES));
+        assert_eq!(cache.get(&stored[199], &()), Some(stored[199].clone()));
+        assert_eq!(cache.get(&stored[0], &()), None);
+        cache.insert(&stored[0], (), stored[0].clone(), 101);
+        assert_eq!(cache.get(&stored[0], &()), None, "too large");
+        cache.insert(&stored[1], (), stored[1].clone(), 100);
+        assert_eq!((cache.entries.len(), cache.size), (1, 100));
     }
 
     #[test]
-    fn an_object_is_read_once_at_each_revision() {
-        let burst = Burst::default();
-        let stored = Stored {
+    fn object_is_decoded_once_per_revision() {
+        let cache = EncodeCache::default();
+        let stored = StoredObject {
             namespace: String::new(),
             name: "a".into(),
             value: r#"{"metadata":{"name":"a"}}"#.into(),
             revision: 5,
             created: 1,
         };
-        let first = burst.object(&stored).unwrap();
-        assert!(Arc::ptr_eq(&first, &burst.object(&stored).unwrap()));
-        let later = Stored { revision: 6, ..stored };
-        assert_eq!(burst.object(&later).unwrap()["metadata"]["resourceVersion"], "6");
+        let first = cache.object(&stored).unwrap();
+        assert!(Arc::ptr_eq(&first, &cache.object(&stored).unwrap()));
+        let later = StoredObject { revision: 6, ..stored };
+        assert_eq!(cache.object(&later).unwrap()["metadata"]["resourceVersion"], "6");
     }
 }

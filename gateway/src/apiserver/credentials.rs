@@ -1,9 +1,9 @@
-//! Credentials for one tenant cluster or one connected cluster: made when they are asked for, shown once, kept as hashes, and
-//! never more than the caller has himself.
+//! Credentials for one tenant cluster or connected cluster. They are created on request, shown once and stored as
+//! hashes. They never grant more than the caller has.
 
-use super::backend::{Backend, failed};
-use super::keys::{self, KEY_LIFE_MAX, Way};
-use super::{object, unknown};
+use super::backend::{Backend, registry_error};
+use super::keys::{self, KeyResource, MAX_KEY_TTL};
+use super::{object, unknown_path};
 use crate::authz;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,23 +18,23 @@ use http::header::{HOST, HeaderMap};
 use http::uri::Authority;
 use serde_json::{Value, json};
 
-/// Life of the key in a kubeconfig, in seconds, unless another one is asked for.
-const KUBECONFIG_LIFE: i64 = 24 * 3600;
-/// Life of the key of a tenant cluster's own programs, in seconds.
-const INSTANCE_KEY_LIFE: i64 = 30 * 24 * 3600;
+/// Default TTL in seconds of the key in a kubeconfig.
+const KUBECONFIG_TTL: i64 = 24 * 3600;
+/// TTL in seconds of the key for a tenant cluster's own components.
+const INSTANCE_KEY_TTL: i64 = 30 * 24 * 3600;
 
-/// A tenant cluster that credentials are for.
+/// The tenant cluster that credentials are issued for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Tenant<'a> {
+pub(super) struct TenantRef<'a> {
     project: &'a str,
     namespace: &'a str,
     name: &'a str,
 }
 
-impl<'a> Tenant<'a> {
-    /// The one of that name; 404 where there can be none.
+impl<'a> TenantRef<'a> {
+    /// Fails with 404 if `namespace` is not a project namespace.
     pub(super) fn new(namespace: &'a str, name: &'a str) -> Result<Self, Box<Status>> {
-        let project = project_of_namespace(namespace).ok_or_else(unknown)?;
+        let project = project_of_namespace(namespace).ok_or_else(unknown_path)?;
         Ok(Self {
             project,
             namespace,
@@ -42,25 +42,26 @@ impl<'a> Tenant<'a> {
         })
     }
 
-    /// Refuses unless the caller may enter it. Under a scope no key is made, as the new one would outlive the scope's.
-    pub(super) async fn admit(&self, backend: &Backend, principal: &Principal) -> Result<(), Box<Status>> {
+    /// Fails unless the caller may use the tenant cluster. A scoped key cannot create keys, because they could outlive
+    /// it.
+    pub(super) async fn authorize(&self, backend: &Backend, principal: &Principal) -> Result<(), Box<Status>> {
         let (project, name) = (self.project, self.name);
         authz::authorize(backend, principal, &["use"], &Target::Tenant { project, name }).await?;
         if principal.scope.is_everything() {
             return Ok(());
         }
-        let message = "a scoped access key makes no other keys; use one without a scope";
+        let message = "a scoped access key cannot create other keys; use an unscoped key";
         Err(Box::new(Status::new(Reason::Forbidden, message)))
     }
 
-    async fn there(&self, backend: &Backend) -> Result<(), Box<Status>> {
+    async fn ensure_exists(&self, backend: &Backend) -> Result<(), Box<Status>> {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         let key = ObjectKey::new(kind, self.namespace, self.name);
-        let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
+        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
         let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, self.name)))?;
         if object::is_terminating(&Backend::parse(&stored)?) {
             let message = format!(
-                "tenant cluster {:?} is being deleted; no credentials are made for it",
+                "tenant cluster {:?} is being deleted; cannot issue credentials for it",
                 self.name
             );
             return Err(Box::new(Status::new(Reason::Conflict, message)));
@@ -68,25 +69,25 @@ impl<'a> Tenant<'a> {
         Ok(())
     }
 
-    /// A key of the caller for just this tenant cluster.
-    async fn key(
+    /// Creates an access key for the caller, scoped to this tenant cluster.
+    async fn create_key(
         &self,
         backend: &Backend,
         principal: &Principal,
-        (about, life, roles): (&str, i64, &[&str]),
+        (purpose, ttl, roles): (&str, i64, &[&str]),
     ) -> Result<Value, Box<Status>> {
         let roles: Vec<Value> = roles.iter().map(|role| json!({ "role": role })).collect();
-        let wanted = json!({ "spec": {
-            "displayName": format!("{about} of {}/{}", self.project, self.name),
-            "ttl": life,
+        let request = json!({ "spec": {
+            "displayName": format!("{purpose} of {}/{}", self.project, self.name),
+            "ttl": ttl,
             "scope": { "roles": roles, "virtualClusters": [{ "project": self.project, "virtualCluster": self.name }] },
         }});
-        let mut made = keys::create_key(backend, principal, Way::Owned, &wanted).await?;
-        Ok(made["spec"]["key"].take())
+        let mut created = keys::create_key(backend, principal, KeyResource::Owned, &request).await?;
+        Ok(created["spec"]["key"].take())
     }
 }
 
-fn fault(field: &str, message: String) -> Box<Status> {
+fn invalid_spec(field: &str, message: String) -> Box<Status> {
     let cause = Cause {
         reason: "FieldValueInvalid".into(),
         message,
@@ -100,70 +101,70 @@ fn fault(field: &str, message: String) -> Box<Status> {
     ))
 }
 
-/// The address by which the caller reached this server.
-pub(super) fn address(headers: &HeaderMap, uri: &Uri) -> Result<String, Box<Status>> {
-    let named = headers.get(HOST).and_then(|h| h.to_str().ok());
-    let named = named
+/// Returns the base URL by which the client reached this server.
+pub(super) fn request_base_url(headers: &HeaderMap, uri: &Uri) -> Result<String, Box<Status>> {
+    let authority = headers.get(HOST).and_then(|h| h.to_str().ok());
+    let authority = authority
         .or_else(|| uri.authority().map(Authority::as_str))
         .unwrap_or_default();
-    match named.parse::<Authority>() {
+    match authority.parse::<Authority>() {
         Ok(host) if !host.as_str().contains('@') => Ok(format!("https://{host}")),
         _ => Err(Box::new(Status::new(
             Reason::BadRequest,
-            "the request does not say by which address it came (Host)",
+            "the request has no valid Host header",
         ))),
     }
 }
 
-/// What `spec` asks for: the life of the key, and the server that the kubeconfig names.
-fn asked(tenant: &Tenant<'_>, address: &str, spec: &Value) -> Result<(i64, String), Box<Status>> {
+/// Parses `spec` into the key's TTL and the server URL for the kubeconfig.
+fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Value) -> Result<(i64, String), Box<Status>> {
     if spec["clientCert"] == true {
-        let message =
-            "Invalid value: true: there are no client certificates of tenant clusters; leave it out for a token";
-        return Err(fault("clientCert", message.into()));
+        let message = "Invalid value: true: client certificates are not supported for tenant clusters; omit the field to get \
+             a token";
+        return Err(invalid_spec("clientCert", message.into()));
     }
-    let life = match &spec["certificateTTL"] {
-        Value::Null => KUBECONFIG_LIFE,
+    let ttl = match &spec["certificateTTL"] {
+        Value::Null => KUBECONFIG_TTL,
         value => match value.as_i64() {
-            Some(0) => KUBECONFIG_LIFE,
-            Some(seconds) if (1..=KEY_LIFE_MAX).contains(&seconds) => seconds,
+            Some(0) => KUBECONFIG_TTL,
+            Some(seconds) if (1..=MAX_KEY_TTL).contains(&seconds) => seconds,
             _ => {
-                let message = format!("Invalid value: {value}: must be from 0 to {KEY_LIFE_MAX} seconds");
-                return Err(fault("certificateTTL", message));
+                let message = format!("Invalid value: {value}: must be from 0 to {MAX_KEY_TTL} seconds");
+                return Err(invalid_spec("certificateTTL", message));
             }
         },
     };
     let server = spec["server"].as_str().unwrap_or_default();
     if server.is_empty() {
-        let Tenant { project, name, .. } = tenant;
+        let TenantRef { project, name, .. } = tenant;
         return Ok((
-            life,
+            ttl,
             format!("{address}/kubernetes/project/{project}/virtualcluster/{name}"),
         ));
     }
-    let is_good = server.parse::<Uri>().is_ok_and(|uri| {
+    let is_valid = server.parse::<Uri>().is_ok_and(|uri| {
         let plain = uri.query().is_none() && uri.authority().is_some_and(|a| !a.as_str().contains('@'));
         uri.scheme_str() == Some("https") && plain
     });
-    if is_good {
-        Ok((life, server.to_owned()))
+    if is_valid {
+        Ok((ttl, server.to_owned()))
     } else {
-        let message = format!("Invalid value: {server:?}: must be an https address without user and query");
-        Err(fault("server", message))
+        let message = format!("Invalid value: {server:?}: must be an https URL without user info or query");
+        Err(invalid_spec("server", message))
     }
 }
 
-/// A kubeconfig by which the caller enters a tenant cluster as himself, and goes nowhere else.
+/// Returns a kubeconfig that authenticates as the caller, for this tenant cluster only.
 pub(super) async fn kubeconfig(
     backend: &Backend,
     principal: &Principal,
-    tenant: Tenant<'_>,
+    tenant: TenantRef<'_>,
     address: &str,
-    wanted: &Value,
+    request: &Value,
 ) -> Result<Value, Box<Status>> {
-    tenant.there(backend).await?;
-    let (life, server) = asked(&tenant, address, &wanted["spec"])?;
-    let key = tenant.key(backend, principal, ("kubeconfig", life, &[])).await?;
+    tenant.ensure_exists(backend).await?;
+    let (ttl, server) = parse_kubeconfig_spec(&tenant, address, &request["spec"])?;
+    let key = tenant.create_key(backend, principal, ("kubeconfig", ttl, &[])).await?;
     let name = format!("hanse_{}_{}", tenant.project, tenant.name);
     let config = json!({
         "apiVersion": "v1",
@@ -180,21 +181,21 @@ pub(super) async fn kubeconfig(
         "kind": "VirtualClusterInstanceKubeConfig",
         "apiVersion": "management.loft.sh/v1",
         "metadata": { "name": tenant.name, "namespace": tenant.namespace },
-        "spec": wanted.get("spec").cloned().unwrap_or_else(|| json!({})),
-        // JSON is YAML.
+        "spec": request.get("spec").cloned().unwrap_or_else(|| json!({})),
+        // JSON is valid YAML.
         "status": { "kubeConfig": format!("{config:#}\n") },
     }))
 }
 
-/// A key for programs that belong to a tenant cluster.
+/// Returns an access key for a tenant cluster's own components.
 pub(super) async fn instance_key(
     backend: &Backend,
     principal: &Principal,
-    tenant: Tenant<'_>,
+    tenant: TenantRef<'_>,
 ) -> Result<Value, Box<Status>> {
-    tenant.there(backend).await?;
-    let about = ("access key", INSTANCE_KEY_LIFE, &["vcluster"][..]);
-    let key = tenant.key(backend, principal, about).await?;
+    tenant.ensure_exists(backend).await?;
+    let params = ("access key", INSTANCE_KEY_TTL, &["vcluster"][..]);
+    let key = tenant.create_key(backend, principal, params).await?;
     Ok(json!({
         "kind": "VirtualClusterAccessKey",
         "apiVersion": "management.loft.sh/v1",
@@ -203,28 +204,28 @@ pub(super) async fn instance_key(
     }))
 }
 
-/// What an agent needs to join as the one of a connected cluster: a token that is used up by it.
+/// Returns the one-time token and the settings that an agent needs to enrol for a connected cluster.
 pub(super) async fn cluster_key(backend: &Backend, cluster: &str, address: &str) -> Result<Value, Box<Status>> {
-    let mut made = keys::enrolment(backend, cluster, &json!({})).await?;
+    let mut created = keys::create_enrolment_token(backend, cluster, &json!({})).await?;
     Ok(json!({
         "kind": "ClusterAccessKey",
         "apiVersion": "management.loft.sh/v1",
         "metadata": { "name": cluster },
-        "accessKey": made["status"]["token"].take(),
+        "accessKey": created["status"]["token"].take(),
         "loftHost": address,
         "insecure": false,
         "caCert": STANDARD.encode(&backend.ca_pem),
     }))
 }
 
-/// What an agent is told about the installation. Nothing of it is secret.
+/// Returns the installation's settings for an agent. They contain no secrets.
 pub(super) async fn agent_config(backend: &Backend, cluster: &str, address: &str) -> Result<Value, Box<Status>> {
-    let found: Cluster = super::special::typed(backend, &CLUSTERS, cluster).await?;
+    let stored_cluster: Cluster = super::special::get_typed(backend, &CLUSTERS, cluster).await?;
     Ok(json!({
         "kind": "ClusterAgentConfig",
         "apiVersion": "management.loft.sh/v1",
         "metadata": { "name": cluster },
-        "cluster": found.metadata.name,
+        "cluster": stored_cluster.metadata.name,
         "loftHost": address,
         "projectNamespacePrefix": PROJECT_NAMESPACE_PREFIX,
         "tokenCaCert": STANDARD.encode(&backend.ca_pem),
@@ -237,50 +238,54 @@ pub(super) async fn agent_config(backend: &Backend, cluster: &str, address: &str
 mod tests {
     use super::*;
 
-    fn demo() -> Tenant<'static> {
-        Tenant::new("p-default", "demo").unwrap()
+    fn demo() -> TenantRef<'static> {
+        TenantRef::new("p-default", "demo").unwrap()
     }
 
     #[test]
-    fn what_a_kubeconfig_may_ask_for() {
-        let asked = |spec: Value| asked(&demo(), "https://h:1", &spec).map_err(|e| e.message);
-        let own = "https://h:1/kubernetes/project/default/virtualcluster/demo".to_owned();
-        assert_eq!(asked(json!({})), Ok((KUBECONFIG_LIFE, own.clone())));
+    fn kubeconfig_spec_is_validated() {
+        let parse_kubeconfig_spec =
+            |spec: Value| parse_kubeconfig_spec(&demo(), "https://h:1", &spec).map_err(|e| e.message);
+        let default_server = "https://h:1/kubernetes/project/default/virtualcluster/demo".to_owned();
         assert_eq!(
-            asked(json!({ "certificateTTL": 0 })),
-            Ok((KUBECONFIG_LIFE, own.clone()))
+            parse_kubeconfig_spec(json!({})),
+            Ok((KUBECONFIG_TTL, default_server.clone()))
         );
         assert_eq!(
-            asked(json!({ "certificateTTL": 60, "clientCert": false })),
-            Ok((60, own))
+            parse_kubeconfig_spec(json!({ "certificateTTL": 0 })),
+            Ok((KUBECONFIG_TTL, default_server.clone()))
+        );
+        assert_eq!(
+            parse_kubeconfig_spec(json!({ "certificateTTL": 60, "clientCert": false })),
+            Ok((60, default_server))
         );
         let other = "https://other.example:8443/x";
         assert_eq!(
-            asked(json!({ "server": other })),
-            Ok((KUBECONFIG_LIFE, other.to_owned()))
+            parse_kubeconfig_spec(json!({ "server": other })),
+            Ok((KUBECONFIG_TTL, other.to_owned()))
         );
         for (bad, field) in [
             (json!({ "certificateTTL": -1 }), "spec.certificateTTL"),
             (json!({ "certificateTTL": "1h" }), "spec.certificateTTL"),
-            (json!({ "certificateTTL": KEY_LIFE_MAX + 1 }), "spec.certificateTTL"),
+            (json!({ "certificateTTL": MAX_KEY_TTL + 1 }), "spec.certificateTTL"),
             (json!({ "clientCert": true }), "spec.clientCert"),
             (json!({ "server": "http://plain.example" }), "spec.server"),
             (json!({ "server": "https://me:pw@h.example" }), "spec.server"),
             (json!({ "server": "https://h.example/?a=b" }), "spec.server"),
             (json!({ "server": "nonsense" }), "spec.server"),
         ] {
-            let told = asked(bad.clone()).unwrap_err();
-            assert!(told.contains(field), "{bad}: {told}");
+            let message = parse_kubeconfig_spec(bad.clone()).unwrap_err();
+            assert!(message.contains(field), "{bad}: {message}");
         }
-        assert!(Tenant::new("kube-system", "demo").is_err());
+        assert!(TenantRef::new("kube-system", "demo").is_err());
     }
 
     #[test]
-    fn the_address_is_that_of_the_request() {
+    fn base_url_comes_from_the_request() {
         let address = |host: Option<&str>, uri: &str| {
             let mut headers = HeaderMap::new();
             headers.extend(host.map(|h| (HOST, h.parse().unwrap())));
-            address(&headers, &uri.parse().unwrap()).ok()
+            request_base_url(&headers, &uri.parse().unwrap()).ok()
         };
         assert_eq!(address(Some("h.example:443"), "/x").unwrap(), "https://h.example:443");
         assert_eq!(address(None, "https://h2.example/x").unwrap(), "https://h2.example");

@@ -1,49 +1,49 @@
-//! Delete. An object with finalizers is marked and stays until they are gone; what becomes of its dependents is said by one of
-//! them ([`hanse_api::ownership`]).
+//! The `delete` and `deletecollection` verbs. An object with finalizers is only marked, and remains until they are
+//! removed. A finalizer also encodes the propagation policy for its dependents ([`hanse_api::ownership`]).
 
-use super::backend::{Backend, failed};
-use super::list::{Scope, collect, read};
+use super::backend::{Backend, registry_error};
+use super::list::{ListScope, collect, read};
 use super::messages::DELETE_OPTIONS;
 use super::negotiation::{content_type, decode};
-use super::options::{ListOptions, cause, dry_run_fault, resource_version};
-use super::{Call, conflict, fields, no_such, object, protobuf, text};
+use super::options::{ListOptions, cause, parse_resource_version, validate_dry_run};
+use super::{ResourceRequest, conflict, fields, not_found, object, protobuf, text};
 use crate::answer;
-use crate::authz::Asker;
+use crate::authz::AuthzContext;
 use crate::body::Response;
 use crate::kinds::{Kind, api_version};
 use crate::proxy::path::RequestInfo;
 use hanse_api::ownership::{Propagation, finalizers_for};
 use hanse_api::status::{Cause, Reason, Status};
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Tries while others change the object or what it depends on.
-const TRIES: usize = 10;
+/// Maximum number of attempts when the object or its preconditions change concurrently.
+const MAX_ATTEMPTS: usize = 10;
 
-/// How an object is to be deleted.
+/// Options for deleting an object.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Options {
-    /// Uid that it must have.
+pub(crate) struct DeleteOptions {
+    /// Precondition on the UID.
     pub(crate) uid: Option<String>,
-    /// Revision that it must have, as it was given.
+    /// Precondition on the `resourceVersion`, as the client sent it.
     pub(crate) resource_version: Option<String>,
-    /// What becomes of its dependents; none: as its finalizers say.
+    /// Propagation policy. If `None`, the existing finalizers decide.
     pub(crate) policy: Option<Propagation>,
     pub(crate) dry_run: bool,
 }
 
-/// One object, whoever wants it gone.
+/// Reference to one object, by kind, namespace and name.
 #[derive(Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct ObjectRef<'a> {
     pub(crate) kind: &'static dyn Kind,
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
 }
 
-impl<'a> Place<'a> {
-    fn of(call: &'a Call<'a>) -> Self {
+impl<'a> ObjectRef<'a> {
+    fn from_request(call: &'a ResourceRequest<'a>) -> Self {
         Self {
             kind: call.kind,
             namespace: call.namespace(),
@@ -51,142 +51,164 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// The object as stored and as clients see it; 404 when it is not there.
-    pub(crate) async fn read(&self, backend: &Backend) -> Result<(Stored, Value), Box<Status>> {
-        let missing = || no_such(self.kind, self.name);
-        let key = self.kind.key(self.namespace, self.name).ok_or_else(missing)?;
-        let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
-        let stored = stored.ok_or_else(missing)?;
+    /// Returns the object as stored and as clients see it. Fails with 404 if it does not exist.
+    pub(crate) async fn read(&self, backend: &Backend) -> Result<(StoredObject, Value), Box<Status>> {
+        let not_found_error = || not_found(self.kind, self.name);
+        let key = self.kind.key(self.namespace, self.name).ok_or_else(not_found_error)?;
+        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let stored = stored.ok_or_else(not_found_error)?;
         let value = backend.present(self.kind, Backend::parse(&stored)?)?;
         Ok((stored, value))
     }
 
-    /// What is written for an object that stands at `stored`: a new content, or its end if nothing holds it any more.
-    pub(crate) fn op(&self, backend: &Backend, stored: &Stored, object: &Value) -> Result<Op, Box<Status>> {
+    /// Returns the operation that replaces `stored` with `object`: an update, or a delete if it is terminating and has
+    /// no finalizers left.
+    pub(crate) fn write_op(&self, backend: &Backend, stored: &StoredObject, object: &Value) -> Result<Op, Box<Status>> {
         let key = ObjectKey::new(self.kind.stored_as(), &stored.namespace, &stored.name);
         let expected = stored.revision;
         if object::is_terminating(object) && object::finalizers(object).is_empty() {
             return Ok(Op::Delete { key, expected });
         }
-        let mut form = object.clone();
-        form["apiVersion"] = api_version(self.kind.names()).into();
-        form["kind"] = self.kind.names().kind.into();
-        object::meta_mut(&mut form).remove("resourceVersion");
-        let value = backend.encode(self.kind, &form)?;
+        let mut to_store = object.clone();
+        to_store["apiVersion"] = api_version(self.kind.names()).into();
+        to_store["kind"] = self.kind.names().kind.into();
+        object::meta_mut(&mut to_store).remove("resourceVersion");
+        let value = backend.encode(self.kind, &to_store)?;
         Ok(Op::Update { key, value, expected })
     }
 }
 
-/// `DELETE` of one object.
-pub(crate) async fn delete(backend: &Backend, call: &Call<'_>, body: &[u8]) -> Result<Response, Box<Status>> {
-    let mut options = options(call, body)?;
-    if call.kind.whose().is_some() {
-        // Just the object that was found to be his.
-        let (_, his) = read(backend, call).await?;
+/// Handles `DELETE` on one object.
+pub(crate) async fn delete(
+    backend: &Backend,
+    call: &ResourceRequest<'_>,
+    body: &[u8],
+) -> Result<Response, Box<Status>> {
+    let mut options = parse_options(call, body)?;
+    if call.kind.owner_filter().is_some() {
+        // Pin the UID, so that only the object that passed the owner filter is deleted.
+        let (_, owned) = read(backend, call).await?;
         options
             .uid
-            .get_or_insert_with(|| object::meta_text(&his, "uid").to_owned());
+            .get_or_insert_with(|| object::meta_str(&owned, "uid").to_owned());
     }
-    let removed = remove(backend, Place::of(call), &options, Some(call.asker(backend))).await?;
-    let response = answer(backend, call, &removed.was, removed.marked)?;
-    Ok(fields::warn(response, removed.warning.as_slice()))
+    let deletion = remove(
+        backend,
+        ObjectRef::from_request(call),
+        &options,
+        Some(call.authz_context(backend)),
+    )
+    .await?;
+    let response = delete_response(backend, call, &deletion.previous, deletion.marked)?;
+    Ok(fields::add_warnings(response, deletion.warning.as_slice()))
 }
 
-/// `DELETE` of a collection: of what the selectors choose, one after the other. The first that cannot go ends it.
-pub(crate) async fn collection(backend: &Backend, call: &Call<'_>, body: &[u8]) -> Result<Response, Box<Status>> {
-    let options = options(call, body)?;
-    let shaper = call.shaper()?;
-    let wanted = ListOptions::read(call.query, false)?;
-    let scope = Scope {
+/// Handles `DELETE` on a collection. Deletes the selected objects one by one and stops at the first error.
+pub(crate) async fn delete_collection(
+    backend: &Backend,
+    call: &ResourceRequest<'_>,
+    body: &[u8],
+) -> Result<Response, Box<Status>> {
+    let options = parse_options(call, body)?;
+    let renderer = call.renderer()?;
+    let list_options = ListOptions::read(call.query, false)?;
+    let scope = ListScope {
         namespace: call.namespace_filter(),
-        own_only: false,
+        filtered: false,
     };
-    let listed = collect(backend, call.kind, scope, &wanted, call.caller()).await?;
+    let listed = collect(backend, call.kind, scope, &list_options, call.caller()).await?;
     let mut warnings = Vec::new();
     for item in &listed.items {
-        let (namespace, name) = item.place();
+        let (namespace, name) = item.namespaced_name();
         let info = RequestInfo {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             ..call.info.clone()
         };
-        let one = Call { info: &info, ..*call };
-        match remove(backend, Place::of(&one), &options, Some(one.asker(backend))).await {
-            Ok(removed) => warnings.extend(removed.warning),
+        let item_request = ResourceRequest { info: &info, ..*call };
+        match remove(
+            backend,
+            ObjectRef::from_request(&item_request),
+            &options,
+            Some(item_request.authz_context(backend)),
+        )
+        .await
+        {
+            Ok(deletion) => warnings.extend(deletion.warning),
             Err(status) if status.reason == Reason::NotFound => {}
             Err(status) => return Err(status),
         }
     }
-    let response = text::list(shaper, listed, backend.clock.wall()).await?;
-    Ok(fields::warn(response, &warnings))
+    let response = text::list_response(renderer, listed, backend.clock.wall()).await?;
+    Ok(fields::add_warnings(response, &warnings))
 }
 
-/// An object whose deletion was asked for.
-pub(crate) struct Removed {
-    was: Value,
-    /// As it stays, if finalizers hold it.
+/// Result of a deletion.
+pub(crate) struct Deletion {
+    previous: Value,
+    /// The marked object, if finalizers delay its deletion.
     pub(crate) marked: Option<Value>,
-    /// What whoever deletes it should know.
+    /// Warning for the client.
     warning: Option<String>,
 }
 
-/// Deletes an object, or marks it; for `asker`, or without one for the system itself.
+/// Deletes an object, or marks it for deletion. `authz_context` is `None` when the system itself deletes.
 pub(crate) async fn remove(
     backend: &Backend,
-    place: Place<'_>,
-    options: &Options,
-    asker: Option<Asker<'_>>,
-) -> Result<Removed, Box<Status>> {
-    for _ in 0..TRIES {
-        let (stored, current) = place.read(backend).await?;
-        check(place, options, &stored, &current)?;
-        if marked(backend, &current, options.policy, None).as_ref() == Some(&current) {
-            // Asked for before; it goes when its finalizers are gone.
-            return Ok(Removed {
+    object_ref: ObjectRef<'_>,
+    options: &DeleteOptions,
+    authz_context: Option<AuthzContext<'_>>,
+) -> Result<Deletion, Box<Status>> {
+    for _ in 0..MAX_ATTEMPTS {
+        let (stored, current) = object_ref.read(backend).await?;
+        check_preconditions(object_ref, options, &stored, &current)?;
+        if mark_for_deletion(backend, &current, options.policy, None).as_ref() == Some(&current) {
+            // Deletion was already requested, and completes when the finalizers are removed.
+            return Ok(Deletion {
                 marked: Some(current.clone()),
-                was: current,
+                previous: current,
                 warning: None,
             });
         }
-        let terms = place.kind.admit_delete(backend, asker, &current).await?;
-        let mut removed = Removed {
-            marked: marked(backend, &current, options.policy, terms.finalizer),
-            was: current,
-            warning: terms.warning,
+        let plan = object_ref.kind.admit_delete(backend, authz_context, &current).await?;
+        let mut deletion = Deletion {
+            marked: mark_for_deletion(backend, &current, options.policy, plan.finalizer),
+            previous: current,
+            warning: plan.warning,
         };
         if options.dry_run {
-            return Ok(removed);
+            return Ok(deletion);
         }
-        if place.kind.delete_whole(backend, &removed.was).await? {
-            removed.marked = None;
-            return Ok(removed);
+        if object_ref.kind.custom_delete(backend, &deletion.previous).await? {
+            deletion.marked = None;
+            return Ok(deletion);
         }
-        let op = match &removed.marked {
-            Some(marked) => place.op(backend, &stored, marked)?,
+        let op = match &deletion.marked {
+            Some(marked) => object_ref.write_op(backend, &stored, marked)?,
             None => Op::Delete {
-                key: ObjectKey::new(place.kind.stored_as(), &stored.namespace, &stored.name),
+                key: ObjectKey::new(object_ref.kind.stored_as(), &stored.namespace, &stored.name),
                 expected: stored.revision,
             },
         };
-        let ops = std::iter::once(op).chain(terms.guards).collect();
+        let ops = std::iter::once(op).chain(plan.guards).collect();
         match backend.objects.commit(ops).await {
             Ok(revision) => {
-                if let Some(marked) = &mut removed.marked {
+                if let Some(marked) = &mut deletion.marked {
                     object::meta_mut(marked).insert("resourceVersion".into(), revision.to_string().into());
                 }
-                return Ok(removed);
+                return Ok(deletion);
             }
-            Err(ObjectError::Failed { .. }) => {}
-            Err(error) => return Err(failed(&error)),
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(registry_error(&error)),
         }
     }
-    Err(conflict(place.kind, place.name))
+    Err(conflict(object_ref.kind, object_ref.name))
 }
 
-/// `DeleteOptions`, as far as they are acted on.
+/// The supported fields of Kubernetes' `DeleteOptions`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Sent {
+struct RawDeleteOptions {
     preconditions: Option<Preconditions>,
     dry_run: Option<Vec<String>>,
     propagation_policy: Option<String>,
@@ -200,54 +222,55 @@ struct Preconditions {
     resource_version: Option<String>,
 }
 
-/// From the body or, where there is none, from the query.
-fn options(call: &Call<'_>, body: &[u8]) -> Result<Options, Box<Status>> {
-    let bad = |why: String| Box::new(Status::new(Reason::BadRequest, why));
-    let sent = if body.iter().all(u8::is_ascii_whitespace) {
-        Sent {
-            propagation_policy: call.query.text("propagationPolicy").map(str::to_owned),
-            orphan_dependents: call.query.flag_if_given("orphanDependents"),
-            ..Sent::default()
+/// Reads the delete options from the body or, if it is empty, from the query.
+fn parse_options(call: &ResourceRequest<'_>, body: &[u8]) -> Result<DeleteOptions, Box<Status>> {
+    let bad_request = |reason: String| Box::new(Status::new(Reason::BadRequest, reason));
+    let raw = if body.iter().all(u8::is_ascii_whitespace) {
+        RawDeleteOptions {
+            propagation_policy: call.query.non_empty("propagationPolicy").map(str::to_owned),
+            orphan_dependents: call.query.optional_flag("orphanDependents"),
+            ..RawDeleteOptions::default()
         }
     } else {
         let value = match content_type(call.headers).as_str() {
-            protobuf::MEDIA => protobuf::decode(&DELETE_OPTIONS, body)?,
+            protobuf::MEDIA_TYPE => protobuf::decode(&DELETE_OPTIONS, body)?,
             _ => decode(call.headers, body)?,
         };
-        Sent::deserialize(value).map_err(|e| bad(format!("the delete options cannot be read: {e}")))?
+        RawDeleteOptions::deserialize(value)
+            .map_err(|e| bad_request(format!("the delete options cannot be read: {e}")))?
     };
-    let dry_runs = sent.dry_run.unwrap_or_default();
+    let dry_runs = raw.dry_run.unwrap_or_default();
     let dry_runs: Vec<&str> = dry_runs.iter().map(String::as_str).collect();
-    let Preconditions { uid, resource_version } = sent.preconditions.unwrap_or_default();
-    let policy = policy(sent.propagation_policy.as_deref(), sent.orphan_dependents);
-    match (policy, dry_run_fault(&dry_runs)) {
-        (Ok(policy), None) => Ok(Options {
+    let Preconditions { uid, resource_version } = raw.preconditions.unwrap_or_default();
+    let policy = parse_policy(raw.propagation_policy.as_deref(), raw.orphan_dependents);
+    match (policy, validate_dry_run(&dry_runs)) {
+        (Ok(policy), None) => Ok(DeleteOptions {
             uid,
             resource_version,
             policy,
             dry_run: call.dry_run || !dry_runs.is_empty(),
         }),
         (policy, dry_run) => {
-            let faults = policy.err().into_iter().chain(dry_run).collect();
-            Err(Box::new(Status::invalid("meta.k8s.io", "DeleteOptions", "", faults)))
+            let errors = policy.err().into_iter().chain(dry_run).collect();
+            Err(Box::new(Status::invalid("meta.k8s.io", "DeleteOptions", "", errors)))
         }
     }
 }
 
-/// The policy, by its name or by the older flag.
-fn policy(named: Option<&str>, orphan: Option<bool>) -> Result<Option<Propagation>, Cause> {
-    let fault = |reason: &str, message: String| Err(cause(reason, "propagationPolicy", message));
-    match (named, orphan) {
-        (Some(named), Some(_)) => fault(
+/// Returns the policy from `propagationPolicy` or the deprecated `orphanDependents`.
+fn parse_policy(name: Option<&str>, orphan: Option<bool>) -> Result<Option<Propagation>, Cause> {
+    let invalid = |reason: &str, message: String| Err(cause(reason, "propagationPolicy", message));
+    match (name, orphan) {
+        (Some(name), Some(_)) => invalid(
             "FieldValueInvalid",
-            format!("Invalid value: {named:?}: orphanDependents and deletionPropagation cannot be both set"),
+            format!("Invalid value: {name:?}: orphanDependents and deletionPropagation cannot be both set"),
         ),
-        (Some(named), None) => match Propagation::parse(named) {
+        (Some(name), None) => match Propagation::parse(name) {
             Some(policy) => Ok(Some(policy)),
-            None => fault(
+            None => invalid(
                 "FieldValueNotSupported",
                 format!(
-                    "Unsupported value: {named:?}: supported values: \"Foreground\", \"Background\", \"Orphan\", \"nil\""
+                    "Unsupported value: {name:?}: supported values: \"Foreground\", \"Background\", \"Orphan\", \"nil\""
                 ),
             ),
         },
@@ -257,40 +280,54 @@ fn policy(named: Option<&str>, orphan: Option<bool>) -> Result<Option<Propagatio
     }
 }
 
-fn check(place: Place<'_>, options: &Options, stored: &Stored, current: &Value) -> Result<(), Box<Status>> {
-    let uid = object::meta_text(current, "uid");
+fn check_preconditions(
+    object_ref: ObjectRef<'_>,
+    options: &DeleteOptions,
+    stored: &StoredObject,
+    current: &Value,
+) -> Result<(), Box<Status>> {
+    let uid = object::meta_str(current, "uid");
     // Kubernetes names the kind here, and the resource in every other conflict.
-    let names = place.kind.names();
-    let wrong = |what: &str, want: &str, have: &str, perhaps: &str| {
-        let mut status = Status::conflict(names.group, names.kind, place.name);
-        let of = status.message.split_once(": ").map_or("", |(of, _)| of).to_owned();
+    let names = object_ref.kind.names();
+    let mismatch = |what: &str, expected: &str, actual: &str, cause: &str| {
+        let mut status = Status::conflict(names.group, names.kind, object_ref.name);
+        let prefix = status
+            .message
+            .split_once(": ")
+            .map_or("", |(prefix, _)| prefix)
+            .to_owned();
         status.message = format!(
-            "{of}: the {what} in the precondition ({want}) does not match the {what} in record ({have}). The object might have \
-             been {perhaps}"
+            "{prefix}: the {what} in the precondition ({expected}) does not match the {what} in record ({actual}). The object might have \
+             been {cause}"
         );
         Err(Box::new(status))
     };
     match (&options.uid, &options.resource_version) {
-        (Some(want), _) if want != uid => wrong("UID", want, uid, "deleted and then recreated"),
-        (_, Some(want)) if resource_version(want) != Some(stored.revision) => {
-            wrong("ResourceVersion", want, &stored.revision.to_string(), "modified")
+        (Some(expected), _) if expected != uid => mismatch("UID", expected, uid, "deleted and then recreated"),
+        (_, Some(expected)) if parse_resource_version(expected) != Some(stored.revision) => {
+            mismatch("ResourceVersion", expected, &stored.revision.to_string(), "modified")
         }
         _ => Ok(()),
     }
 }
 
-/// The object marked for deletion, if finalizers hold it, of which it may get a `further` one. One that is marked already may get
-/// another policy.
-fn marked(backend: &Backend, current: &Value, policy: Option<Propagation>, further: Option<&str>) -> Option<Value> {
-    let had = object::finalizers(current);
-    let further = further.filter(|further| !had.contains(further));
-    let all: Vec<&str> = had.iter().copied().chain(further).collect();
+/// Returns the object marked for deletion, with `extra_finalizer` added, or `None` if it has no finalizers. An object
+/// that is already marked may get a new policy.
+fn mark_for_deletion(
+    backend: &Backend,
+    current: &Value,
+    policy: Option<Propagation>,
+    extra_finalizer: Option<&str>,
+) -> Option<Value> {
+    let existing = object::finalizers(current);
+    let extra_finalizer = extra_finalizer.filter(|extra_finalizer| !existing.contains(extra_finalizer));
+    let all: Vec<&str> = existing.iter().copied().chain(extra_finalizer).collect();
     let finalizers = finalizers_for(&all, policy);
     if finalizers.is_empty() {
         return None;
     }
     let mut marked = current.clone();
-    if finalizers != had {
+    if finalizers != existing {
         object::meta_mut(&mut marked).insert("finalizers".into(), finalizers.into());
     }
     if !object::is_terminating(&marked) {
@@ -302,12 +339,17 @@ fn marked(backend: &Backend, current: &Value, policy: Option<Propagation>, furth
     Some(marked)
 }
 
-fn answer(backend: &Backend, call: &Call<'_>, current: &Value, marked: Option<Value>) -> Result<Response, Box<Status>> {
+fn delete_response(
+    backend: &Backend,
+    call: &ResourceRequest<'_>,
+    current: &Value,
+    marked: Option<Value>,
+) -> Result<Response, Box<Status>> {
     if let Some(marked) = marked {
-        return shown(backend, call, marked);
+        return object_response(backend, call, marked);
     }
     let names = call.kind.names();
-    let mut details = json!({ "name": call.name(), "kind": names.plural, "uid": object::meta_text(current, "uid") });
+    let mut details = json!({ "name": call.name(), "kind": names.plural, "uid": object::meta_str(current, "uid") });
     if !names.group.is_empty() {
         details["group"] = names.group.into();
     }
@@ -316,9 +358,9 @@ fn answer(backend: &Backend, call: &Call<'_>, current: &Value, marked: Option<Va
     Ok(answer::json(StatusCode::OK, &status))
 }
 
-fn shown(backend: &Backend, call: &Call<'_>, object: Value) -> Result<Response, Box<Status>> {
+fn object_response(backend: &Backend, call: &ResourceRequest<'_>, object: Value) -> Result<Response, Box<Status>> {
     Ok(answer::json(
         StatusCode::OK,
-        &call.shaper()?.one(object, backend.clock.wall()),
+        &call.renderer()?.object(object, backend.clock.wall()),
     ))
 }

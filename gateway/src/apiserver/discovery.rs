@@ -1,20 +1,20 @@
-//! What there is: `/api`, `/apis` and what is below, in the old form and in the aggregated one.
+//! API discovery: `/api`, `/apis` and the paths below them, in the legacy and the aggregated format.
 
-use super::negotiation::Form;
-use super::special::{self, Special};
+use super::negotiation::ResponseFormat;
+use super::special::{self, SpecialResource};
 use crate::kinds::{KINDS, Kind};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Media type of the aggregated form.
-pub(crate) const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+/// Media type of aggregated discovery.
+pub(crate) const AGGREGATED_MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// The document at a discovery path, if it is one.
-pub(crate) fn document(path: &str, form: Form) -> Option<Value> {
+/// Returns the discovery document at `path`, if there is one.
+pub(crate) fn document(path: &str, form: ResponseFormat) -> Option<Value> {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     match (parts.as_slice(), form) {
-        (["api"], Form::Discovery) => Some(aggregated(&[""])),
-        (["apis"], Form::Discovery) => Some(aggregated(&groups())),
+        (["api"], ResponseFormat::Discovery) => Some(aggregated(&[""])),
+        (["apis"], ResponseFormat::Discovery) => Some(aggregated(&groups())),
         (["api"], _) => Some(json!({ "kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [] })),
         (["apis"], _) => {
             let groups: Vec<Value> = groups().into_iter().map(group).collect();
@@ -33,7 +33,7 @@ pub(crate) fn document(path: &str, form: Form) -> Option<Value> {
     }
 }
 
-/// All groups but core.
+/// Returns all API groups except the core group.
 pub(crate) fn groups() -> Vec<&'static str> {
     let kinds = KINDS.iter().map(|k| k.names().group);
     let all: BTreeSet<&str> = kinds
@@ -65,7 +65,7 @@ fn kinds_of(group: &str) -> impl Iterator<Item = &'static dyn Kind> {
     KINDS.iter().copied().filter(move |k| k.names().group == group)
 }
 
-fn specials_of(group: &str) -> impl Iterator<Item = &'static Special> {
+fn specials_of(group: &str) -> impl Iterator<Item = &'static SpecialResource> {
     special::ALL.iter().filter(move |s| s.group == group)
 }
 
@@ -108,11 +108,11 @@ fn aggregated(groups: &[&str]) -> Value {
 }
 
 fn aggregated_group(group: &str) -> Value {
-    let kind_of = |kind: &str| json!({ "group": group, "version": "v1", "kind": kind });
+    let gvk = |kind: &str| json!({ "group": group, "version": "v1", "kind": kind });
     let mut resources = Vec::new();
     for kind in kinds_of(group) {
         let names = kind.names();
-        let sub = |name: &str, of: &str, verbs: &[&str]| json!({ "subresource": name, "responseKind": kind_of(of), "verbs": verbs });
+        let sub = |name: &str, response_kind: &str, verbs: &[&str]| json!({ "subresource": name, "responseKind": gvk(response_kind), "verbs": verbs });
         let mut subresources: Vec<Value> = kind
             .subresources()
             .iter()
@@ -123,7 +123,7 @@ fn aggregated_group(group: &str) -> Value {
         }
         resources.push(json!({
             "resource": names.plural,
-            "responseKind": kind_of(names.kind),
+            "responseKind": gvk(names.kind),
             "scope": if names.namespaced { "Namespaced" } else { "Cluster" },
             "singularResource": kind.singular(),
             "verbs": kind.verbs(),
@@ -134,7 +134,7 @@ fn aggregated_group(group: &str) -> Value {
     }
     resources.extend(specials_of(group).map(|s| {
         json!({
-            "resource": s.plural, "responseKind": kind_of(s.kind), "scope": "Cluster", "singularResource": s.singular,
+            "resource": s.plural, "responseKind": gvk(s.kind), "scope": "Cluster", "singularResource": s.singular,
             "verbs": s.verbs,
         })
     }));
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_name_every_kind() {
+    fn legacy_and_aggregated_discovery_list_every_kind() {
         for kind in KINDS {
             let names = kind.names();
             let path = if names.group.is_empty() {
@@ -159,7 +159,7 @@ mod tests {
             } else {
                 format!("/apis/{}/v1", names.group)
             };
-            let old = document(&path, Form::Objects).unwrap();
+            let old = document(&path, ResponseFormat::Objects).unwrap();
             let listed = old["resources"]
                 .as_array()
                 .unwrap()
@@ -167,7 +167,7 @@ mod tests {
                 .any(|r| r["name"] == names.plural);
             assert!(listed, "{}", names.plural);
             let root = if names.group.is_empty() { "/api" } else { "/apis" };
-            let new = document(root, Form::Discovery).unwrap();
+            let new = document(root, ResponseFormat::Discovery).unwrap();
             assert!(
                 new.to_string().contains(&format!("\"resource\":\"{}\"", names.plural)),
                 "{}",
@@ -177,10 +177,13 @@ mod tests {
     }
 
     #[test]
-    fn other_paths_are_no_documents() {
+    fn unknown_paths_have_no_document() {
         for path in ["/apis/other.dev", "/apis/hanse.dev/v2", "/api/v2", "/x"] {
-            assert!(document(path, Form::Objects).is_none(), "{path}");
+            assert!(document(path, ResponseFormat::Objects).is_none(), "{path}");
         }
-        assert_eq!(document("/apis/hanse.dev", Form::Objects).unwrap()["kind"], "APIGroup");
+        assert_eq!(
+            document("/apis/hanse.dev", ResponseFormat::Objects).unwrap()["kind"],
+            "APIGroup"
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! What a caller is told of fields that are unknown or given twice: `fieldValidation` of Kubernetes, in its words.
+//! Kubernetes' `fieldValidation`: reports unknown and duplicate fields, with Kubernetes' wording.
 
 use super::negotiation::{content_type, decode};
-use super::{Call, protobuf, schema};
+use super::{ResourceRequest, protobuf, schema};
 use crate::body::Response;
 use hanse_api::status::{Cause, Reason, Status};
 use http::HeaderName;
@@ -11,26 +11,26 @@ use serde_json::{Map, Value};
 use std::cell::RefCell;
 use std::fmt;
 
-/// Most faults that are named.
-const MAX_FAULTS: usize = 100;
-/// Longest text of one warning, in bytes (as in Kubernetes).
-const MAX_WARNING: usize = 256;
-/// Most bytes of all warnings (as in Kubernetes).
-const MAX_WARNINGS: usize = 4096;
+/// Maximum number of reported field errors.
+const MAX_ERRORS: usize = 100;
+/// Maximum length of one warning in bytes (as in Kubernetes).
+const MAX_WARNING_BYTES: usize = 256;
+/// Maximum total length of all warnings in bytes (as in Kubernetes).
+const MAX_TOTAL_WARNING_BYTES: usize = 4096;
 
-/// What to do about such fields.
+/// Treatment of unknown and duplicate fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Validation {
-    /// Nothing.
+pub(crate) enum FieldValidation {
+    /// Ignore them.
     Ignore,
-    /// Say so in a header.
+    /// Report them in `Warning` headers.
     Warn,
-    /// Refuse.
+    /// Reject the request.
     Strict,
 }
 
-impl Validation {
-    /// The meaning of `fieldValidation`, if it has one.
+impl FieldValidation {
+    /// Parses the value of `fieldValidation`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         match text {
             "" | "Warn" => Some(Self::Warn),
@@ -41,98 +41,98 @@ impl Validation {
     }
 }
 
-/// Reads an object from a body. Gives what the caller is to be warned of.
-pub(crate) fn read(call: &Call<'_>, body: &[u8]) -> Result<(Value, Vec<String>), Box<Status>> {
+/// Decodes an object from a request body. Returns it with the warnings for the client.
+pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> Result<(Value, Vec<String>), Box<Status>> {
     let value = match call.kind.native() {
-        Some(native) if content_type(call.headers) == protobuf::MEDIA => protobuf::decode(native.message, body)?,
+        Some(native) if content_type(call.headers) == protobuf::MEDIA_TYPE => protobuf::decode(native.message, body)?,
         _ => decode(call.headers, body)?,
     };
-    if call.validation == Validation::Ignore {
+    if call.validation == FieldValidation::Ignore {
         return Ok((value, Vec::new()));
     }
-    let faults = if content_type(call.headers) == "application/json" {
+    let errors = if content_type(call.headers) == "application/json" {
         duplicates(body)
     } else {
         Vec::new()
     };
-    check(call, value, faults)
+    check(call, value, errors)
 }
 
-/// Looks for unknown fields beside `faults` that were found before.
+/// Adds unknown fields to `errors`. Fails in strict mode, and returns them as warnings otherwise.
 pub(crate) fn check(
-    call: &Call<'_>,
+    call: &ResourceRequest<'_>,
     value: Value,
-    mut faults: Vec<String>,
+    mut errors: Vec<String>,
 ) -> Result<(Value, Vec<String>), Box<Status>> {
-    if call.validation == Validation::Ignore {
+    if call.validation == FieldValidation::Ignore {
         return Ok((value, Vec::new()));
     }
-    faults.extend(unknown(call, &value));
-    faults.truncate(MAX_FAULTS);
-    if call.validation == Validation::Strict && !faults.is_empty() {
+    errors.extend(unknown_field_errors(call, &value));
+    errors.truncate(MAX_ERRORS);
+    if call.validation == FieldValidation::Strict && !errors.is_empty() {
         let names = call.kind.names();
         let message = format!(
             "{kind} in version {version:?} cannot be handled as a {kind}: {}",
-            strict_error(&faults),
+            strict_error(&errors),
             kind = names.kind,
             version = names.version
         );
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     }
-    Ok((value, faults))
+    Ok((value, errors))
 }
 
-fn unknown(call: &Call<'_>, value: &Value) -> Vec<String> {
+fn unknown_field_errors(call: &ResourceRequest<'_>, value: &Value) -> Vec<String> {
     let name = |path: String| format!("unknown field {path:?}");
-    schema::unknown_fields(&schema::of(call.kind).root, value)
+    schema::unknown_fields(&schema::for_kind(call.kind).root, value)
         .into_iter()
         .map(name)
         .collect()
 }
 
-fn strict_error(faults: &[String]) -> String {
-    format!("strict decoding error: {}", faults.join(", "))
+fn strict_error(errors: &[String]) -> String {
+    format!("strict decoding error: {}", errors.join(", "))
 }
 
-/// What a patch brings in that was not there before, with the faults of the patch itself.
-pub(crate) fn patched(
-    call: &Call<'_>,
+/// Like `check`, but for a patch: adds only the unknown fields that `old` did not have to the patch's own `errors`.
+pub(crate) fn check_patched(
+    call: &ResourceRequest<'_>,
     old: &Value,
     new: &Value,
-    mut faults: Vec<String>,
+    mut errors: Vec<String>,
 ) -> Result<Vec<String>, Box<Status>> {
-    if call.validation == Validation::Ignore {
+    if call.validation == FieldValidation::Ignore {
         return Ok(Vec::new());
     }
-    let fresh = unknown(call, new);
-    if !fresh.is_empty() {
-        let had = unknown(call, old);
-        faults.extend(fresh.into_iter().filter(|f| !had.contains(f)));
+    let unknown_in_new = unknown_field_errors(call, new);
+    if !unknown_in_new.is_empty() {
+        let unknown_in_old = unknown_field_errors(call, old);
+        errors.extend(unknown_in_new.into_iter().filter(|f| !unknown_in_old.contains(f)));
     }
-    faults.truncate(MAX_FAULTS);
-    if call.validation == Validation::Strict && !faults.is_empty() {
+    errors.truncate(MAX_ERRORS);
+    if call.validation == FieldValidation::Strict && !errors.is_empty() {
         let cause = Cause {
             reason: "FieldValueInvalid".into(),
-            message: format!("Invalid value: {:?}: {}", new.to_string(), strict_error(&faults)),
+            message: format!("Invalid value: {:?}: {}", new.to_string(), strict_error(&errors)),
             field: "patch".into(),
         };
         return Err(Box::new(Status::invalid("", "", "", vec![cause])));
     }
-    Ok(faults)
+    Ok(errors)
 }
 
 /// Adds `Warning` headers.
-pub(crate) fn warn(mut response: Response, warnings: &[String]) -> Response {
+pub(crate) fn add_warnings(mut response: Response, warnings: &[String]) -> Response {
     let mut total = 0;
     for warning in warnings {
         let mut text = warning.replace('\\', "\\\\").replace('"', "\\\"");
         text.retain(|c| !c.is_control());
-        let end = (0..=MAX_WARNING.min(text.len()))
+        let end = (0..=MAX_WARNING_BYTES.min(text.len()))
             .rev()
-            .find(|at| text.is_char_boundary(*at));
+            .find(|index| text.is_char_boundary(*index));
         text.truncate(end.unwrap_or(0));
         total += text.len();
-        if total > MAX_WARNINGS {
+        if total > MAX_TOTAL_WARNING_BYTES {
             break;
         }
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{text}\"").as_bytes()) {
@@ -142,26 +142,26 @@ pub(crate) fn warn(mut response: Response, warnings: &[String]) -> Response {
     response
 }
 
-/// `duplicate field "…"` for each key that an object of a JSON text holds twice.
+/// Returns a `duplicate field "…"` message for each repeated key in a JSON document.
 pub(crate) fn duplicates(body: &[u8]) -> Vec<String> {
-    let found = RefCell::new(Vec::new());
+    let duplicate_errors = RefCell::new(Vec::new());
     let mut reader = serde_json::Deserializer::from_slice(body);
-    let seed = Look {
+    let seed = DuplicateFinder {
         path: Path::Root,
-        found: &found,
+        duplicate_errors: &duplicate_errors,
     };
-    // A text that cannot be read is refused by whoever reads it for good.
+    // Invalid JSON is rejected by the real decoder.
     if seed.deserialize(&mut reader).is_err() {
         return Vec::new();
     }
-    found.into_inner()
+    duplicate_errors.into_inner()
 }
 
 #[derive(Clone, Copy)]
 enum Path<'a> {
     Root,
     Key(&'a Path<'a>, &'a str),
-    At(&'a Path<'a>, usize),
+    Index(&'a Path<'a>, usize),
 }
 
 impl fmt::Display for Path<'_> {
@@ -169,18 +169,18 @@ impl fmt::Display for Path<'_> {
         match self {
             Self::Root => Ok(()),
             Self::Key(Self::Root, key) => f.write_str(key),
-            Self::Key(above, key) => write!(f, "{above}.{key}"),
-            Self::At(above, at) => write!(f, "{above}[{at}]"),
+            Self::Key(parent, key) => write!(f, "{parent}.{key}"),
+            Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }
 }
 
-struct Look<'a> {
+struct DuplicateFinder<'a> {
     path: Path<'a>,
-    found: &'a RefCell<Vec<String>>,
+    duplicate_errors: &'a RefCell<Vec<String>>,
 }
 
-impl<'de> DeserializeSeed<'de> for Look<'_> {
+impl<'de> DeserializeSeed<'de> for DuplicateFinder<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -188,7 +188,7 @@ impl<'de> DeserializeSeed<'de> for Look<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Look<'_> {
+impl<'de> Visitor<'de> for DuplicateFinder<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -220,15 +220,15 @@ impl<'de> Visitor<'de> for Look<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
-        let mut at = 0;
+        let mut index = 0;
         while list
-            .next_element_seed(Look {
-                path: Path::At(&self.path, at),
-                found: self.found,
+            .next_element_seed(DuplicateFinder {
+                path: Path::Index(&self.path, index),
+                duplicate_errors: self.duplicate_errors,
             })?
             .is_some()
         {
-            at += 1;
+            index += 1;
         }
         Ok(())
     }
@@ -237,17 +237,17 @@ impl<'de> Visitor<'de> for Look<'_> {
         let mut seen: Map<String, Value> = Map::new();
         while let Some(key) = map.next_key::<String>()? {
             let path = Path::Key(&self.path, &key);
-            let mut found = self
-                .found
+            let mut duplicate_errors = self
+                .duplicate_errors
                 .try_borrow_mut()
-                .map_err(|_| A::Error::custom("read within a read"))?;
-            if seen.contains_key(&key) && found.len() < MAX_FAULTS {
-                found.push(format!("duplicate field {:?}", path.to_string()));
+                .map_err(|_| A::Error::custom("reentrant borrow"))?;
+            if seen.contains_key(&key) && duplicate_errors.len() < MAX_ERRORS {
+                duplicate_errors.push(format!("duplicate field {:?}", path.to_string()));
             }
-            drop(found);
-            map.next_value_seed(Look {
+            drop(duplicate_errors);
+            map.next_value_seed(DuplicateFinder {
                 path,
-                found: self.found,
+                duplicate_errors: self.duplicate_errors,
             })?;
             seen.insert(key, Value::Null);
         }
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_given_twice_are_found_at_any_depth() {
+    fn duplicate_keys_are_found_at_any_depth() {
         let text = br#"{"a":1,"b":[{"c":1,"c":2}],"a":{"d":null,"d":true}}"#;
         assert_eq!(
             duplicates(text),
@@ -277,10 +277,10 @@ mod tests {
     #[test]
     fn warnings_are_quoted_and_bounded() {
         let response = || Response::new(crate::body::empty());
-        let one = warn(response(), &["unknown field \"spec.x\"".into()]);
+        let one = add_warnings(response(), &["unknown field \"spec.x\"".into()]);
         assert_eq!(one.headers()["warning"], "299 - \"unknown field \\\"spec.x\\\"\"");
-        let long = warn(response(), &vec!["é\n".repeat(1000); 100]);
+        let long = add_warnings(response(), &vec!["é\n".repeat(1000); 100]);
         let total: usize = long.headers().get_all("warning").iter().map(HeaderValue::len).sum();
-        assert!(total < MAX_WARNINGS + 1000, "{total}");
+        assert!(total < MAX_TOTAL_WARNING_BYTES + 1000, "{total}");
     }
 }

@@ -1,30 +1,33 @@
-//! What a caller is told of fields that are kept and change nothing: whoever sets a quota must not believe that it is kept to.
+//! Warnings for fields that are stored but ignored. A user who sets a quota must not assume that it is enforced.
 
-use super::{Call, schema};
+use super::{ResourceRequest, schema};
 use serde_json::Value;
 
-/// One sentence for each part of `new` that changes nothing, and was not there in `old`.
-pub(crate) fn warnings(call: &Call<'_>, old: &Value, new: &Value) -> Vec<String> {
+/// Returns a warning for each ignored field that `new` sets or changes compared with `old`.
+pub(crate) fn warnings(call: &ResourceRequest<'_>, old: &Value, new: &Value) -> Vec<String> {
     let is_new = |name: &&String| {
-        let (is, was) = (&new["spec"][name.as_str()], &old["spec"][name.as_str()]);
-        !is_off(is) && is != was
+        let (new_value, old_value) = (&new["spec"][name.as_str()], &old["spec"][name.as_str()]);
+        !is_unset(new_value) && new_value != old_value
     };
-    let fields = schema::of(call.kind).idle.iter().filter(is_new);
+    let fields = schema::for_kind(call.kind).ignored_fields.iter().filter(is_new);
     let mut paths: Vec<String> = fields.map(|name| format!("spec.{name}")).collect();
-    let further = call.kind.idle(new).filter(|_| call.kind.idle(old).is_none());
-    paths.extend(further.map(str::to_owned));
-    let sentence = |path: String| format!("{path} is kept, but has no effect in this version");
-    paths.into_iter().map(sentence).collect()
+    let extra = call
+        .kind
+        .ignored_field(new)
+        .filter(|_| call.kind.ignored_field(old).is_none());
+    paths.extend(extra.map(str::to_owned));
+    let warning = |path: String| format!("{path} is stored but has no effect in this version");
+    paths.into_iter().map(warning).collect()
 }
 
-/// Whether a value asks for nothing.
-fn is_off(value: &Value) -> bool {
+/// Returns true if a value is empty or disables its feature.
+fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::Bool(true) | Value::Number(_) => false,
         Value::String(text) => text.is_empty(),
-        Value::Array(items) => items.iter().all(is_off),
-        Value::Object(map) => map.get("disabled") == Some(&Value::Bool(true)) || map.values().all(is_off),
+        Value::Array(items) => items.iter().all(is_unset),
+        Value::Object(map) => map.get("disabled") == Some(&Value::Bool(true)) || map.values().all(is_unset),
     }
 }
 
@@ -34,7 +37,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_asks_for_nothing_is_off() {
+    fn empty_and_disabled_values_are_unset() {
         for off in [
             json!(null),
             json!({}),
@@ -43,14 +46,14 @@ mod tests {
             json!({ "disabled": true }),
             json!({ "enabled": false }),
         ] {
-            assert!(is_off(&off), "{off}");
+            assert!(is_unset(&off), "{off}");
         }
         for on in [
             json!({ "project": { "pods": "5" } }),
             json!(0),
             json!({ "disabled": false, "x": 1 }),
         ] {
-            assert!(!is_off(&on), "{on}");
+            assert!(!is_unset(&on), "{on}");
         }
     }
 }

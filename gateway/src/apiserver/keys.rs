@@ -1,14 +1,15 @@
-//! Keys that are shown once: access keys, enrolment tokens of agents, join tokens of servers. Only hashes are stored.
+//! Creation of secrets that are shown only once: access keys, agent enrolment tokens and server join tokens. Only their
+//! hashes are stored.
 
 pub(super) mod rotate;
 pub(super) mod scoped;
 
-use super::backend::{Backend, failed};
+use super::backend::{Backend, registry_error};
 use super::object;
-use super::special::typed;
-use crate::authn::activity::IDLE_MIN;
-use crate::authn::{LOGIN, RESET, access_key, enrolment_token};
-use crate::authz::Asker;
+use super::special::get_typed;
+use crate::authn::activity::MIN_IDLE_TIMEOUT;
+use crate::authn::{LOGIN_KEY_TYPE, RESET_KEY_TYPE, access_key, enrolment_token};
+use crate::authz::AuthzContext;
 use hanse_api::Timestamp;
 use hanse_api::access::{GROUP_TEAM_PREFIX, Owner, Principal, SCOPE_ROLES, Scope};
 use hanse_api::kinds::{
@@ -26,11 +27,11 @@ use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Default and longest life of an enrolment token.
-const TOKEN_LIFE: Duration = Duration::from_secs(3600);
-const TOKEN_LIFE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Longest life of an access key that may be asked for.
-pub(super) const KEY_LIFE_MAX: i64 = 10 * 365 * 24 * 3600;
+/// Default and maximum TTL of a one-time token.
+const TOKEN_TTL: Duration = Duration::from_secs(3600);
+const MAX_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Maximum TTL of an access key, in seconds.
+pub(super) const MAX_KEY_TTL: i64 = 10 * 365 * 24 * 3600;
 
 pub(super) fn invalid(kind: &str, name: &str, field: &str, message: String) -> Box<Status> {
     let cause = Cause {
@@ -41,25 +42,25 @@ pub(super) fn invalid(kind: &str, name: &str, field: &str, message: String) -> B
     Box::new(Status::invalid(LOFT_GROUP, kind, name, vec![cause]))
 }
 
-/// A public id: lower case, so that it can name an object.
+/// Generates a public ID. It is lower case, so that it is a valid object name.
 fn new_id(backend: &Backend) -> String {
     backend.rng.uuid().replace('-', "").chars().take(12).collect()
 }
 
-/// For whom a key is wanted, and by which way.
+/// The API resource through which an access key is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
-    /// By its owner, or a member of the team that it is for.
+pub(super) enum KeyResource {
+    /// `ownedaccesskeys`: created by its owner, or by a member of the owning team.
     Owned,
-    /// By somebody who administers keys.
+    /// `accesskeys`: created by an administrator of keys.
     Administered,
-    /// By somebody who may be its owner, for whom it sets a password and does nothing else.
+    /// `resetaccesskeys`: a password reset code, created by a caller who may impersonate its owner.
     Reset,
 }
 
-impl Way {
-    /// That of a resource.
-    pub(super) fn of(plural: &str) -> Self {
+impl KeyResource {
+    /// Returns the variant for a resource name.
+    pub(super) fn from_plural(plural: &str) -> Self {
         match plural {
             "ownedaccesskeys" => Self::Owned,
             "resetaccesskeys" => Self::Reset,
@@ -76,13 +77,13 @@ impl Way {
     }
 }
 
-/// How long a code for a new password is good unless somebody says, and at most.
-const RESET_LIFE: Duration = Duration::from_secs(3600);
-const RESET_LIFE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Types of keys that can be asked for.
-const TYPES: &[&str] = &["", "User", "Login"];
-/// What a request for a key may say in `spec`. Anything else would be lost, so it is refused.
-const ASKED: &[&str] = &[
+/// Default and maximum TTL of a password reset code.
+const RESET_TTL: Duration = Duration::from_secs(3600);
+const MAX_RESET_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Key types that clients may request.
+const KEY_TYPES: &[&str] = &["", "User", "Login"];
+/// Fields of `spec` that a request may set. Others would be dropped silently, so they are rejected.
+const SUPPORTED_SPEC_FIELDS: &[&str] = &[
     "description",
     "disabled",
     "displayName",
@@ -95,39 +96,47 @@ const ASKED: &[&str] = &[
     "user",
 ];
 
-/// What a caller wants of a new key, checked. The secret comes later.
-fn wanted_key(backend: &Backend, principal: &Principal, way: Way, wanted: &Value) -> Result<AccessKey, Box<Status>> {
-    let name = match object::name(wanted) {
+/// Validates a request and builds the access key, without its secret.
+fn build_key(
+    backend: &Backend,
+    principal: &Principal,
+    resource: KeyResource,
+    request: &Value,
+) -> Result<AccessKey, Box<Status>> {
+    let name = match object::name(request) {
         "" => new_id(backend),
         name => name.to_owned(),
     };
-    let fault = |(field, message): (&str, String)| invalid(way.names().kind, &name, field, message);
-    if let Err(why) = hanse_api::name::check_label(&name) {
-        return Err(fault(("metadata.name", format!("Invalid value: {name:?}: {why}"))));
+    let field_error = |(field, message): (&str, String)| invalid(resource.names().kind, &name, field, message);
+    if let Err(reason) = hanse_api::name::check_label(&name) {
+        return Err(field_error((
+            "metadata.name",
+            format!("Invalid value: {name:?}: {reason}"),
+        )));
     }
-    let spec = &wanted["spec"];
-    let owner = wanted_owner(principal, way, spec).map_err(fault)?;
-    let (life, idle) = wanted_life(spec).map_err(fault)?;
-    if let Some((field, why)) = unfit(way, wanted) {
-        return Err(fault((&field, why)));
+    let spec = &request["spec"];
+    let owner = requested_owner(principal, resource, spec).map_err(field_error)?;
+    let (ttl, idle_timeout) = requested_ttl(spec).map_err(field_error)?;
+    if let Some((field, reason)) = find_unsupported_field(resource, request) {
+        return Err(field_error((&field, reason)));
     }
     let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
-    let kind = match (way, text("type")) {
-        (Way::Reset, _) => RESET.to_owned(),
+    let kind = match (resource, text("type")) {
+        (KeyResource::Reset, _) => RESET_KEY_TYPE.to_owned(),
         (_, kind) if kind.is_empty() => "User".to_owned(),
         (_, kind) => kind,
     };
-    let life = match way {
-        Way::Reset => Some(life.unwrap_or(RESET_LIFE).min(RESET_LIFE_MAX)),
-        Way::Owned | Way::Administered => life,
+    let ttl = match resource {
+        KeyResource::Reset => Some(ttl.unwrap_or(RESET_TTL).min(MAX_RESET_TTL)),
+        KeyResource::Owned | KeyResource::Administered => ttl,
     };
-    let texts = |part: &str| serde_json::from_value(wanted["metadata"][part].clone()).unwrap_or_default();
+    let string_map = |part: &str| serde_json::from_value(request["metadata"][part].clone()).unwrap_or_default();
     Ok(AccessKey {
         api_version: ACCESS_KEYS.api_version(),
         kind: ACCESS_KEYS.kind.into(),
         metadata: ObjectMeta {
-            labels: texts("labels"),
-            annotations: texts("annotations"),
+            labels: string_map("labels"),
+            annotations: string_map("annotations"),
             ..new_meta(backend, &name)
         },
         spec: AccessKeySpec {
@@ -138,67 +147,81 @@ fn wanted_key(backend: &Backend, principal: &Principal, way: Way, wanted: &Value
             team: owner.team,
             kind,
             scope: serde_json::from_value(spec["scope"].clone()).unwrap_or_default(),
-            expires: life.map(|life| backend.clock.wall().plus(life)),
-            ttl_after_last_activity: idle,
+            expires: ttl.map(|ttl| backend.clock.wall().plus(ttl)),
+            ttl_after_last_activity: idle_timeout,
             ..AccessKeySpec::default()
         },
         status: (),
     })
 }
 
-/// What of a request for a key cannot be had, if anything: where it stands, and why. What is not understood would be lost.
-fn unfit(way: Way, wanted: &Value) -> Option<(String, String)> {
-    let (meta, spec) = (&wanted["metadata"], &wanted["spec"]);
-    if let Some(fault) = object::meta_faults(wanted).into_iter().next() {
-        return Some((fault.field, fault.message));
+/// Returns the path and the error message of the first unsupported field in a request.
+fn find_unsupported_field(resource: KeyResource, request: &Value) -> Option<(String, String)> {
+    let (meta, spec) = (&request["metadata"], &request["spec"]);
+    if let Some(error) = object::validate_metadata(request).into_iter().next() {
+        return Some((error.field, error.message));
     }
-    let later = ["finalizers", "ownerReferences"]
+    let unsupported = ["finalizers", "ownerReferences"]
         .into_iter()
-        .find(|field| is_given(&meta[*field]));
-    if let Some(field) = later {
-        let why = "Invalid value: is not taken when a key is made; add it afterwards";
-        return Some((format!("metadata.{field}"), why.into()));
+        .find(|field| is_set(&meta[*field]));
+    if let Some(field) = unsupported {
+        let reason = "Invalid value: cannot be set when a key is created; add it afterwards";
+        return Some((format!("metadata.{field}"), reason.into()));
     }
     let mut fields = spec.as_object().into_iter().flatten();
-    if let Some((field, _)) = fields.find(|(field, value)| !ASKED.contains(&field.as_str()) && is_given(value)) {
-        let why = format!("Invalid value: is not supported; there are {}", ASKED.join(", "));
-        return Some((format!("spec.{field}"), why));
+    if let Some((field, _)) =
+        fields.find(|(field, value)| !SUPPORTED_SPEC_FIELDS.contains(&field.as_str()) && is_set(value))
+    {
+        let reason = format!(
+            "Invalid value: is not supported; supported fields: {}",
+            SUPPORTED_SPEC_FIELDS.join(", ")
+        );
+        return Some((format!("spec.{field}"), reason));
     }
-    if is_given(&spec["key"]) {
-        // Only the server knows how random it is.
-        return Some(("spec.key".into(), "Invalid value: the key is made by the server".into()));
+    if is_set(&spec["key"]) {
+        // Only a server-generated key is known to be random.
+        return Some((
+            "spec.key".into(),
+            "Invalid value: the key is generated by the server".into(),
+        ));
     }
     let kind = spec["type"].as_str().unwrap_or_default();
-    if way == Way::Reset {
-        let idle = ["scope", "team", "ttlAfterLastActivity"]
+    if resource == KeyResource::Reset {
+        let irrelevant = ["scope", "team", "ttlAfterLastActivity"]
             .into_iter()
-            .find(|field| is_given(&spec[*field]));
-        let other = (!matches!(kind, "" | RESET)).then_some("type");
-        let why = "Invalid value: means nothing for a code that sets a password";
-        return idle.or(other).map(|field| (format!("spec.{field}"), why.into()));
+            .find(|field| is_set(&spec[*field]));
+        let other = (!matches!(kind, "" | RESET_KEY_TYPE)).then_some("type");
+        let reason = "Invalid value: does not apply to a password reset code";
+        return irrelevant
+            .or(other)
+            .map(|field| (format!("spec.{field}"), reason.into()));
     }
-    if !TYPES.contains(&kind) {
-        let why = format!("Unsupported value: {kind:?}: supported values: \"User\", \"Login\"");
-        return Some(("spec.type".into(), why));
+    if !KEY_TYPES.contains(&kind) {
+        let reason = format!("Unsupported value: {kind:?}: supported values: \"User\", \"Login\"");
+        return Some(("spec.type".into(), reason));
     }
-    // A key that can do more than was asked for would be worse than none.
-    scope_fault(&spec["scope"]).map(|why| ("spec.scope".into(), why))
+    // Reject an unsupported scope rather than issue a key that allows more than was requested.
+    scope_error(&spec["scope"]).map(|reason| ("spec.scope".into(), reason))
 }
 
-/// Whether a field says anything: Go clients send many that do not.
-fn is_given(value: &Value) -> bool {
+/// Returns true if a field has a non-zero value. Go clients send many zero values.
+fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(flag) => *flag,
         Value::Number(number) => number.as_i64() != Some(0),
         Value::String(text) => !text.is_empty(),
         Value::Array(list) => !list.is_empty(),
-        Value::Object(fields) => fields.values().any(is_given),
+        Value::Object(fields) => fields.values().any(is_set),
     }
 }
 
-/// Whose key it shall be: the caller's, where nobody is named.
-fn wanted_owner(principal: &Principal, way: Way, spec: &Value) -> Result<Owner, (&'static str, String)> {
+/// Returns the requested owner of the key, which defaults to the caller.
+fn requested_owner(
+    principal: &Principal,
+    resource: KeyResource,
+    spec: &Value,
+) -> Result<Owner, (&'static str, String)> {
     let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
     let mut owner = Owner {
         user: text("user"),
@@ -206,65 +229,68 @@ fn wanted_owner(principal: &Principal, way: Way, spec: &Value) -> Result<Owner, 
     };
     if owner == Owner::default() {
         match principal.user.strip_prefix(GROUP_TEAM_PREFIX) {
-            Some(own) => own.clone_into(&mut owner.team),
+            Some(team) => team.clone_into(&mut owner.team),
             None => owner.user.clone_from(&principal.user),
         }
     }
     if !owner.user.is_empty() && !owner.team.is_empty() {
-        let message = "Invalid value: a key is a user's or a team's, not both";
+        let message = "Invalid value: a key belongs to a user or a team, not both";
         return Err(("spec.team", message.into()));
     }
-    if way == Way::Owned && !owner.is(principal) {
+    if resource == KeyResource::Owned && !owner.is(principal) {
         let (field, name) = match owner.team.as_str() {
             "" => ("spec.user", owner.user),
             _ => ("spec.team", owner.team),
         };
-        let message = format!("Invalid value: {name:?}: a key can be made for oneself or a team of one's own only");
+        let message = format!("Invalid value: {name:?}: you can create keys only for yourself or your own teams");
         return Err((field, message));
     }
     Ok(owner)
 }
 
-/// How long it shall hold, and how long it may go unused, in seconds; 0: for ever.
-fn wanted_life(spec: &Value) -> Result<(Option<Duration>, i64), (&'static str, String)> {
-    let seconds = |field: &'static str, least: i64| {
+/// Returns the requested TTL, and the idle timeout in seconds. `None` and 0 mean no limit.
+fn requested_ttl(spec: &Value) -> Result<(Option<Duration>, i64), (&'static str, String)> {
+    let seconds = |field: &'static str, min: i64| {
         let value = &spec[&field["spec.".len()..]];
         match value.as_i64() {
             Some(0) => Ok(0),
-            Some(seconds) if (least..=KEY_LIFE_MAX).contains(&seconds) => Ok(seconds),
+            Some(seconds) if (min..=MAX_KEY_TTL).contains(&seconds) => Ok(seconds),
             None if value.is_null() => Ok(0),
             _ => {
-                let message = format!("Invalid value: {value}: must be 0, or from {least} to {KEY_LIFE_MAX} seconds");
+                let message = format!("Invalid value: {value}: must be 0, or from {min} to {MAX_KEY_TTL} seconds");
                 Err((field, message))
             }
         }
     };
-    let least = i64::try_from(IDLE_MIN.as_secs()).unwrap_or(i64::MAX);
-    let (ttl, idle) = (seconds("spec.ttl", 1)?, seconds("spec.ttlAfterLastActivity", least)?);
-    Ok(((ttl > 0).then(|| Duration::from_secs(ttl.unsigned_abs())), idle))
+    let min = i64::try_from(MIN_IDLE_TIMEOUT.as_secs()).unwrap_or(i64::MAX);
+    let (ttl, idle_timeout) = (seconds("spec.ttl", 1)?, seconds("spec.ttlAfterLastActivity", min)?);
+    Ok(((ttl > 0).then(|| Duration::from_secs(ttl.unsigned_abs())), idle_timeout))
 }
 
-/// What is wrong with a scope: a part that is not understood would narrow nothing.
-fn scope_fault(scope: &Value) -> Option<String> {
+/// Validates a scope. Unknown fields are errors, because they would not restrict anything.
+fn scope_error(scope: &Value) -> Option<String> {
     let Some(parts) = scope.as_object() else {
         return (!scope.is_null()).then(|| "Invalid value: must be an object".to_owned());
     };
-    let known = ["roles", "projects", "virtualClusters", "clusters"];
-    let used = |v: &Value| !(v.is_null() || *v == false || v.as_array().is_some_and(Vec::is_empty));
-    if let Some((part, _)) = parts.iter().find(|(k, v)| !known.contains(&k.as_str()) && used(v)) {
+    let supported = ["roles", "projects", "virtualClusters", "clusters"];
+    let is_used = |v: &Value| !(v.is_null() || *v == false || v.as_array().is_some_and(Vec::is_empty));
+    if let Some((part, _)) = parts
+        .iter()
+        .find(|(k, v)| !supported.contains(&k.as_str()) && is_used(v))
+    {
         return Some(format!(
-            "Invalid value: {part:?} is not supported; there are {}",
-            known.join(", ")
+            "Invalid value: {part:?} is not supported; supported fields: {}",
+            supported.join(", ")
         ));
     }
-    let read: Scope = match serde_json::from_value(scope.clone()) {
-        Ok(read) => read,
+    let parsed: Scope = match serde_json::from_value(scope.clone()) {
+        Ok(parsed) => parsed,
         Err(error) => return Some(format!("Invalid value: {error}")),
     };
-    if !parts.is_empty() && parts.values().any(used) && read.is_everything() {
-        return Some("Invalid value: it narrows nothing".into());
+    if !parts.is_empty() && parts.values().any(is_used) && parsed.is_everything() {
+        return Some("Invalid value: the scope does not restrict anything".into());
     }
-    let role = read.roles.iter().find(|r| !SCOPE_ROLES.contains(&r.role.as_str()))?;
+    let role = parsed.roles.iter().find(|r| !SCOPE_ROLES.contains(&r.role.as_str()))?;
     Some(format!(
         "Unsupported value: {:?}: supported roles: {}",
         role.role,
@@ -272,7 +298,7 @@ fn scope_fault(scope: &Value) -> Option<String> {
     ))
 }
 
-/// Metadata of an object that is made now.
+/// Returns the metadata for a new object.
 pub(crate) fn new_meta(backend: &Backend, name: &str) -> ObjectMeta {
     ObjectMeta {
         name: name.to_owned(),
@@ -283,38 +309,39 @@ pub(crate) fn new_meta(backend: &Backend, name: &str) -> ObjectMeta {
     }
 }
 
-/// Whoever has somebody's key is that somebody: refuses unless the caller is he, or may be.
-async fn may_be(asker: Asker<'_>, key: &AccessKeySpec) -> Result<(), Box<Status>> {
+/// Fails unless the caller is the key's owner or may impersonate the owner. Holding a key is equivalent to being its
+/// owner.
+async fn authorize_as_owner(authz_context: AuthzContext<'_>, key: &AccessKeySpec) -> Result<(), Box<Status>> {
     let owner = Owner {
         user: key.user.clone(),
         team: key.team.clone(),
     };
-    if owner.is(asker.principal) {
+    if owner.is(authz_context.principal) {
         return Ok(());
     }
     let (kind, name) = match key.team.as_str() {
         "" => (&USERS, key.user.as_str()),
         team => (&TEAMS, team),
     };
-    asker.require("impersonate", kind, None, ("", Some(name))).await
+    authz_context.require("impersonate", kind, None, ("", Some(name))).await
 }
 
-/// Makes a key; the answer is the only place where its secret is ever seen.
+/// Creates an access key. The response is the only place where its secret ever appears.
 pub(super) async fn create_key(
     backend: &Backend,
     principal: &Principal,
-    way: Way,
-    wanted: &Value,
+    resource: KeyResource,
+    request: &Value,
 ) -> Result<Value, Box<Status>> {
-    let mut key = wanted_key(backend, principal, way, wanted)?;
+    let mut key = build_key(backend, principal, resource, request)?;
     let AccessKeySpec { user, team, .. } = &key.spec;
     if team.is_empty() {
-        typed::<User>(backend, &USERS, user).await?;
+        get_typed::<User>(backend, &USERS, user).await?;
     } else {
-        typed::<Team>(backend, &TEAMS, team).await?;
+        get_typed::<Team>(backend, &TEAMS, team).await?;
     }
-    if way != Way::Owned {
-        may_be(Asker { backend, principal }, &key.spec).await?;
+    if resource != KeyResource::Owned {
+        authorize_as_owner(AuthzContext { backend, principal }, &key.spec).await?;
     }
     let (name, secret) = (key.metadata.name.clone(), backend.rng.token());
     key.spec.secret_sha256 = sha256_hex(secret.as_bytes());
@@ -322,21 +349,22 @@ pub(super) async fn create_key(
         key: ObjectKey::new(&ACCESS_KEYS, "", &name),
         value: stored_json(&key)?,
     };
-    commit_new(backend, op, way.names().plural, &name).await?;
-    let mut made = shown(&key, way);
-    // After a dry run there is none, and what looks like a key would be taken for one.
-    if !backend.objects.is_dry() {
-        made["spec"]["key"] = access_key(&name, &secret).into();
+    commit_new(backend, op, resource.names().plural, &name).await?;
+    let mut created = redacted(&key, resource);
+    // A dry run creates no key, so it must not return something that looks like one.
+    if !backend.objects.is_dry_run() {
+        created["spec"]["key"] = access_key(&name, &secret).into();
     }
-    Ok(made)
+    Ok(created)
 }
 
-/// A key for a user who has just logged in: what makes it, and the key itself. It ends with `session`, the login at his provider.
+/// Returns the operation that creates a login key for a user, and the key itself. The key ends with `session`, the
+/// user's session at the identity provider.
 pub(crate) fn login_key(
     backend: &Backend,
     (user, session): (&str, &str),
-    about: &str,
-    life: Duration,
+    display_name: &str,
+    ttl: Duration,
 ) -> Result<(Op, String), Box<Status>> {
     let (id, secret) = (new_id(backend), backend.rng.token());
     let key = AccessKey {
@@ -344,12 +372,12 @@ pub(crate) fn login_key(
         kind: ACCESS_KEYS.kind.into(),
         metadata: new_meta(backend, &id),
         spec: AccessKeySpec {
-            display_name: about.to_owned(),
+            display_name: display_name.to_owned(),
             user: user.to_owned(),
-            kind: LOGIN.into(),
+            kind: LOGIN_KEY_TYPE.into(),
             secret_sha256: sha256_hex(secret.as_bytes()),
             session: session.to_owned(),
-            expires: Some(backend.clock.wall().plus(life)),
+            expires: Some(backend.clock.wall().plus(ttl)),
             ..AccessKeySpec::default()
         },
         status: (),
@@ -361,153 +389,150 @@ pub(crate) fn login_key(
     Ok((op, access_key(&id, &secret)))
 }
 
-/// What is stored of a key and never shown.
-pub(crate) const HIDDEN: [&str; 2] = ["secretSha256", "previousSecret"];
+/// Fields of a stored key that are never returned to clients.
+pub(crate) const SECRET_FIELDS: [&str; 2] = ["secretSha256", "previousSecret"];
 
-/// A key without anything secret.
-fn shown(key: &AccessKey, way: Way) -> Value {
+/// Returns a key without its secret fields.
+fn redacted(key: &AccessKey, resource: KeyResource) -> Value {
     let mut spec = serde_json::to_value(&key.spec).unwrap_or_default();
     if let Some(spec) = spec.as_object_mut() {
-        spec.retain(|field, _| !HIDDEN.contains(&field.as_str()));
+        spec.retain(|field, _| !SECRET_FIELDS.contains(&field.as_str()));
     }
-    let names = way.names();
+    let names = resource.names();
     json!({ "kind": names.kind, "apiVersion": names.api_version(), "metadata": key.metadata, "spec": spec })
 }
 
-/// An object as it is stored.
+/// Encodes an object for storage.
 pub(crate) fn stored_json(object: &impl serde::Serialize) -> Result<bytes::Bytes, Box<Status>> {
-    serde_json::to_vec(object).map(Into::into).map_err(|e| {
-        Box::new(Status::new(
-            Reason::InternalError,
-            format!("an object cannot be written: {e}"),
-        ))
-    })
+    serde_json::to_vec(object)
+        .map(Into::into)
+        .map_err(|e| Box::new(Status::new(Reason::InternalError, format!("cannot encode object: {e}"))))
 }
 
 async fn commit_new(backend: &Backend, op: Op, plural: &str, name: &str) -> Result<(), Box<Status>> {
     match backend.objects.commit(vec![op]).await {
         Ok(_) => Ok(()),
-        Err(ObjectError::Failed { .. }) => Err(Box::new(Status::already_exists(LOFT_GROUP, plural, name))),
-        Err(error) => Err(failed(&error)),
+        Err(ObjectError::PreconditionFailed { .. }) => Err(Box::new(Status::already_exists(LOFT_GROUP, plural, name))),
+        Err(error) => Err(registry_error(&error)),
     }
 }
 
-/// A one-time token that was just made: how it is stored, and what is shown of it, once.
-struct OneTime {
+/// A new one-time token: its stored hash, and the plain text that is shown once.
+struct OneTimeToken {
     id: String,
     secret_sha256: String,
     expires: Timestamp,
-    shown: String,
+    plain_text: String,
 }
 
-impl OneTime {
-    /// Makes one that lives as long as `wanted` says; `kind` and `subject` name it in refusals.
-    fn new(backend: &Backend, kind: &str, subject: &str, wanted: &Value) -> Result<Self, Box<Status>> {
-        let life = match wanted["spec"]["ttlSeconds"].as_i64() {
-            None | Some(0) => TOKEN_LIFE,
-            Some(seconds) if seconds > 0 && seconds.unsigned_abs() <= TOKEN_LIFE_MAX.as_secs() => {
+impl OneTimeToken {
+    /// Generates a token with the TTL from `request`. `kind` and `subject` identify it in errors.
+    fn new(backend: &Backend, kind: &str, subject: &str, request: &Value) -> Result<Self, Box<Status>> {
+        let ttl = match request["spec"]["ttlSeconds"].as_i64() {
+            None | Some(0) => TOKEN_TTL,
+            Some(seconds) if seconds > 0 && seconds.unsigned_abs() <= MAX_TOKEN_TTL.as_secs() => {
                 Duration::from_secs(seconds.unsigned_abs())
             }
             Some(seconds) => {
                 let message = format!(
                     "Invalid value: {seconds}: must be from 1 to {}",
-                    TOKEN_LIFE_MAX.as_secs()
+                    MAX_TOKEN_TTL.as_secs()
                 );
                 return Err(invalid(kind, subject, "spec.ttlSeconds", message));
             }
         };
         let (id, secret) = (new_id(backend), backend.rng.token());
-        let shown = match backend.objects.is_dry() {
+        let plain_text = match backend.objects.is_dry_run() {
             true => String::new(),
             false => enrolment_token(&id, &secret, &backend.ca_sha256),
         };
         Ok(Self {
-            expires: backend.clock.wall().plus(life),
+            expires: backend.clock.wall().plus(ttl),
             secret_sha256: sha256_hex(secret.as_bytes()),
-            shown,
+            plain_text,
             id,
         })
     }
 }
 
-/// Makes a one-time token with which the agent of `cluster` gets its certificate.
-pub(super) async fn enrolment(backend: &Backend, cluster: &str, wanted: &Value) -> Result<Value, Box<Status>> {
-    let found: Cluster = typed(backend, &CLUSTERS, cluster).await?;
-    if found.metadata.deletion_timestamp.is_some() {
+/// Creates a one-time token with which the agent of `cluster` obtains its certificate.
+pub(super) async fn create_enrolment_token(
+    backend: &Backend,
+    cluster: &str,
+    request: &Value,
+) -> Result<Value, Box<Status>> {
+    let stored_cluster: Cluster = get_typed(backend, &CLUSTERS, cluster).await?;
+    if stored_cluster.metadata.deletion_timestamp.is_some() {
         return Err(Box::new(Status::new(
             Reason::Conflict,
             format!("cluster {cluster:?} is being deleted; no agent can be enrolled"),
         )));
     }
-    let made = OneTime::new(backend, "EnrolmentToken", cluster, wanted)?;
+    let one_time = OneTimeToken::new(backend, "EnrolmentToken", cluster, request)?;
     let token = EnrolmentToken {
         api_version: ENROLMENT_TOKENS.api_version(),
         kind: ENROLMENT_TOKENS.kind.into(),
-        metadata: new_meta(backend, &made.id),
+        metadata: new_meta(backend, &one_time.id),
         spec: EnrolmentTokenSpec {
             cluster: cluster.to_owned(),
-            secret_sha256: made.secret_sha256,
-            expires: made.expires,
+            secret_sha256: one_time.secret_sha256,
+            expires: one_time.expires,
             used_by_key_sha256: None,
         },
         status: (),
     };
     let op = Op::Create {
-        key: ObjectKey::new(&ENROLMENT_TOKENS, "", &made.id),
+        key: ObjectKey::new(&ENROLMENT_TOKENS, "", &one_time.id),
         value: stored_json(&token)?,
     };
-    commit_new(backend, op, "enrolmenttokens", &made.id).await?;
+    commit_new(backend, op, "enrolmenttokens", &one_time.id).await?;
     Ok(json!({
         "kind": "EnrolmentToken",
         "apiVersion": "management.loft.sh/v1",
         "metadata": { "name": cluster },
-        "status": { "token": made.shown, "expires": made.expires },
+        "status": { "token": one_time.plain_text, "expires": one_time.expires },
     }))
 }
 
-/// Makes a one-time token by which a server of `region` joins, which may be the first one there. Whether the caller may was asked.
-pub(super) async fn join_token(
+/// Creates a one-time token with which a server joins `region`, which may be a new region. The request must already be
+/// authorized.
+pub(super) async fn create_join_token(
     backend: &Backend,
     principal: &Principal,
     region: &str,
-    wanted: &Value,
+    request: &Value,
 ) -> Result<Value, Box<Status>> {
-    if let Err(why) = check_label(region) {
+    if let Err(reason) = check_label(region) {
         return Err(invalid(
             "JoinToken",
             region,
             "metadata.name",
-            format!("Invalid value: {region:?}: {why}"),
+            format!("Invalid value: {region:?}: {reason}"),
         ));
     }
-    let made = OneTime::new(backend, "JoinToken", region, wanted)?;
+    let one_time = OneTimeToken::new(backend, "JoinToken", region, request)?;
     let token = JoinToken {
         api_version: JOIN_TOKENS.api_version(),
         kind: JOIN_TOKENS.kind.into(),
-        metadata: new_meta(backend, &made.id),
+        metadata: new_meta(backend, &one_time.id),
         spec: JoinTokenSpec {
             region: region.to_owned(),
-            secret_sha256: made.secret_sha256,
-            expires: made.expires,
+            secret_sha256: one_time.secret_sha256,
+            expires: one_time.expires,
             used: None,
         },
         status: (),
     };
     let op = Op::Create {
-        key: ObjectKey::new(&JOIN_TOKENS, "", &made.id),
+        key: ObjectKey::new(&JOIN_TOKENS, "", &one_time.id),
         value: stored_json(&token)?,
     };
-    commit_new(backend, op, "jointokens", &made.id).await?;
-    tracing::info!(
-        user = principal.user,
-        region,
-        token = made.id,
-        "a token for a new server was made"
-    );
+    commit_new(backend, op, "jointokens", &one_time.id).await?;
+    tracing::info!(user = principal.user, region, token = one_time.id, "created join token");
     Ok(json!({
         "kind": "JoinToken",
         "apiVersion": JOIN_TOKENS.api_version(),
         "metadata": { "name": region },
-        "status": { "token": made.shown, "expires": made.expires },
+        "status": { "token": one_time.plain_text, "expires": one_time.expires },
     }))
 }

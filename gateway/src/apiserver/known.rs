@@ -1,51 +1,50 @@
-//! Lists for callers who see a part of a kind: where to look for what they may see, when that is known without reading
-//! everything.
+//! Plans a filtered list from the subject index, so that only the candidates are read instead of the whole collection.
 
-use super::backend::{Backend, failed};
+use super::backend::{Backend, registry_error};
 use crate::authz::RoleCache;
 use crate::kinds::Kind;
 use hanse_api::access::{Action, Principal, ProjectRole, Role, Roles, Scope, Target, decide};
 use hanse_api::kinds::{KindName, PROJECTS};
 use hanse_api::name::project_namespace;
 use hanse_api::status::Status;
-use hanse_state::objects::{List, ObjectKey, Page, Stored};
+use hanse_state::objects::{List, ObjectKey, Page, StoredObject};
 use std::collections::BTreeMap;
 
-/// Objects that are read one by one before others get their turn, and that make one page.
-const AT_ONCE: usize = 100;
-/// How often the indexes are asked when there are changes between one answer and the next.
-const TRIES: usize = 3;
-/// No object has this name.
-const ANY: &str = "?";
+/// Maximum number of individually read objects per page.
+const BATCH_SIZE: usize = 100;
+/// Maximum number of attempts to get consistent results from both indexes.
+const MAX_ATTEMPTS: usize = 3;
+/// Placeholder name that no object can have.
+const PLACEHOLDER_NAME: &str = "?";
 
-/// A part of a collection, by its place in the order of the store.
+/// A range of a collection to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
-    /// Everything in a namespace, from after a name on.
+enum Range {
+    /// All objects in a namespace, optionally after a given name.
     Namespace(String, Option<String>),
     /// One object.
-    One(String, String),
+    Object(String, String),
 }
 
-/// The parts that hold all that a caller may see, and nothing but them is read.
+/// The ranges that contain every object that the caller may see. Nothing else is read.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct ListPlan {
     kind: &'static KindName,
-    /// Revision that is listed.
+    /// Revision of the list.
     revision: i64,
-    /// Most objects of a page.
+    /// Maximum number of objects per page.
     limit: i64,
-    parts: BTreeMap<String, Part>,
+    ranges: BTreeMap<String, Range>,
 }
 
-/// Orders parts as the store orders keys.
-fn order(namespace: &str, name: &str) -> String {
+/// Returns a sort key that matches the store's key order.
+fn sort_key(namespace: &str, name: &str) -> String {
     format!("{namespace}/{name}")
 }
 
-/// Whether roles alone may let somebody get objects in `namespace`, be it only some of them by their names.
-fn by_roles(kind: &dyn Kind, principal: &Principal, namespace: Option<&str>, roles: &Roles) -> bool {
-    // A scope takes away in the end, and may name single objects.
+/// Returns true if roles alone may allow getting objects in `namespace`, even if only some by name.
+fn roles_may_grant(kind: &dyn Kind, principal: &Principal, namespace: Option<&str>, roles: &Roles) -> bool {
+    // Ignore the scope here: it is applied later, and may name single objects.
     let unscoped = Principal {
         scope: Scope::default(),
         ..principal.clone()
@@ -56,7 +55,7 @@ fn by_roles(kind: &dyn Kind, principal: &Principal, namespace: Option<&str>, rol
         resource: names.plural,
         subresource: None,
         namespace,
-        name: Some(ANY),
+        name: Some(PLACEHOLDER_NAME),
     };
     let by_name = |role: &Role| role.rules.iter().any(|rule| !rule.resource_names.is_empty());
     let custom = |role: &ProjectRole| matches!(role, ProjectRole::Custom(role) if by_name(role));
@@ -65,10 +64,10 @@ fn by_roles(kind: &dyn Kind, principal: &Principal, namespace: Option<&str>, rol
         || roles.project.roles.iter().any(custom)
 }
 
-impl Known {
-    /// Where to look for what `principal` may see of a collection; none where everything has to be read. `page` says at which
-    /// revision, and where to begin.
-    pub(crate) async fn find(
+impl ListPlan {
+    /// Plans the list for the principal of `roles`. `page` gives the revision and the starting point. Returns `None` if
+    /// a full scan is needed.
+    pub(crate) async fn build(
         backend: &Backend,
         kind: &'static dyn Kind,
         namespace: Option<&str>,
@@ -76,132 +75,137 @@ impl Known {
         page: &Page,
     ) -> Result<Option<Self>, Box<Status>> {
         let principal = roles.principal();
-        let everywhere = roles.of(None, None).await;
+        let global_roles = roles.for_object(None, None).await;
         let stored_as = kind.stored_as();
-        if stored_as != kind.names() || by_roles(kind, principal, None, &everywhere) {
+        if stored_as != kind.names() || roles_may_grant(kind, principal, None, &global_roles) {
             return Ok(None);
         }
-        // Whoever asks for the present state gets all that was acknowledged before; the indexes follow what is applied here.
-        let least = match (page.revision, page.local) {
-            (0, false) => backend.objects.revision().await.map_err(|e| failed(&e))?,
+        // A linearizable list must include every acknowledged write, but the indexes follow only the local replica.
+        let min_revision = match (page.revision, page.local) {
+            (0, false) => backend.objects.revision().await.map_err(|e| registry_error(&e))?,
             (revision, _) => revision,
         };
-        let Some((revision, projects, objects)) = places(backend, stored_as, principal, page.revision, least) else {
+        let Some((revision, projects, objects)) =
+            query_indexes(backend, stored_as, principal, page.revision, min_revision)
+        else {
             return Ok(None);
         };
-        let mut known = Self {
+        let mut plan = Self {
             kind: stored_as,
             revision,
             limit: page.limit,
-            parts: BTreeMap::new(),
+            ranges: BTreeMap::new(),
         };
         if stored_as.namespaced {
             for (_, project) in projects {
-                let space = project_namespace(&project);
-                if namespace.is_none_or(|only| only == space) {
-                    let roles = roles.of(Some(&project), None).await;
-                    if by_roles(kind, principal, Some(&space), &roles) {
-                        known.parts.insert(order(&space, ""), Part::Namespace(space, None));
+                let ns = project_namespace(&project);
+                if namespace.is_none_or(|selected| selected == ns) {
+                    let roles = roles.for_object(Some(&project), None).await;
+                    if roles_may_grant(kind, principal, Some(&ns), &roles) {
+                        plan.ranges.insert(sort_key(&ns, ""), Range::Namespace(ns, None));
                     }
                 }
             }
         }
-        for (space, name) in objects {
-            let wanted = namespace.is_none_or(|only| only == space);
-            if wanted && !known.parts.contains_key(&order(&space, "")) {
-                known.parts.insert(order(&space, &name), Part::One(space, name));
+        for (ns, name) in objects {
+            let is_selected = namespace.is_none_or(|selected| selected == ns);
+            if is_selected && !plan.ranges.contains_key(&sort_key(&ns, "")) {
+                plan.ranges.insert(sort_key(&ns, &name), Range::Object(ns, name));
             }
         }
-        if let Some((space, name)) = &page.after {
-            known.begin_after(space, name);
+        if let Some((ns, name)) = &page.after {
+            plan.resume_after(ns, name);
         }
-        Ok(Some(known))
+        Ok(Some(plan))
     }
 
-    fn begin_after(&mut self, namespace: &str, name: &str) {
-        let whole = self.parts.remove(&order(namespace, ""));
-        let rest = self.parts.split_off(&order(namespace, name));
-        self.parts = rest;
-        self.parts.remove(&order(namespace, name));
-        if let Some(Part::Namespace(space, _)) = whole.filter(|_| !namespace.is_empty()) {
-            let begun = Part::Namespace(space, Some(name.to_owned()));
-            self.parts.insert(order(namespace, name), begun);
+    fn resume_after(&mut self, namespace: &str, name: &str) {
+        let whole_namespace = self.ranges.remove(&sort_key(namespace, ""));
+        let rest = self.ranges.split_off(&sort_key(namespace, name));
+        self.ranges = rest;
+        self.ranges.remove(&sort_key(namespace, name));
+        if let Some(Range::Namespace(ns, _)) = whole_namespace.filter(|_| !namespace.is_empty()) {
+            let remainder = Range::Namespace(ns, Some(name.to_owned()));
+            self.ranges.insert(sort_key(namespace, name), remainder);
         }
     }
 
-    /// The next objects. `more` says whether there are parts to look at, not how many objects follow.
+    /// Reads the next page. `more` is true if ranges remain, even though they may be empty.
     pub(crate) async fn next(&mut self, backend: &Backend) -> Result<List, Box<Status>> {
-        let items = match self.parts.first_key_value().map(|(_, part)| part.clone()) {
-            Some(Part::Namespace(space, after)) => self.in_namespace(backend, space, after).await?,
-            Some(Part::One(..)) => self.single(backend).await?,
+        let items = match self.ranges.first_key_value().map(|(_, range)| range.clone()) {
+            Some(Range::Namespace(ns, after)) => self.read_namespace(backend, ns, after).await?,
+            Some(Range::Object(..)) => self.read_objects(backend).await?,
             None => Vec::new(),
         };
         Ok(List {
             items,
             revision: self.revision,
-            more: !self.parts.is_empty(),
+            more: !self.ranges.is_empty(),
             remaining: 0,
         })
     }
 
-    async fn in_namespace(
+    async fn read_namespace(
         &mut self,
         backend: &Backend,
-        space: String,
+        ns: String,
         after: Option<String>,
-    ) -> Result<Vec<Stored>, Box<Status>> {
+    ) -> Result<Vec<StoredObject>, Box<Status>> {
         let page = Page {
             limit: self.limit,
-            after: after.map(|name| (space.clone(), name)),
+            after: after.map(|name| (ns.clone(), name)),
             revision: self.revision,
             local: true,
         };
-        let list = backend.objects.list(self.kind, Some(&space), page).await;
-        let list = list.map_err(|e| failed(&e))?;
-        self.parts.pop_first();
+        let list = backend.objects.list(self.kind, Some(&ns), page).await;
+        let list = list.map_err(|e| registry_error(&e))?;
+        self.ranges.pop_first();
         if let Some(last) = list.items.last().filter(|_| list.more) {
-            let rest = Part::Namespace(space.clone(), Some(last.name.clone()));
-            self.parts.insert(order(&space, &last.name), rest);
+            let rest = Range::Namespace(ns.clone(), Some(last.name.clone()));
+            self.ranges.insert(sort_key(&ns, &last.name), rest);
         }
         Ok(list.items)
     }
 
-    async fn single(&mut self, backend: &Backend) -> Result<Vec<Stored>, Box<Status>> {
+    async fn read_objects(&mut self, backend: &Backend) -> Result<Vec<StoredObject>, Box<Status>> {
         let mut items = Vec::new();
-        while items.len() < AT_ONCE
-            && let Some(part) = self.parts.first_entry()
-            && let Part::One(space, name) = part.get()
+        while items.len() < BATCH_SIZE
+            && let Some(range) = self.ranges.first_entry()
+            && let Range::Object(ns, name) = range.get()
         {
-            let key = ObjectKey::new(self.kind, space.as_str(), name.as_str());
-            part.remove();
-            let found = backend.objects.get_at(&key, self.revision).await;
-            items.extend(found.map_err(|e| failed(&e))?);
+            let key = ObjectKey::new(self.kind, ns.as_str(), name.as_str());
+            range.remove();
+            let stored = backend.objects.get_at(&key, self.revision).await;
+            items.extend(stored.map_err(|e| registry_error(&e))?);
         }
         Ok(items)
     }
 }
 
-type Places = std::collections::BTreeSet<crate::named::Place>;
+type ObjectNames = std::collections::BTreeSet<crate::named::NamespacedName>;
 
-/// The revision that both indexes know everything of, projects that name the caller, and objects that do. `exactly` is the
-/// revision that is wanted, or 0 for one that is not below `least`.
-fn places(
+/// Returns a revision at which both indexes are valid, the projects that name the caller, and the objects that do.
+/// `exact_revision` is the required revision, or 0 for any that is at least `min_revision`.
+fn query_indexes(
     backend: &Backend,
     kind: &KindName,
     principal: &Principal,
-    exactly: i64,
-    least: i64,
-) -> Option<(i64, Places, Places)> {
-    for _ in 0..TRIES {
-        let projects = backend.named.places(&PROJECTS, principal)?;
-        let objects = backend.named.places(kind, principal)?;
-        let revision = match exactly {
-            0 => projects.upto.min(objects.upto),
-            exactly => exactly,
+    exact_revision: i64,
+    min_revision: i64,
+) -> Option<(i64, ObjectNames, ObjectNames)> {
+    for _ in 0..MAX_ATTEMPTS {
+        let projects = backend.subject_index.lookup(&PROJECTS, principal)?;
+        let objects = backend.subject_index.lookup(kind, principal)?;
+        let revision = match exact_revision {
+            0 => projects.valid_to.min(objects.valid_to),
+            exact_revision => exact_revision,
         };
-        let knows = |since: i64, upto: i64| (since..=upto).contains(&revision);
-        if revision >= least && knows(projects.since, projects.upto) && knows(objects.since, objects.upto) {
-            return Some((revision, projects.places, objects.places));
+        let covers = |from: i64, to: i64| (from..=to).contains(&revision);
+        if revision >= min_revision
+            && covers(projects.valid_from, projects.valid_to)
+            && covers(objects.valid_from, objects.valid_to)
+        {
+            return Some((revision, projects.objects, objects.objects));
         }
     }
     None
@@ -212,27 +216,32 @@ mod tests {
     use super::*;
     use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 
-    fn known() -> Known {
-        let one = |space: &str, name: &str| (order(space, name), Part::One(space.into(), name.into()));
-        let whole = |space: &str| (order(space, ""), Part::Namespace(space.into(), None));
-        let parts = [one("p-a", "x"), one("p-a", "y"), whole("p-a-b"), one("p-c", "x")];
-        Known {
+    fn plan() -> ListPlan {
+        let one = |ns: &str, name: &str| (sort_key(ns, name), Range::Object(ns.into(), name.into()));
+        let whole_namespace = |ns: &str| (sort_key(ns, ""), Range::Namespace(ns.into(), None));
+        let ranges = [
+            one("p-a", "x"),
+            one("p-a", "y"),
+            whole_namespace("p-a-b"),
+            one("p-c", "x"),
+        ];
+        ListPlan {
             kind: &VIRTUAL_CLUSTER_INSTANCES,
             revision: 1,
             limit: 10,
-            parts: parts.into(),
+            ranges: ranges.into(),
         }
     }
 
     #[test]
-    fn parts_are_in_the_order_of_the_store_and_begin_after_what_was_seen() {
-        let after = |space: &str, name: &str| {
-            let mut known = known();
-            known.begin_after(space, name);
-            known.parts.into_keys().collect::<Vec<_>>()
+    fn ranges_follow_store_order_and_resume_after_the_last_key() {
+        let after = |ns: &str, name: &str| {
+            let mut plan = plan();
+            plan.resume_after(ns, name);
+            plan.ranges.into_keys().collect::<Vec<_>>()
         };
-        let all: Vec<String> = known().parts.into_keys().collect();
-        // As bytes, in which the dash is before the slash.
+        let all: Vec<String> = plan().ranges.into_keys().collect();
+        // Byte order: the dash sorts before the slash.
         assert_eq!(all, ["p-a-b/", "p-a/x", "p-a/y", "p-c/x"]);
         assert_eq!(after("p-a-b", "m"), ["p-a-b/m", "p-a/x", "p-a/y", "p-c/x"]);
         assert_eq!(after("p-a", "x"), ["p-a/y", "p-c/x"]);

@@ -1,11 +1,11 @@
-//! Objects that are stored nowhere: a kind makes them up whenever somebody looks.
+//! Virtual resources: kinds whose objects are computed for each request instead of being stored.
 
 use super::backend::{Backend, expired};
-use super::list::Listed;
-use super::options::{ListOptions, Version};
+use super::list::ListResult;
+use super::options::{ListOptions, ReadVersion};
 use super::stored::Item;
 use super::table::ListMeta;
-use super::{Call, EndOf, no_such, object, text};
+use super::{ResourceRequest, WatchTerminator, not_found, object, text};
 use crate::answer;
 use crate::body::{Body, Response};
 use async_trait::async_trait;
@@ -22,49 +22,49 @@ use http_body_util::{BodyExt, StreamBody};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Longest life of a watch.
-const LIFE: Duration = Duration::from_secs(1800);
+/// Maximum duration of a watch.
+const MAX_WATCH_DURATION: Duration = Duration::from_secs(1800);
 
-/// Makes the objects of a kind.
+/// Computes the objects of a virtual kind.
 #[async_trait]
-pub(crate) trait Maker: Send + Sync {
-    /// All of them, sorted by namespace and name; of one namespace unless it is empty.
-    async fn make(&self, backend: &Backend, namespace: &str) -> Result<Vec<Value>, Box<Status>>;
+pub(crate) trait VirtualStorage: Send + Sync {
+    /// Returns the objects in `namespace`, or in all namespaces if it is empty, sorted by namespace and name.
+    async fn list(&self, backend: &Backend, namespace: &str) -> Result<Vec<Value>, Box<Status>>;
 
-    /// Their revision, if they are the same as long as the program is. Only such a kind can be watched.
+    /// Returns a fixed revision if the objects are constant for this binary. Only such kinds can be watched.
     fn revision(&self) -> Option<i64> {
         None
     }
 }
 
-/// Answers get, list and watch.
+/// Handles get, list and watch for a virtual kind.
 pub(super) async fn serve(
     backend: &Backend,
-    call: &Call<'_>,
-    maker: &dyn Maker,
-    end: EndOf,
+    call: &ResourceRequest<'_>,
+    storage: &dyn VirtualStorage,
+    terminator: WatchTerminator,
 ) -> Result<Response, Box<Status>> {
-    let shaper = call.shaper()?;
+    let renderer = call.renderer()?;
     let verb = call.info.verb.as_str();
     let options = ListOptions::read(call.query, verb == "watch")?;
-    let revision = maker.revision().unwrap_or_else(|| backend.objects.store().revision());
-    let mut objects = maker.make(backend, call.namespace()).await?;
+    let revision = storage.revision().unwrap_or_else(|| backend.objects.store().revision());
+    let mut objects = storage.list(backend, call.namespace()).await?;
     for object in &mut objects {
-        let place = format!(
+        let identity = format!(
             "{} {}/{}",
             call.kind.names().plural,
-            object::meta_text(object, "namespace"),
+            object::meta_str(object, "namespace"),
             object::name(object)
         );
         let meta = object::meta_mut(object);
         meta.insert("resourceVersion".into(), revision.to_string().into());
-        meta.insert("uid".into(), uid(&place).into());
+        meta.insert("uid".into(), uid(&identity).into());
     }
     let now = backend.clock.wall();
     if verb == "get" {
         let found = objects.into_iter().find(|o| object::name(o) == call.name());
-        let found = found.ok_or_else(|| no_such(call.kind, call.name()))?;
-        return Ok(answer::json(StatusCode::OK, &shaper.one(found, now)));
+        let found = found.ok_or_else(|| not_found(call.kind, call.name()))?;
+        return Ok(answer::json(StatusCode::OK, &renderer.object(found, now)));
     }
     objects.retain(|object| options.selector.matches(object));
     if verb == "list" {
@@ -72,40 +72,43 @@ pub(super) async fn serve(
             revision,
             ..ListMeta::default()
         };
-        let items = objects.into_iter().map(Item::Made).collect();
-        return text::list(shaper, Listed { items, meta }, now).await;
+        let items = objects.into_iter().map(Item::Decoded).collect();
+        return text::list_response(renderer, ListResult { items, meta }, now).await;
     }
-    let line = |of: &str, object: Value| Bytes::from(format!("{}\n", json!({ "type": of, "object": object })));
+    let line =
+        |event_type: &str, object: Value| Bytes::from(format!("{}\n", json!({ "type": event_type, "object": object })));
     let mut lines = Vec::new();
-    let is_initial = matches!(options.version, Version::Latest | Version::Any);
+    let is_initial = matches!(options.version, ReadVersion::Latest | ReadVersion::Any);
     if options.initial_events.unwrap_or(is_initial) {
-        let first = |(at, object): (usize, Value)| line("ADDED", shaper.event(object, at == 0, now));
-        lines.extend(objects.into_iter().enumerate().map(first));
+        let added = |(index, object): (usize, Value)| line("ADDED", renderer.event(object, index == 0, now));
+        lines.extend(objects.into_iter().enumerate().map(added));
         if options.initial_events == Some(true) {
-            lines.push(line("BOOKMARK", shaper.bookmark(revision, true)));
+            lines.push(line("BOOKMARK", renderer.bookmark(revision, true)));
         }
-    } else if !matches!(options.version, Version::AtLeast(from) | Version::Exactly(from) if from == revision) {
-        // Made by another version of the program: nobody knows what was different.
+    } else if !matches!(options.version, ReadVersion::AtLeast(from) | ReadVersion::Exactly(from) if from == revision) {
+        // The revision comes from another version of the binary, so the changes are unknown.
         return Err(Box::new(expired()));
     }
-    Ok(until_the_end(backend, &options, lines, end))
+    Ok(static_watch(backend, &options, lines, terminator))
 }
 
-/// A watch that sends `lines`, and then nothing.
-fn until_the_end(backend: &Backend, options: &ListOptions, lines: Vec<Bytes>, end: EndOf) -> Response {
-    let over = backend
-        .clock
-        .sleep(options.timeout.map_or(LIFE, |timeout| timeout.min(LIFE)));
-    let end = end(false);
-    let silence = async move {
+/// Returns a watch response that sends `lines` and then stays idle until it ends.
+fn static_watch(backend: &Backend, options: &ListOptions, lines: Vec<Bytes>, terminator: WatchTerminator) -> Response {
+    let deadline = backend.clock.sleep(
+        options
+            .timeout
+            .map_or(MAX_WATCH_DURATION, |timeout| timeout.min(MAX_WATCH_DURATION)),
+    );
+    let terminator = terminator(false);
+    let idle = async move {
         tokio::select! {
-            () = over => {}
-            _ending = end => {}
+            () = deadline => {}
+            _reason = terminator => {}
         }
     };
     let lines = stream::iter(lines.into_iter().map(|line| Ok::<_, BoxError>(Frame::data(line))));
-    let silence = silence.into_stream().filter_map(|()| std::future::ready(None));
-    let body: Body = BodyExt::boxed_unsync(StreamBody::new(lines.chain(silence)));
+    let idle = idle.into_stream().filter_map(|()| std::future::ready(None));
+    let body: Body = BodyExt::boxed_unsync(StreamBody::new(lines.chain(idle)));
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -113,11 +116,11 @@ fn until_the_end(backend: &Backend, options: &ListOptions, lines: Vec<Bytes>, en
     response
 }
 
-/// The same for the same place, at every server.
-fn uid(place: &str) -> String {
-    let hash = sha256_hex(place.as_bytes());
+/// Derives a UID from an object's identity, so that all servers return the same one.
+fn uid(identity: &str) -> String {
+    let hash = sha256_hex(identity.as_bytes());
     let part = |from: usize, to: usize| hash.get(from..to).unwrap_or_default();
-    // A name-based UUID of a form of its own (RFC 9562, version 8).
+    // A name-based UUID with a custom layout (RFC 9562, version 8).
     format!(
         "{}-{}-8{}-a{}-{}",
         part(0, 8),

@@ -1,7 +1,7 @@
-//! Who belongs to a project, and who may come to a connected cluster through one.
+//! The `members` subresource of projects and connected clusters.
 
-use super::backend::{Backend, failed};
-use super::special::typed;
+use super::backend::{Backend, registry_error};
+use super::special::get_typed;
 use hanse_api::access::ObjectAccess;
 use hanse_api::kinds::{CLUSTERS, PROJECTS, USERS};
 use hanse_api::resources::{Cluster, EntityInfo, Project, User};
@@ -17,14 +17,14 @@ struct Members {
 }
 
 impl Members {
-    fn owner(&mut self, owner: Option<&Value>) {
+    fn add_owner(&mut self, owner: Option<&Value>) {
         let name = |kind: &str| owner.and_then(|o| o[kind].as_str()).filter(|n| !n.is_empty());
         self.users.extend(name("user").map(str::to_owned));
         self.teams.extend(name("team").map(str::to_owned));
     }
 
-    /// Those whom a project names, and its owner.
-    fn project(&mut self, project: &Project) {
+    /// Adds a project's members and its owner.
+    fn add_project(&mut self, project: &Project) {
         for member in &project.spec.members {
             let names = match member.kind.as_str() {
                 "User" => &mut self.users,
@@ -32,16 +32,16 @@ impl Members {
             };
             names.insert(member.name.clone());
         }
-        self.owner(project.spec.other.get("owner"));
+        self.add_owner(project.spec.other.get("owner"));
     }
 
-    /// As clients see them.
-    async fn shown(&self, backend: &Backend, kind: &str, name: &str) -> Result<Value, Box<Status>> {
-        let directory = backend.directory.snapshot().await?;
+    /// Converts the members into the API response.
+    async fn to_json(&self, backend: &Backend, kind: &str, name: &str) -> Result<Value, Box<Status>> {
+        let rbac = backend.rbac.snapshot().await?;
         let mut users = Vec::with_capacity(self.users.len());
         for user in &self.users {
-            let found = typed::<User>(backend, &USERS, user).await;
-            let spec = found.map(|u| u.spec).unwrap_or_default();
+            let stored = get_typed::<User>(backend, &USERS, user).await;
+            let spec = stored.map(|u| u.spec).unwrap_or_default();
             let info = EntityInfo {
                 name: user.clone(),
                 display_name: spec.display_name,
@@ -49,7 +49,7 @@ impl Members {
             };
             users.push(json!({ "info": info }));
         }
-        let team = |team: &String| json!({ "info": directory.entity(team) });
+        let team = |team: &String| json!({ "info": rbac.entity(team) });
         let teams: Vec<Value> = self.teams.iter().map(team).collect();
         Ok(json!({
             "kind": kind, "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
@@ -58,30 +58,30 @@ impl Members {
     }
 }
 
-/// Members as a project names them, and its owner; administrators of the whole are not among them.
+/// Returns a project's members and its owner. Global administrators are not included.
 pub(super) async fn of_project(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
     let mut members = Members::default();
-    members.project(&typed(backend, &PROJECTS, name).await?);
-    members.shown(backend, "ProjectMembers", name).await
+    members.add_project(&get_typed(backend, &PROJECTS, name).await?);
+    members.to_json(backend, "ProjectMembers", name).await
 }
 
-/// Owner and access list of a connected cluster, and the members of every project whose tenant clusters may run there.
+/// Returns the owner and access list of a connected cluster, plus the members of every project that may use it.
 pub(super) async fn of_cluster(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
-    let cluster: Cluster = typed(backend, &CLUSTERS, name).await?;
+    let cluster: Cluster = get_typed(backend, &CLUSTERS, name).await?;
     let mut members = Members::default();
-    members.owner(cluster.spec.other.get("owner"));
-    let (users, teams) = ObjectAccess::named(cluster.spec.other.get("access"));
+    members.add_owner(cluster.spec.other.get("owner"));
+    let (users, teams) = ObjectAccess::listed_subjects(cluster.spec.other.get("access"));
     members.users.extend(users);
     members.teams.extend(teams);
-    let mut pages = backend.objects.walk(&PROJECTS, None);
-    while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+    let mut pages = backend.objects.pager(&PROJECTS, None);
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             match serde_json::from_slice::<Project>(&stored.value) {
-                Ok(project) if project.spec.allows_cluster(name) => members.project(&project),
+                Ok(project) if project.spec.allows_cluster(name) => members.add_project(&project),
                 Ok(_) => {}
-                Err(error) => tracing::error!(%error, name = stored.name, "a stored project cannot be read"),
+                Err(error) => tracing::error!(%error, name = stored.name, "cannot decode stored project"),
             }
         }
     }
-    members.shown(backend, "ClusterMembers", name).await
+    members.to_json(backend, "ClusterMembers", name).await
 }

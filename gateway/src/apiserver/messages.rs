@@ -1,8 +1,9 @@
-//! What objects of Kubernetes' own kinds are made of. From one table of fields come their schemas, what is taken out and refused
-//! of what clients send, and their form in protobuf ([`super::protobuf`]).
+//! Message descriptors for Kubernetes' built-in kinds. One table of fields drives their schemas, pruning, type checking
+//! and protobuf encoding ([`super::protobuf`]).
 //!
-//! Numbers are those of `generated.proto` in `k8s.io/api` and `k8s.io/apimachinery` v0.36.3. There is no crate to take them from:
-//! `k8s-pb` has structs for all of Kubernetes, but neither a way from and to JSON nor, by its own word, a use.
+//! Field numbers come from `generated.proto` in `k8s.io/api` and `k8s.io/apimachinery` v0.36.3. No crate provides them
+//! in a usable form: `k8s-pb` has structs for all of Kubernetes, but no JSON conversion, and describes itself as not
+//! yet usable.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,236 +11,255 @@ use hanse_api::status::Cause;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-/// What a message holds, or an object beside its type.
+/// Descriptor of a protobuf message, or of an object without `apiVersion` and `kind`.
 #[derive(Debug)]
 pub(crate) struct Message {
     pub(crate) fields: &'static [Field],
-    /// Whether whoever sets one of them sets all, for server-side apply.
-    whole: bool,
+    /// True if server-side apply treats the message as one atomic value.
+    atomic: bool,
 }
 
-/// A message whose fields are set one by one.
+/// Describes a message whose fields are managed individually.
 pub(crate) const fn message(fields: &'static [Field]) -> Message {
-    Message { fields, whole: false }
+    Message { fields, atomic: false }
 }
 
-/// A message that is one value.
-pub(crate) const fn whole(fields: &'static [Field]) -> Message {
-    Message { fields, whole: true }
+/// Describes a message that is managed as one atomic value.
+pub(crate) const fn atomic(fields: &'static [Field]) -> Message {
+    Message { fields, atomic: true }
 }
 
-/// A field of a message.
+/// Descriptor of a message field.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Field {
-    /// In protobuf.
+    /// Protobuf field number.
     pub(crate) number: u64,
-    /// In JSON.
+    /// JSON field name.
     pub(crate) name: &'static str,
-    pub(crate) of: Of,
+    pub(crate) ty: FieldType,
     presence: Presence,
-    about: &'static str,
+    description: &'static str,
 }
 
-/// What a field says that is left out, or holds nothing: an empty text, zero, false, no members.
+/// How an absent field relates to one with a zero value (empty string, 0, false, empty collection).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Presence {
-    /// Both the same: it is left out.
-    Plain,
-    /// Two different things.
+    /// They are equivalent, and zero values are omitted.
+    Implicit,
+    /// They are distinct.
     Explicit,
-    /// It is always there.
+    /// The field is always present.
     Always,
 }
 
-/// What a field holds.
+/// Type of a field.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Of {
-    Text,
-    Flag,
-    /// Of 32 bits.
-    Int,
-    /// Of 64 bits.
-    Long,
-    /// In whole seconds.
+pub(crate) enum FieldType {
+    String,
+    Bool,
+    /// 32-bit integer.
+    Int32,
+    /// 64-bit integer.
+    Int64,
+    /// Timestamp with a precision of seconds.
     Time,
     MicroTime,
-    Texts,
-    TextMap,
-    /// Values are bytes, in base64 where they are JSON.
+    StringList,
+    StringMap,
+    /// Map of byte strings, which are base64 in JSON.
     ByteMap,
-    /// Any JSON.
+    /// Arbitrary JSON.
     Json,
-    One(&'static Message),
-    /// Told apart by a field, or one value together.
-    Many(&'static Message, Option<&'static str>),
+    Message(&'static Message),
+    /// List of messages, with the field that identifies its items. Without such a key, the list is atomic.
+    MessageList(&'static Message, Option<&'static str>),
 }
 
-/// A field whose empty value says as much as none.
-pub(crate) const fn field(number: u64, name: &'static str, of: Of, about: &'static str) -> Field {
+/// Describes a field whose zero value is equivalent to its absence.
+pub(crate) const fn field(number: u64, name: &'static str, ty: FieldType, description: &'static str) -> Field {
     Field {
         number,
         name,
-        of,
-        presence: Presence::Plain,
-        about,
+        ty,
+        presence: Presence::Implicit,
+        description,
     }
 }
 
-/// A field that may be left out, which is something else than empty.
-pub(crate) const fn explicit(number: u64, name: &'static str, of: Of, about: &'static str) -> Field {
+/// Describes an optional field whose absence differs from its zero value.
+pub(crate) const fn explicit(number: u64, name: &'static str, ty: FieldType, description: &'static str) -> Field {
     Field {
         presence: Presence::Explicit,
-        ..field(number, name, of, about)
+        ..field(number, name, ty, description)
     }
 }
 
-/// An object that is always there, if only without members.
-pub(crate) const fn part(number: u64, name: &'static str, of: &'static Message, about: &'static str) -> Field {
+/// Describes a nested message that is always present, even if empty.
+pub(crate) const fn embedded(
+    number: u64,
+    name: &'static str,
+    ty: &'static Message,
+    description: &'static str,
+) -> Field {
     Field {
         presence: Presence::Always,
-        ..field(number, name, Of::One(of), about)
+        ..field(number, name, FieldType::Message(ty), description)
     }
 }
 
 /// `metadata`, the first field of every object.
-pub(crate) const METADATA: Field = field(1, "metadata", Of::One(&OBJECT_META), "Names, versions and labels.");
+pub(crate) const METADATA: Field = field(
+    1,
+    "metadata",
+    FieldType::Message(&OBJECT_META),
+    "Standard object metadata.",
+);
 
 static OBJECT_META: Message = message(&[
-    field(1, "name", Of::Text, ""),
-    field(2, "generateName", Of::Text, ""),
-    field(3, "namespace", Of::Text, ""),
-    field(4, "selfLink", Of::Text, ""),
-    field(5, "uid", Of::Text, ""),
-    field(6, "resourceVersion", Of::Text, ""),
-    field(7, "generation", Of::Long, ""),
-    field(8, "creationTimestamp", Of::Time, ""),
-    field(9, "deletionTimestamp", Of::Time, ""),
-    explicit(10, "deletionGracePeriodSeconds", Of::Long, ""),
-    field(11, "labels", Of::TextMap, ""),
-    field(12, "annotations", Of::TextMap, ""),
-    field(13, "ownerReferences", Of::Many(&OWNER_REFERENCE, Some("uid")), ""),
-    field(14, "finalizers", Of::Texts, ""),
-    field(17, "managedFields", Of::Many(&MANAGED_FIELDS, None), ""),
+    field(1, "name", FieldType::String, ""),
+    field(2, "generateName", FieldType::String, ""),
+    field(3, "namespace", FieldType::String, ""),
+    field(4, "selfLink", FieldType::String, ""),
+    field(5, "uid", FieldType::String, ""),
+    field(6, "resourceVersion", FieldType::String, ""),
+    field(7, "generation", FieldType::Int64, ""),
+    field(8, "creationTimestamp", FieldType::Time, ""),
+    field(9, "deletionTimestamp", FieldType::Time, ""),
+    explicit(10, "deletionGracePeriodSeconds", FieldType::Int64, ""),
+    field(11, "labels", FieldType::StringMap, ""),
+    field(12, "annotations", FieldType::StringMap, ""),
+    field(
+        13,
+        "ownerReferences",
+        FieldType::MessageList(&OWNER_REFERENCE, Some("uid")),
+        "",
+    ),
+    field(14, "finalizers", FieldType::StringList, ""),
+    field(17, "managedFields", FieldType::MessageList(&MANAGED_FIELDS, None), ""),
 ]);
 
 static OWNER_REFERENCE: Message = message(&[
-    field(5, "apiVersion", Of::Text, ""),
-    field(1, "kind", Of::Text, ""),
-    field(3, "name", Of::Text, ""),
-    field(4, "uid", Of::Text, ""),
-    explicit(6, "controller", Of::Flag, ""),
-    explicit(7, "blockOwnerDeletion", Of::Flag, ""),
+    field(5, "apiVersion", FieldType::String, ""),
+    field(1, "kind", FieldType::String, ""),
+    field(3, "name", FieldType::String, ""),
+    field(4, "uid", FieldType::String, ""),
+    explicit(6, "controller", FieldType::Bool, ""),
+    explicit(7, "blockOwnerDeletion", FieldType::Bool, ""),
 ]);
 
 static MANAGED_FIELDS: Message = message(&[
-    field(1, "manager", Of::Text, ""),
-    field(2, "operation", Of::Text, ""),
-    field(3, "apiVersion", Of::Text, ""),
-    field(4, "time", Of::Time, ""),
-    field(6, "fieldsType", Of::Text, ""),
-    explicit(7, "fieldsV1", Of::Json, ""),
-    field(8, "subresource", Of::Text, ""),
+    field(1, "manager", FieldType::String, ""),
+    field(2, "operation", FieldType::String, ""),
+    field(3, "apiVersion", FieldType::String, ""),
+    field(4, "time", FieldType::Time, ""),
+    field(6, "fieldsType", FieldType::String, ""),
+    explicit(7, "fieldsV1", FieldType::Json, ""),
+    field(8, "subresource", FieldType::String, ""),
 ]);
 
 /// `metadata` of a list.
 pub(crate) static LIST_META: Message = message(&[
-    field(1, "selfLink", Of::Text, ""),
-    field(2, "resourceVersion", Of::Text, ""),
-    field(3, "continue", Of::Text, ""),
-    explicit(4, "remainingItemCount", Of::Long, ""),
+    field(1, "selfLink", FieldType::String, ""),
+    field(2, "resourceVersion", FieldType::String, ""),
+    field(3, "continue", FieldType::String, ""),
+    explicit(4, "remainingItemCount", FieldType::Int64, ""),
 ]);
 
 /// `meta/v1` Status.
 pub(crate) static STATUS: Message = message(&[
-    field(1, "metadata", Of::One(&LIST_META), ""),
-    field(2, "status", Of::Text, ""),
-    field(3, "message", Of::Text, ""),
-    field(4, "reason", Of::Text, ""),
-    field(5, "details", Of::One(&STATUS_DETAILS), ""),
-    field(6, "code", Of::Int, ""),
+    field(1, "metadata", FieldType::Message(&LIST_META), ""),
+    field(2, "status", FieldType::String, ""),
+    field(3, "message", FieldType::String, ""),
+    field(4, "reason", FieldType::String, ""),
+    field(5, "details", FieldType::Message(&STATUS_DETAILS), ""),
+    field(6, "code", FieldType::Int32, ""),
 ]);
 
 static STATUS_DETAILS: Message = message(&[
-    field(1, "name", Of::Text, ""),
-    field(2, "group", Of::Text, ""),
-    field(3, "kind", Of::Text, ""),
-    field(6, "uid", Of::Text, ""),
-    field(4, "causes", Of::Many(&STATUS_CAUSE, None), ""),
-    field(5, "retryAfterSeconds", Of::Int, ""),
+    field(1, "name", FieldType::String, ""),
+    field(2, "group", FieldType::String, ""),
+    field(3, "kind", FieldType::String, ""),
+    field(6, "uid", FieldType::String, ""),
+    field(4, "causes", FieldType::MessageList(&STATUS_CAUSE, None), ""),
+    field(5, "retryAfterSeconds", FieldType::Int32, ""),
 ]);
 
 static STATUS_CAUSE: Message = message(&[
-    field(1, "reason", Of::Text, ""),
-    field(2, "message", Of::Text, ""),
-    field(3, "field", Of::Text, ""),
+    field(1, "reason", FieldType::String, ""),
+    field(2, "message", FieldType::String, ""),
+    field(3, "field", FieldType::String, ""),
 ]);
 
 /// `meta/v1` DeleteOptions.
 pub(crate) static DELETE_OPTIONS: Message = message(&[
-    explicit(1, "gracePeriodSeconds", Of::Long, ""),
-    field(2, "preconditions", Of::One(&PRECONDITIONS), ""),
-    explicit(3, "orphanDependents", Of::Flag, ""),
-    explicit(4, "propagationPolicy", Of::Text, ""),
-    field(5, "dryRun", Of::Texts, ""),
+    explicit(1, "gracePeriodSeconds", FieldType::Int64, ""),
+    field(2, "preconditions", FieldType::Message(&PRECONDITIONS), ""),
+    explicit(3, "orphanDependents", FieldType::Bool, ""),
+    explicit(4, "propagationPolicy", FieldType::String, ""),
+    field(5, "dryRun", FieldType::StringList, ""),
 ]);
 
 static PRECONDITIONS: Message = message(&[
-    explicit(1, "uid", Of::Text, ""),
-    explicit(2, "resourceVersion", Of::Text, ""),
+    explicit(1, "uid", FieldType::String, ""),
+    explicit(2, "resourceVersion", FieldType::String, ""),
 ]);
 
-/// Reviews of `authorization.k8s.io` and `authentication.k8s.io`: all have the same fields, as far as each has them.
-pub(crate) static ACCESS_REVIEW: Message = message(&[METADATA, field(2, "spec", Of::One(&REVIEW_SPEC), "")]);
+/// Access reviews of `authorization.k8s.io` and `authentication.k8s.io`. Fields that they share have the same numbers.
+pub(crate) static ACCESS_REVIEW: Message = message(&[METADATA, field(2, "spec", FieldType::Message(&REVIEW_SPEC), "")]);
 
 static REVIEW_SPEC: Message = message(&[
-    field(1, "resourceAttributes", Of::One(&RESOURCE_ATTRIBUTES), ""),
-    field(2, "nonResourceAttributes", Of::One(&PATH_ATTRIBUTES), ""),
-    field(3, "user", Of::Text, ""),
-    field(4, "groups", Of::Texts, ""),
-    field(6, "uid", Of::Text, ""),
+    field(1, "resourceAttributes", FieldType::Message(&RESOURCE_ATTRIBUTES), ""),
+    field(2, "nonResourceAttributes", FieldType::Message(&PATH_ATTRIBUTES), ""),
+    field(3, "user", FieldType::String, ""),
+    field(4, "groups", FieldType::StringList, ""),
+    field(6, "uid", FieldType::String, ""),
 ]);
 
 static RESOURCE_ATTRIBUTES: Message = message(&[
-    field(1, "namespace", Of::Text, ""),
-    field(2, "verb", Of::Text, ""),
-    field(3, "group", Of::Text, ""),
-    field(4, "version", Of::Text, ""),
-    field(5, "resource", Of::Text, ""),
-    field(6, "subresource", Of::Text, ""),
-    field(7, "name", Of::Text, ""),
+    field(1, "namespace", FieldType::String, ""),
+    field(2, "verb", FieldType::String, ""),
+    field(3, "group", FieldType::String, ""),
+    field(4, "version", FieldType::String, ""),
+    field(5, "resource", FieldType::String, ""),
+    field(6, "subresource", FieldType::String, ""),
+    field(7, "name", FieldType::String, ""),
 ]);
 
-static PATH_ATTRIBUTES: Message = message(&[field(1, "path", Of::Text, ""), field(2, "verb", Of::Text, "")]);
+static PATH_ATTRIBUTES: Message = message(&[
+    field(1, "path", FieldType::String, ""),
+    field(2, "verb", FieldType::String, ""),
+]);
 
 /// SelfSubjectRulesReview, whose `spec` names a namespace.
-pub(crate) static RULES_REVIEW: Message = message(&[METADATA, field(2, "spec", Of::One(&RULES_REVIEW_SPEC), "")]);
+pub(crate) static RULES_REVIEW: Message =
+    message(&[METADATA, field(2, "spec", FieldType::Message(&RULES_REVIEW_SPEC), "")]);
 
-static RULES_REVIEW_SPEC: Message = message(&[field(1, "namespace", Of::Text, "")]);
+static RULES_REVIEW_SPEC: Message = message(&[field(1, "namespace", FieldType::String, "")]);
 
 impl Message {
-    /// Schemas of the fields by name, without `metadata`.
+    /// Returns the schemas of all fields except `metadata`, by name.
     pub(crate) fn schemas(&self) -> Map<String, Value> {
-        let own = self.fields.iter().filter(|f| f.name != METADATA.name);
-        own.map(|f| (f.name.to_owned(), f.schema())).collect()
+        let fields = self.fields.iter().filter(|f| f.name != METADATA.name);
+        fields.map(|f| (f.name.to_owned(), f.schema())).collect()
     }
 
-    /// Brings a value into the form in which Kubernetes keeps it: without fields that are not known, without those that say
-    /// nothing, with times and base64 written in one way. What does not fit stays, for [`Message::faults`].
-    pub(crate) fn clean(&self, value: &mut Value) {
+    /// Normalizes a value as Kubernetes stores it: drops unknown fields and zero values, and canonicalizes timestamps
+    /// and base64. Values of the wrong type are left for [`Message::type_errors`].
+    pub(crate) fn normalize(&self, value: &mut Value) {
         let Some(map) = value.as_object_mut() else { return };
         map.retain(|name, value| {
             let Some(field) = self.fields.iter().find(|f| f.name == name) else {
                 return false;
             };
-            field.of.clean(value);
-            !value.is_null() && (field.presence != Presence::Plain || !is_nothing(value))
+            field.ty.normalize(value);
+            !value.is_null() && (field.presence != Presence::Implicit || !is_zero_value(value))
         });
         for field in self.fields.iter().filter(|f| f.presence == Presence::Always) {
             map.entry(field.name).or_insert_with(|| json!({}));
         }
     }
 
-    /// An object of which nothing is said: what a new one is compared with for who manages what.
+    /// Returns the empty object, which is the baseline for the managed fields of a new object.
     pub(crate) fn empty(&self) -> Value {
         let always = self.fields.iter().filter(|f| f.presence == Presence::Always);
         always
@@ -248,21 +268,21 @@ impl Message {
             .into()
     }
 
-    /// Every value below `path` that is of a wrong type, `metadata` apart.
-    pub(crate) fn faults(&self, value: &Value, path: &str) -> Vec<Cause> {
+    /// Returns an error for each value under `path` that has the wrong type, except in `metadata`.
+    pub(crate) fn type_errors(&self, value: &Value, path: &str) -> Vec<Cause> {
         let Some(map) = value.as_object() else {
-            return vec![fault(path, "must be an object")];
+            return vec![type_error(path, "must be an object")];
         };
-        let own = self.fields.iter().filter(|f| f.name != METADATA.name);
-        let there = own.filter_map(|f| Some((f, map.get(f.name)?)));
-        there
+        let fields = self.fields.iter().filter(|f| f.name != METADATA.name);
+        let present = fields.filter_map(|f| Some((f, map.get(f.name)?)));
+        present
             .flat_map(|(f, value)| {
                 let path = if path.is_empty() {
                     f.name.to_owned()
                 } else {
                     format!("{path}.{}", f.name)
                 };
-                f.of.faults(value, &path)
+                f.ty.type_errors(value, &path)
             })
             .collect()
     }
@@ -270,126 +290,136 @@ impl Message {
 
 impl Field {
     fn schema(&self) -> Value {
-        let mut schema = self.of.schema();
-        schema["description"] = self.about.into();
+        let mut schema = self.ty.schema();
+        schema["description"] = self.description.into();
         schema
     }
 }
 
-fn object(message: &Message) -> Value {
+fn object_schema(message: &Message) -> Value {
     let mut schema = json!({ "type": "object", "properties": message.schemas() });
-    if message.whole {
+    if message.atomic {
         schema["x-kubernetes-map-type"] = "atomic".into();
     }
     schema
 }
 
-impl Of {
+impl FieldType {
     fn schema(self) -> Value {
         let map = |values: Value| json!({ "type": "object", "additionalProperties": values });
         match self {
-            Self::Text => json!({ "type": "string" }),
-            Self::Flag => json!({ "type": "boolean" }),
-            Self::Int => json!({ "type": "integer", "format": "int32" }),
-            Self::Long => json!({ "type": "integer", "format": "int64" }),
+            Self::String => json!({ "type": "string" }),
+            Self::Bool => json!({ "type": "boolean" }),
+            Self::Int32 => json!({ "type": "integer", "format": "int32" }),
+            Self::Int64 => json!({ "type": "integer", "format": "int64" }),
             Self::Time | Self::MicroTime => json!({ "type": "string", "format": "date-time" }),
-            Self::Texts => {
+            Self::StringList => {
                 json!({ "type": "array", "items": { "type": "string" }, "x-kubernetes-list-type": "atomic" })
             }
-            Self::TextMap => map(json!({ "type": "string" })),
+            Self::StringMap => map(json!({ "type": "string" })),
             Self::ByteMap => map(json!({ "type": "string", "format": "byte" })),
             Self::Json => json!({ "x-kubernetes-preserve-unknown-fields": true }),
-            Self::One(message) => object(message),
-            Self::Many(message, None) => {
-                json!({ "type": "array", "items": object(message), "x-kubernetes-list-type": "atomic" })
+            Self::Message(message) => object_schema(message),
+            Self::MessageList(message, None) => {
+                json!({ "type": "array", "items": object_schema(message), "x-kubernetes-list-type": "atomic" })
             }
-            Self::Many(message, Some(key)) => json!({
-                "type": "array", "items": object(message), "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": [key],
+            Self::MessageList(message, Some(key)) => json!({
+                "type": "array", "items": object_schema(message), "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": [key],
             }),
         }
     }
 
-    fn clean(self, value: &mut Value) {
+    fn normalize(self, value: &mut Value) {
         match (self, value) {
-            (Self::One(message), value) => message.clean(value),
-            (Self::Many(message, _), Value::Array(items)) => items.iter_mut().for_each(|item| message.clean(item)),
+            (Self::Message(message), value) => message.normalize(value),
+            (Self::MessageList(message, _), Value::Array(items)) => {
+                items.iter_mut().for_each(|item| message.normalize(item))
+            }
             (Self::ByteMap, Value::Object(map)) => {
                 for value in map.values_mut() {
-                    if let Some(bytes) = bytes_of(value) {
+                    if let Some(bytes) = decode_base64(value) {
                         *value = STANDARD.encode(bytes).into();
                     }
                 }
             }
             (Self::Time | Self::MicroTime, value) => {
-                if let Some(time) = time_of(value) {
-                    *value = self.time(time);
+                if let Some(time) = parse_time(value) {
+                    *value = self.format_time(time);
                 }
             }
             _ => {}
         }
     }
 
-    /// A time as this field writes it.
-    pub(crate) fn time(self, time: Timestamp) -> Value {
+    /// Formats a timestamp with this type's precision.
+    pub(crate) fn format_time(self, time: Timestamp) -> Value {
         match self {
             Self::MicroTime => format!("{time:.6}").into(),
             _ => format!("{time:.0}").into(),
         }
     }
 
-    fn faults(self, value: &Value, path: &str) -> Vec<Cause> {
-        let unless = |good: bool, what: &str| if good { Vec::new() } else { vec![fault(path, what)] };
-        let each = |value: &Value, good: &dyn Fn(&Value) -> bool, what: &str| {
+    fn type_errors(self, value: &Value, path: &str) -> Vec<Cause> {
+        let require = |is_valid: bool, expected: &str| {
+            if is_valid {
+                Vec::new()
+            } else {
+                vec![type_error(path, expected)]
+            }
+        };
+        let check_values = |value: &Value, is_valid: &dyn Fn(&Value) -> bool, expected: &str| {
             let Some(map) = value.as_object() else {
-                return vec![fault(path, "must be an object")];
+                return vec![type_error(path, "must be an object")];
             };
-            let bad = map.iter().filter(|(_, value)| !good(value));
-            bad.map(|(key, _)| fault(&format!("{path}[{key}]"), what)).collect()
+            let invalid = map.iter().filter(|(_, value)| !is_valid(value));
+            invalid
+                .map(|(key, _)| type_error(&format!("{path}[{key}]"), expected))
+                .collect()
         };
         match self {
-            Self::Text => unless(value.is_string(), "must be a string"),
-            Self::Flag => unless(value.is_boolean(), "must be true or false"),
-            Self::Int => unless(
+            Self::String => require(value.is_string(), "must be a string"),
+            Self::Bool => require(value.is_boolean(), "must be true or false"),
+            Self::Int32 => require(
                 value.as_i64().is_some_and(|n| i32::try_from(n).is_ok()),
-                "must be a whole number of 32 bits",
+                "must be a 32-bit integer",
             ),
-            Self::Long => unless(value.is_i64(), "must be a whole number of 64 bits"),
-            Self::Time | Self::MicroTime => unless(time_of(value).is_some(), "must be a time (RFC 3339)"),
-            Self::Texts => {
-                let good = value.as_array().is_some_and(|list| list.iter().all(Value::is_string));
-                unless(good, "must be a list of strings")
+            Self::Int64 => require(value.is_i64(), "must be a 64-bit integer"),
+            Self::Time | Self::MicroTime => require(parse_time(value).is_some(), "must be a time (RFC 3339)"),
+            Self::StringList => {
+                let is_valid = value.as_array().is_some_and(|list| list.iter().all(Value::is_string));
+                require(is_valid, "must be a list of strings")
             }
-            Self::TextMap => each(value, &Value::is_string, "must be a string"),
-            // The value itself is nobody's business, not even in an error.
-            Self::ByteMap => each(
+            Self::StringMap => check_values(value, &Value::is_string, "must be a string"),
+            // The value may be secret, so the error must not include it.
+            Self::ByteMap => check_values(
                 value,
-                &|v| bytes_of(v).is_some(),
+                &|v| decode_base64(v).is_some(),
                 "must be base64 (RFC 4648, section 4)",
             ),
             Self::Json => Vec::new(),
-            Self::One(message) => message.faults(value, path),
-            Self::Many(message, _) => {
+            Self::Message(message) => message.type_errors(value, path),
+            Self::MessageList(message, _) => {
                 let Some(items) = value.as_array() else {
-                    return vec![fault(path, "must be a list")];
+                    return vec![type_error(path, "must be a list")];
                 };
                 let items = items.iter().enumerate();
                 items
-                    .flat_map(|(at, item)| message.faults(item, &format!("{path}[{at}]")))
+                    .flat_map(|(index, item)| message.type_errors(item, &format!("{path}[{index}]")))
                     .collect()
             }
         }
     }
 }
 
-fn fault(path: &str, what: &str) -> Cause {
+fn type_error(path: &str, expected: &str) -> Cause {
     Cause {
         reason: "FieldValueTypeInvalid".into(),
-        message: format!("Invalid value: {what}"),
+        message: format!("Invalid value: {expected}"),
         field: path.to_owned(),
     }
 }
 
-fn is_nothing(value: &Value) -> bool {
+fn is_zero_value(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(flag) => !flag,
@@ -400,8 +430,8 @@ fn is_nothing(value: &Value) -> bool {
     }
 }
 
-/// Bytes from base64, in which Kubernetes lets lines be broken.
-pub(crate) fn bytes_of(value: &Value) -> Option<Vec<u8>> {
+/// Decodes base64. Like Kubernetes, it ignores line breaks.
+pub(crate) fn decode_base64(value: &Value) -> Option<Vec<u8>> {
     let text = value.as_str()?;
     if text.contains(['\r', '\n']) {
         return STANDARD.decode(text.replace(['\r', '\n'], "")).ok();
@@ -409,8 +439,8 @@ pub(crate) fn bytes_of(value: &Value) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
 
-/// A time from its text.
-pub(crate) fn time_of(value: &Value) -> Option<Timestamp> {
+/// Parses an RFC 3339 timestamp.
+pub(crate) fn parse_time(value: &Value) -> Option<Timestamp> {
     value.as_str()?.parse().ok()
 }
 
@@ -418,48 +448,51 @@ pub(crate) fn time_of(value: &Value) -> Option<Timestamp> {
 mod tests {
     use super::*;
 
-    static PART: Message = message(&[field(1, "name", Of::Text, ""), explicit(2, "on", Of::Flag, "")]);
-    static WHOLE: Message = message(&[
+    static ITEM: Message = message(&[
+        field(1, "name", FieldType::String, ""),
+        explicit(2, "on", FieldType::Bool, ""),
+    ]);
+    static OBJECT: Message = message(&[
         METADATA,
-        field(2, "text", Of::Text, "A text."),
-        field(3, "data", Of::ByteMap, ""),
-        field(4, "at", Of::Time, ""),
-        field(5, "exactly", Of::MicroTime, ""),
-        explicit(6, "count", Of::Int, ""),
-        field(7, "parts", Of::Many(&PART, Some("name")), ""),
+        field(2, "text", FieldType::String, "A text."),
+        field(3, "data", FieldType::ByteMap, ""),
+        field(4, "at", FieldType::Time, ""),
+        field(5, "exactly", FieldType::MicroTime, ""),
+        explicit(6, "count", FieldType::Int32, ""),
+        field(7, "parts", FieldType::MessageList(&ITEM, Some("name")), ""),
     ]);
 
     #[test]
-    fn what_says_nothing_goes_and_what_is_left_is_written_in_one_way() {
+    fn normalize_drops_zero_values_and_canonicalizes_the_rest() {
         let mut value = json!({
             "text": "", "unheard": 1, "data": { "a": "Y\nQ==\n", "b": "" }, "at": "2026-01-02T03:04:05.678+01:00",
             "exactly": "2026-01-02T03:04:05Z", "count": 0, "parts": [{ "name": "x", "on": false, "off": 1 }],
         });
-        WHOLE.clean(&mut value);
+        OBJECT.normalize(&mut value);
         let want = json!({
             "data": { "a": "YQ==", "b": "" }, "at": "2026-01-02T02:04:05Z", "exactly": "2026-01-02T03:04:05.000000Z",
             "count": 0, "parts": [{ "name": "x", "on": false }],
         });
         assert_eq!(value, want);
-        assert!(WHOLE.faults(&value, "").is_empty());
+        assert!(OBJECT.type_errors(&value, "").is_empty());
     }
 
     #[test]
-    fn values_of_wrong_types_are_named_by_their_paths_and_not_shown() {
+    fn type_errors_name_the_path_but_not_the_value() {
         let mut value = json!({
             "text": 1, "data": { "a": "no base64" }, "at": "soon", "count": 1_u64 << 40, "parts": [{}, { "name": [1] }, 1],
         });
-        WHOLE.clean(&mut value);
-        let faults = WHOLE.faults(&value, "");
-        let fields: Vec<&str> = faults.iter().map(|f| f.field.as_str()).collect();
+        OBJECT.normalize(&mut value);
+        let type_errors = OBJECT.type_errors(&value, "");
+        let fields: Vec<&str> = type_errors.iter().map(|f| f.field.as_str()).collect();
         assert_eq!(fields, ["text", "data[a]", "at", "count", "parts[1].name", "parts[2]"]);
-        assert!(!format!("{faults:?}").contains("no base64"));
-        assert_eq!(WHOLE.faults(&json!([]), "spec")[0].field, "spec");
+        assert!(!format!("{type_errors:?}").contains("no base64"));
+        assert_eq!(OBJECT.type_errors(&json!([]), "spec")[0].field, "spec");
     }
 
     #[test]
-    fn schemas_say_how_items_are_told_apart() {
-        let schemas = WHOLE.schemas();
+    fn schemas_include_list_map_keys() {
+        let schemas = OBJECT.schemas();
         assert_eq!(schemas["text"], json!({ "type": "string", "description": "A text." }));
         assert_eq!(schemas["parts"]["x-kubernetes-list-map-keys"], json!(["name"]));
         assert!(!schemas.contains_key("metadata"));

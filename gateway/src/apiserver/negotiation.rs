@@ -1,18 +1,18 @@
-//! In which form a caller wants his answer, and in which form he sent his body.
+//! Content negotiation: the response format from `Accept`, and the request body format from `Content-Type`.
 
 use hanse_api::status::{Reason, Status};
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 
-/// Most media ranges that are looked at.
+/// Maximum number of media ranges to consider.
 const MAX_RANGES: usize = 64;
-/// Deepest nesting of a body.
+/// Maximum nesting depth of a body.
 const MAX_DEPTH: usize = 128;
 
-/// Shape of the objects in an answer. All are JSON.
+/// Representation of the objects in a response. All are JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum ResponseFormat {
     /// The objects themselves.
     Objects,
     /// `meta.k8s.io/v1` Table (the version is echoed).
@@ -23,8 +23,9 @@ pub(crate) enum Form {
     Discovery,
 }
 
-/// The first form in the `Accept` header that can be served; `discovery` says whether that of `/apis` counts.
-pub(crate) fn form(headers: &HeaderMap, discovery: bool) -> Result<Form, Box<Status>> {
+/// Returns the first supported format in the `Accept` header. Aggregated discovery is considered only if `discovery` is
+/// true.
+pub(crate) fn response_format(headers: &HeaderMap, discovery: bool) -> Result<ResponseFormat, Box<Status>> {
     let values: Vec<&str> = headers.get_all(ACCEPT).iter().filter_map(|v| v.to_str().ok()).collect();
     let mut ranges = values
         .iter()
@@ -34,9 +35,9 @@ pub(crate) fn form(headers: &HeaderMap, discovery: bool) -> Result<Form, Box<Sta
         .take(MAX_RANGES)
         .peekable();
     if ranges.peek().is_none() {
-        return Ok(Form::Objects);
+        return Ok(ResponseFormat::Objects);
     }
-    ranges.find_map(|r| served(r, discovery)).ok_or_else(|| {
+    ranges.find_map(|r| parse_range(r, discovery)).ok_or_else(|| {
         Box::new(Status::new(
             Reason::NotAcceptable,
             "only the following media types are accepted: application/json, application/json;as=Table;v=v1;g=meta.k8s.io, \
@@ -45,7 +46,7 @@ pub(crate) fn form(headers: &HeaderMap, discovery: bool) -> Result<Form, Box<Sta
     })
 }
 
-fn served(range: &str, discovery: bool) -> Option<Form> {
+fn parse_range(range: &str, discovery: bool) -> Option<ResponseFormat> {
     let mut parts = range.split(';').map(str::trim);
     let media = parts.next()?;
     if !matches!(
@@ -60,7 +61,7 @@ fn served(range: &str, discovery: bool) -> Option<Form> {
             Some(("as", v)) => kind = v,
             Some(("g", v)) => group = v,
             Some(("v", v)) => version = v,
-            // A quality of zero means "not this".
+            // `q=0` excludes the media type.
             Some(("q", v)) if v.trim_matches(['0', '.']).is_empty() => return None,
             _ => {}
         }
@@ -71,17 +72,19 @@ fn served(range: &str, discovery: bool) -> Option<Form> {
         _ => "",
     };
     match (kind, group) {
-        ("", _) => Some(Form::Objects),
-        ("Table", "meta.k8s.io") if !meta_version.is_empty() => Some(Form::Table(meta_version)),
+        ("", _) => Some(ResponseFormat::Objects),
+        ("Table", "meta.k8s.io") if !meta_version.is_empty() => Some(ResponseFormat::Table(meta_version)),
         ("PartialObjectMetadata" | "PartialObjectMetadataList", "meta.k8s.io") if !meta_version.is_empty() => {
-            Some(Form::Metadata(meta_version))
+            Some(ResponseFormat::Metadata(meta_version))
         }
-        ("APIGroupDiscoveryList", "apidiscovery.k8s.io") if discovery && version == "v2" => Some(Form::Discovery),
+        ("APIGroupDiscoveryList", "apidiscovery.k8s.io") if discovery && version == "v2" => {
+            Some(ResponseFormat::Discovery)
+        }
         _ => None,
     }
 }
 
-/// Media type of a body, without parameters, in lower case; JSON when there is none.
+/// Returns the body's media type in lower case, without parameters. Defaults to JSON.
 pub(crate) fn content_type(headers: &HeaderMap) -> String {
     let text = headers
         .get(CONTENT_TYPE)
@@ -95,7 +98,7 @@ pub(crate) fn content_type(headers: &HeaderMap) -> String {
     }
 }
 
-/// Reads an object from a body.
+/// Decodes an object from a request body.
 pub(crate) fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Value, Box<Status>> {
     match content_type(headers).as_str() {
         media @ ("application/json" | "application/yaml") => decode_as(media, body),
@@ -103,34 +106,36 @@ pub(crate) fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Value, Box<Stat
     }
 }
 
-/// Reads an object in JSON, or for every other media type in YAML.
+/// Decodes an object as JSON or, for any other media type, as YAML.
 pub(crate) fn decode_as(media: &str, body: &[u8]) -> Result<Value, Box<Status>> {
-    let bad = |why: String| {
+    let bad_request = |reason: String| {
         Box::new(Status::new(
             Reason::BadRequest,
-            format!("the object provided is unrecognized (must be of type Object): {why}"),
+            format!("the object provided is unrecognized (must be of type Object): {reason}"),
         ))
     };
     let value: Value = match media {
-        "application/json" => serde_json::from_slice(body).map_err(|e| bad(e.to_string()))?,
+        "application/json" => serde_json::from_slice(body).map_err(|e| bad_request(e.to_string()))?,
         _ => {
-            let text = std::str::from_utf8(body).map_err(|e| bad(e.to_string()))?;
-            // As deep as JSON may be: deeper values would exhaust the stack of whoever writes or drops them.
+            let text = std::str::from_utf8(body).map_err(|e| bad_request(e.to_string()))?;
+            // Use the same depth limit as for JSON. Deeper values would overflow the stack when they are serialized or
+            // dropped.
             let options = serde_saphyr::options! { budget: serde_saphyr::budget! { max_depth: MAX_DEPTH } };
-            serde_saphyr::from_str_with_options(text, options).map_err(|e| bad(e.to_string()))?
+            serde_saphyr::from_str_with_options(text, options).map_err(|e| bad_request(e.to_string()))?
         }
     };
     if value.is_object() {
         Ok(value)
     } else {
-        Err(bad("it is not an object".into()))
+        Err(bad_request("it is not an object".into()))
     }
 }
 
-/// 415, naming what is understood.
-pub(crate) fn unsupported(media: &str, known: &str) -> Box<Status> {
-    let message =
-        format!("the body of the request was in an unknown format ({media}) - accepted media types include: {known}");
+/// Returns the 415 error, which lists the supported media types.
+pub(crate) fn unsupported(media: &str, supported: &str) -> Box<Status> {
+    let message = format!(
+        "the body of the request was in an unknown format ({media}) - accepted media types include: {supported}"
+    );
     Box::new(Status::new(Reason::UnsupportedMediaType, message))
 }
 
@@ -145,44 +150,59 @@ mod tests {
     }
 
     #[test]
-    fn forms() {
+    fn accept_header_selects_the_format() {
         let table = [
-            ("application/json", Form::Objects),
-            ("*/*", Form::Objects),
-            ("application/vnd.kubernetes.protobuf,application/json", Form::Objects),
+            ("application/json", ResponseFormat::Objects),
+            ("*/*", ResponseFormat::Objects),
+            (
+                "application/vnd.kubernetes.protobuf,application/json",
+                ResponseFormat::Objects,
+            ),
             (
                 "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json",
-                Form::Table("v1"),
+                ResponseFormat::Table("v1"),
             ),
             (
                 "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
-                Form::Metadata("v1"),
+                ResponseFormat::Metadata("v1"),
             ),
-            ("application/json;as=Unknown;v=v1;g=x,application/json", Form::Objects),
-            ("application/json;stream=watch", Form::Objects),
+            (
+                "application/json;as=Unknown;v=v1;g=x,application/json",
+                ResponseFormat::Objects,
+            ),
+            ("application/json;stream=watch", ResponseFormat::Objects),
             (
                 "application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io, application/json;q=0.5",
-                Form::Objects,
+                ResponseFormat::Objects,
             ),
         ];
         for (text, want) in table {
-            assert_eq!(form(&accept(text), false).unwrap(), want, "{text}");
+            assert_eq!(response_format(&accept(text), false).unwrap(), want, "{text}");
         }
-        assert_eq!(form(&HeaderMap::new(), false).unwrap(), Form::Objects);
+        assert_eq!(
+            response_format(&HeaderMap::new(), false).unwrap(),
+            ResponseFormat::Objects
+        );
         for bad in [
             "application/vnd.kubernetes.protobuf",
             "text/html",
             "application/json;q=0",
         ] {
-            assert_eq!(form(&accept(bad), false).unwrap_err().code, 406, "{bad}");
+            assert_eq!(response_format(&accept(bad), false).unwrap_err().code, 406, "{bad}");
         }
         let discovery = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
-        assert_eq!(form(&accept(discovery), true).unwrap(), Form::Discovery);
-        assert_eq!(form(&accept(discovery), false).unwrap(), Form::Objects);
+        assert_eq!(
+            response_format(&accept(discovery), true).unwrap(),
+            ResponseFormat::Discovery
+        );
+        assert_eq!(
+            response_format(&accept(discovery), false).unwrap(),
+            ResponseFormat::Objects
+        );
     }
 
     #[test]
-    fn bodies() {
+    fn bodies_are_decoded_by_media_type_within_limits() {
         let with = |media: &str, body: &str| {
             let mut map = HeaderMap::new();
             map.insert(CONTENT_TYPE, media.parse().unwrap());

@@ -1,7 +1,7 @@
-//! Objects as JSON values: the fields that the server owns, and what it does with them.
+//! Helpers for objects as JSON values, and the handling of server-owned fields.
 //!
-//! Objects are kept as they came, so that fields of a later version or of vCluster Platform survive a round trip
-//! through this one. Typed access is for the rules of each kind.
+//! Objects are stored as received, so that fields of a later version or of vCluster Platform survive a round trip. Only
+//! the rules of each kind use typed access.
 
 use hanse_api::Timestamp;
 use hanse_api::name;
@@ -9,49 +9,49 @@ use hanse_api::ownership::{self, FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 use hanse_api::status::Cause;
 use serde_json::{Map, Value, json};
 
-/// Most bytes of all annotations of an object (as in Kubernetes).
-const MAX_ANNOTATIONS: usize = 256 * 1024;
-/// Most finalizers of an object.
+/// Maximum total size in bytes of an object's annotations (as in Kubernetes).
+const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
+/// Maximum number of finalizers per object.
 const MAX_FINALIZERS: usize = 64;
 
-/// `metadata`, made if absent or of a wrong type.
+/// Returns `metadata`, replacing it with an empty map if it is absent or has the wrong type.
 pub(crate) fn meta_mut(object: &mut Value) -> &mut Map<String, Value> {
     member_mut(object, "metadata")
 }
 
-/// Member `key` as an object, made if absent or of a wrong type.
+/// Returns the member `key`, replacing it with an empty map if it is absent or has the wrong type.
 pub(crate) fn member_mut<'a>(value: &'a mut Value, key: &str) -> &'a mut Map<String, Value> {
     as_map(as_map(value).entry(key).or_insert_with(|| json!({})))
 }
 
-/// A value as an object, made into one if it is none.
+/// Returns `value` as a map, replacing it with an empty one if it has another type.
 pub(crate) fn as_map(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
     match value {
         Value::Object(map) => map,
-        // Made into an object just above.
+        // The value was replaced with a map above.
         _ => unreachable!("the value is an object"),
     }
 }
 
-/// A text in `metadata`, empty when absent.
-pub(crate) fn meta_text<'a>(object: &'a Value, key: &str) -> &'a str {
+/// Returns a string field of `metadata`, or an empty string if it is absent.
+pub(crate) fn meta_str<'a>(object: &'a Value, key: &str) -> &'a str {
     object["metadata"][key].as_str().unwrap_or_default()
 }
 
-/// `metadata.name`.
+/// Returns `metadata.name`.
 pub(crate) fn name(object: &Value) -> &str {
-    meta_text(object, "name")
+    meta_str(object, "name")
 }
 
-/// Whether deletion was asked for.
+/// Returns true if the object is marked for deletion.
 pub(crate) fn is_terminating(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
-/// `metadata.finalizers`.
+/// Returns `metadata.finalizers`.
 pub(crate) fn finalizers(object: &Value) -> Vec<&str> {
     object["metadata"]["finalizers"]
         .as_array()
@@ -59,7 +59,7 @@ pub(crate) fn finalizers(object: &Value) -> Vec<&str> {
         .unwrap_or_default()
 }
 
-/// Adds a finalizer unless it is there.
+/// Adds a finalizer unless it is already present.
 pub(crate) fn add_finalizer(object: &mut Value, finalizer: &str) {
     if !finalizers(object).contains(&finalizer) {
         let list = meta_mut(object).entry("finalizers").or_insert_with(|| json!([]));
@@ -72,8 +72,8 @@ pub(crate) fn add_finalizer(object: &mut Value, finalizer: &str) {
     }
 }
 
-/// Sets what every new object gets, and removes what a client may not choose.
-pub(crate) fn stamp_new(object: &mut Value, uid: String, now: Timestamp) {
+/// Initializes the metadata of a new object, and removes the fields that clients may not set.
+pub(crate) fn init_metadata(object: &mut Value, uid: String, now: Timestamp) {
     let meta = meta_mut(object);
     for key in [
         "deletionTimestamp",
@@ -100,24 +100,25 @@ const SERVER_OWNED: [&str; 7] = [
     "deletionGracePeriodSeconds",
 ];
 
-/// The object to store for an update of the main resource: the caller's words where he has a say, the old ones elsewhere.
+/// Returns the object to store for an update of the main resource: `new`, with the status and server-owned fields of
+/// `old`.
 pub(crate) fn merge_update(old: &Value, mut new: Value) -> Value {
     keep_server_owned(old, &mut new);
-    keep(old, &mut new, "status");
+    copy_field(old, &mut new, "status");
     if differs_in_spec(old, &new) {
         bump_generation(&mut new);
     }
     new
 }
 
-/// The object to store for an update of `/status`: nothing but the status changes.
+/// Returns the object to store for an update of `/status`: `old`, with the status of `new`.
 pub(crate) fn merge_status(old: &Value, new: &Value) -> Value {
     let mut merged = old.clone();
-    keep(new, &mut merged, "status");
+    copy_field(new, &mut merged, "status");
     merged
 }
 
-fn keep(from: &Value, to: &mut Value, key: &str) {
+fn copy_field(from: &Value, to: &mut Value, key: &str) {
     let map = as_map(to);
     match from.get(key) {
         Some(value) => {
@@ -130,8 +131,8 @@ fn keep(from: &Value, to: &mut Value, key: &str) {
 }
 
 fn keep_server_owned(old: &Value, new: &mut Value) {
-    keep(old, new, "apiVersion");
-    keep(old, new, "kind");
+    copy_field(old, new, "apiVersion");
+    copy_field(old, new, "kind");
     let old_meta = &old["metadata"];
     let meta = meta_mut(new);
     meta.remove("resourceVersion");
@@ -143,7 +144,7 @@ fn keep_server_owned(old: &Value, new: &mut Value) {
             None => meta.remove(key),
         };
     }
-    // An empty map or list says the same as none.
+    // An empty map or list is equivalent to an absent one.
     meta.retain(|key, value| {
         let is_empty = match value {
             Value::Object(map) => map.is_empty(),
@@ -170,112 +171,116 @@ fn differs_in_spec(old: &Value, new: &Value) -> bool {
     rest(old) != rest(new)
 }
 
-/// Adds one to `generation`; some of Kubernetes' own kinds have none.
+/// Increments `generation` if the object has one. Some built-in kinds do not.
 pub(crate) fn bump_generation(object: &mut Value) {
     if let Some(generation) = object["metadata"]["generation"].as_i64() {
         meta_mut(object).insert("generation".into(), (generation + 1).into());
     }
 }
 
-/// Faults of `metadata` that no kind allows.
-pub(crate) fn meta_faults(object: &Value) -> Vec<Cause> {
+/// Validates the parts of `metadata` that are common to all kinds.
+pub(crate) fn validate_metadata(object: &Value) -> Vec<Cause> {
     let meta = &object["metadata"];
-    let fault = |field: String, message: String| Cause {
+    let invalid = |field: String, message: String| Cause {
         reason: "FieldValueInvalid".into(),
         message,
         field,
     };
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for key in ["labels", "annotations"] {
         let map = &meta[key];
-        let texts = map.as_object().is_none_or(|m| m.values().all(Value::is_string));
-        if !(map.is_null() || map.is_object()) || !texts {
-            faults.push(fault(
+        let all_strings = map.as_object().is_none_or(|m| m.values().all(Value::is_string));
+        if !(map.is_null() || map.is_object()) || !all_strings {
+            errors.push(invalid(
                 format!("metadata.{key}"),
                 "Invalid value: must be a map of strings to strings".into(),
             ));
         }
     }
-    faults.extend(named_faults(meta));
+    errors.extend(validate_names(meta));
     let size: usize = meta["annotations"]
         .as_object()
         .map(|m| m.iter().map(|(k, v)| k.len() + v.as_str().map_or(0, str::len)).sum())
         .unwrap_or_default();
-    if size > MAX_ANNOTATIONS {
-        faults.push(Cause {
+    if size > MAX_ANNOTATION_BYTES {
+        errors.push(Cause {
             reason: "FieldValueTooLong".into(),
-            message: format!("Too long: may not be more than {MAX_ANNOTATIONS} bytes"),
+            message: format!("Too long: may not be more than {MAX_ANNOTATION_BYTES} bytes"),
             field: "metadata.annotations".into(),
         });
     }
     let list = &meta["finalizers"];
-    let good = list.is_null()
+    let is_valid = list.is_null()
         || list
             .as_array()
             .is_some_and(|f| f.len() <= MAX_FINALIZERS && f.iter().all(Value::is_string));
-    if !good {
-        faults.push(fault(
+    if !is_valid {
+        errors.push(invalid(
             "metadata.finalizers".into(),
             format!("Invalid value: must be a list of at most {MAX_FINALIZERS} names"),
         ));
     }
     let has = |finalizer| finalizers(object).contains(&finalizer);
     if has(FINALIZER_ORPHAN) && has(FINALIZER_FOREGROUND) {
-        faults.push(fault(
+        errors.push(invalid(
             "metadata.finalizers".into(),
             format!(
                 "Invalid value: {list}: finalizer {FINALIZER_ORPHAN} and {FINALIZER_FOREGROUND} cannot be both set"
             ),
         ));
     }
-    faults.extend(ownership::faults(&meta["ownerReferences"]));
-    faults
+    errors.extend(ownership::validate(&meta["ownerReferences"]));
+    errors
 }
 
-/// Names in `metadata` that are none: of labels and annotations, of what labels say, of finalizers. In Kubernetes' words.
-fn named_faults(meta: &Value) -> Vec<Cause> {
-    let of = |field: &str, bad: &str, why: Vec<String>| -> Vec<Cause> {
-        let cause = |why| Cause {
+/// Validates label keys and values, annotation keys and finalizer names, with Kubernetes' wording.
+fn validate_names(meta: &Value) -> Vec<Cause> {
+    let causes = |field: &str, bad: &str, reason: Vec<String>| -> Vec<Cause> {
+        let cause = |reason| Cause {
             reason: "FieldValueInvalid".into(),
-            message: format!("Invalid value: {bad:?}: {why}"),
+            message: format!("Invalid value: {bad:?}: {reason}"),
             field: format!("metadata.{field}"),
         };
-        why.into_iter().map(cause).collect()
+        reason.into_iter().map(cause).collect()
     };
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for (key, value) in meta["labels"].as_object().into_iter().flatten() {
-        faults.extend(of("labels", key, name::qualified_faults(key)));
+        errors.extend(causes("labels", key, name::qualified_name_errors(key)));
         let value = value.as_str().unwrap_or_default();
-        faults.extend(of("labels", value, name::label_value_faults(value)));
+        errors.extend(causes("labels", value, name::label_value_errors(value)));
     }
     for key in meta["annotations"].as_object().into_iter().flat_map(Map::keys) {
-        // Here upper case does no harm.
-        faults.extend(of("annotations", key, name::qualified_faults(&key.to_lowercase())));
+        // Annotation keys may contain upper case letters.
+        errors.extend(causes(
+            "annotations",
+            key,
+            name::qualified_name_errors(&key.to_lowercase()),
+        ));
     }
     let finalizers = meta["finalizers"].as_array().into_iter().flatten();
     for finalizer in finalizers.filter_map(Value::as_str).take(MAX_FINALIZERS) {
-        faults.extend(of("finalizers", finalizer, name::qualified_faults(finalizer)));
+        errors.extend(causes("finalizers", finalizer, name::qualified_name_errors(finalizer)));
     }
-    faults
+    errors
 }
 
-/// Keeps references to owners that are there twice once; gives what the caller is to be warned of, in Kubernetes' words.
+/// Removes duplicate owner references. Returns Kubernetes' warning if there were any.
 pub(crate) fn deduplicate_owners(object: &mut Value) -> Option<String> {
     let references = object.pointer_mut("/metadata/ownerReferences")?.as_array_mut()?;
-    let twice = ownership::deduplicate(references);
-    (!twice.is_empty()).then(|| {
+    let duplicates = ownership::deduplicate(references);
+    (!duplicates.is_empty()).then(|| {
         format!(
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject \
              such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
-            twice.join(", ")
+            duplicates.join(", ")
         )
     })
 }
 
-/// A fault when an object that is being deleted gets a new finalizer.
-pub(crate) fn finalizer_faults(old: &Value, new: &Value) -> Vec<Cause> {
-    let had = finalizers(old);
-    let added: Vec<&str> = finalizers(new).into_iter().filter(|f| !had.contains(f)).collect();
+/// Returns an error if a finalizer is added to a terminating object.
+pub(crate) fn validate_finalizer_update(old: &Value, new: &Value) -> Vec<Cause> {
+    let existing = finalizers(old);
+    let added: Vec<&str> = finalizers(new).into_iter().filter(|f| !existing.contains(f)).collect();
     if is_terminating(old) && !added.is_empty() {
         return vec![Cause {
             reason: "FieldValueForbidden".into(),
@@ -301,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_cannot_touch_what_the_server_owns() {
+    fn update_cannot_change_server_owned_fields() {
         let new = json!({
             "apiVersion": "other/v9", "kind": "Other",
             "metadata": { "name": "b", "uid": "x", "generation": 99, "creationTimestamp": "z", "deletionTimestamp": "now",
@@ -336,34 +341,34 @@ mod tests {
     }
 
     #[test]
-    fn metadata_of_wrong_types_is_named() {
+    fn metadata_type_errors_name_the_field() {
         let bad = json!({ "metadata": { "labels": { "a": 1 }, "annotations": [], "finalizers": [1] } });
-        let fields: Vec<String> = meta_faults(&bad).into_iter().map(|f| f.field).collect();
+        let fields: Vec<String> = validate_metadata(&bad).into_iter().map(|f| f.field).collect();
         assert_eq!(
             fields,
             ["metadata.labels", "metadata.annotations", "metadata.finalizers"]
         );
-        assert!(meta_faults(&stored()).is_empty());
+        assert!(validate_metadata(&stored()).is_empty());
     }
 
     #[test]
-    fn names_in_metadata_are_checked_by_the_rules_of_each_place() {
+    fn label_annotation_and_finalizer_names_are_validated() {
         let fields = |meta: Value| -> Vec<String> {
-            let faults = meta_faults(&json!({ "metadata": meta }));
-            faults.into_iter().map(|f| f.field).collect()
+            let errors = validate_metadata(&json!({ "metadata": meta }));
+            errors.into_iter().map(|f| f.field).collect()
         };
-        let good = json!({
+        let is_valid = json!({
             "labels": { "example.com/a": "", "b": "C" }, "annotations": { "Upper.Example/a": "any text!" },
             "finalizers": ["hold", "example.com/hold"],
         });
-        assert!(fields(good).is_empty());
+        assert!(fields(is_valid).is_empty());
         for (meta, field) in [
             (json!({ "labels": { "a b": "c" } }), "metadata.labels"),
             (json!({ "labels": { "Upper.Example/a": "c" } }), "metadata.labels"),
             (json!({ "labels": { "a": "-" } }), "metadata.labels"),
             (json!({ "annotations": { "a/b/c": "d" } }), "metadata.annotations"),
             (
-                json!({ "annotations": { "a": "x".repeat(MAX_ANNOTATIONS) } }),
+                json!({ "annotations": { "a": "x".repeat(MAX_ANNOTATION_BYTES) } }),
                 "metadata.annotations",
             ),
             (json!({ "finalizers": ["no slash!"] }), "metadata.finalizers"),
@@ -377,11 +382,11 @@ mod tests {
     }
 
     #[test]
-    fn a_dying_object_gets_no_new_finalizer() {
+    fn terminating_object_rejects_new_finalizers() {
         let old = json!({ "metadata": { "deletionTimestamp": "t", "finalizers": ["a"] } });
         let more = json!({ "metadata": { "finalizers": ["a", "b"] } });
-        assert_eq!(finalizer_faults(&old, &more).len(), 1);
-        assert!(finalizer_faults(&old, &json!({})).is_empty());
-        assert!(finalizer_faults(&stored(), &more).is_empty());
+        assert_eq!(validate_finalizer_update(&old, &more).len(), 1);
+        assert!(validate_finalizer_update(&old, &json!({})).is_empty());
+        assert!(validate_finalizer_update(&stored(), &more).is_empty());
     }
 }

@@ -1,4 +1,5 @@
-//! OpenAPI documents, made once: what the fields of each kind are, that the server validates, and which patches it takes.
+//! OpenAPI documents, built once. They describe each kind's fields and patch types, and advertise server-side field
+//! validation.
 
 use super::discovery::groups;
 use super::schema::{self, OBJECT_META};
@@ -15,7 +16,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// A document and the name of its content.
+/// A serialized document and its content hash.
 #[derive(Debug)]
 struct Document {
     text: Bytes,
@@ -32,16 +33,16 @@ impl Document {
     }
 }
 
-/// All version 3 documents. They never change while the program runs.
+/// All OpenAPI v3 documents. They are constant for the life of the process.
 static DOCUMENTS: LazyLock<BTreeMap<String, Document>> = LazyLock::new(|| {
     let document = |key: String| {
-        let made = Document::new(&build(&key));
-        (key, made)
+        let built = Document::new(&build(&key));
+        (key, built)
     };
     keys().into_iter().map(document).collect()
 });
 
-/// The index at `/openapi/v3`.
+/// Returns the index at `/openapi/v3`.
 pub(crate) fn index() -> Bytes {
     let url = |(key, document): (&String, &Document)| {
         let url = format!("/openapi/v3/{key}?hash={}", document.hash);
@@ -51,9 +52,9 @@ pub(crate) fn index() -> Bytes {
     json!({ "paths": paths }).to_string().into()
 }
 
-/// An answer with a document.
-pub(crate) fn answer(text: Bytes) -> Response {
-    let mut response = answer::with_type(StatusCode::OK, "application/json", String::new());
+/// Builds the response for a document.
+pub(crate) fn document_response(text: Bytes) -> Response {
+    let mut response = answer::text_response(StatusCode::OK, "application/json", String::new());
     *response.body_mut() = body::full(text);
     response
 }
@@ -63,7 +64,7 @@ fn keys() -> Vec<String> {
     std::iter::once("api/v1".to_owned()).chain(groups).collect()
 }
 
-/// The version 3 document of `api/v1` or `apis/<group>/v1`.
+/// Returns the OpenAPI v3 document for `api/v1` or `apis/<group>/v1`.
 pub(crate) fn document(key: &str) -> Option<Bytes> {
     DOCUMENTS.get(key).map(|d| d.text.clone())
 }
@@ -76,7 +77,7 @@ fn build(key: &str) -> Value {
     let (mut paths, mut schemas) = (Map::new(), Map::new());
     schemas.insert(OBJECT_META.to_owned(), schema::object_meta());
     for kind in KINDS.iter().copied().filter(|k| k.names().group == group) {
-        schemas.insert(schema_name(kind), with_kind(kind, "#/components/schemas/"));
+        schemas.insert(schema_name(kind), kind_schema(kind, "#/components/schemas/"));
         let base = base(kind);
         paths.insert(format!("/{key}/{base}"), collection(kind));
         paths.insert(format!("/{key}/{base}/{{name}}"), item(kind));
@@ -92,13 +93,13 @@ fn build(key: &str) -> Value {
     })
 }
 
-/// The version 2 document at `/openapi/v2`, for who asks with `headers`.
-pub(crate) fn version_2(headers: &HeaderMap) -> Result<Response, Box<Status>> {
+/// Returns the OpenAPI v2 document at `/openapi/v2`, in the format that `headers` accept.
+pub(crate) fn serve_v2(headers: &HeaderMap) -> Result<Response, Box<Status>> {
     static DOCUMENT: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
         let mut definitions = Map::new();
         definitions.insert(OBJECT_META.to_owned(), schema::object_meta());
         for kind in KINDS {
-            definitions.insert(schema_name(*kind), with_kind(*kind, "#/definitions/"));
+            definitions.insert(schema_name(*kind), kind_schema(*kind, "#/definitions/"));
         }
         let document = json!({
             "swagger": "2.0",
@@ -112,14 +113,14 @@ pub(crate) fn version_2(headers: &HeaderMap) -> Result<Response, Box<Status>> {
         ]
     });
     let [text, binary] = &*DOCUMENT;
-    if protobuf::openapi::is_asked(headers) {
-        let mut response = answer(binary.clone());
-        let media = HeaderValue::from_static(protobuf::openapi::MEDIA);
+    if protobuf::openapi::is_requested(headers) {
+        let mut response = document_response(binary.clone());
+        let media = HeaderValue::from_static(protobuf::openapi::MEDIA_TYPE);
         response.headers_mut().insert(CONTENT_TYPE, media);
         return Ok(response);
     }
-    negotiation::form(headers, false)?;
-    Ok(answer(text.clone()))
+    negotiation::response_format(headers, false)?;
+    Ok(document_response(text.clone()))
 }
 
 fn base(kind: &dyn Kind) -> String {
@@ -147,9 +148,9 @@ fn gvk(kind: &dyn Kind) -> Value {
     json!({ "group": names.group, "version": names.version, "kind": names.kind })
 }
 
-/// The schema of a kind, with what says of which kind it is; `root` is where schemas are named.
-fn with_kind(kind: &dyn Kind, root: &str) -> Value {
-    let mut schema = schema::of(kind).json.clone();
+/// Returns the schema of a kind with its group, version and kind extension. `root` is the prefix for schema references.
+fn kind_schema(kind: &dyn Kind, root: &str) -> Value {
+    let mut schema = schema::for_kind(kind).json.clone();
     schema["x-kubernetes-group-version-kind"] = json!([gvk(kind)]);
     schema["properties"]["metadata"] =
         json!({ "description": "Standard object metadata.", "$ref": format!("{root}{OBJECT_META}") });
@@ -157,13 +158,13 @@ fn with_kind(kind: &dyn Kind, root: &str) -> Value {
 }
 
 fn parameters() -> Value {
-    let query = |name: &str, about: &str| json!({ "name": name, "in": "query", "description": about, "schema": { "type": "string", "uniqueItems": true } });
+    let query = |name: &str, description: &str| json!({ "name": name, "in": "query", "description": description, "schema": { "type": "string", "uniqueItems": true } });
     json!([
-        query("dryRun", "\"All\": do everything but the change itself."),
-        query("fieldManager", "Name of who makes the change."),
+        query("dryRun", "\"All\": process the request without persisting the change."),
+        query("fieldManager", "Name of the actor that makes the change."),
         query(
             "fieldValidation",
-            "What to do about unknown fields: Ignore, Warn or Strict."
+            "How to handle unknown fields: Ignore, Warn or Strict."
         ),
     ])
 }
@@ -184,22 +185,22 @@ fn operation(kind: &dyn Kind, action: &str, bodies: &[&str]) -> Value {
     operation
 }
 
-const OBJECT: &[&str] = &["application/json", "application/yaml"];
-const PATCHES: &[&str] = &[
+const OBJECT_MEDIA_TYPES: &[&str] = &["application/json", "application/yaml"];
+const PATCH_MEDIA_TYPES: &[&str] = &[
     "application/apply-patch+yaml",
     "application/json-patch+json",
     "application/merge-patch+json",
-    // For Kubernetes' own kinds only.
-    patch::STRATEGIC,
+    // For built-in kinds only.
+    patch::STRATEGIC_MEDIA_TYPE,
 ];
 
 fn collection(kind: &dyn Kind) -> Value {
     let mut path = json!({ "get": operation(kind, "list", &[]) });
     if kind.verbs().contains(&"create") {
-        path["post"] = operation(kind, "post", OBJECT);
+        path["post"] = operation(kind, "post", OBJECT_MEDIA_TYPES);
     }
     if kind.verbs().contains(&"deletecollection") {
-        path["delete"] = operation(kind, "deletecollection", OBJECT);
+        path["delete"] = operation(kind, "deletecollection", OBJECT_MEDIA_TYPES);
     }
     path
 }
@@ -207,16 +208,16 @@ fn collection(kind: &dyn Kind) -> Value {
 fn item(kind: &dyn Kind) -> Value {
     let mut path = json!({ "get": operation(kind, "get", &[]) });
     if kind.verbs().contains(&"update") {
-        path["put"] = operation(kind, "put", OBJECT);
-        let taken = if kind.native().is_some() {
-            PATCHES
+        path["put"] = operation(kind, "put", OBJECT_MEDIA_TYPES);
+        let accepted = if kind.native().is_some() {
+            PATCH_MEDIA_TYPES
         } else {
-            &PATCHES[..3]
+            &PATCH_MEDIA_TYPES[..3]
         };
-        path["patch"] = operation(kind, "patch", taken);
+        path["patch"] = operation(kind, "patch", accepted);
     }
     if kind.verbs().contains(&"delete") {
-        path["delete"] = operation(kind, "delete", OBJECT);
+        path["delete"] = operation(kind, "delete", OBJECT_MEDIA_TYPES);
     }
     path
 }
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_names_documents_that_exist() {
+    fn index_lists_existing_documents() {
         let index = read(index());
         let paths = index["paths"].as_object().unwrap();
         assert!(paths.contains_key("apis/management.loft.sh/v1") && paths.contains_key("api/v1"));
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn patches_say_that_the_server_validates_and_takes_no_strategic_merge() {
+    fn patch_advertises_field_validation_but_not_strategic_merge() {
         let document = read(document("apis/management.loft.sh/v1").unwrap());
         let patch = &document["paths"]["/apis/management.loft.sh/v1/projects/{name}"]["patch"];
         assert!(patch["parameters"].to_string().contains("fieldValidation"));
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reference_leads_to_a_schema() {
+    fn every_reference_resolves_to_a_schema() {
         for key in keys() {
             let document = read(document(&key).unwrap());
             let text = document.to_string();

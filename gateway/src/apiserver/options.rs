@@ -1,6 +1,6 @@
-//! Parameters of lists and watches, and the token by which a list goes on.
+//! Query parameters of lists, watches and writes, and the `continue` token.
 
-use super::fields::Validation;
+use super::fields::FieldValidation;
 use super::selector::Selector;
 use crate::query::Query;
 use base64::Engine as _;
@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::time::Duration;
 
-/// Which state a reader is content with.
+/// Revision that a read requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Version {
-    /// The present one.
+pub(crate) enum ReadVersion {
+    /// The latest revision (a linearizable read).
     Latest,
-    /// Any.
+    /// Any revision.
     Any,
-    /// That of this revision or a later one.
+    /// This revision or a later one.
     AtLeast(i64),
-    /// That of exactly this revision.
+    /// Exactly this revision.
     Exactly(i64),
 }
 
@@ -27,18 +27,18 @@ pub(crate) enum Version {
 #[derive(Clone, Debug)]
 pub(crate) struct ListOptions {
     pub(crate) selector: Selector,
-    pub(crate) version: Version,
-    /// Most items of the answer; 0: all.
+    pub(crate) version: ReadVersion,
+    /// Maximum number of items in the response, or 0 for no limit.
     pub(crate) limit: i64,
-    pub(crate) resume: Option<Token>,
+    pub(crate) continue_token: Option<ContinueToken>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) bookmarks: bool,
     pub(crate) initial_events: Option<bool>,
 }
 
-/// Where a list goes on. Opaque to clients; the form is that of Kubernetes.
+/// Position at which a paginated list continues. Opaque to clients, with the same format as in Kubernetes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Token {
+pub(crate) struct ContinueToken {
     v: String,
     rv: i64,
     start: String,
@@ -46,8 +46,8 @@ pub(crate) struct Token {
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
-impl Token {
-    /// After the object `name` of a list at `revision`.
+impl ContinueToken {
+    /// Creates the token that continues a list at `revision` after the given object.
     pub(crate) fn new(revision: i64, namespace: &str, name: &str) -> Self {
         Self {
             v: TOKEN_VERSION.into(),
@@ -66,18 +66,20 @@ impl Token {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let token: Self = serde_json::from_slice(&bytes).ok()?;
         let (namespace, name) = token.after();
-        let good = |text: &str| hanse_api::name::check_subdomain(text).is_ok();
-        let fits =
-            token.v == TOKEN_VERSION && token.rv > 0 && good(&name) && (namespace.is_empty() || good(&namespace));
-        fits.then_some(token)
+        let is_valid_name = |text: &str| hanse_api::name::check_subdomain(text).is_ok();
+        let is_valid = token.v == TOKEN_VERSION
+            && token.rv > 0
+            && is_valid_name(&name)
+            && (namespace.is_empty() || is_valid_name(&namespace));
+        is_valid.then_some(token)
     }
 
-    /// Revision that the list is of.
+    /// Returns the revision of the list.
     pub(crate) fn revision(&self) -> i64 {
         self.rv
     }
 
-    /// Namespace and name of the last object that was given out.
+    /// Returns the namespace and name of the last object returned.
     pub(crate) fn after(&self) -> (String, String) {
         let (namespace, name) = self.start.split_once('/').unwrap_or(("", &self.start));
         (namespace.to_owned(), name.to_owned())
@@ -85,21 +87,22 @@ impl Token {
 }
 
 impl ListOptions {
-    /// Reads the parameters of a list, or with `watch` of a watch.
+    /// Parses the parameters of a list, or of a watch if `watch` is true.
     pub(crate) fn read(query: &Query, watch: bool) -> Result<Self, Box<Status>> {
-        let selector = Selector::parse(query.text("labelSelector"), query.text("fieldSelector")).map_err(bad)?;
-        let resume = match query.text("continue").filter(|_| !watch) {
-            Some(text) => Some(Token::decode(text).ok_or_else(|| bad("continue key is not valid"))?),
+        let selector =
+            Selector::parse(query.non_empty("labelSelector"), query.non_empty("fieldSelector")).map_err(bad_request)?;
+        let continue_token = match query.non_empty("continue").filter(|_| !watch) {
+            Some(text) => Some(ContinueToken::decode(text).ok_or_else(|| bad_request("continue key is not valid"))?),
             None => None,
         };
-        let initial_events = query.flag_if_given("sendInitialEvents");
-        let version = version(query, watch, resume.is_some(), initial_events)?;
+        let initial_events = query.optional_flag("sendInitialEvents");
+        let version = parse_read_version(query, watch, continue_token.is_some(), initial_events)?;
         Ok(Self {
             selector,
             version,
-            limit: number(query, "limit")?.unwrap_or(0),
-            resume,
-            timeout: number(query, "timeoutSeconds")?
+            limit: parse_number(query, "limit")?.unwrap_or(0),
+            continue_token,
+            timeout: parse_number(query, "timeoutSeconds")?
                 .filter(|s| *s > 0)
                 .map(|s| Duration::from_secs(s.unsigned_abs())),
             bookmarks: query.flag("allowWatchBookmarks"),
@@ -111,19 +114,19 @@ impl ListOptions {
 /// Parameters of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WriteOptions {
-    /// Everything but the change itself.
+    /// Process the request without persisting the change.
     pub(crate) dry_run: bool,
-    pub(crate) validation: Validation,
+    pub(crate) validation: FieldValidation,
 }
 
-/// Longest name of a manager (as in Kubernetes).
-pub(crate) const MAX_MANAGER: usize = 128;
+/// Maximum length of a field manager's name (as in Kubernetes).
+pub(crate) const MAX_MANAGER_LEN: usize = 128;
 
 impl WriteOptions {
-    /// Reads the parameters of what `verb` does, an apply or another patch among them. Kubernetes calls every fault by name;
-    /// what only reads has none.
+    /// Parses and validates the write options for `verb`. As in Kubernetes, errors name the options kind and the field.
+    /// Read verbs ignore these parameters.
     pub(crate) fn read(query: &Query, verb: &str, is_apply: bool) -> Result<Self, Box<Status>> {
-        let validation = Validation::parse(query.first("fieldValidation").unwrap_or_default());
+        let validation = FieldValidation::parse(query.first("fieldValidation").unwrap_or_default());
         let dry_runs: Vec<&str> = query.all("dryRun").collect();
         let kind = match verb {
             "create" => "CreateOptions",
@@ -133,36 +136,36 @@ impl WriteOptions {
             _ => {
                 return Ok(Self {
                     dry_run: false,
-                    validation: Validation::Ignore,
+                    validation: FieldValidation::Ignore,
                 });
             }
         };
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         if kind != "DeleteOptions" {
             let manager = query.first("fieldManager").unwrap_or_default();
             if kind == "PatchOptions" {
-                faults.extend(patch_fault(is_apply, manager, query.flag_if_given("force")));
+                errors.extend(validate_patch_options(is_apply, manager, query.optional_flag("force")));
             }
-            faults.extend(manager_faults(manager));
+            errors.extend(validate_manager(manager));
         }
-        faults.extend(dry_run_fault(&dry_runs));
+        errors.extend(validate_dry_run(&dry_runs));
         if validation.is_none() && kind != "DeleteOptions" {
             let given = query.first("fieldValidation").unwrap_or_default();
             let message = format!(r#"Unsupported value: {given:?}: supported values: "", "Ignore", "Strict", "Warn""#);
-            faults.push(cause("FieldValueNotSupported", "fieldValidation", message));
+            errors.push(cause("FieldValueNotSupported", "fieldValidation", message));
         }
-        if faults.is_empty() {
+        if errors.is_empty() {
             Ok(Self {
                 dry_run: !dry_runs.is_empty(),
-                validation: validation.unwrap_or(Validation::Warn),
+                validation: validation.unwrap_or(FieldValidation::Warn),
             })
         } else {
-            Err(Box::new(Status::invalid("meta.k8s.io", kind, "", faults)))
+            Err(Box::new(Status::invalid("meta.k8s.io", kind, "", errors)))
         }
     }
 }
 
-fn patch_fault(is_apply: bool, manager: &str, force: Option<bool>) -> Option<Cause> {
+fn validate_patch_options(is_apply: bool, manager: &str, force: Option<bool>) -> Option<Cause> {
     match (is_apply, force) {
         (true, _) if manager.is_empty() => Some(cause(
             "FieldValueRequired",
@@ -178,29 +181,29 @@ fn patch_fault(is_apply: bool, manager: &str, force: Option<bool>) -> Option<Cau
     }
 }
 
-fn manager_faults(manager: &str) -> Vec<Cause> {
-    let mut faults = Vec::new();
-    if manager.len() > MAX_MANAGER {
-        let message = format!("Too long: may not be more than {MAX_MANAGER} bytes");
-        faults.push(cause("FieldValueTooLong", "fieldManager", message));
+fn validate_manager(manager: &str) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    if manager.len() > MAX_MANAGER_LEN {
+        let message = format!("Too long: may not be more than {MAX_MANAGER_LEN} bytes");
+        errors.push(cause("FieldValueTooLong", "fieldManager", message));
     } else if let Some((at, c)) = manager.char_indices().find(|(_, c)| c.is_control()) {
         let message = format!(
             "Invalid value: {manager:?}: invalid character U+{:04X} (at position {at})",
             u32::from(c)
         );
-        faults.push(cause("FieldValueInvalid", "fieldManager", message));
+        errors.push(cause("FieldValueInvalid", "fieldManager", message));
     }
-    faults
+    errors
 }
 
-/// The fault of a `dryRun` that is not `All`.
-pub(crate) fn dry_run_fault(given: &[&str]) -> Option<Cause> {
+/// Returns an error if any `dryRun` value is not `All`.
+pub(crate) fn validate_dry_run(given: &[&str]) -> Option<Cause> {
     let message = format!(r#"Unsupported value: {}: supported values: "All""#, json!(given));
-    let is_bad = given.iter().any(|value| *value != "All");
-    is_bad.then(|| cause("FieldValueNotSupported", "dryRun", message))
+    let is_invalid = given.iter().any(|value| *value != "All");
+    is_invalid.then(|| cause("FieldValueNotSupported", "dryRun", message))
 }
 
-/// A fault of a field.
+/// Builds a field error.
 pub(crate) fn cause(reason: &str, field: &str, message: impl Into<String>) -> Cause {
     Cause {
         reason: reason.into(),
@@ -209,46 +212,56 @@ pub(crate) fn cause(reason: &str, field: &str, message: impl Into<String>) -> Ca
     }
 }
 
-fn bad(message: impl Into<String>) -> Box<Status> {
+fn bad_request(message: impl Into<String>) -> Box<Status> {
     Box::new(Status::new(Reason::BadRequest, message))
 }
 
-/// 422 about a parameter.
+/// Returns the 422 error for a forbidden list parameter.
 fn invalid(field: &str, message: &str) -> Box<Status> {
-    let fault = cause("FieldValueForbidden", field, format!("Forbidden: {message}"));
-    Box::new(Status::invalid("meta.k8s.io", "ListOptions", "", vec![fault]))
+    let error = cause("FieldValueForbidden", field, format!("Forbidden: {message}"));
+    Box::new(Status::invalid("meta.k8s.io", "ListOptions", "", vec![error]))
 }
 
-fn number(query: &Query, key: &str) -> Result<Option<i64>, Box<Status>> {
-    let Some(text) = query.text(key) else { return Ok(None) };
+fn parse_number(query: &Query, key: &str) -> Result<Option<i64>, Box<Status>> {
+    let Some(text) = query.non_empty(key) else {
+        return Ok(None);
+    };
     text.parse()
         .ok()
         .filter(|n| *n >= 0)
         .map(Some)
-        .ok_or_else(|| bad(format!("invalid {key} {text:?}: must be a number of at least 0")))
+        .ok_or_else(|| bad_request(format!("invalid {key} {text:?}: must be a non-negative integer")))
 }
 
-/// A `resourceVersion`: a plain decimal number.
-pub(crate) fn resource_version(text: &str) -> Option<i64> {
-    let plain = text == "0" || (!text.starts_with('0') && !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()));
-    if plain { text.parse().ok() } else { None }
+/// Parses a `resourceVersion`, which must be a canonical decimal number.
+pub(crate) fn parse_resource_version(text: &str) -> Option<i64> {
+    let is_canonical =
+        text == "0" || (!text.starts_with('0') && !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()));
+    if is_canonical { text.parse().ok() } else { None }
 }
 
-fn version(query: &Query, watch: bool, resumed: bool, initial: Option<bool>) -> Result<Version, Box<Status>> {
-    let text = query.text("resourceVersion");
+fn parse_read_version(
+    query: &Query,
+    watch: bool,
+    continued: bool,
+    initial: Option<bool>,
+) -> Result<ReadVersion, Box<Status>> {
+    let text = query.non_empty("resourceVersion");
     let revision = match text {
-        Some(text) => resource_version(text).ok_or_else(|| bad(format!("invalid resource version {text:?}")))?,
+        Some(text) => {
+            parse_resource_version(text).ok_or_else(|| bad_request(format!("invalid resource version {text:?}")))?
+        }
         None => 0,
     };
-    let rule = query.text("resourceVersionMatch");
-    if !matches!(rule, None | Some("Exact" | "NotOlderThan")) {
+    let version_match = query.non_empty("resourceVersionMatch");
+    if !matches!(version_match, None | Some("Exact" | "NotOlderThan")) {
         return Err(invalid(
             "resourceVersionMatch",
             "supported values are Exact and NotOlderThan",
         ));
     }
     if watch {
-        match (initial, rule) {
+        match (initial, version_match) {
             (Some(_), Some("NotOlderThan")) | (None, None) => {}
             (Some(_), _) => {
                 return Err(invalid(
@@ -267,35 +280,39 @@ fn version(query: &Query, watch: bool, resumed: bool, initial: Option<bool>) -> 
         if initial.is_some() {
             return Err(invalid("sendInitialEvents", "sendInitialEvents is forbidden for list"));
         }
-        if rule.is_some() && text.is_none() {
+        if version_match.is_some() && text.is_none() {
             return Err(invalid(
                 "resourceVersionMatch",
                 "resourceVersionMatch is forbidden unless resourceVersion is provided",
             ));
         }
-        if rule.is_some() && resumed {
+        if version_match.is_some() && continued {
             return Err(invalid(
                 "resourceVersionMatch",
                 "resourceVersionMatch is forbidden when continue is provided",
             ));
         }
-        if resumed && revision > 0 {
-            return Err(bad("specifying resource version is not allowed when using continue"));
+        if continued && revision > 0 {
+            return Err(bad_request(
+                "specifying resource version is not allowed when using continue",
+            ));
         }
-        if rule == Some("Exact") && revision == 0 {
+        if version_match == Some("Exact") && revision == 0 {
             return Err(invalid(
                 "resourceVersionMatch",
                 "resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"",
             ));
         }
     }
-    let paged = number(query, "limit")?.is_some_and(|limit| limit > 0);
+    let paged = parse_number(query, "limit")?.is_some_and(|limit| limit > 0);
     Ok(match (text, revision) {
-        (None, _) => Version::Latest,
-        (Some(_), 0) => Version::Any,
-        // A page of a list at a revision is of exactly that revision, unless the client says otherwise.
-        (Some(_), n) if rule == Some("Exact") || (rule.is_none() && paged && !watch) => Version::Exactly(n),
-        (Some(_), n) => Version::AtLeast(n),
+        (None, _) => ReadVersion::Latest,
+        (Some(_), 0) => ReadVersion::Any,
+        // A paginated list at a revision reads exactly that revision, unless `resourceVersionMatch` is set.
+        (Some(_), n) if version_match == Some("Exact") || (version_match.is_none() && paged && !watch) => {
+            ReadVersion::Exactly(n)
+        }
+        (Some(_), n) => ReadVersion::AtLeast(n),
     })
 }
 
@@ -312,18 +329,18 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_lists() {
+    fn list_resource_version_semantics() {
         let table = [
-            ("", Version::Latest),
-            ("resourceVersion=0", Version::Any),
-            ("resourceVersion=0&limit=500", Version::Any),
-            ("resourceVersion=7", Version::AtLeast(7)),
-            ("resourceVersion=7&limit=5", Version::Exactly(7)),
+            ("", ReadVersion::Latest),
+            ("resourceVersion=0", ReadVersion::Any),
+            ("resourceVersion=0&limit=500", ReadVersion::Any),
+            ("resourceVersion=7", ReadVersion::AtLeast(7)),
+            ("resourceVersion=7&limit=5", ReadVersion::Exactly(7)),
             (
                 "resourceVersion=7&limit=5&resourceVersionMatch=NotOlderThan",
-                Version::AtLeast(7),
+                ReadVersion::AtLeast(7),
             ),
-            ("resourceVersion=7&resourceVersionMatch=Exact", Version::Exactly(7)),
+            ("resourceVersion=7&resourceVersionMatch=Exact", ReadVersion::Exactly(7)),
         ];
         for (text, want) in table {
             assert_eq!(list(text).unwrap().version, want, "{text}");
@@ -348,13 +365,13 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_watches() {
-        assert_eq!(watch("resourceVersion=7").unwrap().version, Version::AtLeast(7));
+    fn watch_resource_version_semantics() {
+        assert_eq!(watch("resourceVersion=7").unwrap().version, ReadVersion::AtLeast(7));
         let streamed =
             watch("sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true").unwrap();
         assert_eq!(
             (streamed.version, streamed.initial_events, streamed.bookmarks),
-            (Version::Latest, Some(true), true)
+            (ReadVersion::Latest, Some(true), true)
         );
         assert_eq!(
             watch("timeoutSeconds=30").unwrap().timeout,
@@ -370,14 +387,14 @@ mod tests {
     }
 
     #[test]
-    fn options_of_writes_are_refused_by_name() {
+    fn invalid_write_options_name_the_kind_and_field() {
         let read = |text: &str, verb, is_apply| WriteOptions::read(&Query::parse(text).unwrap(), verb, is_apply);
         let good = read("dryRun=All&fieldValidation=Strict&fieldManager=m", "update", false).unwrap();
-        assert_eq!((good.dry_run, good.validation), (true, Validation::Strict));
+        assert_eq!((good.dry_run, good.validation), (true, FieldValidation::Strict));
         assert!(!read("", "create", false).unwrap().dry_run);
         assert!(read("dryRun=Some&fieldValidation=x", "get", false).is_ok());
         assert!(read("fieldManager=m&force=true", "patch", true).is_ok());
-        let long = format!("fieldManager={}", "m".repeat(MAX_MANAGER + 1));
+        let long = format!("fieldManager={}", "m".repeat(MAX_MANAGER_LEN + 1));
         for (text, verb, is_apply, kind, field) in [
             ("dryRun=Some", "create", false, "CreateOptions", "dryRun"),
             ("dryRun=All&dryRun=Some", "update", false, "UpdateOptions", "dryRun"),
@@ -400,21 +417,23 @@ mod tests {
     }
 
     #[test]
-    fn tokens_round_trip_and_are_checked() {
-        let token = Token::new(42, "p-x", "demo");
-        assert_eq!(Token::decode(&token.encode()), Some(token.clone()));
+    fn continue_tokens_round_trip_and_are_validated() {
+        let token = ContinueToken::new(42, "p-x", "demo");
+        assert_eq!(ContinueToken::decode(&token.encode()), Some(token.clone()));
         assert_eq!(token.after(), ("p-x".into(), "demo".into()));
         assert_eq!(
-            Token::decode(&Token::new(1, "", "eu").encode()).unwrap().after(),
+            ContinueToken::decode(&ContinueToken::new(1, "", "eu").encode())
+                .unwrap()
+                .after(),
             (String::new(), "eu".into())
         );
         for bad in [
-            Token::new(0, "", "a"),
-            Token::new(1, "..", "a"),
-            Token::new(1, "", "../x"),
-            Token::new(1, "a", ""),
+            ContinueToken::new(0, "", "a"),
+            ContinueToken::new(1, "..", "a"),
+            ContinueToken::new(1, "", "../x"),
+            ContinueToken::new(1, "a", ""),
         ] {
-            assert_eq!(Token::decode(&bad.encode()), None, "{bad:?}");
+            assert_eq!(ContinueToken::decode(&bad.encode()), None, "{bad:?}");
         }
     }
 }

@@ -1,33 +1,33 @@
-//! JSON merge patch (RFC 7386), JSON patch (RFC 6902) and, for Kubernetes' own kinds, strategic merge patch on plain values.
+//! JSON merge patch (RFC 7386), JSON patch (RFC 6902) and, for built-in kinds, strategic merge patch.
 
 mod strategic;
 
 use super::negotiation::unsupported;
-use super::schema::Node;
+use super::schema::SchemaNode;
 use hanse_api::status::{Details, Reason, Status};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 /// Media type of a strategic merge patch.
-pub(crate) const STRATEGIC: &str = "application/strategic-merge-patch+json";
-/// Most operations of one JSON patch (as in Kubernetes).
+pub(crate) const STRATEGIC_MEDIA_TYPE: &str = "application/strategic-merge-patch+json";
+/// Maximum number of operations in a JSON patch (as in Kubernetes).
 const MAX_OPERATIONS: usize = 10_000;
-/// Most bytes that the copies of one JSON patch may add.
-const MAX_COPIED: usize = 3 * 1024 * 1024;
-/// Most values that one JSON patch may look through or shift: moving a large value, or the items behind a place of a long
-/// list, costs by their number, and an operation is a few bytes.
-const MAX_MOVED: usize = 50_000_000;
-/// Deepest nesting of what a patch makes, as deep as a body may be. Deeper values would exhaust the stack of whoever
-/// writes or drops them.
+/// Maximum number of bytes that the `copy` operations of one JSON patch may add.
+const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
+/// Maximum number of values that one JSON patch may traverse or shift. An operation of a few bytes can move a large
+/// value or shift a long list.
+const MAX_MOVED_VALUES: usize = 50_000_000;
+/// Maximum nesting depth of a patched value, the same as for request bodies. Deeper values would overflow the stack
+/// when they are serialized or dropped.
 const MAX_DEPTH: usize = 128;
 
-/// A patch, read but not yet applied.
+/// A parsed patch.
 #[derive(Clone, Debug)]
 pub(crate) enum Patch {
     Merge(Value),
     Json(Vec<Operation>),
-    /// With what says how the items of lists are told apart.
-    Strategic(Value, &'static Node),
+    /// A strategic merge patch, with the schema that defines the merge keys of lists.
+    Strategic(Value, &'static SchemaNode),
 }
 
 /// One operation of a JSON patch.
@@ -43,15 +43,16 @@ pub(crate) enum Operation {
 }
 
 impl Patch {
-    /// Reads a patch by its media type.
+    /// Parses a patch according to its media type.
     pub(crate) fn read(media: &str, body: &[u8]) -> Result<Self, Box<Status>> {
-        const KNOWN: &str = "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
-        let bad =
+        const SUPPORTED: &str =
+            "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
+        let bad_request =
             |e: serde_json::Error| Box::new(Status::new(Reason::BadRequest, format!("error decoding patch: {e}")));
         match media {
-            "application/merge-patch+json" => Ok(Self::Merge(object(body)?)),
+            "application/merge-patch+json" => Ok(Self::Merge(parse_object(body)?)),
             "application/json-patch+json" => {
-                let operations: Vec<Operation> = serde_json::from_slice(body).map_err(bad)?;
+                let operations: Vec<Operation> = serde_json::from_slice(body).map_err(bad_request)?;
                 if operations.len() > MAX_OPERATIONS {
                     let message = format!(
                         "the allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}",
@@ -61,22 +62,22 @@ impl Patch {
                 }
                 Ok(Self::Json(operations))
             }
-            other => Err(unsupported(other, KNOWN)),
+            other => Err(unsupported(other, SUPPORTED)),
         }
     }
 
-    /// The same for one of Kubernetes' own kinds with the schema `node`.
-    pub(crate) fn read_native(media: &str, body: &[u8], node: &'static Node) -> Result<Self, Box<Status>> {
-        const KNOWN: &str = "application/json-patch+json, application/merge-patch+json, \
+    /// Like `read`, for a built-in kind with the schema `node`. Also accepts strategic merge patches.
+    pub(crate) fn read_native(media: &str, body: &[u8], node: &'static SchemaNode) -> Result<Self, Box<Status>> {
+        const SUPPORTED: &str = "application/json-patch+json, application/merge-patch+json, \
                              application/strategic-merge-patch+json, application/apply-patch+yaml";
         match media {
-            STRATEGIC => Ok(Self::Strategic(object(body)?, node)),
+            STRATEGIC_MEDIA_TYPE => Ok(Self::Strategic(parse_object(body)?, node)),
             "application/merge-patch+json" | "application/json-patch+json" => Self::read(media, body),
-            other => Err(unsupported(other, KNOWN)),
+            other => Err(unsupported(other, SUPPORTED)),
         }
     }
 
-    /// The `resourceVersion` that the patch insists on, if any.
+    /// Returns the `resourceVersion` that the patch requires, if any.
     pub(crate) fn resource_version(&self) -> Option<&str> {
         match self {
             Self::Merge(value) | Self::Strategic(value, _) => {
@@ -95,35 +96,43 @@ impl Patch {
         }
     }
 
-    /// What becomes of `target`.
+    /// Returns the result of applying the patch to `target`.
     pub(crate) fn apply(&self, target: &Value) -> Result<Value, Box<Status>> {
         let mut out = target.clone();
-        let bad = |e| Box::new(Status::new(Reason::BadRequest, e));
+        let bad_request = |e| Box::new(Status::new(Reason::BadRequest, e));
         match self {
-            Self::Merge(patch) => merge(&mut out, patch, 0).map_err(bad)?,
-            Self::Strategic(patch, node) => strategic::merge(&mut out, patch, node, 0).map_err(bad)?,
+            Self::Merge(patch) => merge(&mut out, patch, 0).map_err(bad_request)?,
+            Self::Strategic(patch, node) => strategic::merge(&mut out, patch, node, 0).map_err(bad_request)?,
             Self::Json(operations) => {
-                let mut spent = Spent::default();
+                let mut cost = PatchCost::default();
                 for operation in operations {
-                    step(&mut out, operation, &mut spent)?;
+                    apply_operation(&mut out, operation, &mut cost)?;
                 }
             }
         }
         if out.is_object() {
             Ok(out)
         } else {
-            Err(Box::new(Status::new(Reason::BadRequest, "the patch leaves no object")))
+            Err(Box::new(Status::new(
+                Reason::BadRequest,
+                "the patched value is not an object",
+            )))
         }
     }
 }
 
-fn object(body: &[u8]) -> Result<Value, Box<Status>> {
-    let bad = |why: String| Box::new(Status::new(Reason::BadRequest, format!("error decoding patch: {why}")));
-    let value: Value = serde_json::from_slice(body).map_err(|e| bad(e.to_string()))?;
+fn parse_object(body: &[u8]) -> Result<Value, Box<Status>> {
+    let bad_request = |reason: String| {
+        Box::new(Status::new(
+            Reason::BadRequest,
+            format!("error decoding patch: {reason}"),
+        ))
+    };
+    let value: Value = serde_json::from_slice(body).map_err(|e| bad_request(e.to_string()))?;
     if value.is_object() {
         Ok(value)
     } else {
-        Err(bad("a merge patch must be an object".to_owned()))
+        Err(bad_request("a merge patch must be an object".to_owned()))
     }
 }
 
@@ -149,113 +158,115 @@ fn merge(target: &mut Value, patch: &Value, depth: usize) -> Result<(), String> 
     Ok(())
 }
 
-fn failed(message: String) -> Box<Status> {
+fn patch_error(message: String) -> Box<Status> {
     let message = format!("the server rejected our request due to an error in our request: {message}");
     Box::new(Status::new(Reason::Invalid, message).with_details(Details::default()))
 }
 
-/// What a JSON patch has cost so far.
+/// Accumulated cost of a JSON patch.
 #[derive(Debug, Default)]
-struct Spent {
+struct PatchCost {
     copied: usize,
     moved: usize,
 }
 
-impl Spent {
-    fn moves(&mut self, values: usize) -> Result<(), Box<Status>> {
+impl PatchCost {
+    fn charge_moves(&mut self, values: usize) -> Result<(), Box<Status>> {
         self.moved += values;
-        if self.moved > MAX_MOVED {
-            let message = format!("the operations of the patch move more than {MAX_MOVED} values");
+        if self.moved > MAX_MOVED_VALUES {
+            let message = format!("the operations of the patch move more than {MAX_MOVED_VALUES} values");
             return Err(Box::new(Status::new(Reason::RequestEntityTooLarge, message)));
         }
         Ok(())
     }
 
-    fn copies(&mut self, bytes: usize) -> Result<(), Box<Status>> {
+    fn charge_copy(&mut self, bytes: usize) -> Result<(), Box<Status>> {
         self.copied += bytes;
-        if self.copied > MAX_COPIED {
-            let message = format!("the copies of the patch add more than {MAX_COPIED} bytes");
+        if self.copied > MAX_COPIED_BYTES {
+            let message = format!("the copies of the patch add more than {MAX_COPIED_BYTES} bytes");
             return Err(Box::new(Status::new(Reason::RequestEntityTooLarge, message)));
         }
         Ok(())
     }
 
-    /// Refuses what would be too deep at `path`.
-    fn fits(&mut self, path: &str, value: &Value) -> Result<(), Box<Status>> {
+    /// Fails if `value` would be nested too deeply at `path`.
+    fn check_depth(&mut self, path: &str, value: &Value) -> Result<(), Box<Status>> {
         let (levels, values) = measure(value);
-        self.moves(values)?;
+        self.charge_moves(values)?;
         if path.matches('/').count() + levels > MAX_DEPTH {
-            return Err(failed(format!("{path:?} is nested deeper than {MAX_DEPTH} levels")));
+            return Err(patch_error(format!(
+                "{path:?} is nested deeper than {MAX_DEPTH} levels"
+            )));
         }
         Ok(())
     }
 }
 
-fn step(doc: &mut Value, operation: &Operation, spent: &mut Spent) -> Result<(), Box<Status>> {
-    let missing = |path: &str| failed(format!("path {path:?} does not exist"));
+fn apply_operation(doc: &mut Value, operation: &Operation, cost: &mut PatchCost) -> Result<(), Box<Status>> {
+    let missing = |path: &str| patch_error(format!("path {path:?} does not exist"));
     match operation {
         Operation::Add { path, value } => {
-            spent.fits(path, value)?;
-            add(doc, path, value.clone(), spent)
+            cost.check_depth(path, value)?;
+            add(doc, path, value.clone(), cost)
         }
-        Operation::Remove { path } => remove(doc, path, spent).map(|_| ()),
+        Operation::Remove { path } => remove(doc, path, cost).map(|_| ()),
         Operation::Replace { path, value } => {
-            spent.fits(path, value)?;
+            cost.check_depth(path, value)?;
             replace(doc, path, value.clone())
         }
         Operation::Test { path, value } => {
-            let have = doc.pointer(path).unwrap_or(&Value::Null);
-            if have == value {
+            let actual = doc.pointer(path).unwrap_or(&Value::Null);
+            if actual == value {
                 Ok(())
             } else {
-                Err(failed(format!("testing path {path:?} failed")))
+                Err(patch_error(format!("testing path {path:?} failed")))
             }
         }
         Operation::Copy { from, path } => {
             let value = doc.pointer(from).ok_or_else(|| missing(from))?.clone();
-            spent.fits(path, &value)?;
-            spent.copies(value.to_string().len())?;
-            add(doc, path, value, spent)
+            cost.check_depth(path, &value)?;
+            cost.charge_copy(value.to_string().len())?;
+            add(doc, path, value, cost)
         }
         Operation::Move { from, path } => {
             if path.starts_with(&format!("{from}/")) {
-                return Err(failed(format!("{from:?} cannot be moved into itself")));
+                return Err(patch_error(format!("{from:?} cannot be moved into itself")));
             }
-            let value = remove(doc, from, spent)?;
-            spent.fits(path, &value)?;
-            add(doc, path, value, spent)
+            let value = remove(doc, from, cost)?;
+            cost.check_depth(path, &value)?;
+            add(doc, path, value, cost)
         }
     }
 }
 
-/// Levels of a value, and how many values it is; what this is asked of is bounded by [`MAX_DEPTH`] or by the parser.
+/// Returns the depth of a value and the number of values in it. [`MAX_DEPTH`] or the parser bounds the recursion.
 fn measure(value: &Value) -> (usize, usize) {
-    let more = |(levels, values): (usize, usize), inner: &Value| {
-        let (deep, many) = measure(inner);
-        (levels.max(deep + 1), values + many)
+    let accumulate = |(levels, values): (usize, usize), inner: &Value| {
+        let (inner_levels, inner_values) = measure(inner);
+        (levels.max(inner_levels + 1), values + inner_values)
     };
     match value {
-        Value::Object(map) => map.values().fold((1, 1), more),
-        Value::Array(list) => list.iter().fold((1, 1), more),
+        Value::Object(map) => map.values().fold((1, 1), accumulate),
+        Value::Array(list) => list.iter().fold((1, 1), accumulate),
         _ => (0, 1),
     }
 }
 
-/// The container of the last segment, and that segment, unescaped.
+/// Returns the container of the path's last segment, and that segment unescaped.
 fn parent<'a>(doc: &'a mut Value, path: &str) -> Result<(&'a mut Value, String), Box<Status>> {
     let (head, last) = path
         .rsplit_once('/')
-        .ok_or_else(|| failed(format!("path {path:?} does not begin with /")))?;
+        .ok_or_else(|| patch_error(format!("path {path:?} does not begin with /")))?;
     let parent = doc
         .pointer_mut(head)
-        .ok_or_else(|| failed(format!("path {head:?} does not exist")))?;
+        .ok_or_else(|| patch_error(format!("path {head:?} does not exist")))?;
     Ok((parent, last.replace("~1", "/").replace("~0", "~")))
 }
 
-/// Kubernetes' own reading: a member that is not there is made, an item of a list is not.
+/// Replaces a value. As in Kubernetes, a missing member is created, but a missing list item is an error.
 fn replace(doc: &mut Value, path: &str, value: Value) -> Result<(), Box<Status>> {
-    if let Some(place) = doc.pointer_mut(path) {
-        *place = value;
+    if let Some(slot) = doc.pointer_mut(path) {
+        *slot = value;
         return Ok(());
     }
     match parent(doc, path)? {
@@ -263,16 +274,17 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Result<(), Box<Status>>
             map.insert(last, value);
             Ok(())
         }
-        _ => Err(failed(format!("path {path:?} does not exist"))),
+        _ => Err(patch_error(format!("path {path:?} does not exist"))),
     }
 }
 
-fn index(text: &str, len: usize) -> Option<usize> {
-    let plain = text == "0" || (!text.starts_with('0') && !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()));
-    text.parse().ok().filter(|i| plain && *i < len)
+fn parse_index(text: &str, len: usize) -> Option<usize> {
+    let is_canonical =
+        text == "0" || (!text.starts_with('0') && !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()));
+    text.parse().ok().filter(|i| is_canonical && *i < len)
 }
 
-fn add(doc: &mut Value, path: &str, value: Value, spent: &mut Spent) -> Result<(), Box<Status>> {
+fn add(doc: &mut Value, path: &str, value: Value, cost: &mut PatchCost) -> Result<(), Box<Status>> {
     if path.is_empty() {
         *doc = value;
         return Ok(());
@@ -284,27 +296,28 @@ fn add(doc: &mut Value, path: &str, value: Value, spent: &mut Spent) -> Result<(
         }
         Value::Array(list) if last == "-" => list.push(value),
         Value::Array(list) => {
-            let at = index(&last, list.len() + 1).ok_or_else(|| failed(format!("{path:?} is no place in its list")))?;
-            spent.moves(list.len() - at)?;
+            let at = parse_index(&last, list.len() + 1)
+                .ok_or_else(|| patch_error(format!("{path:?} is not a valid list index")))?;
+            cost.charge_moves(list.len() - at)?;
             list.insert(at, value);
         }
         _ => {
-            return Err(failed(format!(
-                "path {path:?} leads into something that is neither object nor list"
+            return Err(patch_error(format!(
+                "the parent of path {path:?} is neither an object nor a list"
             )));
         }
     }
     Ok(())
 }
 
-fn remove(doc: &mut Value, path: &str, spent: &mut Spent) -> Result<Value, Box<Status>> {
-    let missing = || failed(format!("path {path:?} does not exist"));
+fn remove(doc: &mut Value, path: &str, cost: &mut PatchCost) -> Result<Value, Box<Status>> {
+    let missing = || patch_error(format!("path {path:?} does not exist"));
     let (parent, last) = parent(doc, path)?;
     match parent {
         Value::Object(map) => map.remove(&last).ok_or_else(missing),
         Value::Array(list) => {
-            let at = index(&last, list.len()).ok_or_else(missing)?;
-            spent.moves(list.len() - at)?;
+            let at = parse_index(&last, list.len()).ok_or_else(missing)?;
+            cost.charge_moves(list.len() - at)?;
             Ok(list.remove(at))
         }
         _ => Err(missing()),
@@ -326,7 +339,7 @@ mod tests {
     const MERGE: &str = "application/merge-patch+json";
     const JSON: &str = "application/json-patch+json";
 
-    /// Cases after RFC 7386, appendix A, those with objects on both sides.
+    /// The cases from RFC 7386, appendix A, in which both target and patch are objects.
     #[test]
     fn merge_patches() {
         let table = [
@@ -350,16 +363,16 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_not_there_can_be_replaced() {
+    fn replace_creates_a_missing_member() {
         let patch = |path: &str| json!([{ "op": "replace", "path": path, "value": 1 }]);
         let doc = json!({ "a": [], "b": {} });
-        let made = patched(JSON, doc.clone(), &patch("/b/c")).unwrap();
-        assert_eq!(made, json!({ "a": [], "b": { "c": 1 } }));
-        for none in ["/a/0", "/a/-", "/c/d", "/b/c/d"] {
+        let result = patched(JSON, doc.clone(), &patch("/b/c")).unwrap();
+        assert_eq!(result, json!({ "a": [], "b": { "c": 1 } }));
+        for invalid_path in ["/a/0", "/a/-", "/c/d", "/b/c/d"] {
             assert_eq!(
-                patched(JSON, doc.clone(), &patch(none)).unwrap_err().code,
+                patched(JSON, doc.clone(), &patch(invalid_path)).unwrap_err().code,
                 422,
-                "{none}"
+                "{invalid_path}"
             );
         }
     }
@@ -412,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn floods_are_refused() {
+    fn oversized_patches_are_rejected() {
         let many = vec![json!({"op":"test","path":"/a","value":1}); MAX_OPERATIONS + 1];
         assert_eq!(patched(JSON, json!({"a":1}), &json!(many)).unwrap_err().code, 413);
         // Each copy doubles the document.
@@ -427,9 +440,9 @@ mod tests {
         );
     }
 
-    /// A few bytes each, they shift a long list or look through a large value again and again.
+    /// These small operations repeatedly shift a long list or traverse a large value.
     #[test]
-    fn operations_that_cost_far_more_than_their_size_are_bounded() {
+    fn expensive_operations_are_bounded() {
         let doc = json!({ "a": vec![0; 100_000], "n": 0 });
         let shifting = [
             json!({"op":"remove","path":"/a/0"}),
@@ -446,9 +459,9 @@ mod tests {
         }
     }
 
-    /// Each round wraps the document once more.
+    /// Each round nests the document one level deeper.
     #[test]
-    fn what_a_patch_makes_is_not_deeper_than_a_body_may_be() {
+    fn patch_result_depth_is_bounded() {
         let mut rounds = vec![json!({"op":"add","path":"/a","value":{}})];
         for _ in 0..200 {
             rounds.push(json!({"op":"add","path":"/b","value":{}}));

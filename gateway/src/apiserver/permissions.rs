@@ -1,13 +1,13 @@
-//! Everything that a user or a team may, and by what: `users/permissions` and `teams/permissions`, in the form that clients of
-//! vCluster Platform show.
+//! `users/permissions` and `teams/permissions`: all permissions of a user or team and their sources, in the format of
+//! vCluster Platform.
 
-use super::backend::{Backend, failed};
-use super::list::{Scope, collect};
+use super::backend::{Backend, registry_error};
+use super::list::{ListScope, collect};
 use super::object;
 use super::options::ListOptions;
-use super::special::typed;
+use super::special::get_typed;
 use crate::authz::membership;
-use crate::directory::Snapshot;
+use crate::directory::RbacSnapshot;
 use crate::kinds::{self, Caller};
 use crate::query::Query;
 use hanse_api::access::{
@@ -21,8 +21,8 @@ use hanse_api::status::Status;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// By whom somebody has something: himself, or one of his teams.
-fn via(user: &str, team: &str, owner: bool) -> Value {
+/// Returns the `assignedVia` value: the team if one is given, and the user otherwise.
+fn assigned_via(user: &str, team: &str, owner: bool) -> Value {
     let (kind, name) = if team.is_empty() {
         ("User", user)
     } else {
@@ -31,187 +31,193 @@ fn via(user: &str, team: &str, owner: bool) -> Value {
     json!({ "kind": kind, "name": name, "owner": owner })
 }
 
-/// The answer about one user.
+/// Returns the permissions of a user.
 pub(super) async fn of_user(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
-    let user: User = typed(backend, &USERS, name).await?;
-    let directory = backend.directory.snapshot().await?;
-    let own: Vec<String> = user.spec.cluster_roles.iter().map(|role| role.name.clone()).collect();
-    let principal = directory.as_user(user);
+    let user: User = get_typed(backend, &USERS, name).await?;
+    let rbac = backend.rbac.snapshot().await?;
+    let direct_roles: Vec<String> = user.spec.cluster_roles.iter().map(|role| role.name.clone()).collect();
+    let principal = rbac.user_principal(user);
     let teams: Vec<Value> = principal
         .teams()
-        .map(|team| json!({ "name": team, "displayName": directory.entity(team).display_name }))
+        .map(|team| json!({ "name": team, "displayName": rbac.entity(team).display_name }))
         .collect();
-    let mut told = held(backend, &directory, &principal, &own).await?;
-    told["kind"] = "UserPermissions".into();
-    told["metadata"] = json!({ "name": name });
-    told["teamMemberships"] = teams.into();
-    Ok(told)
+    let mut response = common_permissions(backend, &rbac, &principal, &direct_roles).await?;
+    response["kind"] = "UserPermissions".into();
+    response["metadata"] = json!({ "name": name });
+    response["teamMemberships"] = teams.into();
+    Ok(response)
 }
 
-/// The answer about one team: what everybody in it has by it, and who that is.
+/// Returns the permissions that a team grants its members, and those members.
 pub(super) async fn of_team(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
-    let team: Team = typed(backend, &TEAMS, name).await?;
-    let directory = backend.directory.snapshot().await?;
-    let mut told = held(backend, &directory, &directory.as_team(name), &[]).await?;
-    told["kind"] = "TeamPermissions".into();
-    told["metadata"] = json!({ "name": name });
-    told["members"] = members(backend, &team.spec).await?.into();
-    Ok(told)
+    let team: Team = get_typed(backend, &TEAMS, name).await?;
+    let rbac = backend.rbac.snapshot().await?;
+    let mut response = common_permissions(backend, &rbac, &rbac.team_principal(name), &[]).await?;
+    response["kind"] = "TeamPermissions".into();
+    response["metadata"] = json!({ "name": name });
+    response["members"] = members(backend, &team.spec).await?.into();
+    Ok(response)
 }
 
-/// Those whom a team names, and those who are in one of its groups.
+/// Returns the users that a team names or that belong to one of its groups.
 async fn members(backend: &Backend, team: &TeamSpec) -> Result<Vec<Value>, Box<Status>> {
-    let mut found = Vec::new();
-    let mut pages = backend.objects.walk(&USERS, None).local();
-    while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+    let mut members = Vec::new();
+    let mut pages = backend.objects.pager(&USERS, None).local();
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
-            // One that cannot be read is in no team either.
+            // An undecodable user belongs to no team.
             let user = serde_json::from_slice::<User>(&stored.value).ok();
             let spec = user.map(|user| user.spec);
-            if let Some(spec) = spec.filter(|spec| team.has(&stored.name, &spec.own_groups())) {
-                found.push(json!({ "name": stored.name, "displayName": spec.display_name }));
+            if let Some(spec) = spec.filter(|spec| team.has_member(&stored.name, &spec.own_groups())) {
+                members.push(json!({ "name": stored.name, "displayName": spec.display_name }));
             }
         }
     }
-    Ok(found)
+    Ok(members)
 }
 
-/// What both have in common. `own` are roles that are given to himself.
-async fn held(
+/// Builds the fields common to users and teams. `direct_roles` are the roles assigned to the user directly.
+async fn common_permissions(
     backend: &Backend,
-    directory: &Snapshot,
+    rbac: &RbacSnapshot,
     principal: &Principal,
-    own: &[String],
+    direct_roles: &[String],
 ) -> Result<Value, Box<Status>> {
-    let (cluster_roles, management_roles) = management(directory, principal, own);
+    let (cluster_roles, management_roles) = management_roles(rbac, principal, direct_roles);
     let projects = memberships(backend, principal).await?;
     Ok(json!({
         "apiVersion": "management.loft.sh/v1",
         "clusterRoles": cluster_roles,
-        "namespaceRoles": projects.iter().flat_map(In::rules).collect::<Vec<Value>>(),
-        "projectMemberships": projects.iter().flat_map(|one| one.shown(principal)).collect::<Vec<Value>>(),
+        "namespaceRoles": projects.iter().flat_map(ProjectMembership::rules).collect::<Vec<Value>>(),
+        "projectMemberships": projects.iter().flat_map(|entry| entry.to_json(principal)).collect::<Vec<Value>>(),
         "managementRoles": management_roles,
-        "clusterAccessRoles": in_clusters(directory, principal),
-        "virtualClusterRoles": tenants(backend, principal, &projects).await?,
+        "clusterAccessRoles": cluster_access_roles(rbac, principal),
+        "virtualClusterRoles": tenant_cluster_roles(backend, principal, &projects).await?,
     }))
 }
 
-/// Roles that hold everywhere: their rules, and by whom he has each.
-fn management(directory: &Snapshot, principal: &Principal, own: &[String]) -> (Vec<Value>, Vec<Value>) {
-    let mut by_whom: Vec<(String, Value)> = own
+/// Returns the rules of the principal's management roles, and the source of each role.
+fn management_roles(rbac: &RbacSnapshot, principal: &Principal, direct_roles: &[String]) -> (Vec<Value>, Vec<Value>) {
+    let mut assignments: Vec<(String, Value)> = direct_roles
         .iter()
-        .map(|role| (role.clone(), via(&principal.user, "", false)))
+        .map(|role| (role.clone(), assigned_via(&principal.user, "", false)))
         .collect();
     for team in principal.teams() {
-        let roles = directory
-            .team(team)
-            .map(|t| t.cluster_roles.as_slice())
-            .unwrap_or_default();
-        by_whom.extend(roles.iter().map(|role| (role.name.clone(), via("", team, false))));
+        let roles = rbac.team(team).map(|t| t.cluster_roles.as_slice()).unwrap_or_default();
+        assignments.extend(
+            roles
+                .iter()
+                .map(|role| (role.name.clone(), assigned_via("", team, false))),
+        );
     }
     let mut rules: BTreeMap<&str, Vec<PolicyRule>> = BTreeMap::new();
-    for (role, _) in &by_whom {
-        let found = match role.as_str() {
-            MANAGEMENT_ADMIN => Some(vec![PolicyRule::on(&["*"], &["*"], &["*"])]),
-            name => directory.role(name).map(|role| role.rules),
+    for (role, _) in &assignments {
+        let role_rules = match role.as_str() {
+            MANAGEMENT_ADMIN => Some(vec![PolicyRule::new(&["*"], &["*"], &["*"])]),
+            name => rbac.role(name).map(|role| role.rules),
         };
-        // One that is not there gives nothing.
-        if let Some(found) = found {
-            rules.insert(role, found);
+        // A missing role grants nothing.
+        if let Some(role_rules) = role_rules {
+            rules.insert(role, role_rules);
         }
     }
     let cluster_roles = rules
         .iter()
         .map(|(role, rules)| json!({ "clusterRole": role, "rules": rules }))
         .collect();
-    let management = by_whom
+    let management = assignments
         .iter()
         .filter(|(role, _)| rules.contains_key(role.as_str()))
-        .map(|(role, by)| json!({ "name": role, "assignedVia": by }))
+        .map(|(role, source)| json!({ "name": role, "assignedVia": source }))
         .collect();
     (cluster_roles, management)
 }
 
-/// His roles in connected clusters themselves.
-fn in_clusters(directory: &Snapshot, principal: &Principal) -> Vec<Value> {
-    let mut shown = Vec::new();
-    for (name, access) in directory.cluster_accesses(principal) {
+/// Returns the principal's roles in connected clusters.
+fn cluster_access_roles(rbac: &RbacSnapshot, principal: &Principal) -> Vec<Value> {
+    let mut entries = Vec::new();
+    for (name, access) in rbac.cluster_accesses(principal) {
         let clusters: Vec<Value> = access
             .clusters
             .iter()
             .map(|cluster| json!({ "name": cluster }))
             .collect();
-        let by = json!({ "kind": "ClusterAccess", "name": name, "displayName": access.display_name });
+        let source = json!({ "kind": "ClusterAccess", "name": name, "displayName": access.display_name });
         for role in &access.local_cluster_access_template.spec.cluster_roles {
-            shown.push(json!({ "name": role.name, "clusters": clusters, "assignedVia": by }));
+            entries.push(json!({ "name": role.name, "clusters": clusters, "assignedVia": source }));
         }
     }
-    shown
+    entries
 }
 
-/// What he is in one project.
-struct In {
+/// A principal's membership in one project.
+struct ProjectMembership {
     membership: Membership,
     display_name: String,
     is_owner: bool,
 }
 
-impl In {
-    /// His roles, each with the team by which he has it.
+impl ProjectMembership {
+    /// Returns the roles, each with the team that grants it.
     fn roles(&self) -> impl Iterator<Item = (&ProjectRole, &str)> {
         let teams = self.membership.teams.iter().map(String::as_str);
         self.membership.roles.iter().zip(teams.chain(std::iter::repeat("")))
     }
 
-    fn shown(&self, principal: &Principal) -> Vec<Value> {
-        let one = |(role, team): (&ProjectRole, &str)| {
+    fn to_json(&self, principal: &Principal) -> Vec<Value> {
+        let entry = |(role, team): (&ProjectRole, &str)| {
             let is_admin = matches!(role, ProjectRole::Admin);
             json!({
                 "name": self.membership.project, "displayName": self.display_name,
                 "role": { "name": role.name(), "isAdmin": is_admin },
-                "assignedVia": via(&principal.user, team, is_admin && self.is_owner),
+                "assignedVia": assigned_via(&principal.user, team, is_admin && self.is_owner),
             })
         };
-        self.roles().map(one).collect()
+        self.roles().map(entry).collect()
     }
 
     fn rules(&self) -> Vec<Value> {
         let namespace = project_namespace(&self.membership.project);
-        let one = |(role, _): (&ProjectRole, &str)| {
+        let entry = |(role, _): (&ProjectRole, &str)| {
             json!({
-                "clusterRole": role.name(), "namespace": namespace, "rules": role.inside(self.membership.free),
+                "clusterRole": role.name(), "namespace": namespace, "rules": role.namespace_rules(self.membership.template_optional),
             })
         };
-        self.roles().map(one).collect()
+        self.roles().map(entry).collect()
     }
 }
 
-/// The projects in which he has a role.
-async fn memberships(backend: &Backend, principal: &Principal) -> Result<Vec<In>, Box<Status>> {
-    let mut found = Vec::new();
-    let mut pages = backend.objects.walk(&PROJECTS, None).local();
-    while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+/// Returns the projects in which the principal has a role.
+async fn memberships(backend: &Backend, principal: &Principal) -> Result<Vec<ProjectMembership>, Box<Status>> {
+    let mut projects = Vec::new();
+    let mut pages = backend.objects.pager(&PROJECTS, None).local();
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             let Ok(project) = serde_json::from_slice::<Project>(&stored.value) else {
-                // It gives no rights either.
+                // An undecodable project grants no permissions.
                 continue;
             };
             let membership = membership(backend, principal, &stored.name, &project.spec).await;
-            if membership.is_some() {
+            if membership.is_member() {
                 let owner = json!({ "owner": project.spec.other.get("owner") });
-                found.push(In {
+                projects.push(ProjectMembership {
                     membership,
-                    is_owner: ObjectAccess::of(&owner).owner.is(principal),
+                    is_owner: ObjectAccess::from_spec(&owner).owner.is(principal),
                     display_name: project.spec.display_name,
                 });
             }
         }
     }
-    Ok(found)
+    Ok(projects)
 }
 
-/// The tenant clusters that he may enter, with his roles inside. Whoever may everything is told so by his management role alone.
-async fn tenants(backend: &Backend, principal: &Principal, projects: &[In]) -> Result<Vec<Value>, Box<Status>> {
+/// Returns the tenant clusters that the principal may use, with the roles inside them. Empty for administrators, whose
+/// management role covers all of them.
+async fn tenant_cluster_roles(
+    backend: &Backend,
+    principal: &Principal,
+    projects: &[ProjectMembership],
+) -> Result<Vec<Value>, Box<Status>> {
     let kind = kinds::find(
         VIRTUAL_CLUSTER_INSTANCES.group,
         VIRTUAL_CLUSTER_INSTANCES.version,
@@ -220,15 +226,15 @@ async fn tenants(backend: &Backend, principal: &Principal, projects: &[In]) -> R
     let Some(kind) = kind.filter(|_| !principal.is_in(GROUP_ADMINS)) else {
         return Ok(Vec::new());
     };
-    let scope = Scope {
+    let scope = ListScope {
         namespace: None,
-        own_only: true,
+        filtered: true,
     };
     let caller = Caller {
         principal,
         extended: false,
     };
-    let his = collect(
+    let visible = collect(
         backend,
         kind,
         scope,
@@ -236,25 +242,25 @@ async fn tenants(backend: &Backend, principal: &Principal, projects: &[In]) -> R
         caller,
     )
     .await?;
-    let mut shown = Vec::new();
-    for item in his.items {
+    let mut entries = Vec::new();
+    for item in visible.items {
         let tenant = item.value()?;
-        let (namespace, name) = (object::meta_text(&tenant, "namespace"), object::name(&tenant));
+        let (namespace, name) = (object::meta_str(&tenant, "namespace"), object::name(&tenant));
         let project = project_of_namespace(namespace).unwrap_or_default();
-        let object = ObjectAccess::of(&tenant["spec"]);
-        let of_project = projects.iter().find(|one| one.membership.project == project);
-        let membership = of_project.map(|one| one.membership.clone()).unwrap_or_default();
-        let by = if let Some(subject) = Subject::naming(&object, principal) {
+        let object = ObjectAccess::from_spec(&tenant["spec"]);
+        let project_entry = projects.iter().find(|entry| entry.membership.project == project);
+        let membership = project_entry.map(|entry| entry.membership.clone()).unwrap_or_default();
+        let source = if let Some(subject) = Subject::first_match(&object, principal) {
             let is_owner = object.owner.is(principal);
             match subject {
-                Subject::User(_) => via(&principal.user, "", is_owner),
-                Subject::Team(team) => via("", &team, is_owner),
+                Subject::User(_) => assigned_via(&principal.user, "", is_owner),
+                Subject::Team(team) => assigned_via("", &team, is_owner),
             }
         } else {
-            via(
+            assigned_via(
                 &principal.user,
-                of_project
-                    .and_then(|one| one.roles().next())
+                project_entry
+                    .and_then(|entry| entry.roles().next())
                     .map_or("", |(_, team)| team),
                 false,
             )
@@ -266,8 +272,8 @@ async fn tenants(backend: &Backend, principal: &Principal, projects: &[In]) -> R
         };
         let target = Target::Tenant { project, name };
         for role in tenant_roles(principal, &target, &roles) {
-            shown.push(json!({ "name": name, "namespace": namespace, "role": role, "assignedVia": by }));
+            entries.push(json!({ "name": name, "namespace": namespace, "role": role, "assignedVia": source }));
         }
     }
-    Ok(shown)
+    Ok(entries)
 }

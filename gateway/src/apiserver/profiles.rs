@@ -1,12 +1,12 @@
-//! How a user is shown, his password, and the end of his logins.
+//! The `profile` and `signout` subresources of users: display fields, password changes and ending sessions.
 
-use super::backend::{Backend, failed};
+use super::backend::{Backend, registry_error};
 use super::keys::invalid;
 use super::object;
-use super::special::{Question, typed};
+use super::special::{SpecialRequest, get_typed};
 use crate::authn::sessions;
-use crate::authz::Asker;
-use crate::passwords::reset::{Setter, by_hand};
+use crate::authz::AuthzContext;
+use crate::passwords::reset::{PasswordSetter, change_password};
 use hanse_api::kinds::USERS;
 use hanse_api::resources::User;
 use hanse_api::status::Status;
@@ -14,18 +14,18 @@ use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-/// Fields of a profile that are those of the user's `spec`.
-const SHOWN: [&str; 3] = ["displayName", "email", "icon"];
-/// Annotation in which clients of vCluster Platform keep what they like.
-const CUSTOM: &str = "loft.sh/custom-data";
-/// Longest such text, and longest picture.
-const LONG: usize = 64 * 1024;
-/// Longest other text.
-const SHORT: usize = 256;
+/// Profile fields that are stored in the user's `spec`.
+const SPEC_FIELDS: [&str; 3] = ["displayName", "email", "icon"];
+/// Annotation in which vCluster Platform clients store custom data.
+const CUSTOM_DATA_ANNOTATION: &str = "loft.sh/custom-data";
+/// Maximum length in bytes of the custom data and of the icon.
+const MAX_DATA_LEN: usize = 64 * 1024;
+/// Maximum length in bytes of other fields.
+const MAX_TEXT_LEN: usize = 256;
 
-/// How a user is shown.
+/// Returns a user's profile.
 pub(super) async fn profile(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
-    let user: User = typed(backend, &USERS, name).await?;
+    let user: User = get_typed(backend, &USERS, name).await?;
     let mut profile = json!({
         "kind": "UserProfile", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
         "displayName": user.spec.display_name, "username": user.spec.username, "email": user.spec.email,
@@ -33,74 +33,83 @@ pub(super) async fn profile(backend: &Backend, name: &str) -> Result<Value, Box<
     if let Some(icon) = user.spec.other.get("icon") {
         profile["icon"] = icon.clone();
     }
-    if let Some(custom) = user.metadata.annotations.get(CUSTOM) {
+    if let Some(custom) = user.metadata.annotations.get(CUSTOM_DATA_ANNOTATION) {
         profile["custom"] = custom.as_str().into();
     }
     Ok(profile)
 }
 
-/// Texts of a profile that are to change, if all of them can be had.
-fn wanted(name: &str, sent: &Value) -> Result<Vec<(&'static str, String)>, Box<Status>> {
-    let fault = |field: &str, why: &str| invalid("UserProfile", name, field, format!("Invalid value: {why}"));
+/// Validates a profile update and returns the fields to change.
+fn parse_changes(name: &str, body: &Value) -> Result<Vec<(&'static str, String)>, Box<Status>> {
+    let field_error =
+        |field: &str, reason: &str| invalid("UserProfile", name, field, format!("Invalid value: {reason}"));
     let is_set = |value: &Value| !(value.is_null() || *value == "" || *value == json!({}));
-    let same_name = sent["username"] == name || !is_set(&sent["username"]);
+    let same_name = body["username"] == name || !is_set(&body["username"]);
     if !same_name {
-        return Err(fault("username", "the login name is the name of the user, and stays"));
+        return Err(field_error(
+            "username",
+            "the username is the user's object name and cannot be changed",
+        ));
     }
-    if is_set(&sent["secrets"]) {
-        return Err(fault(
+    if is_set(&body["secrets"]) {
+        return Err(field_error(
             "secrets",
-            "is not supported; there are projectsecrets and sharedsecrets",
+            "is not supported; use projectsecrets or sharedsecrets",
         ));
     }
     let mut changes = Vec::new();
-    for field in SHOWN.into_iter().chain(["custom"]) {
-        match &sent[field] {
+    for field in SPEC_FIELDS.into_iter().chain(["custom"]) {
+        match &body[field] {
             Value::Null => {}
             Value::String(text)
                 if text.len()
                     <= if matches!(field, "icon" | "custom") {
-                        LONG
+                        MAX_DATA_LEN
                     } else {
-                        SHORT
+                        MAX_TEXT_LEN
                     } =>
             {
                 changes.push((field, text.clone()));
             }
-            _ => return Err(fault(field, "must be a text, and not that long")),
+            _ => return Err(field_error(field, "must be a string within the length limit")),
         }
     }
     Ok(changes)
 }
 
-/// Changes that, and his password.
-pub(super) async fn change(backend: &Backend, question: &Question<'_>, name: &str) -> Result<Value, Box<Status>> {
-    let sent = question.value()?;
-    let changes = wanted(name, &sent)?;
-    let (asker, place) = (
-        Asker {
+/// Updates a user's profile and, if one is given, the password.
+pub(super) async fn update_profile(
+    backend: &Backend,
+    request: &SpecialRequest<'_>,
+    name: &str,
+) -> Result<Value, Box<Status>> {
+    let body = request.json()?;
+    let changes = parse_changes(name, &body)?;
+    let (authz_context, user_name) = (
+        AuthzContext {
             backend,
-            principal: question.principal,
+            principal: request.principal,
         },
         ("", Some(name)),
     );
     if changes.iter().any(|(field, _)| *field == "email") {
-        // Programs that people log in at by Hanse may know them by their addresses: nobody takes another's.
-        asker.require("update", &USERS, None, place).await?;
+        // OIDC clients of Hanse may identify users by email address, so users must not be able to claim an arbitrary
+        // one.
+        authz_context.require("update", &USERS, None, user_name).await?;
     }
-    let secret = |field: &str| Zeroizing::new(sent[field].as_str().unwrap_or_default().to_owned());
+    let secret = |field: &str| Zeroizing::new(body[field].as_str().unwrap_or_default().to_owned());
     let password = secret("password");
     if !password.is_empty() {
-        let himself = question.principal.user == name;
-        if !himself {
-            asker.require("impersonate", &USERS, None, place).await?;
+        let is_self = request.principal.user == name;
+        if !is_self {
+            authz_context.require("impersonate", &USERS, None, user_name).await?;
         }
-        let setter = Setter {
-            from: question.source,
-            key: &question.identity.key,
-            himself,
+        let setter = PasswordSetter {
+            source: request.source,
+            key: &request.identity.key,
+            is_self,
         };
-        by_hand(backend, setter, name, (secret("currentPassword"), password)).await?;
+        change_password(backend, setter, name, (secret("currentPassword"), password)).await?;
     }
     if !changes.is_empty() {
         let key = ObjectKey::new(&USERS, "", name);
@@ -109,13 +118,14 @@ pub(super) async fn change(backend: &Backend, question: &Question<'_>, name: &st
             .objects
             .get(&key)
             .await
-            .map_err(|e| failed(&e))?
+            .map_err(|e| registry_error(&e))?
             .ok_or_else(missing)?;
         let mut user = Backend::parse(&stored)?;
         object::meta_mut(&mut user).remove("resourceVersion");
         for (field, text) in changes {
             if field == "custom" {
-                object::member_mut(&mut user["metadata"], "annotations").insert(CUSTOM.into(), text.into());
+                object::member_mut(&mut user["metadata"], "annotations")
+                    .insert(CUSTOM_DATA_ANNOTATION.into(), text.into());
             } else {
                 object::member_mut(&mut user, "spec").insert(field.into(), text.into());
             }
@@ -134,17 +144,25 @@ pub(super) async fn change(backend: &Backend, question: &Question<'_>, name: &st
 async fn commit(backend: &Backend, op: Op, name: &str) -> Result<(), Box<Status>> {
     match backend.objects.commit(vec![op]).await {
         Ok(_) => Ok(()),
-        Err(ObjectError::Failed { .. }) => Err(Box::new(Status::conflict(USERS.group, USERS.plural, name))),
-        Err(error) => Err(failed(&error)),
+        Err(ObjectError::PreconditionFailed { .. }) => Err(Box::new(Status::conflict(USERS.group, USERS.plural, name))),
+        Err(error) => Err(registry_error(&error)),
     }
 }
 
-/// Ends all logins of a user, that of this request too unless it is to be kept.
-pub(super) async fn sign_out(backend: &Backend, question: &Question<'_>, name: &str) -> Result<Value, Box<Status>> {
-    let _: User = typed(backend, &USERS, name).await?;
-    let keeps = question.value()?["spec"]["keepThis"] == true && question.principal.user == name;
-    let key = if keeps { question.identity.key.as_str() } else { "" };
-    commit(backend, sessions::end(backend, name, key).await?, name).await?;
+/// Ends all sessions of a user, including the current one unless `spec.keepThis` is set.
+pub(super) async fn sign_out(
+    backend: &Backend,
+    request: &SpecialRequest<'_>,
+    name: &str,
+) -> Result<Value, Box<Status>> {
+    let _: User = get_typed(backend, &USERS, name).await?;
+    let keep_current = request.json()?["spec"]["keepThis"] == true && request.principal.user == name;
+    let key = if keep_current {
+        request.identity.key.as_str()
+    } else {
+        ""
+    };
+    commit(backend, sessions::sign_out_op(backend, name, key).await?, name).await?;
     Ok(json!({
         "kind": "UserSignOut", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
         "status": { "at": backend.clock.wall() },

@@ -1,77 +1,78 @@
-//! Kubernetes' protobuf, for the kinds that Kubernetes has itself: typed clients send it whatever a server says it takes.
+//! Kubernetes' protobuf encoding for built-in kinds. Typed clients send it regardless of what the server advertises.
 //!
-//! A body is the four bytes `k8s\0` and an envelope (`runtime.Unknown`): what it is, and its message. What is in a message is
-//! said by the table of its fields ([`super::messages`]); it is read into the JSON that everything else works on.
+//! A body is the four bytes `k8s\0` followed by an envelope (`runtime.Unknown`) with the type and the message. Messages
+//! are described by tables of fields ([`super::messages`]) and converted to and from the JSON that the rest of the API
+//! server uses.
 
 pub(crate) mod answer;
 pub(crate) mod openapi;
 
-use super::messages::{LIST_META, Message, Of, bytes_of, time_of};
+use super::messages::{FieldType, LIST_META, Message, decode_base64, parse_time};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::status::{Reason, Status};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-/// What every such body begins with.
+/// Prefix of every protobuf body.
 const MAGIC: &[u8] = b"k8s\0";
-/// Media type.
-pub(crate) const MEDIA: &str = "application/vnd.kubernetes.protobuf";
+/// Media type of Kubernetes' protobuf encoding.
+pub(crate) const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// Reads the object of a body, with its type.
+/// Decodes a body into a JSON object, including `apiVersion` and `kind`.
 pub(crate) fn decode(message: &Message, body: &[u8]) -> Result<Value, Box<Status>> {
-    let bad = || {
+    let bad_request = || {
         Box::new(Status::new(
             Reason::BadRequest,
-            "the body is no object in protobuf as Kubernetes writes it",
+            "the body is not a valid Kubernetes protobuf object",
         ))
     };
     if body.is_empty() {
         return Ok(json!({}));
     }
     let read = || {
-        let envelope = Parts::of(body.strip_prefix(MAGIC)?)?;
-        let kind = Parts::of(envelope.bytes(1))?;
-        // Encoded otherwise, it would be read as something else.
+        let envelope = RawMessage::parse(body.strip_prefix(MAGIC)?)?;
+        let kind = RawMessage::parse(envelope.bytes(1))?;
+        // Reject other content encodings and types, which would be misread.
         if !(envelope.bytes(3).is_empty() && matches!(envelope.bytes(4), b"" | b"application/vnd.kubernetes.protobuf"))
         {
             return None;
         }
-        let mut object = value(message, envelope.bytes(2))?;
+        let mut object = decode_message(message, envelope.bytes(2))?;
         for (number, name) in [(1, "apiVersion"), (2, "kind")] {
             object[name] = std::str::from_utf8(kind.bytes(number)).ok()?.into();
         }
         Some(object)
     };
-    read().ok_or_else(bad)
+    read().ok_or_else(bad_request)
 }
 
-/// What one field has on the wire.
+/// Value of one field on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wire<'a> {
-    Number(u64),
+enum WireValue<'a> {
+    Varint(u64),
     Bytes(&'a [u8]),
-    /// Of a type that Kubernetes does not use.
+    /// A fixed-width type, which Kubernetes does not use.
     Other,
 }
 
-/// All that is in a message, in order.
-struct Parts<'a>(Vec<(u64, Wire<'a>)>);
+/// The undecoded fields of a message, in wire order.
+struct RawMessage<'a>(Vec<(u64, WireValue<'a>)>);
 
-impl<'a> Parts<'a> {
-    /// Nothing when it is no message.
-    fn of(mut rest: &'a [u8]) -> Option<Self> {
+impl<'a> RawMessage<'a> {
+    /// Splits a message into fields. Returns `None` if it is malformed.
+    fn parse(mut rest: &'a [u8]) -> Option<Self> {
         let mut parts = Vec::new();
         while !rest.is_empty() {
             let tag = varint(&mut rest)?;
             let wire = match tag & 7 {
-                0 => Wire::Number(varint(&mut rest)?),
-                1 => take(&mut rest, 8).map(|_| Wire::Other)?,
+                0 => WireValue::Varint(varint(&mut rest)?),
+                1 => take(&mut rest, 8).map(|_| WireValue::Other)?,
                 2 => {
                     let length = usize::try_from(varint(&mut rest)?).ok()?;
-                    Wire::Bytes(take(&mut rest, length)?)
+                    WireValue::Bytes(take(&mut rest, length)?)
                 }
-                5 => take(&mut rest, 4).map(|_| Wire::Other)?,
+                5 => take(&mut rest, 4).map(|_| WireValue::Other)?,
                 _ => return None,
             };
             parts.push((tag >> 3, wire));
@@ -79,10 +80,10 @@ impl<'a> Parts<'a> {
         Some(Self(parts))
     }
 
-    /// The last bytes of a field, and none of one that is not there.
+    /// Returns the last bytes value of a field, or an empty slice if it is absent.
     fn bytes(&self, number: u64) -> &'a [u8] {
         let found = self.0.iter().rev().find_map(|(n, wire)| match wire {
-            Wire::Bytes(bytes) if *n == number => Some(*bytes),
+            WireValue::Bytes(bytes) if *n == number => Some(*bytes),
             _ => None,
         });
         found.unwrap_or_default()
@@ -94,66 +95,70 @@ impl<'a> Parts<'a> {
 
     fn number(&self, number: u64) -> i64 {
         let found = self.0.iter().rev().find_map(|(n, wire)| match wire {
-            Wire::Number(value) if *n == number => Some(value.cast_signed()),
+            WireValue::Varint(value) if *n == number => Some(value.cast_signed()),
             _ => None,
         });
         found.unwrap_or_default()
     }
 }
 
-/// A message as JSON; nothing when it is none. Fields that are not known are left out, as Kubernetes does it.
-fn value(message: &Message, bytes: &[u8]) -> Option<Value> {
+/// Decodes a message into JSON. Returns `None` if it is malformed. Unknown fields are dropped, as in Kubernetes.
+fn decode_message(message: &Message, bytes: &[u8]) -> Option<Value> {
     let mut object = Value::Object(Map::new());
-    for (number, wire) in Parts::of(bytes)?.0 {
+    for (number, wire) in RawMessage::parse(bytes)?.0 {
         if let Some(field) = message.fields.iter().find(|f| f.number == number) {
-            read(field.of, wire, &mut object[field.name])?;
+            decode_field(field.ty, wire, &mut object[field.name])?;
         }
     }
-    // Writers send every field that cannot be left out, also those that say nothing.
-    message.clean(&mut object);
+    // Encoders send every non-optional field, even with a zero value.
+    message.normalize(&mut object);
     Some(object)
 }
 
-/// Puts a field into `place`, after what came before it.
-fn read(of: Of, wire: Wire<'_>, place: &mut Value) -> Option<()> {
-    let read = match (of, wire) {
-        (Of::Flag, Wire::Number(number)) => (number != 0).into(),
-        (Of::Int | Of::Long, Wire::Number(number)) => number.cast_signed().into(),
-        (Of::Text | Of::Texts, Wire::Bytes(bytes)) => std::str::from_utf8(bytes).ok()?.into(),
-        (Of::One(message) | Of::Many(message, _), Wire::Bytes(bytes)) => value(message, bytes)?,
-        (Of::Time | Of::MicroTime, Wire::Bytes(bytes)) => {
-            let parts = Parts::of(bytes)?;
+/// Decodes one field into `slot`. Repeated fields and map entries are appended.
+fn decode_field(ty: FieldType, wire: WireValue<'_>, slot: &mut Value) -> Option<()> {
+    let read = match (ty, wire) {
+        (FieldType::Bool, WireValue::Varint(number)) => (number != 0).into(),
+        (FieldType::Int32 | FieldType::Int64, WireValue::Varint(number)) => number.cast_signed().into(),
+        (FieldType::String | FieldType::StringList, WireValue::Bytes(bytes)) => std::str::from_utf8(bytes).ok()?.into(),
+        (FieldType::Message(message) | FieldType::MessageList(message, _), WireValue::Bytes(bytes)) => {
+            decode_message(message, bytes)?
+        }
+        (FieldType::Time | FieldType::MicroTime, WireValue::Bytes(bytes)) => {
+            let parts = RawMessage::parse(bytes)?;
             if parts.0.is_empty() {
                 return Some(());
             }
             let nanos = i32::try_from(parts.number(2)).ok()?;
-            of.time(Timestamp::new(parts.number(1), nanos).ok()?)
+            ty.format_time(Timestamp::new(parts.number(1), nanos).ok()?)
         }
-        (Of::Json, Wire::Bytes(bytes)) => serde_json::from_slice(Parts::of(bytes)?.bytes(1)).ok()?,
-        (Of::TextMap | Of::ByteMap, Wire::Bytes(bytes)) => {
-            let entry = Parts::of(bytes)?;
-            let value = match of {
-                Of::ByteMap => STANDARD.encode(entry.bytes(2)),
+        (FieldType::Json, WireValue::Bytes(bytes)) => {
+            serde_json::from_slice(RawMessage::parse(bytes)?.bytes(1)).ok()?
+        }
+        (FieldType::StringMap | FieldType::ByteMap, WireValue::Bytes(bytes)) => {
+            let entry = RawMessage::parse(bytes)?;
+            let value = match ty {
+                FieldType::ByteMap => STANDARD.encode(entry.bytes(2)),
                 _ => entry.text(2)?,
             };
-            place[entry.text(1)?] = value.into();
+            slot[entry.text(1)?] = value.into();
             return Some(());
         }
         _ => return None,
     };
-    match (of, &mut *place) {
-        (Of::Texts | Of::Many(..), Value::Array(items)) => items.push(read),
-        (Of::Texts | Of::Many(..), _) => *place = json!([read]),
-        _ => *place = read,
+    match (ty, &mut *slot) {
+        (FieldType::StringList | FieldType::MessageList(..), Value::Array(items)) => items.push(read),
+        (FieldType::StringList | FieldType::MessageList(..), _) => *slot = json!([read]),
+        _ => *slot = read,
     }
     Some(())
 }
 
-/// An object or list as a body.
-fn encode(of: &Value, message: Vec<u8>) -> Vec<u8> {
+/// Wraps an encoded message in the envelope, with the type of `object`.
+fn encode_envelope(object: &Value, message: Vec<u8>) -> Vec<u8> {
     let mut kind = Vec::new();
     for (number, name) in [(1, "apiVersion"), (2, "kind")] {
-        put_bytes(&mut kind, number, of[name].as_str().unwrap_or_default().as_bytes());
+        put_bytes(&mut kind, number, object[name].as_str().unwrap_or_default().as_bytes());
     }
     let mut out = MAGIC.to_vec();
     put_bytes(&mut out, 1, &kind);
@@ -161,63 +166,65 @@ fn encode(of: &Value, message: Vec<u8>) -> Vec<u8> {
     out
 }
 
-/// A list of objects as a message.
-fn list(message: &Message, value: &Value) -> Vec<u8> {
+/// Encodes a list of objects.
+fn encode_list(message: &Message, value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    put_bytes(&mut out, 1, &written(&LIST_META, &value["metadata"]));
+    put_bytes(&mut out, 1, &encode_message(&LIST_META, &value["metadata"]));
     for item in value["items"].as_array().into_iter().flatten() {
-        put_bytes(&mut out, 2, &written(message, item));
+        put_bytes(&mut out, 2, &encode_message(message, item));
     }
     out
 }
 
-/// A value as a message. What does not fit its field is left out: it was checked when it was stored.
-fn written(message: &Message, value: &Value) -> Vec<u8> {
+/// Encodes a value as a message. Types are not checked again, because the value was validated when it was stored.
+fn encode_message(message: &Message, value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     for field in message.fields {
         if let Some(value) = value.get(field.name) {
-            write(field.of, field.number, value, &mut out);
+            encode_field(field.ty, field.number, value, &mut out);
         }
     }
     out
 }
 
-fn write(of: Of, number: u64, value: &Value, out: &mut Vec<u8>) {
+fn encode_field(ty: FieldType, number: u64, value: &Value, out: &mut Vec<u8>) {
     let items = || value.as_array().into_iter().flatten();
-    match of {
-        Of::Flag => put_number(out, number, u64::from(value == &Value::Bool(true))),
-        Of::Int | Of::Long => put_number(out, number, value.as_i64().unwrap_or_default().cast_unsigned()),
-        Of::Text => put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
-        Of::Texts => {
+    match ty {
+        FieldType::Bool => put_number(out, number, u64::from(value == &Value::Bool(true))),
+        FieldType::Int32 | FieldType::Int64 => {
+            put_number(out, number, value.as_i64().unwrap_or_default().cast_unsigned())
+        }
+        FieldType::String => put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
+        FieldType::StringList => {
             for text in items().filter_map(Value::as_str) {
                 put_bytes(out, number, text.as_bytes());
             }
         }
-        Of::One(message) => put_bytes(out, number, &written(message, value)),
-        Of::Many(message, _) => {
+        FieldType::Message(message) => put_bytes(out, number, &encode_message(message, value)),
+        FieldType::MessageList(message, _) => {
             for item in items() {
-                put_bytes(out, number, &written(message, item));
+                put_bytes(out, number, &encode_message(message, item));
             }
         }
-        Of::Time | Of::MicroTime => {
-            if let Some(time) = time_of(value) {
+        FieldType::Time | FieldType::MicroTime => {
+            if let Some(time) = parse_time(value) {
                 let mut parts = Vec::new();
                 put_number(&mut parts, 1, time.as_second().cast_unsigned());
                 put_number(&mut parts, 2, i64::from(time.subsec_nanosecond()).cast_unsigned());
                 put_bytes(out, number, &parts);
             }
         }
-        Of::Json => {
+        FieldType::Json => {
             let mut parts = Vec::new();
             put_bytes(&mut parts, 1, value.to_string().as_bytes());
             put_bytes(out, number, &parts);
         }
-        Of::TextMap | Of::ByteMap => {
+        FieldType::StringMap | FieldType::ByteMap => {
             for (key, value) in value.as_object().into_iter().flatten() {
                 let mut entry = Vec::new();
                 put_bytes(&mut entry, 1, key.as_bytes());
-                let bytes = match of {
-                    Of::ByteMap => bytes_of(value),
+                let bytes = match ty {
+                    FieldType::ByteMap => decode_base64(value),
                     _ => value.as_str().map(|text| text.as_bytes().to_vec()),
                 };
                 put_bytes(&mut entry, 2, &bytes.unwrap_or_default());
@@ -274,13 +281,13 @@ mod tests {
     use hanse_api::access::Principal;
     use proptest::prelude::*;
 
-    /// A body with an object of this kind.
+    /// Encodes an object as a request body.
     fn body(message: &Message, object: &Value) -> Vec<u8> {
-        encode(object, written(message, object))
+        encode_envelope(object, encode_message(message, object))
     }
 
     #[test]
-    fn every_example_comes_back_as_it_was() {
+    fn every_example_round_trips() {
         let mut seen = 0;
         for kind in KINDS {
             let (Some(native), mut object) = (kind.native(), kind.example()) else {
@@ -304,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_such_body_is_refused() {
+    fn malformed_bodies_are_rejected() {
         let message = &crate::apiserver::messages::ACCESS_REVIEW;
         assert_eq!(decode(message, b"").unwrap(), json!({}));
         let good = body(message, &json!({ "kind": "K", "spec": { "user": "ann" } }));
@@ -318,9 +325,9 @@ mod tests {
         ] {
             assert_eq!(decode(message, bad).unwrap_err().code, 400, "{bad:?}");
         }
-        let mut squeezed = good.clone();
-        put_bytes(&mut squeezed, 3, b"gzip");
-        assert!(decode(message, &squeezed).is_err());
+        let mut compressed = good.clone();
+        put_bytes(&mut compressed, 3, b"gzip");
+        assert!(decode(message, &compressed).is_err());
     }
 
     proptest! {
@@ -340,10 +347,10 @@ mod tests {
         }
 
         #[test]
-        fn the_last_of_a_field_counts_and_half_a_message_is_none(
+        fn last_field_value_wins_and_truncated_messages_are_rejected(
             fields in prop::collection::vec((1..6_u64, prop::result::maybe_err(
                 prop::collection::vec(any::<u8>(), 0..200), any::<u64>())), 0..6),
-            wanted in 1..6_u64,
+            field_number in 1..6_u64,
         ) {
             let (mut bytes, mut ends) = (Vec::new(), vec![0]);
             for (number, value) in &fields {
@@ -353,11 +360,11 @@ mod tests {
                 }
                 ends.push(bytes.len());
             }
-            let last = fields.iter().rev().find_map(|(n, v)| v.as_ref().ok().filter(|_| *n == wanted));
-            let parts = Parts::of(&bytes).unwrap();
-            prop_assert_eq!(parts.bytes(wanted), last.map_or(&[][..], Vec::as_slice));
+            let last = fields.iter().rev().find_map(|(n, v)| v.as_ref().ok().filter(|_| *n == field_number));
+            let parts = RawMessage::parse(&bytes).unwrap();
+            prop_assert_eq!(parts.bytes(field_number), last.map_or(&[][..], Vec::as_slice));
             for cut in 1..bytes.len() {
-                prop_assert_eq!(Parts::of(&bytes[..cut]).is_some(), ends.contains(&cut), "{}", cut);
+                prop_assert_eq!(RawMessage::parse(&bytes[..cut]).is_some(), ends.contains(&cut), "{}", cut);
             }
         }
     }

@@ -1,43 +1,43 @@
-//! What a user or a team reaches: the connected clusters that he may enter, and single objects on which his name stands. Endpoints
-//! `clusters` and `object-permissions` below users and teams.
+//! The `clusters` and `object-permissions` subresources of users and teams: the connected clusters that they may use,
+//! and the objects that grant them access by name.
 
-use super::backend::{Backend, failed};
-use super::special::Question;
-use crate::authz::{GRANTING, decision, written};
+use super::backend::{Backend, registry_error};
+use super::special::SpecialRequest;
+use crate::authz::{KINDS_WITH_ACCESS_RULES, decision, object_access};
 use hanse_api::access::{Action, Owner, Principal, Target};
 use hanse_api::kinds::{CLUSTERS, STORAGE_GROUP, USERS};
 use hanse_api::status::Status;
 use serde_json::{Value, json};
 
-/// Whom a question is about.
-async fn subject(backend: &Backend, question: &Question<'_>) -> Result<Principal, Box<Status>> {
-    let name = question.info.name.clone();
-    let mut who = Owner::default();
-    match question.info.resource == USERS.plural {
-        true => who.user = name,
-        false => who.team = name,
+/// Returns the principal of the user or team that the request is about.
+async fn subject(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Principal, Box<Status>> {
+    let name = request.info.name.clone();
+    let mut owner = Owner::default();
+    match request.info.resource == USERS.plural {
+        true => owner.user = name,
+        false => owner.team = name,
     }
-    backend.directory.somebody(&who).await
+    backend.rbac.principal_of(&owner).await
 }
 
-fn answer(question: &Question<'_>, kind: &str, field: &str, found: Vec<Value>) -> Value {
-    let whose = if question.info.resource == USERS.plural {
+fn build_response(request: &SpecialRequest<'_>, kind: &str, field: &str, items: Vec<Value>) -> Value {
+    let kind_prefix = if request.info.resource == USERS.plural {
         "User"
     } else {
         "Team"
     };
     json!({
-        "kind": format!("{whose}{kind}"), "apiVersion": "management.loft.sh/v1",
-        "metadata": { "name": question.info.name }, field: found,
+        "kind": format!("{kind_prefix}{kind}"), "apiVersion": "management.loft.sh/v1",
+        "metadata": { "name": request.info.name }, field: items,
     })
 }
 
-/// The connected clusters that he may enter, of those that the caller may see.
-pub(super) async fn clusters(backend: &Backend, question: &Question<'_>) -> Result<Value, Box<Status>> {
-    let principal = subject(backend, question).await?;
-    let mut found = Vec::new();
-    let mut pages = backend.objects.walk(&CLUSTERS, None).local();
-    while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+/// Returns the connected clusters that the subject may use and the caller may get.
+pub(super) async fn clusters(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let principal = subject(backend, request).await?;
+    let mut items = Vec::new();
+    let mut pages = backend.objects.pager(&CLUSTERS, None).local();
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             let name = stored.name.as_str();
             let object = Target::Resource {
@@ -47,36 +47,36 @@ pub(super) async fn clusters(backend: &Backend, question: &Question<'_>) -> Resu
                 namespace: None,
                 name: Some(name),
             };
-            let (enters, sees) = (Action { verb: "use" }, Action { verb: "get" });
-            if decision(backend, &principal, &enters, &Target::Cluster { name })
+            let (use_action, get_action) = (Action { verb: "use" }, Action { verb: "get" });
+            if decision(backend, &principal, &use_action, &Target::Cluster { name })
                 .await
                 .allowed
-                && decision(backend, question.principal, &sees, &object).await.allowed
+                && decision(backend, request.principal, &get_action, &object).await.allowed
             {
                 let mut cluster = Backend::parse(stored)?;
                 cluster["apiVersion"] = format!("{STORAGE_GROUP}/v1").into();
-                found.push(json!({ "accounts": [question.info.name], "cluster": cluster }));
+                items.push(json!({ "accounts": [request.info.name], "cluster": cluster }));
             }
         }
     }
-    Ok(answer(question, "Clusters", "clusters", found))
+    Ok(build_response(request, "Clusters", "clusters", items))
 }
 
-/// Objects whose owner or access list names him, and what he may do with each by that.
-pub(super) async fn objects(backend: &Backend, question: &Question<'_>) -> Result<Value, Box<Status>> {
-    let principal = subject(backend, question).await?;
-    let mut found = Vec::new();
-    for kind in GRANTING {
-        let mut pages = backend.objects.walk(kind, None).local();
-        while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+/// Returns the objects whose owner or access list names the subject, with the verbs that this grants.
+pub(super) async fn object_permissions(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let principal = subject(backend, request).await?;
+    let mut items = Vec::new();
+    for kind in KINDS_WITH_ACCESS_RULES {
+        let mut pages = backend.objects.pager(kind, None).local();
+        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
                 let spec = &Backend::parse(stored)?["spec"];
-                let access = written(kind, spec);
+                let access = object_access(kind, spec);
                 let verbs = access.verbs(&principal);
                 if !verbs.is_empty() {
-                    // Clients know the name alone; ours say what it is a name of.
+                    // vCluster Platform returns only the name. `kind` and `apiVersion` are extensions.
                     let display_name = spec["displayName"].as_str().unwrap_or_default();
-                    found.push(json!({
+                    items.push(json!({
                         "namespace": stored.namespace, "name": stored.name, "displayName": display_name,
                         "kind": kind.kind, "apiVersion": kind.api_version(), "verbs": verbs,
                     }));
@@ -84,5 +84,5 @@ pub(super) async fn objects(backend: &Backend, question: &Question<'_>) -> Resul
             }
         }
     }
-    Ok(answer(question, "ObjectPermissions", "objectPermissions", found))
+    Ok(build_response(request, "ObjectPermissions", "objectPermissions", items))
 }

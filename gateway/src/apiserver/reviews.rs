@@ -1,7 +1,7 @@
-//! Reviews: who the caller is, and what he or somebody else may do, as the management API decides.
+//! Subject and access reviews, evaluated by the management API's authorizer.
 
-use super::backend::{Backend, failed};
-use super::special::Question;
+use super::backend::{Backend, registry_error};
+use super::special::SpecialRequest;
 use crate::authz;
 use hanse_api::access::{self, Action, Decision, GROUP_ADMINS, Owner, Principal, Target};
 use hanse_api::kinds::USERS;
@@ -9,12 +9,12 @@ use hanse_api::resources::User;
 use hanse_api::status::{Reason, Status};
 use serde_json::{Value, json};
 
-/// Answers a review.
-pub(super) async fn answer(backend: &Backend, question: &Question<'_>) -> Result<Value, Box<Status>> {
-    let (info, principal) = (question.info, question.principal);
+/// Handles a review.
+pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let (info, principal) = (request.info, request.principal);
     let spec = || {
-        let mut sent = question.value()?;
-        Ok::<_, Box<Status>>(sent.get_mut("spec").map(Value::take).unwrap_or_default())
+        let mut body = request.json()?;
+        Ok::<_, Box<Status>>(body.get_mut("spec").map(Value::take).unwrap_or_default())
     };
     match info.resource.as_str() {
         "selfsubjectreviews" => Ok(self_review(principal)),
@@ -42,16 +42,16 @@ async fn rules_review(backend: &Backend, principal: &Principal, namespace: &str)
     let (mut resource_rules, mut path_rules) = (Vec::new(), Vec::new());
     for rule in access::rules(principal, namespace, &roles) {
         if rule.non_resource_urls.is_empty() {
-            let mut shown = json!({ "verbs": rule.verbs, "apiGroups": rule.api_groups, "resources": rule.resources });
+            let mut entry = json!({ "verbs": rule.verbs, "apiGroups": rule.api_groups, "resources": rule.resources });
             if !rule.resource_names.is_empty() {
-                shown["resourceNames"] = json!(rule.resource_names);
+                entry["resourceNames"] = json!(rule.resource_names);
             }
-            resource_rules.push(shown);
+            resource_rules.push(entry);
         } else {
             path_rules.push(json!({ "verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls }));
         }
     }
-    // Rights that single objects give, and what the scope of a key takes away, are not told.
+    // The rules omit permissions that individual objects grant, and the restrictions of a key's scope.
     let incomplete = !principal.is_in(GROUP_ADMINS) || !principal.scope.is_everything();
     json!({
         "kind": "SelfSubjectRulesReview",
@@ -63,11 +63,11 @@ async fn rules_review(backend: &Backend, principal: &Principal, namespace: &str)
 }
 
 async fn access_review(backend: &Backend, group: &str, principal: &Principal, spec: Value) -> Value {
-    let decision = reviewed(backend, principal, &spec).await;
-    review("SelfSubjectAccessReview", group, spec, &decision)
+    let decision = evaluate(backend, principal, &spec).await;
+    review_response("SelfSubjectAccessReview", group, spec, &decision)
 }
 
-/// The same about somebody else. One of our users has his own groups beside those that are named.
+/// Reviews another user's access. A known user keeps their own groups in addition to those in `spec`.
 async fn subject_review(backend: &Backend, group: &str, spec: &Value) -> Result<Value, Box<Status>> {
     let user = spec["user"].as_str().unwrap_or_default();
     let groups = spec["groups"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -76,20 +76,20 @@ async fn subject_review(backend: &Backend, group: &str, spec: &Value) -> Result<
         let message = "a review needs spec.user or spec.groups";
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     }
-    let who = Owner {
+    let owner = Owner {
         user: user.to_owned(),
         ..Owner::default()
     };
-    let mut principal = backend.directory.somebody(&who).await.unwrap_or_else(|_| Principal {
+    let mut principal = backend.rbac.principal_of(&owner).await.unwrap_or_else(|_| Principal {
         user: user.to_owned(),
         ..Principal::default()
     });
     principal.groups.extend(groups);
-    let decision = reviewed(backend, &principal, spec).await;
-    Ok(review("SubjectAccessReview", group, spec.clone(), &decision))
+    let decision = evaluate(backend, &principal, spec).await;
+    Ok(review_response("SubjectAccessReview", group, spec.clone(), &decision))
 }
 
-fn review(kind: &str, group: &str, spec: Value, decision: &Decision) -> Value {
+fn review_response(kind: &str, group: &str, spec: Value, decision: &Decision) -> Value {
     json!({
         "kind": kind,
         "apiVersion": format!("{group}/v1"),
@@ -99,18 +99,18 @@ fn review(kind: &str, group: &str, spec: Value, decision: &Decision) -> Value {
     })
 }
 
-/// The decision about what a review asks. Entering a tenant cluster is the verb `use` on its object.
-async fn reviewed(backend: &Backend, principal: &Principal, spec: &Value) -> Decision {
+/// Decides the action that a review describes. Access to a tenant cluster is the verb `use` on its object.
+async fn evaluate(backend: &Backend, principal: &Principal, spec: &Value) -> Decision {
     let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let some = |pointer: &str| Some(text(pointer)).filter(|t| !t.is_empty());
+    let non_empty = |pointer: &str| Some(text(pointer)).filter(|t| !t.is_empty());
     let path = text("/nonResourceAttributes/path");
     let (verb, target) = if path.is_empty() {
         let target = Target::Resource {
             group: text("/resourceAttributes/group"),
             resource: text("/resourceAttributes/resource"),
-            subresource: some("/resourceAttributes/subresource"),
-            namespace: some("/resourceAttributes/namespace"),
-            name: some("/resourceAttributes/name"),
+            subresource: non_empty("/resourceAttributes/subresource"),
+            namespace: non_empty("/resourceAttributes/namespace"),
+            name: non_empty("/resourceAttributes/name"),
         };
         (text("/resourceAttributes/verb"), target)
     } else {
@@ -119,31 +119,31 @@ async fn reviewed(backend: &Backend, principal: &Principal, spec: &Value) -> Dec
     authz::decision(backend, principal, &Action { verb }, &target).await
 }
 
-/// Every user and team who may do what is asked, with the rule that lets him.
+/// Returns every user and team that is allowed the action, with the reason.
 async fn who_can(backend: &Backend, spec: Value) -> Result<Value, Box<Status>> {
-    if reviewed_part(&spec).is_none() {
+    if attributes(&spec).is_none() {
         let message = "a review needs spec.resourceAttributes or spec.nonResourceAttributes";
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     }
-    let directory = backend.directory.snapshot().await?;
+    let rbac = backend.rbac.snapshot().await?;
     let mut allowed = Vec::new();
-    for name in directory.team_names() {
-        let decision = reviewed(backend, &directory.as_team(name), &spec).await;
+    for name in rbac.team_names() {
+        let decision = evaluate(backend, &rbac.team_principal(name), &spec).await;
         if decision.allowed {
             allowed.push(json!({ "kind": "Team", "name": name, "reason": decision.reason }));
         }
     }
-    let mut pages = backend.objects.walk(&USERS, None).local();
-    while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+    let mut pages = backend.objects.pager(&USERS, None).local();
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
-            // One that cannot be read, or is locked, may nothing.
+            // Undecodable and disabled users have no permissions.
             let Ok(user) = serde_json::from_slice::<User>(&stored.value) else {
                 continue;
             };
             if user.spec.disabled {
                 continue;
             }
-            let decision = reviewed(backend, &directory.as_user(user), &spec).await;
+            let decision = evaluate(backend, &rbac.user_principal(user), &spec).await;
             if decision.allowed {
                 allowed.push(json!({ "kind": "User", "name": stored.name, "reason": decision.reason }));
             }
@@ -154,7 +154,7 @@ async fn who_can(backend: &Backend, spec: Value) -> Result<Value, Box<Status>> {
     }))
 }
 
-fn reviewed_part(spec: &Value) -> Option<&Value> {
+fn attributes(spec: &Value) -> Option<&Value> {
     let part = |field: &str| spec.get(field).filter(|part| part.is_object());
     part("resourceAttributes").or_else(|| part("nonResourceAttributes"))
 }

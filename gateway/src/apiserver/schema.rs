@@ -1,84 +1,85 @@
-//! Schemas of the kinds, made once from the Rust types: as JSON for OpenAPI, and as a tree by which objects are looked
-//! through without reading JSON schemas again.
+//! Schemas of the kinds, generated once from the Rust types: as JSON for OpenAPI, and as a compiled tree for traversing
+//! objects.
 //!
-//! Fields that no schema names are reported as the caller wishes and are kept: they may be of a later version.
+//! Unknown fields are reported according to `fieldValidation` but are not pruned, because they may belong to a later
+//! version.
 
 use crate::kinds::{KINDS, Kind};
-use hanse_api::meta::IDLE;
+use hanse_api::meta::IGNORED_FIELD_NOTE;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// Name of the schema of `metadata` in OpenAPI documents, as Kubernetes calls it.
+/// Name of the `metadata` schema in OpenAPI documents, as in Kubernetes.
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
-/// Most unknown fields that are named.
+/// Maximum number of unknown fields to report.
 const MAX_UNKNOWN: usize = 100;
-const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
+const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// What is known of a value's structure.
+/// Compiled schema of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Node {
-    /// Nothing: it may hold anything.
-    Open,
-    /// A text, number or flag.
-    Leaf,
-    /// Any keys, each value alike.
-    Map(Box<Node>),
-    /// These fields.
-    Object(BTreeMap<String, Node>),
-    /// The same, but whoever sets one of them sets all.
-    Whole(Box<Node>),
-    /// Items alike.
-    List(Box<Node>, Order),
+pub(crate) enum SchemaNode {
+    /// Any value.
+    Any,
+    /// A string, number or boolean.
+    Scalar,
+    /// A map with arbitrary keys and uniform values.
+    Map(Box<SchemaNode>),
+    /// An object with these fields.
+    Object(BTreeMap<String, SchemaNode>),
+    /// An object that is managed as one atomic value.
+    Atomic(Box<SchemaNode>),
+    /// A list of uniform items.
+    List(Box<SchemaNode>, ListType),
 }
 
-/// How the items of a list are told apart.
+/// Identity of a list's items (`x-kubernetes-list-type`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
-    /// They are not: the list is one value.
+pub(crate) enum ListType {
+    /// Items have no identity. The list is one value.
     Atomic,
-    /// By value.
+    /// Items are identified by their value.
     Set,
-    /// By these fields.
+    /// Items are identified by these fields.
     Keys(Vec<String>),
 }
 
-/// Schemas of the parts of an object that its kind defines.
+/// Schemas of a kind's `spec` and `status`.
 #[derive(Clone, Debug)]
-pub(crate) struct Parts {
-    /// `spec`.
+pub(crate) struct KindSchemas {
+    /// Schema of `spec`.
     pub(crate) spec: Value,
-    /// `status`.
+    /// Schema of `status`.
     pub(crate) status: Value,
 }
 
-impl Default for Parts {
+impl Default for KindSchemas {
     fn default() -> Self {
         Self {
-            spec: json!({ "type": "object", OPEN: true }),
-            status: json!({ "type": "object", OPEN: true }),
+            spec: json!({ "type": "object", PRESERVE_UNKNOWN: true }),
+            status: json!({ "type": "object", PRESERVE_UNKNOWN: true }),
         }
     }
 }
 
-impl Parts {
-    /// From the Rust types.
+impl KindSchemas {
+    /// Generates the schemas from the Rust types.
     pub(crate) fn of<Spec: JsonSchema, Status: JsonSchema>() -> Self {
         Self {
-            spec: json_of::<Spec>(),
-            status: json_of::<Status>(),
+            spec: json_schema::<Spec>(),
+            status: json_schema::<Status>(),
         }
     }
 }
 
-impl Parts {
-    /// By name, each with a word on what it is.
-    fn described(self) -> Map<String, Value> {
+impl KindSchemas {
+    /// Returns the schemas by field name, with default descriptions.
+    fn into_properties(self) -> Map<String, Value> {
         let parts = [
-            ("spec", self.spec, "What is wanted."),
-            ("status", self.status, "What is observed."),
+            ("spec", self.spec, "Desired state."),
+            ("status", self.status, "Observed state."),
         ];
         let described = |(name, mut part, text): (&str, Value, &str)| {
             if let Some(map) = part.as_object_mut() {
@@ -93,12 +94,12 @@ impl Parts {
 /// The schema of one kind.
 #[derive(Debug)]
 pub(crate) struct Schema {
-    /// For OpenAPI, without what says of which kind it is.
+    /// JSON schema for OpenAPI, without the group, version and kind extension.
     pub(crate) json: Value,
-    /// For looking through objects.
-    pub(crate) root: Node,
-    /// Fields of `spec` that are kept and change nothing.
-    pub(crate) idle: Vec<String>,
+    /// Compiled schema.
+    pub(crate) root: SchemaNode,
+    /// Fields of `spec` that are stored but ignored.
+    pub(crate) ignored_fields: Vec<String>,
 }
 
 static SCHEMAS: LazyLock<BTreeMap<(&'static str, &'static str), Schema>> = LazyLock::new(|| {
@@ -109,12 +110,12 @@ static SCHEMAS: LazyLock<BTreeMap<(&'static str, &'static str), Schema>> = LazyL
     KINDS.iter().map(schema).collect()
 });
 
-/// The schema of a kind of the table.
-pub(crate) fn of(kind: &dyn Kind) -> &'static Schema {
+/// Returns the schema of a registered kind.
+pub(crate) fn for_kind(kind: &dyn Kind) -> &'static Schema {
     static UNKNOWN: LazyLock<Schema> = LazyLock::new(|| Schema {
-        json: json!({ "type": "object", OPEN: true }),
-        root: Node::Open,
-        idle: Vec::new(),
+        json: json!({ "type": "object", PRESERVE_UNKNOWN: true }),
+        root: SchemaNode::Any,
+        ignored_fields: Vec::new(),
     });
     SCHEMAS
         .get(&(kind.names().group, kind.names().plural))
@@ -124,45 +125,53 @@ pub(crate) fn of(kind: &dyn Kind) -> &'static Schema {
 fn build(kind: &dyn Kind) -> Schema {
     let mut properties = match kind.native() {
         Some(native) => native.message.schemas(),
-        None => kind.schemas().described(),
+        None => kind.schemas().into_properties(),
     };
-    let text = |about: &str| json!({ "type": "string", "description": about });
+    let text = |description: &str| json!({ "type": "string", "description": description });
     properties.insert("apiVersion".to_owned(), text("Group and version of this object."));
     properties.insert("kind".to_owned(), text("Kind of this object."));
     properties.insert("metadata".to_owned(), object_meta());
-    let mut json = json!({ "type": "object", "description": kind.about(), "properties": properties });
-    if kind.open() {
-        json[OPEN] = true.into();
+    let mut json = json!({ "type": "object", "description": kind.description(), "properties": properties });
+    if kind.has_extra_fields() {
+        json[PRESERVE_UNKNOWN] = true.into();
     }
-    let (root, idle) = (compile(&json), idle(&json));
-    Schema { json, root, idle }
+    let (root, ignored_fields) = (compile(&json), ignored_fields(&json));
+    Schema {
+        json,
+        root,
+        ignored_fields,
+    }
 }
 
-fn idle(schema: &Value) -> Vec<String> {
+fn ignored_fields(schema: &Value) -> Vec<String> {
     let fields = schema["properties"]["spec"]["properties"].as_object();
-    let is_idle = |field: &Value| field["description"].as_str().is_some_and(|about| about.ends_with(IDLE));
-    let idle = fields.into_iter().flatten().filter(|(_, field)| is_idle(field));
-    idle.map(|(name, _)| name.clone()).collect()
+    let is_ignored = |field: &Value| {
+        field["description"]
+            .as_str()
+            .is_some_and(|description| description.ends_with(IGNORED_FIELD_NOTE))
+    };
+    let ignored_fields = fields.into_iter().flatten().filter(|(_, field)| is_ignored(field));
+    ignored_fields.map(|(name, _)| name.clone()).collect()
 }
 
-fn json_of<T: JsonSchema>() -> Value {
+fn json_schema<T: JsonSchema>() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|s| {
         s.inline_subschemas = true;
         s.meta_schema = None;
     });
     let mut schema = settings.into_generator().into_root_schema_for::<T>().to_value();
-    tidy(&mut schema);
+    make_structural(&mut schema);
     if schema["type"] != "object" {
-        // A kind without a part has the empty one.
-        schema = json!({ "type": "object", OPEN: true });
+        // A kind without this part gets a schema that accepts any object.
+        schema = json!({ "type": "object", PRESERVE_UNKNOWN: true });
     }
     schema
 }
 
-/// Turns what schemars writes into what OpenAPI 3.0 and structural schemas of Kubernetes allow.
-fn tidy(schema: &mut Value) {
+/// Converts the output of schemars into a structural schema that OpenAPI 3.0 and Kubernetes accept.
+fn make_structural(schema: &mut Value) {
     if *schema == Value::Bool(true) {
-        *schema = json!({ OPEN: true });
+        *schema = json!({ PRESERVE_UNKNOWN: true });
     }
     let Some(map) = schema.as_object_mut() else { return };
     for key in ["title", "default", "minimum", "$schema"] {
@@ -181,7 +190,7 @@ fn tidy(schema: &mut Value) {
         map.insert("type".into(), first);
     }
     if let Some(Value::Array(choices)) = map.remove("oneOf") {
-        // An enumeration whose values have comments.
+        // An enum whose variants have doc comments.
         let values: Vec<Value> = choices.iter().map(|c| c["const"].clone()).collect();
         map.insert("type".into(), "string".into());
         map.insert("enum".into(), values.into());
@@ -194,11 +203,11 @@ fn tidy(schema: &mut Value) {
         }
     }
     if let Some(Value::Object(properties)) = map.get_mut("properties") {
-        properties.values_mut().for_each(tidy);
+        properties.values_mut().for_each(make_structural);
     }
     for key in ["items", "additionalProperties"] {
         if let Some(inner) = map.get_mut(key) {
-            tidy(inner);
+            make_structural(inner);
         }
     }
     if map.get("properties").is_some() {
@@ -209,54 +218,54 @@ fn tidy(schema: &mut Value) {
     }
 }
 
-/// The tree of a JSON schema.
-pub(crate) fn compile(schema: &Value) -> Node {
-    if schema[OPEN] == true {
-        return Node::Open;
+/// Compiles a JSON schema into a tree.
+pub(crate) fn compile(schema: &Value) -> SchemaNode {
+    if schema[PRESERVE_UNKNOWN] == true {
+        return SchemaNode::Any;
     }
     match schema["type"].as_str() {
         Some("object") => match (schema["properties"].as_object(), schema.get("additionalProperties")) {
             (Some(fields), _) => {
-                let fields = Node::Object(fields.iter().map(|(k, v)| (k.clone(), compile(v))).collect());
+                let fields = SchemaNode::Object(fields.iter().map(|(k, v)| (k.clone(), compile(v))).collect());
                 match schema["x-kubernetes-map-type"].as_str() {
-                    Some("atomic") => Node::Whole(Box::new(fields)),
+                    Some("atomic") => SchemaNode::Atomic(Box::new(fields)),
                     _ => fields,
                 }
             }
-            (None, Some(inner)) => Node::Map(Box::new(compile(inner))),
-            (None, None) => Node::Open,
+            (None, Some(inner)) => SchemaNode::Map(Box::new(compile(inner))),
+            (None, None) => SchemaNode::Any,
         },
         Some("array") => {
-            let order = match schema["x-kubernetes-list-type"].as_str() {
-                Some("set") => Order::Set,
-                Some("map") => Order::Keys(
+            let list_type = match schema["x-kubernetes-list-type"].as_str() {
+                Some("set") => ListType::Set,
+                Some("map") => ListType::Keys(
                     schema["x-kubernetes-list-map-keys"]
                         .as_array()
                         .map(|keys| keys.iter().filter_map(Value::as_str).map(str::to_owned).collect())
                         .unwrap_or_default(),
                 ),
-                _ => Order::Atomic,
+                _ => ListType::Atomic,
             };
-            Node::List(Box::new(compile(&schema["items"])), order)
+            SchemaNode::List(Box::new(compile(&schema["items"])), list_type)
         }
-        Some(_) => Node::Leaf,
-        None => Node::Open,
+        Some(_) => SchemaNode::Scalar,
+        None => SchemaNode::Any,
     }
 }
 
-/// Paths of the fields of `value` that no schema names, sorted.
-pub(crate) fn unknown_fields(root: &Node, value: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    look(root, value, "", &mut found);
-    found.sort();
-    found
+/// Returns the sorted paths of the fields in `value` that the schema does not define.
+pub(crate) fn unknown_fields(root: &SchemaNode, value: &Value) -> Vec<String> {
+    let mut unknown = Vec::new();
+    collect_unknown(root, value, "", &mut unknown);
+    unknown.sort();
+    unknown
 }
 
-fn look(node: &Node, value: &Value, path: &str, found: &mut Vec<String>) {
-    if found.len() >= MAX_UNKNOWN {
+fn collect_unknown(node: &SchemaNode, value: &Value, path: &str, unknown: &mut Vec<String>) {
+    if unknown.len() >= MAX_UNKNOWN {
         return;
     }
-    let below = |key: &str| {
+    let child_path = |key: &str| {
         if path.is_empty() {
             key.to_owned()
         } else {
@@ -264,77 +273,92 @@ fn look(node: &Node, value: &Value, path: &str, found: &mut Vec<String>) {
         }
     };
     match (node, value) {
-        (Node::Whole(fields), value) => look(fields, value, path, found),
-        (Node::Object(fields), Value::Object(map)) => {
+        (SchemaNode::Atomic(fields), value) => collect_unknown(fields, value, path, unknown),
+        (SchemaNode::Object(fields), Value::Object(map)) => {
             for (key, value) in map {
                 match fields.get(key) {
-                    Some(Node::Leaf | Node::Open) => {}
-                    Some(inner) => look(inner, value, &below(key), found),
-                    None => found.push(below(key)),
+                    Some(SchemaNode::Scalar | SchemaNode::Any) => {}
+                    Some(inner) => collect_unknown(inner, value, &child_path(key), unknown),
+                    None => unknown.push(child_path(key)),
                 }
             }
         }
-        (Node::Map(inner), Value::Object(map)) if **inner != Node::Leaf => {
+        (SchemaNode::Map(inner), Value::Object(map)) if **inner != SchemaNode::Scalar => {
             for (key, value) in map {
-                look(inner, value, &below(key), found);
+                collect_unknown(inner, value, &child_path(key), unknown);
             }
         }
-        (Node::List(inner, _), Value::Array(list)) if **inner != Node::Leaf => {
-            for (at, value) in list.iter().enumerate() {
-                look(inner, value, &format!("{path}[{at}]"), found);
+        (SchemaNode::List(inner, _), Value::Array(list)) if **inner != SchemaNode::Scalar => {
+            for (index, value) in list.iter().enumerate() {
+                collect_unknown(inner, value, &format!("{path}[{index}]"), unknown);
             }
         }
         _ => {}
     }
 }
 
-/// `metadata` of every object.
+/// Returns the schema of `metadata`.
 pub(crate) fn object_meta() -> Value {
-    let text = |about: &str| json!({ "type": "string", "description": about });
-    let time = |about: &str| json!({ "type": "string", "format": "date-time", "description": about });
-    let number = |about: &str| json!({ "type": "integer", "format": "int64", "description": about });
-    let texts = |about: &str| {
+    let text = |description: &str| json!({ "type": "string", "description": description });
+    let time = |description: &str| json!({ "type": "string", "format": "date-time", "description": description });
+    let number = |description: &str| json!({ "type": "integer", "format": "int64", "description": description });
+    let string_map = |description: &str| {
         json!({
-            "type": "object", "additionalProperties": { "type": "string" }, "description": about,
+            "type": "object", "additionalProperties": { "type": "string" }, "description": description,
         })
     };
     let fields: [(&str, Value); 15] = [
-        ("name", text("Unique within its kind and namespace.")),
+        (
+            "name",
+            text("Name of the object, unique within its kind and namespace."),
+        ),
         (
             "generateName",
-            text("Prefix from which the server makes a name when there is none."),
+            text("Prefix from which the server generates a name if none is given."),
         ),
-        ("namespace", text("Namespace; absent for kinds without one.")),
-        ("uid", text("Never used again, also not by an object of the same name.")),
+        (
+            "namespace",
+            text("Namespace of the object. Absent for cluster-scoped kinds."),
+        ),
+        (
+            "uid",
+            text("Unique ID of the object. It is never reused, even for the same name."),
+        ),
         ("resourceVersion", text("Revision of the last change.")),
-        ("generation", number("Counts changes of what is wanted.")),
-        ("creationTimestamp", time("When it was made.")),
-        ("deletionTimestamp", time("When its deletion was asked for.")),
+        ("generation", number("Sequence number of the desired state.")),
+        ("creationTimestamp", time("Time at which the object was created.")),
+        ("deletionTimestamp", time("Time at which deletion was requested.")),
         (
             "deletionGracePeriodSeconds",
-            number("Seconds between that and its end."),
+            number("Seconds allowed for graceful deletion."),
         ),
-        ("labels", texts("For selection.")),
-        ("annotations", texts("For people and tools.")),
+        ("labels", string_map("Key-value pairs for selecting objects.")),
+        (
+            "annotations",
+            string_map("Arbitrary key-value metadata for users and tools."),
+        ),
         (
             "finalizers",
             json!({
                 "type": "array", "items": { "type": "string" }, "x-kubernetes-list-type": "set",
-                "description": "Names of those who act before the object goes.",
+                "description": "Must be empty before the object is deleted. Each entry names a component that cleans up first.",
             }),
         ),
         ("ownerReferences", owner_references()),
         ("managedFields", managed_fields()),
-        ("selfLink", text("No longer set.")),
+        ("selfLink", text("Deprecated and never set.")),
     ];
-    let properties: Map<String, Value> = fields.into_iter().map(|(name, of)| (name.to_owned(), of)).collect();
-    json!({ "type": "object", "description": "Names, versions and labels.", "properties": properties })
+    let properties: Map<String, Value> = fields
+        .into_iter()
+        .map(|(name, schema)| (name.to_owned(), schema))
+        .collect();
+    json!({ "type": "object", "description": "Standard object metadata.", "properties": properties })
 }
 
 fn owner_references() -> Value {
     json!({
         "type": "array",
-        "description": "Objects that this one goes with.",
+        "description": "Owners of this object. It is garbage collected when all of them are deleted.",
         "x-kubernetes-list-type": "map",
         "x-kubernetes-list-map-keys": ["uid"],
         "items": {
@@ -353,14 +377,14 @@ fn owner_references() -> Value {
 fn managed_fields() -> Value {
     json!({
         "type": "array",
-        "description": "Who set which fields.",
+        "description": "Records which manager set which fields.",
         "x-kubernetes-list-type": "atomic",
         "items": {
             "type": "object",
             "properties": {
                 "manager": { "type": "string" }, "operation": { "type": "string" }, "apiVersion": { "type": "string" },
                 "time": { "type": "string", "format": "date-time" }, "fieldsType": { "type": "string" },
-                "fieldsV1": { "type": "object", OPEN: true }, "subresource": { "type": "string" },
+                "fieldsV1": { "type": "object", PRESERVE_UNKNOWN: true }, "subresource": { "type": "string" },
             },
         },
     })
@@ -372,11 +396,11 @@ mod tests {
     use crate::kinds::find;
 
     fn project() -> &'static Schema {
-        of(find("management.loft.sh", "v1", "projects").unwrap())
+        for_kind(find("management.loft.sh", "v1", "projects").unwrap())
     }
 
     #[test]
-    fn schemas_come_from_the_types() {
+    fn schemas_are_generated_from_the_types() {
         let spec = &project().json["properties"]["spec"];
         assert_eq!(spec["properties"]["displayName"]["type"], "string");
         assert!(
@@ -384,8 +408,11 @@ mod tests {
                 .as_str()
                 .is_some_and(|d| d.contains("Role"))
         );
-        assert_eq!(spec["properties"]["quotas"][OPEN], true, "kept, not looked at");
-        let vci = of(find("management.loft.sh", "v1", "virtualclusterinstances").unwrap());
+        assert_eq!(
+            spec["properties"]["quotas"][PRESERVE_UNKNOWN], true,
+            "unknown fields are preserved"
+        );
+        let vci = for_kind(find("management.loft.sh", "v1", "virtualclusterinstances").unwrap());
         let status = &vci.json["properties"]["status"]["properties"];
         assert!(status["phase"]["enum"].as_array().unwrap().contains(&json!("Sleeping")));
         assert_eq!(status["conditions"]["x-kubernetes-list-map-keys"], json!(["type"]));
@@ -396,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_named_with_their_paths() {
+    fn unknown_fields_are_reported_by_path() {
         let object = json!({
             "apiVersion": "x", "kind": "y", "surprise": 1,
             "metadata": { "name": "a", "labels": { "any": "thing" }, "nmae": "b" },

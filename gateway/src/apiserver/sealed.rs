@@ -1,9 +1,10 @@
-//! Secrets of objects, which enter the log only sealed.
+//! Seals the secret fields of objects before they enter the Raft log.
 //!
-//! A kind names the field that is secret ([`Kind::secret_field`]). In the stored object that field is missing and
-//! `sealed` holds it, in base64; so does the annotation in which kubectl keeps what was applied last, as it repeats the
-//! field. What is sealed is bound to the kind, the namespace, the name and the uid of its object: moved to another one by
-//! whoever can write to the disk, it does not open.
+//! A kind declares its secret field ([`Kind::secret_field`]). The stored object omits that field and holds it in
+//! `sealed`, in base64, together with kubectl's last-applied annotation, which repeats the field.
+//!
+//! The ciphertext is bound to the object's kind, namespace, name and UID, so an attacker with disk access cannot move
+//! it to another object.
 
 use super::backend::Backend;
 use super::object;
@@ -17,80 +18,80 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-const SEALED: &str = "sealed";
-/// Where `kubectl apply` keeps the whole object as it was given.
+const SEALED_FIELD: &str = "sealed";
+/// Annotation in which `kubectl apply` stores the whole applied object.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// What is taken out of an object.
+/// The plaintext that is removed from an object and sealed.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Hidden {
+struct SealedPayload {
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_applied: Option<Value>,
 }
 
-fn purpose(kind: &dyn Kind, object: &Value) -> Vec<u8> {
-    let part = |key| object::meta_text(object, key);
+fn associated_data(kind: &dyn Kind, object: &Value) -> Vec<u8> {
+    let part = |key| object::meta_str(object, key);
     let plural = kind.names().plural;
     format!("hanse {plural} {}/{} {}", part("namespace"), part("name"), part("uid")).into_bytes()
 }
 
-/// What the secret field is in.
-fn place<'a>(kind: &dyn Kind, object: &'a mut Value) -> &'a mut Map<String, Value> {
+/// Returns the map that contains the secret field.
+fn secret_container<'a>(kind: &dyn Kind, object: &'a mut Value) -> &'a mut Map<String, Value> {
     match kind.native() {
         Some(_) => object::as_map(object),
         None => object::member_mut(object, "spec"),
     }
 }
 
-fn failed(kind: &dyn Kind, object: &Value, error: &dyn std::fmt::Display) -> Box<Status> {
-    let (what, name) = (kind.names().plural, object::name(object));
-    tracing::error!(kind = what, name, %error, "a secret can be neither sealed nor opened");
-    let message = format!("the secret part of {what} {name:?} cannot be read or written: {error}");
+fn seal_error(kind: &dyn Kind, object: &Value, error: &dyn std::fmt::Display) -> Box<Status> {
+    let (resource, name) = (kind.names().plural, object::name(object));
+    tracing::error!(kind = resource, name, %error, "cannot seal or unseal a secret");
+    let message = format!("the secret part of {resource} {name:?} cannot be read or written: {error}");
     Box::new(Status::new(Reason::InternalError, message))
 }
 
-/// An object as it is stored.
+/// Encodes an object for storage, with its secrets sealed.
 pub(super) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> Result<Bytes, Box<Status>> {
     let Some(field) = kind.secret_field() else {
         return Ok(object.to_string().into());
     };
     let mut stored = object.clone();
-    let hidden = Hidden {
-        field: place(kind, &mut stored).remove(field),
+    let payload = SealedPayload {
+        field: secret_container(kind, &mut stored).remove(field),
         last_applied: stored
             .pointer_mut("/metadata/annotations")
             .and_then(Value::as_object_mut)
             .and_then(|all| all.remove(LAST_APPLIED)),
     };
-    let plain = serde_json::to_vec(&hidden).map_err(|error| failed(kind, object, &error))?;
+    let plain = serde_json::to_vec(&payload).map_err(|error| seal_error(kind, object, &error))?;
     let plain = Zeroizing::new(plain);
     let sealed = backend
         .sealer
-        .seal(backend.rng.as_ref(), &plain, &purpose(kind, object));
-    let sealed = sealed.map_err(|error| failed(kind, object, &error))?;
-    stored[SEALED] = STANDARD.encode(sealed).into();
+        .seal(backend.rng.as_ref(), &plain, &associated_data(kind, object));
+    let sealed = sealed.map_err(|error| seal_error(kind, object, &error))?;
+    stored[SEALED_FIELD] = STANDARD.encode(sealed).into();
     Ok(stored.to_string().into())
 }
 
-/// A stored object with its secrets in their places.
+/// Restores the secrets of a stored object.
 pub(super) fn open(backend: &Backend, kind: &dyn Kind, mut object: Value) -> Result<Value, Box<Status>> {
     let Some(field) = kind.secret_field() else {
         return Ok(object);
     };
-    let Some(sealed) = object.as_object_mut().and_then(|o| o.remove(SEALED)) else {
-        return Err(failed(kind, &object, &"it is not sealed"));
+    let Some(sealed) = object.as_object_mut().and_then(|o| o.remove(SEALED_FIELD)) else {
+        return Err(seal_error(kind, &object, &"it is not sealed"));
     };
     let sealed = STANDARD.decode(sealed.as_str().unwrap_or_default()).unwrap_or_default();
-    let plain = backend.sealer.open(&sealed, &purpose(kind, &object));
-    let hidden = plain.and_then(|plain| serde_json::from_slice::<Hidden>(&plain).map_err(|_| SealError::Open));
-    let hidden = hidden.map_err(|error| failed(kind, &object, &error))?;
-    if let Some(value) = hidden.field {
-        place(kind, &mut object).insert(field.to_owned(), value);
+    let plain = backend.sealer.open(&sealed, &associated_data(kind, &object));
+    let payload = plain.and_then(|plain| serde_json::from_slice::<SealedPayload>(&plain).map_err(|_| SealError::Open));
+    let payload = payload.map_err(|error| seal_error(kind, &object, &error))?;
+    if let Some(value) = payload.field {
+        secret_container(kind, &mut object).insert(field.to_owned(), value);
     }
-    if let Some(value) = hidden.last_applied {
+    if let Some(value) = payload.last_applied {
         let meta = object::meta_mut(&mut object);
         let annotations = meta
             .entry("annotations")

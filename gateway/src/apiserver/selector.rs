@@ -4,13 +4,13 @@ use super::stored;
 use crate::kinds::{KINDS, Kind};
 use hanse_api::name;
 use hanse_api::status::Status;
-use hanse_state::objects::Stored;
+use hanse_state::objects::StoredObject;
 use serde_json::Value;
 
-/// Most requirements of one selector.
+/// Maximum number of requirements in a selector.
 const MAX_REQUIREMENTS: usize = 256;
 
-/// Which objects a list or watch is about.
+/// Label and field selector of a list or watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Selector {
     labels: Vec<Requirement>,
@@ -20,11 +20,11 @@ pub(crate) struct Selector {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Requirement {
     key: String,
-    test: Test,
+    test: Operator,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Test {
+enum Operator {
     Exists,
     Absent,
     In(Vec<String>),
@@ -42,37 +42,37 @@ struct FieldTerm {
 enum Field {
     Name,
     Namespace,
-    /// Of some of Kubernetes' own kinds: where it is; the first that holds something counts.
-    Own(Vec<String>),
+    /// A kind-specific field of a built-in kind, as JSON pointers. The first non-empty value is used.
+    KindSpecific(Vec<String>),
 }
 
-/// Fields by which objects of every kind can be selected.
-const EVERYWHERE: [&str; 2] = ["metadata.name", "metadata.namespace"];
+/// Fields that are selectable for every kind.
+const COMMON_FIELDS: [&str; 2] = ["metadata.name", "metadata.namespace"];
 
-/// In Kubernetes' words, which are others for its own kinds that have no fields of their own.
+/// Returns Kubernetes' error message, which differs for built-in kinds without selectable fields of their own.
 fn unsupported(kind: &dyn Kind, name: &str) -> String {
     match kind.native() {
-        Some(native) if native.selectable.is_empty() => {
-            let [first, second] = EVERYWHERE;
+        Some(native) if native.selectable_fields.is_empty() => {
+            let [first, second] = COMMON_FIELDS;
             format!("{name:?} is not a known field selector: only {first:?}, {second:?}")
         }
         _ => format!("field label not supported: {name}"),
     }
 }
 
-/// Refuses fields that are none of the kind's.
+/// Rejects a field selector with fields that `kind` does not support.
 pub(crate) fn check_fields(kind: &dyn Kind, text: &str) -> Result<(), String> {
-    let own = kind.native().map_or(&[][..], |native| native.selectable);
+    let selectable = kind.native().map_or(&[][..], |native| native.selectable_fields);
     let names = text.split(',').filter_map(|term| term.split_once('='));
     let mut names = names.map(|(name, _)| name.trim_end_matches('!'));
-    match names.find(|name| !EVERYWHERE.contains(name) && !own.contains(name)) {
+    match names.find(|name| !COMMON_FIELDS.contains(name) && !selectable.contains(name)) {
         Some(name) => Err(unsupported(kind, name)),
         None => Ok(()),
     }
 }
 
 impl Selector {
-    /// Reads `labelSelector` and `fieldSelector`.
+    /// Parses `labelSelector` and `fieldSelector`.
     pub(crate) fn parse(labels: Option<&str>, fields: Option<&str>) -> Result<Self, String> {
         Ok(Self {
             labels: labels.map(parse_labels).transpose()?.unwrap_or_default(),
@@ -80,71 +80,73 @@ impl Selector {
         })
     }
 
-    /// Whether it selects everything.
+    /// Returns true if the selector matches every object.
     pub(crate) fn is_everything(&self) -> bool {
         self.labels.is_empty() && self.fields.is_empty()
     }
 
-    /// Whether objects have to be read for it, when clients see them as they are stored.
+    /// Returns true if the selector has label requirements, which need the object to be decoded.
     pub(crate) fn has_labels(&self) -> bool {
         !self.labels.is_empty()
     }
 
-    /// Whether it selects `object`.
+    /// Returns true if the selector matches `object`.
     pub(crate) fn matches(&self, object: &Value) -> bool {
         let meta = &object["metadata"];
         let text = |key: &str| meta[key].as_str().unwrap_or_default();
         let labels = &meta["labels"];
-        self.fits(text("namespace"), text("name"))
-            && self.fields.iter().all(|term| term.fits_within(object))
-            && self.holds(|key| labels.get(key).and_then(Value::as_str))
+        self.matches_name(text("namespace"), text("name"))
+            && self.fields.iter().all(|term| term.matches_kind_specific(object))
+            && self.matches_labels(|key| labels.get(key).and_then(Value::as_str))
     }
 
-    /// Whether it selects an object that clients see as it is stored. Such a kind has no fields of its own to be selected by.
-    pub(crate) fn matches_stored(&self, stored: &Stored) -> Result<bool, Box<Status>> {
-        if !self.fits(&stored.namespace, &stored.name) {
+    /// Like `matches`, for a kind that is served as stored. Such kinds have no kind-specific selectable fields.
+    pub(crate) fn matches_stored(&self, stored: &StoredObject) -> Result<bool, Box<Status>> {
+        if !self.matches_name(&stored.namespace, &stored.name) {
             return Ok(false);
         }
         if self.labels.is_empty() {
             return Ok(true);
         }
         let labels = stored::labels(stored)?;
-        Ok(self.holds(|key| labels.get(key).map(String::as_str)))
+        Ok(self.matches_labels(|key| labels.get(key).map(String::as_str)))
     }
 
-    fn fits(&self, namespace: &str, name: &str) -> bool {
+    fn matches_name(&self, namespace: &str, name: &str) -> bool {
         self.fields.iter().all(|term| {
-            let have = match term.field {
+            let actual = match term.field {
                 Field::Name => name,
                 Field::Namespace => namespace,
-                Field::Own(_) => return true,
+                Field::KindSpecific(_) => return true,
             };
-            (have == term.value) == term.equal
+            (actual == term.value) == term.equal
         })
     }
 
-    fn holds<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.labels.iter().all(|r| r.holds(label(&r.key)))
+    fn matches_labels<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.labels.iter().all(|r| r.is_satisfied_by(label(&r.key)))
     }
 }
 
 impl FieldTerm {
-    /// Whether an object has what is wanted of a field of its kind.
-    fn fits_within(&self, object: &Value) -> bool {
-        let Field::Own(pointers) = &self.field else { return true };
+    /// Returns true if `object` satisfies this term. Terms on the name and namespace always pass here.
+    fn matches_kind_specific(&self, object: &Value) -> bool {
+        let Field::KindSpecific(pointers) = &self.field else {
+            return true;
+        };
         let mut texts = pointers.iter().filter_map(|pointer| object.pointer(pointer)?.as_str());
         (texts.find(|text| !text.is_empty()).unwrap_or_default() == self.value) == self.equal
     }
 }
 
 impl Requirement {
-    fn holds(&self, value: Option<&str>) -> bool {
+    fn is_satisfied_by(&self, value: Option<&str>) -> bool {
         match (&self.test, value) {
-            (Test::Exists, value) => value.is_some(),
-            (Test::Absent, value) => value.is_none(),
-            (Test::In(values), Some(value)) => values.iter().any(|v| v == value),
-            (Test::In(_), None) => false,
-            (Test::NotIn(values), value) => value.is_none_or(|value| !values.iter().any(|v| v == value)),
+            (Operator::Exists, value) => value.is_some(),
+            (Operator::Absent, value) => value.is_none(),
+            (Operator::In(values), Some(value)) => values.iter().any(|v| v == value),
+            (Operator::In(_), None) => false,
+            (Operator::NotIn(values), value) => value.is_none_or(|value| !values.iter().any(|v| v == value)),
         }
     }
 }
@@ -156,24 +158,24 @@ fn parse_fields(text: &str) -> Result<Vec<FieldTerm>, String> {
 }
 
 fn parse_field(term: &str) -> Result<FieldTerm, String> {
-    let bad = || format!("invalid field selector {term:?}; can't understand");
-    // The first operator counts, and spaces belong to what they stand in, as in Kubernetes and in what rights are asked for.
-    let (left, value) = term.split_once('=').ok_or_else(bad)?;
+    let syntax_error = || format!("invalid field selector {term:?}; can't understand");
+    // Split at the first operator and keep spaces, as Kubernetes and the authorizer's request parser do.
+    let (left, value) = term.split_once('=').ok_or_else(syntax_error)?;
     let (name, equal) = left.strip_suffix('!').map_or((left, true), |name| (name, false));
     let value = value.strip_prefix('=').filter(|_| equal).unwrap_or(value);
     if value.contains('=') {
-        return Err(bad());
+        return Err(syntax_error());
     }
     let mut natives = KINDS.iter().filter_map(|kind| kind.native());
-    if !EVERYWHERE.contains(&name) && !natives.any(|native| native.selectable.contains(&name)) {
+    if !COMMON_FIELDS.contains(&name) && !natives.any(|native| native.selectable_fields.contains(&name)) {
         return Err(format!("field label not supported: {name}"));
     }
     let field = match name {
         "metadata.name" => Field::Name,
         "metadata.namespace" => Field::Namespace,
-        // Of events: who says so, in older programs and in newer ones.
-        "source" => Field::Own(vec!["/source/component".to_owned(), "/reportingComponent".to_owned()]),
-        name => Field::Own(vec![format!("/{}", name.replace('.', "/"))]),
+        // The source of an event, in its old and its new field.
+        "source" => Field::KindSpecific(vec!["/source/component".to_owned(), "/reportingComponent".to_owned()]),
+        name => Field::KindSpecific(vec![format!("/{}", name.replace('.', "/"))]),
     };
     Ok(FieldTerm {
         field,
@@ -220,21 +222,21 @@ fn split_terms(text: &str) -> Vec<&str> {
 }
 
 fn parse_label(term: &str) -> Result<Requirement, String> {
-    let bad = || format!("unable to parse requirement: {term:?}");
+    let syntax_error = || format!("unable to parse requirement: {term:?}");
     if let Some((key, rest)) = term.split_once('(') {
-        let values = rest.strip_suffix(')').ok_or_else(bad)?;
+        let values = rest.strip_suffix(')').ok_or_else(syntax_error)?;
         let mut head = key.split_whitespace();
         let (Some(key), Some(operator), None) = (head.next(), head.next(), head.next()) else {
-            return Err(bad());
+            return Err(syntax_error());
         };
         let values = values
             .split(',')
             .map(|v| label_value(v.trim()))
             .collect::<Result<_, _>>()?;
         let test = match operator {
-            "in" => Test::In(values),
-            "notin" => Test::NotIn(values),
-            _ => return Err(bad()),
+            "in" => Operator::In(values),
+            "notin" => Operator::NotIn(values),
+            _ => return Err(syntax_error()),
         };
         return Ok(Requirement {
             key: label_key(key)?,
@@ -243,13 +245,13 @@ fn parse_label(term: &str) -> Result<Requirement, String> {
     }
     let single = |v: &str| Ok::<_, String>(vec![label_value(v.trim())?]);
     let (key, test) = if let Some((key, value)) = term.split_once("!=") {
-        (key, Test::NotIn(single(value)?))
+        (key, Operator::NotIn(single(value)?))
     } else if let Some((key, value)) = term.split_once("==").or_else(|| term.split_once('=')) {
-        (key, Test::In(single(value)?))
+        (key, Operator::In(single(value)?))
     } else if let Some(key) = term.strip_prefix('!') {
-        (key, Test::Absent)
+        (key, Operator::Absent)
     } else {
-        (term, Test::Exists)
+        (term, Operator::Exists)
     };
     Ok(Requirement {
         key: label_key(key.trim())?,
@@ -258,7 +260,7 @@ fn parse_label(term: &str) -> Result<Requirement, String> {
 }
 
 fn label_key(key: &str) -> Result<String, String> {
-    if name::qualified_faults(key).is_empty() {
+    if name::qualified_name_errors(key).is_empty() {
         Ok(key.to_owned())
     } else {
         Err(format!("invalid label key {key:?}"))
@@ -266,7 +268,7 @@ fn label_key(key: &str) -> Result<String, String> {
 }
 
 fn label_value(value: &str) -> Result<String, String> {
-    if name::label_value_faults(value).is_empty() {
+    if name::label_value_errors(value).is_empty() {
         Ok(value.to_owned())
     } else {
         Err(format!("invalid label value {value:?}"))
@@ -281,16 +283,16 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn matches(labels: &str, have: Value) -> bool {
+    fn matches(labels: &str, actual: Value) -> bool {
         Selector::parse(Some(labels), None)
             .unwrap()
-            .matches(&json!({ "metadata": { "labels": have } }))
+            .matches(&json!({ "metadata": { "labels": actual } }))
     }
 
     #[test]
     fn label_selectors() {
-        let have = || json!({ "app": "web", "tier": "front", "acme.com/x": "" });
-        for yes in [
+        let actual = || json!({ "app": "web", "tier": "front", "acme.com/x": "" });
+        for matching in [
             "",
             "app",
             "app=web",
@@ -306,9 +308,9 @@ mod tests {
             "other notin (a)",
             " app = web ",
         ] {
-            assert!(matches(yes, have()), "{yes}");
+            assert!(matches(matching, actual()), "{matching}");
         }
-        for no in [
+        for not_matching in [
             "other",
             "app=db",
             "app notin (web)",
@@ -317,7 +319,7 @@ mod tests {
             "app=web,tier=back",
             "other in (x)",
         ] {
-            assert!(!matches(no, have()), "{no}");
+            assert!(!matches(not_matching, actual()), "{not_matching}");
         }
         for bad in [
             "app in web",

@@ -1,9 +1,9 @@
-//! Who the caller is.
+//! The `Self` resource, which describes the caller.
 
 use super::backend::Backend;
-use super::credentials::address;
+use super::credentials::request_base_url;
 use super::keys::invalid;
-use super::special::{Question, typed};
+use super::special::{SpecialRequest, get_typed};
 use crate::authn::Identity;
 use hanse_api::access::{GROUP_TEAM_PREFIX, Principal};
 use hanse_api::kinds::USERS;
@@ -12,27 +12,28 @@ use hanse_api::resources::{EntityInfo, User};
 use hanse_api::status::{Reason, Status};
 use serde_json::{Value, json};
 
-/// Who the caller is; or whoever another key belongs to, which he shows: programs ask for those who come to them.
-pub(super) async fn who(backend: &Backend, question: &Question<'_>) -> Result<Value, Box<Status>> {
-    let sent = question.value()?;
-    let other = sent["spec"]["accessKey"].as_str().filter(|key| !key.is_empty());
-    let status = match other {
-        None => status(backend, question, question.identity, question.principal).await?,
+/// Describes the caller, or the owner of the access key in `spec.accessKey`. Services use the latter to authenticate
+/// their own clients.
+pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let body = request.json()?;
+    let other_key = body["spec"]["accessKey"].as_str().filter(|key| !key.is_empty());
+    let status = match other_key {
+        None => status(backend, request, request.identity, request.principal).await?,
         Some(key) => {
-            let found = question
+            let identity = request
                 .authenticator
-                .by_text(key)
+                .authenticate_key_text(key)
                 .await
                 .map_err(|error| match error.reason {
                     Reason::Unauthorized => invalid(
                         "Self",
                         "",
                         "spec.accessKey",
-                        "Invalid value: it is no access key that holds".into(),
+                        "Invalid value: not a valid access key".into(),
                     ),
                     _ => error,
                 })?;
-            status(backend, question, &found, &found.principal).await?
+            status(backend, request, &identity, &identity.principal).await?
         }
     };
     Ok(json!({
@@ -42,11 +43,11 @@ pub(super) async fn who(backend: &Backend, question: &Question<'_>) -> Result<Va
 
 async fn status(
     backend: &Backend,
-    question: &Question<'_>,
+    request: &SpecialRequest<'_>,
     identity: &Identity,
     principal: &Principal,
 ) -> Result<Value, Box<Status>> {
-    let directory = backend.directory.snapshot().await?;
+    let rbac = backend.rbac.snapshot().await?;
     let mut status = json!({
         "subject": principal.user,
         "uid": principal.uid,
@@ -54,18 +55,18 @@ async fn status(
         "accessKey": identity.key,
         "accessKeyType": if identity.kind.is_empty() { "User" } else { &identity.kind },
         "projectNamespacePrefix": PROJECT_NAMESPACE_PREFIX,
-        // The same from every server, and of no other installation.
+        // Identical on all servers, and unique to the installation.
         "instanceID": backend.ca_sha256.get(..32).unwrap_or_default(),
-        "loftHost": address(question.headers, question.uri)?,
+        "loftHost": request_base_url(request.headers, request.uri)?,
     });
     if !principal.scope.is_everything() {
         status["accessKeyScope"] = json!(principal.scope);
     }
     if let Some(team) = principal.user.strip_prefix(GROUP_TEAM_PREFIX) {
-        status["team"] = json!(directory.entity(team));
+        status["team"] = json!(rbac.entity(team));
     } else {
-        let user: User = typed(backend, &USERS, &principal.user).await?;
-        let teams: Vec<EntityInfo> = principal.teams().map(|t| directory.entity(t)).collect();
+        let user: User = get_typed(backend, &USERS, &principal.user).await?;
+        let teams: Vec<EntityInfo> = principal.teams().map(|t| rbac.entity(t)).collect();
         status["user"] = json!({
             "name": user.metadata.name, "username": user.spec.username, "displayName": user.spec.display_name,
             "email": user.spec.email, "teams": teams,

@@ -1,11 +1,12 @@
-//! How servers come and move: what administrators do below regions and servers. Deleting one is in its kind.
+//! Administrative subresources of regions and servers: join tokens and peer address changes. Removing a server is part
+//! of the Server kind.
 
-use super::backend::{Backend, failed};
-use super::keys::{invalid, join_token};
-use super::not_allowed;
-use super::special::typed;
-use crate::authz::Asker;
-use crate::parts::ChangeFault;
+use super::backend::{Backend, registry_error};
+use super::keys::{create_join_token, invalid};
+use super::method_not_allowed;
+use super::special::get_typed;
+use crate::authz::AuthzContext;
+use crate::parts::MembershipError;
 use crate::proxy::path::RequestInfo;
 use hanse_api::access::Principal;
 use hanse_api::kinds::SERVERS;
@@ -14,39 +15,44 @@ use hanse_api::status::{Reason, Status};
 use hanse_state::objects::ObjectError;
 use serde_json::{Value, json};
 
-/// Whether a request is answered here.
-pub(super) fn is_here(info: &RequestInfo) -> bool {
-    let what = (info.resource.as_str(), info.subresource.as_str());
-    let known = matches!(what, ("regions", "jointoken") | ("servers", "move"));
-    known && info.group == SERVERS.group && info.version == SERVERS.version && !info.name.is_empty()
+/// Returns true if this module handles the request.
+pub(super) fn handles(info: &RequestInfo) -> bool {
+    let resource = (info.resource.as_str(), info.subresource.as_str());
+    let is_handled = matches!(resource, ("regions", "jointoken") | ("servers", "move"));
+    is_handled && info.group == SERVERS.group && info.version == SERVERS.version && !info.name.is_empty()
 }
 
-/// Answers it. For administrators only: who says who the servers are has everything.
+/// Handles the request. It is for administrators only, because control over membership gives control over everything.
 pub(super) async fn serve(
     backend: &Backend,
     principal: &Principal,
     info: &RequestInfo,
-    wanted: &Value,
+    request: &Value,
 ) -> Result<Value, Box<Status>> {
     if info.verb != "create" {
-        return Err(not_allowed());
+        return Err(method_not_allowed());
     }
-    if !(Asker { backend, principal }).is_admin() {
+    if !(AuthzContext { backend, principal }).is_admin() {
         let message = format!(
-            "only administrators change who the servers are, which user {:?} is not",
+            "only administrators can change server membership, and user {:?} is not an administrator",
             principal.user
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
     match info.resource.as_str() {
-        "regions" => join_token(backend, principal, &info.name, wanted).await,
-        _ => relocate(backend, principal, &info.name, wanted).await,
+        "regions" => create_join_token(backend, principal, &info.name, request).await,
+        _ => update_peer_address(backend, principal, &info.name, request).await,
     }
 }
 
-async fn relocate(backend: &Backend, principal: &Principal, name: &str, wanted: &Value) -> Result<Value, Box<Status>> {
-    let server: Server = typed(backend, &SERVERS, name).await?;
-    let address = wanted["spec"]["raft"].as_str().unwrap_or_default();
+async fn update_peer_address(
+    backend: &Backend,
+    principal: &Principal,
+    name: &str,
+    request: &Value,
+) -> Result<Value, Box<Status>> {
+    let server: Server = get_typed(backend, &SERVERS, name).await?;
+    let address = request["spec"]["raft"].as_str().unwrap_or_default();
     let is_address = address
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0));
@@ -54,11 +60,19 @@ async fn relocate(backend: &Backend, principal: &Principal, name: &str, wanted: 
         let message = format!("Invalid value: {address:?}: must be of the form host:port");
         return Err(invalid("Server", name, "spec.raft", message));
     }
-    if !backend.objects.is_dry() {
-        backend.objects.begin().await.map_err(|error| failed(&error))?;
-        let moved = backend.cluster_status.relocate(server.spec.id, address).await;
-        moved.map_err(|error| fault(&format!("server {name:?} cannot be moved"), &error))?;
-        tracing::info!(user = principal.user, name, address, "a server has another address");
+    if !backend.objects.is_dry_run() {
+        backend
+            .objects
+            .record_start()
+            .await
+            .map_err(|error| registry_error(&error))?;
+        let result = backend
+            .cluster_status
+            .update_peer_address(server.spec.id, address)
+            .await;
+        result
+            .map_err(|error| membership_error(&format!("cannot change the peer address of server {name:?}"), &error))?;
+        tracing::info!(user = principal.user, name, address, "changed server peer address");
     }
     Ok(json!({
         "kind": "ServerMove",
@@ -68,10 +82,10 @@ async fn relocate(backend: &Backend, principal: &Principal, name: &str, wanted: 
     }))
 }
 
-/// What the caller is told.
-pub(crate) fn fault(what: &str, error: &ChangeFault) -> Box<Status> {
+/// Converts a membership error into an API error.
+pub(crate) fn membership_error(context: &str, error: &MembershipError) -> Box<Status> {
     match error {
-        ChangeFault::Refused(why) => Box::new(Status::new(Reason::Conflict, format!("{what}: {why}"))),
-        ChangeFault::Store(error) => failed(&ObjectError::Store(error.clone())),
+        MembershipError::Rejected(reason) => Box::new(Status::new(Reason::Conflict, format!("{context}: {reason}"))),
+        MembershipError::Store(error) => registry_error(&ObjectError::Store(error.clone())),
     }
 }

@@ -1,16 +1,16 @@
-//! Resources that are no objects of the registry: questions of the caller about himself, keys that are shown once, and
-//! endpoints below objects.
+//! Resources with custom handlers instead of stored objects: reviews, creation of keys and tokens, and subresources.
 
-use super::backend::{Backend, failed};
-use super::credentials::{self, Tenant};
-use super::keys::{self, Way};
+use super::backend::{Backend, registry_error};
+use super::credentials::{self, TenantRef};
+use super::keys::{self, KeyResource};
 use super::messages::{ACCESS_REVIEW, RULES_REVIEW};
 use super::negotiation::{content_type, decode};
 use super::{
-    ApiRequest, agents, members, not_allowed, people, protobuf, reviews, selves, servers, target, told, unknown,
+    ApiRequest, agents, members, method_not_allowed, people, protobuf, reviews, selves, servers, target, told,
+    unknown_path,
 };
 use crate::authn::{Authenticator, Identity};
-use crate::oidc::{self, is_trial};
+use crate::oidc::{self, is_provider_test};
 use crate::proxy::path::RequestInfo;
 use crate::{answer, authz, body};
 use hanse_api::access::Principal;
@@ -22,50 +22,53 @@ use http::{HeaderMap, Method, StatusCode, Uri};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 
-/// A resource without stored objects, for discovery.
+/// Discovery information for a resource without stored objects.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Special {
+pub(crate) struct SpecialResource {
     pub(crate) group: &'static str,
     pub(crate) plural: &'static str,
     pub(crate) singular: &'static str,
     pub(crate) kind: &'static str,
     pub(crate) verbs: &'static [&'static str],
-    /// What it is, in a sentence.
-    pub(crate) about: &'static str,
-    /// `spec` of a request, as JSON, for the reference. Empty where nothing can be sent.
+    /// One-sentence description.
+    pub(crate) description: &'static str,
+    /// Example `spec` in JSON for the API reference. Empty for read-only resources.
     pub(crate) example: &'static str,
 }
 
 const AUTHORIZATION: &str = "authorization.k8s.io";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// A question, or a wish, that is sent and answered.
-const fn asked(
+/// Describes a create-only resource, which takes a request and returns a result.
+const fn create_only(
     group: &'static str,
     (plural, singular, kind): (&'static str, &'static str, &'static str),
-    about: &'static str,
+    description: &'static str,
     example: &'static str,
-) -> Special {
-    Special {
+) -> SpecialResource {
+    SpecialResource {
         group,
         plural,
         singular,
         kind,
         verbs: &["create"],
-        about,
+        description,
         example,
     }
 }
 
-/// Something that the server tells about itself.
-const fn told((plural, singular, kind): (&'static str, &'static str, &'static str), about: &'static str) -> Special {
-    Special {
+/// Describes a read-only resource with information about the installation.
+const fn read_only(
+    (plural, singular, kind): (&'static str, &'static str, &'static str),
+    description: &'static str,
+) -> SpecialResource {
+    SpecialResource {
         group: LOFT_GROUP,
         plural,
         singular,
         kind,
         verbs: &["get", "list"],
-        about,
+        description,
         example: "",
     }
 }
@@ -76,98 +79,105 @@ const SELF_REVIEW: (&str, &str, &str) = (
     "SelfSubjectAccessReview",
 );
 const REVIEW: (&str, &str, &str) = ("subjectaccessreviews", "subjectaccessreview", "SubjectAccessReview");
-const MAY_LIST: &str =
+const SELF_REVIEW_EXAMPLE: &str =
     r#"{ "resourceAttributes": { "group": "management.loft.sh", "resource": "projects", "verb": "list" } }"#;
-const MAY_ANN: &str = r#"{ "user": "ann", "resourceAttributes": { "group": "management.loft.sh", "resource": "projects", "verb": "list" } }"#;
+const REVIEW_EXAMPLE: &str = r#"{ "user": "ann", "resourceAttributes": { "group": "management.loft.sh", "resource": "projects", "verb": "list" } }"#;
 
-/// All of them.
-pub(crate) static ALL: &[Special] = &[
-    asked(
+/// All resources without stored objects.
+pub(crate) static ALL: &[SpecialResource] = &[
+    create_only(
         LOFT_GROUP,
         ("selves", "self", "Self"),
-        "Who the caller is, with his user or team; or who another access key is, when that is shown in `spec.accessKey`.",
+        "Describes the caller and the caller's user or team, or the owner of the access key in `spec.accessKey`.",
         "{}",
     ),
-    asked(
+    create_only(
         LOFT_GROUP,
         ("resetaccesskeys", "resetaccesskey", "ResetAccessKey"),
-        "A code by which a user sets a password, once, at `/login/reset`. It is in `spec.key` of the answer, and good for `spec.ttl` seconds, an hour if that is not said.",
+        "A one-time code with which a user sets a password at `/login/reset`. It is returned in `spec.key` and is \
+         valid for `spec.ttl` seconds (one hour by default).",
         r#"{ "user": "ann" }"#,
     ),
-    asked(
+    create_only(
         LOFT_GROUP,
         REVIEW,
-        "Whether a user may do something, as the management API decides.",
-        MAY_ANN,
+        "Checks whether a user may perform an action in the management API.",
+        REVIEW_EXAMPLE,
     ),
-    asked(
+    create_only(
         LOFT_GROUP,
         SELF_REVIEW,
-        "Whether the caller may do something, as the management API decides.",
-        MAY_LIST,
+        "Checks whether the caller may perform an action in the management API.",
+        SELF_REVIEW_EXAMPLE,
     ),
-    told(
+    read_only(
         ("configs", "config", "Config"),
-        "How the installation is set up, without anything secret. It stands in the configuration files of the servers, and is changed there.",
+        "The installation's configuration, without secrets. To change it, edit the servers' configuration files.",
     ),
-    told(
+    read_only(
         ("features", "feature", "Feature"),
-        "What this version can do, by the names of vCluster Platform. All of it is there for everybody.",
+        "The features of this version, under their vCluster Platform names. All of them are available to all users.",
     ),
-    told(
+    read_only(
         ("licenses", "license", "License"),
-        "The licence, with how much is in use. There is nothing to buy, and nobody is told.",
+        "The licence and current usage. There is nothing to buy, and no usage is reported.",
     ),
-    told(
+    read_only(
         ("announcements", "announcement", "Announcement"),
-        "Messages of the maker. There are none: the system asks nobody for any.",
+        "Vendor announcements. Always empty, because Hanse does not fetch any.",
     ),
-    asked(
+    create_only(
         HANSE_GROUP,
         ("scopedtokens", "scopedtoken", "ScopedToken"),
-        "A token from the caller's access key, in `status.token` of the answer: for what `spec.scope` names, and for `spec.expirationSeconds`, an hour at most. It ends with the key, and is stored nowhere.",
+        "A token derived from the caller's access key, returned in `status.token`. It is limited to `spec.scope` \
+         and to `spec.expirationSeconds` (at most one hour). It is not stored, and becomes invalid with the key.",
         r#"{ "scope": { "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] }, "expirationSeconds": 600 }"#,
     ),
-    asked(
+    create_only(
         HANSE_GROUP,
         ("whocanreviews", "whocanreview", "WhoCanReview"),
-        "Which users and teams may do something, each with the rule that lets him.",
-        MAY_LIST,
+        "Lists the users and teams that may perform an action, each with the rule that allows it.",
+        SELF_REVIEW_EXAMPLE,
     ),
-    asked(
+    create_only(
         AUTHORIZATION,
         SELF_REVIEW,
-        "Whether the caller may do something (`kubectl auth can-i`).",
-        MAY_LIST,
+        "Checks whether the caller may perform an action (`kubectl auth can-i`).",
+        SELF_REVIEW_EXAMPLE,
     ),
-    asked(AUTHORIZATION, REVIEW, "Whether a user may do something.", MAY_ANN),
-    asked(
+    create_only(
+        AUTHORIZATION,
+        REVIEW,
+        "Checks whether a user may perform an action.",
+        REVIEW_EXAMPLE,
+    ),
+    create_only(
         AUTHORIZATION,
         (
             "selfsubjectrulesreviews",
             "selfsubjectrulesreview",
             "SelfSubjectRulesReview",
         ),
-        "What the caller may do (`kubectl auth can-i --list`).",
+        "Lists the actions that the caller may perform (`kubectl auth can-i --list`).",
         r#"{ "namespace": "p-default" }"#,
     ),
-    asked(
+    create_only(
         AUTHENTICATION,
         ("selfsubjectreviews", "selfsubjectreview", "SelfSubjectReview"),
-        "Who the caller is (`kubectl auth whoami`).",
+        "Describes the caller (`kubectl auth whoami`).",
         "{}",
     ),
 ];
 
-fn find(info: &RequestInfo) -> Option<&'static Special> {
+fn find(info: &RequestInfo) -> Option<&'static SpecialResource> {
     ALL.iter()
         .find(|s| s.group == info.group && s.plural == info.resource && info.version == "v1")
 }
 
-/// Whether a request is answered here.
+/// Returns true if this module handles the request.
 pub(crate) fn is_special(info: &RequestInfo) -> bool {
-    let below = info.group == LOFT_GROUP && info.version == "v1" && !info.name.is_empty();
-    let below = below
+    let is_subresource = info.group == LOFT_GROUP && info.version == "v1" && !info.name.is_empty();
+    let is_subresource = is_subresource
         && matches!(
             (info.resource.as_str(), info.subresource.as_str()),
             ("projects", "clusters" | "templates" | "members")
@@ -182,18 +192,18 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
                     "permissions" | "object-permissions" | "clusters" | "accesskeys"
                 )
         );
-    // Keys are made here and looked at as other objects.
-    let makes_key = info.verb == "create"
+    // Keys are created here, but read through the generic handlers.
+    let creates_key = info.verb == "create"
         && matches!(info.subresource.as_str(), "" | "rotate")
         && matches!(
             (info.group.as_str(), info.resource.as_str()),
             (STORAGE_GROUP, "accesskeys") | (LOFT_GROUP, "ownedaccesskeys")
         );
-    below || makes_key || servers::is_here(info) || is_trial(info) || find(info).is_some()
+    is_subresource || creates_key || servers::handles(info) || is_provider_test(info) || find(info).is_some()
 }
 
-/// Whether a request that looks like a read makes credentials: it is one that changes something, for the audit.
-pub(crate) fn makes_credentials(info: &RequestInfo) -> bool {
+/// Returns true if the request issues credentials. It is then audited as a write, even if it is a `GET`.
+pub(crate) fn issues_credentials(info: &RequestInfo) -> bool {
     info.group == LOFT_GROUP
         && matches!(
             (info.resource.as_str(), info.subresource.as_str()),
@@ -201,26 +211,26 @@ pub(crate) fn makes_credentials(info: &RequestInfo) -> bool {
         )
 }
 
-/// Answers it.
+/// Handles a request for which `is_special` is true.
 pub(crate) async fn serve(
     backend: &Backend,
     info: &RequestInfo,
     request: ApiRequest<'_>,
 ) -> Result<body::Response, Box<Status>> {
-    let of_tenant = info.resource == VIRTUAL_CLUSTER_INSTANCES.plural;
-    if info.namespace.is_empty() == of_tenant || (find(info).is_some() && !info.subresource.is_empty()) {
-        return Err(unknown());
+    let is_tenant_request = info.resource == VIRTUAL_CLUSTER_INSTANCES.plural;
+    if info.namespace.is_empty() == is_tenant_request || (find(info).is_some() && !info.subresource.is_empty()) {
+        return Err(unknown_path());
     }
-    if of_tenant {
-        return of_tenant_cluster(backend, info, request).await;
+    if is_tenant_request {
+        return tenant_credentials(backend, info, request).await;
     }
     authz::authorize(backend, request.principal, &[info.verb.as_str()], &target(info)).await?;
-    let makes_by_head = request.method == Method::HEAD && makes_credentials(info);
-    if makes_by_head || find(info).is_some_and(|s| !s.verbs.contains(&info.verb.as_str())) {
-        return Err(not_allowed());
+    let issues_on_head = request.method == Method::HEAD && issues_credentials(info);
+    if issues_on_head || find(info).is_some_and(|s| !s.verbs.contains(&info.verb.as_str())) {
+        return Err(method_not_allowed());
     }
     let body = body::read(request.headers, request.body, request.body_limit).await?;
-    let question = Question {
+    let special_request = SpecialRequest {
         info,
         body: &body,
         headers: request.headers,
@@ -230,7 +240,7 @@ pub(crate) async fn serve(
         authenticator: request.authenticator,
         source: request.source,
     };
-    let value = answer_to(backend, &question).await?;
+    let value = dispatch(backend, &special_request).await?;
     let code = if info.verb == "create" {
         StatusCode::CREATED
     } else {
@@ -239,8 +249,8 @@ pub(crate) async fn serve(
     Ok(answer::json(code, &value))
 }
 
-/// A request whose body was read, and whose sender may ask.
-pub(super) struct Question<'a> {
+/// An authorized request whose body has been read.
+pub(super) struct SpecialRequest<'a> {
     pub(super) info: &'a RequestInfo,
     body: &'a [u8],
     pub(super) headers: &'a HeaderMap,
@@ -251,25 +261,27 @@ pub(super) struct Question<'a> {
     pub(super) source: IpAddr,
 }
 
-impl Question<'_> {
-    /// What was sent.
-    pub(super) fn value(&self) -> Result<Value, Box<Status>> {
+impl SpecialRequest<'_> {
+    /// Decodes the request body.
+    pub(super) fn json(&self) -> Result<Value, Box<Status>> {
         if self.body.is_empty() {
             return Ok(json!({}));
         }
         match (content_type(self.headers).as_str(), self.info.resource.as_str()) {
-            (protobuf::MEDIA, "selfsubjectrulesreviews") => protobuf::decode(&RULES_REVIEW, self.body),
-            (protobuf::MEDIA, _) if self.info.group.ends_with(".k8s.io") => protobuf::decode(&ACCESS_REVIEW, self.body),
+            (protobuf::MEDIA_TYPE, "selfsubjectrulesreviews") => protobuf::decode(&RULES_REVIEW, self.body),
+            (protobuf::MEDIA_TYPE, _) if self.info.group.ends_with(".k8s.io") => {
+                protobuf::decode(&ACCESS_REVIEW, self.body)
+            }
             _ => decode(self.headers, self.body),
         }
     }
 }
 
-async fn answer_to(backend: &Backend, question: &Question<'_>) -> Result<Value, Box<Status>> {
-    let Question { info, principal, .. } = *question;
+async fn dispatch(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let SpecialRequest { info, principal, .. } = *request;
     match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
-        ("selves", _, _) => selves::who(backend, question).await,
-        ("users" | "teams", _, _) => people::part(backend, question).await,
+        ("selves", _, _) => selves::serve(backend, request).await,
+        ("users" | "teams", _, _) => people::serve(backend, request).await,
         (
             "selfsubjectreviews"
             | "selfsubjectaccessreviews"
@@ -278,42 +290,56 @@ async fn answer_to(backend: &Backend, question: &Question<'_>) -> Result<Value, 
             | "whocanreviews",
             _,
             _,
-        ) => reviews::answer(backend, question).await,
-        ("scopedtokens", _, _) => keys::scoped::make(backend, question.identity, &question.value()?),
-        ("configs" | "features" | "licenses" | "announcements", _, _) => told::answer(backend, question).await,
+        ) => reviews::serve(backend, request).await,
+        ("scopedtokens", _, _) => keys::scoped::create(backend, request.identity, &request.json()?),
+        ("configs" | "features" | "licenses" | "announcements", _, _) => told::serve(backend, request).await,
         ("accesskeys" | "ownedaccesskeys", "rotate", "create") => {
-            let which = (Way::of(&info.resource), info.name.as_str());
-            keys::rotate::rotate(backend, principal, which, &question.value()?).await
+            let key_ref = (KeyResource::from_plural(&info.resource), info.name.as_str());
+            keys::rotate::rotate(backend, principal, key_ref, &request.json()?).await
         }
         ("accesskeys" | "ownedaccesskeys" | "resetaccesskeys", "", "create") if info.name.is_empty() => {
-            keys::create_key(backend, principal, Way::of(&info.resource), &question.value()?).await
+            keys::create_key(
+                backend,
+                principal,
+                KeyResource::from_plural(&info.resource),
+                &request.json()?,
+            )
+            .await
         }
-        ("projects" | "clusters", _, "get") => part(backend, info, (question.headers, question.uri)).await,
+        ("projects" | "clusters", _, "get") => get_subresource(backend, info, (request.headers, request.uri)).await,
         ("clusters", "agentrevocation", "create") => agents::revoke(backend, &info.name).await,
-        ("clusters", "enrolmenttoken", "create") => keys::enrolment(backend, &info.name, &question.value()?).await,
-        _ if servers::is_here(info) || is_trial(info) => acted(backend, principal, info, &question.value()?).await,
-        _ => Err(not_allowed()),
+        ("clusters", "enrolmenttoken", "create") => {
+            keys::create_enrolment_token(backend, &info.name, &request.json()?).await
+        }
+        _ if servers::handles(info) || is_provider_test(info) => {
+            admin_action(backend, principal, info, &request.json()?).await
+        }
+        _ => Err(method_not_allowed()),
     }
 }
 
-/// What administrators do below objects of Hanse's own kinds.
-async fn acted(
+/// Handles administrative actions on Hanse's own kinds.
+async fn admin_action(
     backend: &Backend,
     principal: &Principal,
     info: &RequestInfo,
-    wanted: &Value,
+    request: &Value,
 ) -> Result<Value, Box<Status>> {
     match info.verb.as_str() {
-        "create" if is_trial(info) => oidc::test(backend, principal, &info.name).await,
-        _ if is_trial(info) => Err(not_allowed()),
-        _ => servers::serve(backend, principal, info, wanted).await,
+        "create" if is_provider_test(info) => oidc::test_provider(backend, principal, &info.name).await,
+        _ if is_provider_test(info) => Err(method_not_allowed()),
+        _ => servers::serve(backend, principal, info, request).await,
     }
 }
 
-/// A part of a project or a connected cluster.
-async fn part(backend: &Backend, info: &RequestInfo, from: (&HeaderMap, &Uri)) -> Result<Value, Box<Status>> {
+/// Handles `GET` on a subresource of a project or connected cluster.
+async fn get_subresource(
+    backend: &Backend,
+    info: &RequestInfo,
+    origin: (&HeaderMap, &Uri),
+) -> Result<Value, Box<Status>> {
     let name = info.name.as_str();
-    let address = || credentials::address(from.0, from.1);
+    let address = || credentials::request_base_url(origin.0, origin.1);
     match (info.resource.as_str(), info.subresource.as_str()) {
         ("projects", "clusters") => project_clusters(backend, name).await,
         ("projects", "members") => members::of_project(backend, name).await,
@@ -324,44 +350,45 @@ async fn part(backend: &Backend, info: &RequestInfo, from: (&HeaderMap, &Uri)) -
         ("clusters", "members") => members::of_cluster(backend, name).await,
         ("clusters", "accesskey") => credentials::cluster_key(backend, name, &address()?).await,
         ("clusters", "agentconfig") => credentials::agent_config(backend, name, &address()?).await,
-        _ => Err(not_allowed()),
+        _ => Err(method_not_allowed()),
     }
 }
 
-/// Credentials for a tenant cluster. A kubeconfig is for whoever may enter it; a key for its programs for whoever may get that.
-async fn of_tenant_cluster(
+/// Issues credentials for a tenant cluster. A kubeconfig requires `use` on it; an access key also requires `get` on the
+/// subresource.
+async fn tenant_credentials(
     backend: &Backend,
     info: &RequestInfo,
     request: ApiRequest<'_>,
 ) -> Result<body::Response, Box<Status>> {
-    let tenant = Tenant::new(&info.namespace, &info.name)?;
+    let tenant = TenantRef::new(&info.namespace, &info.name)?;
     let is_key = info.subresource == "accesskey";
     if is_key {
         authz::authorize(backend, request.principal, &["get"], &target(info)).await?;
     }
-    tenant.admit(backend, request.principal).await?;
+    tenant.authorize(backend, request.principal).await?;
     match (is_key, request.method) {
         (true, &Method::GET) => {
-            let made = credentials::instance_key(backend, request.principal, tenant).await?;
-            Ok(answer::json(StatusCode::OK, &made))
+            let created = credentials::instance_key(backend, request.principal, tenant).await?;
+            Ok(answer::json(StatusCode::OK, &created))
         }
         (false, &Method::POST) => {
             let body = body::read(request.headers, request.body, request.body_limit).await?;
-            let wanted = if body.is_empty() {
+            let body_json = if body.is_empty() {
                 json!({})
             } else {
                 decode(request.headers, &body)?
             };
-            let address = credentials::address(request.headers, request.uri)?;
-            let made = credentials::kubeconfig(backend, request.principal, tenant, &address, &wanted).await?;
-            Ok(answer::json(StatusCode::CREATED, &made))
+            let address = credentials::request_base_url(request.headers, request.uri)?;
+            let created = credentials::kubeconfig(backend, request.principal, tenant, &address, &body_json).await?;
+            Ok(answer::json(StatusCode::CREATED, &created))
         }
-        _ => Err(not_allowed()),
+        _ => Err(method_not_allowed()),
     }
 }
 
-/// Reads an object as its type; 404 when it is not there.
-pub(super) async fn typed<T: serde::de::DeserializeOwned>(
+/// Reads a cluster-scoped object as `T`. Fails with 404 if it does not exist.
+pub(super) async fn get_typed<T: serde::de::DeserializeOwned>(
     backend: &Backend,
     kind: &hanse_api::kinds::KindName,
     name: &str,
@@ -370,7 +397,7 @@ pub(super) async fn typed<T: serde::de::DeserializeOwned>(
         .objects
         .get(&ObjectKey::new(kind, "", name))
         .await
-        .map_err(|e| failed(&e))?;
+        .map_err(|e| registry_error(&e))?;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, name)))?;
     serde_json::from_value(Backend::parse(&stored)?).map_err(|e| {
         Box::new(Status::new(
@@ -381,10 +408,10 @@ pub(super) async fn typed<T: serde::de::DeserializeOwned>(
 }
 
 async fn project_clusters(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
-    let project: Project = typed(backend, &PROJECTS, name).await?;
+    let project: Project = get_typed(backend, &PROJECTS, name).await?;
     let mut clusters = Vec::new();
-    let mut pages = backend.objects.walk(&CLUSTERS, None);
-    while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+    let mut pages = backend.objects.pager(&CLUSTERS, None);
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in list.items.iter().filter(|c| project.spec.allows_cluster(&c.name)) {
             clusters.push(Backend::parse(stored)?);
         }

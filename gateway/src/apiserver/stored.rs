@@ -1,90 +1,90 @@
-//! Objects that clients see as they are stored: their bytes are copied into the answer, and only the revision is put in.
-//! Reading an object and writing it anew costs twenty times as much.
+//! Fast path for objects that are served as stored: copies their bytes into the response and inserts only the
+//! `resourceVersion`. Decoding and re-encoding an object costs twenty times as much.
 
 use super::backend::Backend;
 use super::object;
 use crate::kinds::{Kind, api_version};
 use hanse_api::status::Status;
-use hanse_state::objects::Stored;
+use hanse_state::objects::StoredObject;
 use memchr::memmem;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
-/// Bytes that the revision adds to an object, at most.
-const REVISION: usize = 48;
+/// Maximum number of bytes that the `resourceVersion` adds to an object.
+const RESOURCE_VERSION_BYTES: usize = 48;
 
-/// An object that a list or a watch shows.
+/// An object in a list or watch response.
 #[derive(Debug)]
 pub(crate) enum Item {
-    /// As it is stored.
-    Stored(Stored),
-    /// As it was made for the caller.
-    Made(Value),
+    /// The raw stored object.
+    Stored(StoredObject),
+    /// A decoded or computed object.
+    Decoded(Value),
 }
 
 impl Item {
-    /// The object with its `resourceVersion`.
+    /// Returns the decoded object with its `resourceVersion`.
     pub(crate) fn value(self) -> Result<Value, Box<Status>> {
         match self {
             Self::Stored(stored) => Backend::parse(&stored),
-            Self::Made(value) => Ok(value),
+            Self::Decoded(value) => Ok(value),
         }
     }
 
-    /// The same object, shown as of another revision.
+    /// Returns the same object with another `resourceVersion`.
     #[must_use]
-    pub(crate) fn at(self, revision: i64) -> Self {
+    pub(crate) fn with_revision(self, revision: i64) -> Self {
         match self {
-            Self::Stored(stored) => Self::Stored(Stored { revision, ..stored }),
-            Self::Made(mut value) => {
+            Self::Stored(stored) => Self::Stored(StoredObject { revision, ..stored }),
+            Self::Decoded(mut value) => {
                 object::meta_mut(&mut value).insert("resourceVersion".into(), revision.to_string().into());
-                Self::Made(value)
+                Self::Decoded(value)
             }
         }
     }
 
-    /// Its namespace and name.
-    pub(crate) fn place(&self) -> (&str, &str) {
+    /// Returns the object's namespace and name.
+    pub(crate) fn namespaced_name(&self) -> (&str, &str) {
         match self {
             Self::Stored(stored) => (&stored.namespace, &stored.name),
-            Self::Made(value) => (object::meta_text(value, "namespace"), object::name(value)),
+            Self::Decoded(value) => (object::meta_str(value, "namespace"), object::name(value)),
         }
     }
 
-    /// About how many bytes it takes, where that is known.
+    /// Returns the approximate encoded size in bytes, or 0 if it is unknown.
     pub(crate) fn size(&self) -> usize {
         match self {
-            Self::Stored(stored) => stored.value.len() + REVISION,
-            Self::Made(_) => 0,
+            Self::Stored(stored) => stored.value.len() + RESOURCE_VERSION_BYTES,
+            Self::Decoded(_) => 0,
         }
     }
 }
 
-/// How every stored object of a kind begins, up to the first field of its metadata.
+/// Common prefix of all stored objects of a kind, up to the first field of `metadata`.
 #[derive(Debug)]
-pub(crate) struct Beginning(String);
+pub(crate) struct ObjectPrefix(String);
 
-impl Beginning {
-    pub(crate) fn of(kind: &dyn Kind) -> Self {
+impl ObjectPrefix {
+    pub(crate) fn for_kind(kind: &dyn Kind) -> Self {
         let names = kind.names();
         let (version, kind) = (api_version(names), names.kind);
         Self(format!(r#"{{"apiVersion":"{version}","kind":"{kind}","metadata":{{"#))
     }
 
-    /// Appends the stored object with its `resourceVersion`. False, and nothing is appended: it was not written in the form that
-    /// this server writes, and must be read.
-    pub(crate) fn append(&self, stored: &Stored, out: &mut Vec<u8>) -> bool {
+    /// Appends the stored object with its `resourceVersion`. Returns false and appends nothing if the object is not in
+    /// this server's canonical form and must be decoded.
+    pub(crate) fn append(&self, stored: &StoredObject, out: &mut Vec<u8>) -> bool {
         let Some(rest) = stored.value.strip_prefix(self.0.as_bytes()) else {
             return false;
         };
-        // Without other metadata there would be a comma too many; with a revision of its own there would be two.
+        // Empty metadata would leave a trailing comma, and an existing `resourceVersion` would be duplicated.
         if rest.first() != Some(&b'"') || memmem::find(rest, br#""resourceVersion":"#).is_some() {
             return false;
         }
         out.extend_from_slice(self.0.as_bytes());
-        // Writing into memory does not fail.
+        // Writing to a `Vec` cannot fail.
         write!(out, r#""resourceVersion":"{}","#, stored.revision).is_ok_and(|()| {
             out.extend_from_slice(rest);
             true
@@ -104,11 +104,11 @@ struct Metadata {
     labels: Option<BTreeMap<String, String>>,
 }
 
-/// The labels of a stored object; nothing else of it is kept.
-pub(crate) fn labels(stored: &Stored) -> Result<BTreeMap<String, String>, Box<Status>> {
+/// Decodes only the labels of a stored object.
+pub(crate) fn labels(stored: &StoredObject) -> Result<BTreeMap<String, String>, Box<Status>> {
     match serde_json::from_slice::<Labelled>(&stored.value) {
         Ok(object) => Ok(object.metadata.labels.unwrap_or_default()),
-        Err(error) => Err(Backend::unreadable(stored, &error)),
+        Err(error) => Err(Backend::decode_error(stored, &error)),
     }
 }
 
@@ -119,8 +119,8 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    fn stored(value: &str) -> Stored {
-        Stored {
+    fn stored(value: &str) -> StoredObject {
+        StoredObject {
             namespace: String::new(),
             name: "a".into(),
             value: value.to_owned().into(),
@@ -135,13 +135,13 @@ mod tests {
 
     fn copied(value: &str) -> Option<Value> {
         let mut out = b"before".to_vec();
-        let done = Beginning::of(project()).append(&stored(value), &mut out);
+        let done = ObjectPrefix::for_kind(project()).append(&stored(value), &mut out);
         assert_eq!(done, out.len() > 6, "nothing is appended, or all");
         done.then(|| serde_json::from_slice(&out[6..]).unwrap())
     }
 
-    /// Any JSON below a key, with words that could be taken for others.
-    fn anything() -> impl Strategy<Value = Value> {
+    /// Generates arbitrary JSON, including strings that look like a `resourceVersion` field.
+    fn arbitrary_json() -> impl Strategy<Value = Value> {
         let word = prop_oneof![
             Just("resourceVersion".to_owned()),
             Just(r#""resourceVersion":"1""#.to_owned()),
@@ -163,9 +163,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_copied_object_is_the_one_that_would_have_been_read(
-            mut metadata in prop::collection::btree_map("[a-z]{1,4}|resourceVersion", anything(), 0..4),
-            spec in anything(),
+        fn copied_object_equals_the_decoded_object(
+            mut metadata in prop::collection::btree_map("[a-z]{1,4}|resourceVersion", arbitrary_json(), 0..4),
+            spec in arbitrary_json(),
         ) {
             metadata.insert("name".into(), "a".into());
             let object = json!({
@@ -179,18 +179,15 @@ mod tests {
     }
 
     #[test]
-    fn what_this_server_writes_is_copied_and_nothing_else() {
-        let own = r#"{"apiVersion":"management.loft.sh/v1","kind":"Project","metadata":{"name":"a"},"spec":{}}"#;
-        let copied_own = copied(own).unwrap();
-        assert_eq!(
-            copied_own["metadata"],
-            json!({ "name": "a", "resourceVersion": "12345" })
-        );
+    fn only_canonical_objects_are_copied() {
+        let canonical = r#"{"apiVersion":"management.loft.sh/v1","kind":"Project","metadata":{"name":"a"},"spec":{}}"#;
+        let result = copied(canonical).unwrap();
+        assert_eq!(result["metadata"], json!({ "name": "a", "resourceVersion": "12345" }));
         for other in [
-            own.replace(r#"{"name":"a"}"#, "{}"),
-            own.replace("Project", "Other"),
-            own.replace(r#""name":"a""#, r#""name":"a","resourceVersion":"1""#),
-            format!(" {own}"),
+            canonical.replace(r#"{"name":"a"}"#, "{}"),
+            canonical.replace("Project", "Other"),
+            canonical.replace(r#""name":"a""#, r#""name":"a","resourceVersion":"1""#),
+            format!(" {canonical}"),
             "{}".to_owned(),
             String::new(),
         ] {
@@ -199,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_of_objects_that_are_shown_as_they_are_stored() {
+    fn kinds_served_as_stored_do_not_transform_objects() {
         let object =
             json!({ "metadata": { "name": "a", "namespace": "p-a" }, "spec": { "secretSha256": "h" }, "sealed": "s" });
         let mut count = 0;
-        for kind in KINDS.iter().filter(|kind| kind.as_stored(false)) {
+        for kind in KINDS.iter().filter(|kind| kind.is_served_as_stored(false)) {
             let name = kind.names().kind;
             let mut shown = kind.present(object.clone());
-            kind.conceal(&mut shown);
+            kind.redact(&mut shown);
             assert_eq!(shown, object, "{name}");
             assert_eq!((kind.secret_field(), kind.stored_as()), (None, kind.names()), "{name}");
             count += 1;
@@ -215,14 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn labels_alone_are_read() {
-        let of = |value: &str| labels(&stored(value)).map(|labels| labels.len()).map_err(|s| s.code);
+    fn labels_are_decoded_without_the_rest() {
+        let label_count = |value: &str| labels(&stored(value)).map(|labels| labels.len()).map_err(|s| s.code);
         assert_eq!(
-            of(r#"{"metadata":{"name":"a","labels":{"b":"c"}},"spec":{"x":[1]}}"#),
+            label_count(r#"{"metadata":{"name":"a","labels":{"b":"c"}},"spec":{"x":[1]}}"#),
             Ok(1)
         );
-        assert_eq!(of(r#"{"metadata":{"labels":null}}"#), Ok(0));
-        assert_eq!(of("{}"), Ok(0));
-        assert_eq!(of("{"), Err(500));
+        assert_eq!(label_count(r#"{"metadata":{"labels":null}}"#), Ok(0));
+        assert_eq!(label_count("{}"), Ok(0));
+        assert_eq!(label_count("{"), Err(500));
     }
 }

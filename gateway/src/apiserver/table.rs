@@ -1,25 +1,26 @@
-//! Objects as the forms that callers ask for: themselves, tables, metadata alone; single, in lists and in watches.
+//! Renders objects in the requested format (full objects, tables or metadata only), for single objects, lists and
+//! watches.
 
-use super::negotiation::Form;
+use super::negotiation::ResponseFormat;
 use super::object;
 use crate::kinds::{Kind, age, api_version};
 use hanse_api::Timestamp;
 use serde_json::{Value, json};
 
-/// What each row of a table carries of its object.
+/// Part of the object that each table row includes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Include {
-    /// Its metadata.
+pub(crate) enum IncludeObject {
+    /// The object's metadata.
     #[default]
     Metadata,
-    /// All of it.
+    /// The whole object.
     Object,
-    /// Nothing.
+    /// No part of the object.
     None,
 }
 
-impl Include {
-    /// Reads `includeObject`.
+impl IncludeObject {
+    /// Parses `includeObject`.
     pub(crate) fn read(text: Option<&str>) -> Self {
         match text {
             Some("Object") => Self::Object,
@@ -29,26 +30,26 @@ impl Include {
     }
 }
 
-/// Shows objects of one kind in one form.
+/// Renders objects of one kind in one format.
 #[derive(Clone, Copy)]
-pub(crate) struct Shaper {
+pub(crate) struct Renderer {
     pub(crate) kind: &'static dyn Kind,
-    pub(crate) form: Form,
-    pub(crate) include: Include,
+    pub(crate) format: ResponseFormat,
+    pub(crate) include: IncludeObject,
 }
 
 /// `metadata` of a list.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListMeta {
     pub(crate) revision: i64,
-    pub(crate) resume: Option<String>,
+    pub(crate) continue_token: Option<String>,
     pub(crate) remaining: Option<i64>,
 }
 
 impl ListMeta {
     fn json(&self) -> Value {
         let mut meta = json!({ "resourceVersion": self.revision.to_string() });
-        if let Some(token) = &self.resume {
+        if let Some(token) = &self.continue_token {
             meta["continue"] = token.as_str().into();
         }
         if let Some(remaining) = self.remaining {
@@ -58,50 +59,52 @@ impl ListMeta {
     }
 }
 
-impl Shaper {
-    /// Adds what says of which kind an object is.
-    pub(crate) fn typed(&self, mut value: Value) -> Value {
+impl Renderer {
+    /// Sets `apiVersion` and `kind`.
+    pub(crate) fn with_type_meta(&self, mut value: Value) -> Value {
         let names = self.kind.names();
         value["apiVersion"] = api_version(names).into();
         value["kind"] = names.kind.into();
         value
     }
 
-    /// One object.
-    pub(crate) fn one(&self, mut value: Value, now: Timestamp) -> Value {
-        self.kind.conceal(&mut value);
-        match self.form {
-            Form::Objects | Form::Discovery => self.typed(value),
-            Form::Table(version) => {
-                let meta = json!({ "resourceVersion": object::meta_text(&value, "resourceVersion") });
+    /// Renders a single object.
+    pub(crate) fn object(&self, mut value: Value, now: Timestamp) -> Value {
+        self.kind.redact(&mut value);
+        match self.format {
+            ResponseFormat::Objects | ResponseFormat::Discovery => self.with_type_meta(value),
+            ResponseFormat::Table(version) => {
+                let meta = json!({ "resourceVersion": object::meta_str(&value, "resourceVersion") });
                 self.table(version, meta, vec![self.row(version, value, now)], true)
             }
-            Form::Metadata(version) => partial(&value, version),
+            ResponseFormat::Metadata(version) => partial_metadata(&value, version),
         }
     }
 
-    /// The object of a watch event; `first` says whether none came before.
+    /// Renders the object of a watch event. Only the `first` event of a table has column definitions.
     pub(crate) fn event(&self, mut value: Value, first: bool, now: Timestamp) -> Value {
-        self.kind.conceal(&mut value);
-        match self.form {
-            Form::Table(version) => {
-                let meta = json!({ "resourceVersion": object::meta_text(&value, "resourceVersion") });
+        self.kind.redact(&mut value);
+        match self.format {
+            ResponseFormat::Table(version) => {
+                let meta = json!({ "resourceVersion": object::meta_str(&value, "resourceVersion") });
                 self.table(version, meta, vec![self.row(version, value, now)], first)
             }
-            Form::Objects | Form::Discovery | Form::Metadata(_) => self.one(value, now),
+            ResponseFormat::Objects | ResponseFormat::Discovery | ResponseFormat::Metadata(_) => {
+                self.object(value, now)
+            }
         }
     }
 
-    /// The object of a bookmark: nothing but a revision, in the form of the watch.
+    /// Renders the object of a bookmark event, which carries only a revision.
     pub(crate) fn bookmark(&self, revision: i64, initial_end: bool) -> Value {
         let mut meta = json!({ "resourceVersion": revision.to_string() });
         if initial_end {
             meta["annotations"] = json!({ "k8s.io/initial-events-end": "true" });
         }
         let mut bare = json!({ "metadata": meta });
-        // Every kind shows its dates and cells of an empty object; a table of a bookmark has one such row.
-        match self.form {
-            Form::Table(version) => {
+        // A bookmark table has one row, rendered from an empty object. Every kind supports that.
+        match self.format {
+            ResponseFormat::Table(version) => {
                 bare["metadata"]["creationTimestamp"] = Value::Null;
                 let list_meta = json!({ "resourceVersion": revision.to_string() });
                 self.table(
@@ -111,24 +114,26 @@ impl Shaper {
                     false,
                 )
             }
-            Form::Metadata(version) => partial(&bare, version),
-            Form::Objects | Form::Discovery => self.typed(bare),
+            ResponseFormat::Metadata(version) => partial_metadata(&bare, version),
+            ResponseFormat::Objects | ResponseFormat::Discovery => self.with_type_meta(bare),
         }
     }
 
-    /// The text of a list up to its first element; `]}` ends it.
-    pub(crate) fn opening(&self, meta: &ListMeta) -> String {
+    /// Returns the JSON of a list up to its first element. The caller closes it with `]}`.
+    pub(crate) fn list_prefix(&self, meta: &ListMeta) -> String {
         let names = self.kind.names();
-        let (kind, version, elements) = match self.form {
-            Form::Objects | Form::Discovery => (format!("{}List", names.kind), api_version(names), "items"),
-            Form::Table(version) => ("Table".to_owned(), format!("meta.k8s.io/{version}"), "rows"),
-            Form::Metadata(version) => {
+        let (kind, version, elements) = match self.format {
+            ResponseFormat::Objects | ResponseFormat::Discovery => {
+                (format!("{}List", names.kind), api_version(names), "items")
+            }
+            ResponseFormat::Table(version) => ("Table".to_owned(), format!("meta.k8s.io/{version}"), "rows"),
+            ResponseFormat::Metadata(version) => {
                 let kind = "PartialObjectMetadataList".to_owned();
                 (kind, format!("meta.k8s.io/{version}"), "items")
             }
         };
         let mut head = json!({ "kind": kind, "apiVersion": version, "metadata": meta.json() });
-        if matches!(self.form, Form::Table(_)) {
+        if matches!(self.format, ResponseFormat::Table(_)) {
             head["columnDefinitions"] = self.columns().into();
         }
         let mut text = head.to_string();
@@ -137,18 +142,18 @@ impl Shaper {
         text
     }
 
-    /// An object as an element of a list.
+    /// Renders an object as a list element.
     pub(crate) fn element(&self, mut value: Value, now: Timestamp) -> Value {
-        self.kind.conceal(&mut value);
-        match self.form {
-            Form::Objects | Form::Discovery => self.typed(value),
-            Form::Table(version) => self.row(version, value, now),
-            Form::Metadata(version) => partial(&value, version),
+        self.kind.redact(&mut value);
+        match self.format {
+            ResponseFormat::Objects | ResponseFormat::Discovery => self.with_type_meta(value),
+            ResponseFormat::Table(version) => self.row(version, value, now),
+            ResponseFormat::Metadata(version) => partial_metadata(&value, version),
         }
     }
 
-    fn table(&self, version: &str, meta: Value, rows: Vec<Value>, headed: bool) -> Value {
-        let columns = if headed { self.columns() } else { Vec::new() };
+    fn table(&self, version: &str, meta: Value, rows: Vec<Value>, with_columns: bool) -> Value {
+        let columns = if with_columns { self.columns() } else { Vec::new() };
         json!({
             "kind": "Table",
             "apiVersion": format!("meta.k8s.io/{version}"),
@@ -159,7 +164,7 @@ impl Shaper {
     }
 
     fn columns(&self) -> Vec<Value> {
-        let define = |name: &str, of: &str, format: &str, about: &str, priority: i32| json!({ "name": name, "type": of, "format": format, "description": about, "priority": priority });
+        let define = |name: &str, column_type: &str, format: &str, description: &str, priority: i32| json!({ "name": name, "type": column_type, "format": format, "description": description, "priority": priority });
         let mut columns = vec![define(
             "Name",
             "string",
@@ -171,9 +176,9 @@ impl Shaper {
             self.kind
                 .columns()
                 .iter()
-                .map(|c| define(c.name, c.of, "", c.about, c.priority)),
+                .map(|c| define(c.name, c.column_type, "", c.description, c.priority)),
         );
-        columns.push(define("Age", "string", "", "Time since it was made", 0));
+        columns.push(define("Age", "string", "", "Time since creation", 0));
         columns
     }
 
@@ -182,14 +187,14 @@ impl Shaper {
         cells.extend(self.kind.cells(&item));
         cells.push(age(&item, now).into());
         match self.include {
-            Include::Metadata => json!({ "cells": cells, "object": partial(&item, version) }),
-            Include::Object => json!({ "cells": cells, "object": self.typed(item) }),
-            Include::None => json!({ "cells": cells }),
+            IncludeObject::Metadata => json!({ "cells": cells, "object": partial_metadata(&item, version) }),
+            IncludeObject::Object => json!({ "cells": cells, "object": self.with_type_meta(item) }),
+            IncludeObject::None => json!({ "cells": cells }),
         }
     }
 }
 
-fn partial(value: &Value, version: &str) -> Value {
+fn partial_metadata(value: &Value, version: &str) -> Value {
     json!({
         "kind": "PartialObjectMetadata",
         "apiVersion": format!("meta.k8s.io/{version}"),
@@ -202,11 +207,11 @@ mod tests {
     use super::*;
     use crate::kinds::find;
 
-    fn shaper(form: Form) -> Shaper {
-        Shaper {
+    fn renderer(format: ResponseFormat) -> Renderer {
+        Renderer {
             kind: find("management.loft.sh", "v1", "projects").unwrap(),
-            form,
-            include: Include::Metadata,
+            format,
+            include: IncludeObject::Metadata,
         }
     }
 
@@ -215,9 +220,9 @@ mod tests {
     }
 
     #[test]
-    fn tables_carry_headings_once_in_a_watch() {
+    fn only_the_first_watch_event_has_column_definitions() {
         let now = Timestamp::from_millis(1_700_000_060_000);
-        let event = |first| shaper(Form::Table("v1")).event(project(), first, now);
+        let event = |first| renderer(ResponseFormat::Table("v1")).event(project(), first, now);
         assert_eq!(event(true)["columnDefinitions"][0]["name"], "Name");
         let later = event(false);
         assert_eq!(later["columnDefinitions"], json!([]));
@@ -226,10 +231,10 @@ mod tests {
     }
 
     #[test]
-    fn bookmarks_are_bare() {
-        let mark = shaper(Form::Objects).bookmark(7, true);
-        assert_eq!(mark["metadata"]["resourceVersion"], "7");
-        assert_eq!(mark["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
-        assert_eq!(mark["kind"], "Project");
+    fn bookmarks_carry_only_a_revision() {
+        let bookmark = renderer(ResponseFormat::Objects).bookmark(7, true);
+        assert_eq!(bookmark["metadata"]["resourceVersion"], "7");
+        assert_eq!(bookmark["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
+        assert_eq!(bookmark["kind"], "Project");
     }
 }

@@ -1,10 +1,10 @@
-//! Lists and events as text. A list is written piece by piece: no copy of the whole is made, and others get their turn between
-//! two pieces.
+//! Encodes lists and watch events as JSON. A list is written in chunks, so it is never copied as a whole, and the task
+//! yields between chunks.
 
-use super::list::Listed;
-use super::negotiation::Form;
-use super::stored::{Beginning, Item};
-use super::table::Shaper;
+use super::list::ListResult;
+use super::negotiation::ResponseFormat;
+use super::stored::{Item, ObjectPrefix};
+use super::table::Renderer;
 use crate::answer;
 use crate::body::{self, Response};
 use bytes::Bytes;
@@ -13,46 +13,53 @@ use hanse_api::status::{Reason, Status};
 use http::StatusCode;
 use serde_json::Value;
 
-/// Bytes of a piece of a list, unless one object is larger.
-const PIECE: usize = 64 * 1024;
+/// Maximum size in bytes of a list chunk, unless a single object is larger.
+const CHUNK_SIZE: usize = 64 * 1024;
 
-/// Writes objects of one kind in one form.
-pub(crate) struct Writer {
-    shaper: Shaper,
-    beginning: Beginning,
+/// Encodes objects of one kind in one format.
+pub(crate) struct Encoder {
+    renderer: Renderer,
+    prefix: ObjectPrefix,
 }
 
-impl Writer {
-    pub(crate) fn new(shaper: Shaper) -> Self {
+impl Encoder {
+    pub(crate) fn new(renderer: Renderer) -> Self {
         Self {
-            shaper,
-            beginning: Beginning::of(shaper.kind),
+            renderer,
+            prefix: ObjectPrefix::for_kind(renderer.kind),
         }
     }
 
-    /// Appends an object that is shown as it is stored. False, and nothing is appended, where it must be read.
-    fn copy(&self, item: &Item, out: &mut Vec<u8>) -> bool {
+    /// Appends the raw bytes of an object that is served as stored. Returns false and appends nothing if it must be
+    /// decoded.
+    fn try_copy(&self, item: &Item, out: &mut Vec<u8>) -> bool {
         match item {
-            Item::Stored(stored) if self.shaper.form == Form::Objects => self.beginning.append(stored, out),
-            Item::Stored(_) | Item::Made(_) => false,
+            Item::Stored(stored) if self.renderer.format == ResponseFormat::Objects => self.prefix.append(stored, out),
+            Item::Stored(_) | Item::Decoded(_) => false,
         }
     }
 
     fn element(&self, item: Item, now: Timestamp, out: &mut Vec<u8>) -> Result<(), Box<Status>> {
-        if self.copy(&item, out) {
+        if self.try_copy(&item, out) {
             return Ok(());
         }
-        write(&self.shaper.element(item.value()?, now), out)
+        write(&self.renderer.element(item.value()?, now), out)
     }
 
-    /// A line of a watch; `first` says whether no event came before.
-    pub(crate) fn event(&self, of: &str, item: Item, first: bool, now: Timestamp) -> Result<Bytes, Box<Status>> {
+    /// Encodes one line of a watch. `first` is true for the first event.
+    pub(crate) fn event(
+        &self,
+        event_type: &str,
+        item: Item,
+        first: bool,
+        now: Timestamp,
+    ) -> Result<Bytes, Box<Status>> {
         let mut line = Vec::with_capacity(item.size() + 64);
         line.extend_from_slice(br#"{"type":""#);
-        line.extend_from_slice(of.as_bytes());
+        line.extend_from_slice(event_type.as_bytes());
         line.extend_from_slice(br#"","object":"#);
-        if !self.copy(&item, &mut line) {
-            write(&self.shaper.event(item.value()?, first, now), &mut line)?;
+        if !self.try_copy(&item, &mut line) {
+            write(&self.renderer.event(item.value()?, first, now), &mut line)?;
         }
         line.extend_from_slice(b"}\n");
         Ok(line.into())
@@ -61,57 +68,61 @@ impl Writer {
 
 fn write(value: &Value, out: &mut Vec<u8>) -> Result<(), Box<Status>> {
     serde_json::to_writer(out, value).map_err(|error| {
-        let message = format!("an object cannot be written: {error}");
+        let message = format!("cannot encode object: {error}");
         Box::new(Status::new(Reason::InternalError, message))
     })
 }
 
-/// The answer with a list.
-pub(crate) async fn list(shaper: Shaper, listed: Listed, now: Timestamp) -> Result<Response, Box<Status>> {
-    let pieces = pieces(&Writer::new(shaper), listed, now).await?;
-    let body = body::pieces(pieces);
+/// Builds the response for a list.
+pub(crate) async fn list_response(
+    renderer: Renderer,
+    list: ListResult,
+    now: Timestamp,
+) -> Result<Response, Box<Status>> {
+    let chunks = encode_chunks(&Encoder::new(renderer), list, now).await?;
+    let body = body::chunks(chunks);
     Ok(answer::with_body(StatusCode::OK, "application/json", body))
 }
 
-async fn pieces(writer: &Writer, listed: Listed, now: Timestamp) -> Result<Vec<Bytes>, Box<Status>> {
-    let (mut pieces, mut open) = (Vec::new(), writer.shaper.opening(&listed.meta).into_bytes());
-    for (at, item) in listed.items.into_iter().enumerate() {
-        if open.len() + item.size() > PIECE {
-            pieces.push(std::mem::replace(&mut open, Vec::with_capacity(PIECE)).into());
+async fn encode_chunks(encoder: &Encoder, list: ListResult, now: Timestamp) -> Result<Vec<Bytes>, Box<Status>> {
+    let (mut chunks, mut chunk) = (Vec::new(), encoder.renderer.list_prefix(&list.meta).into_bytes());
+    for (index, item) in list.items.into_iter().enumerate() {
+        if chunk.len() + item.size() > CHUNK_SIZE {
+            chunks.push(std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_SIZE)).into());
             tokio::task::yield_now().await;
         }
-        if at > 0 {
-            open.push(b',');
+        if index > 0 {
+            chunk.push(b',');
         }
-        writer.element(item, now, &mut open)?;
+        encoder.element(item, now, &mut chunk)?;
     }
-    open.extend_from_slice(b"]}");
-    pieces.push(open.into());
-    Ok(pieces)
+    chunk.extend_from_slice(b"]}");
+    chunks.push(chunk.into());
+    Ok(chunks)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apiserver::table::{Include, ListMeta};
+    use crate::apiserver::table::{IncludeObject, ListMeta};
     use crate::kinds::find;
-    use hanse_state::objects::Stored;
+    use hanse_state::objects::StoredObject;
     use serde_json::json;
 
-    fn writer(form: Form) -> Writer {
-        Writer::new(Shaper {
+    fn encoder(form: ResponseFormat) -> Encoder {
+        Encoder::new(Renderer {
             kind: find("management.loft.sh", "v1", "projects").unwrap(),
-            form,
-            include: Include::Metadata,
+            format: form,
+            include: IncludeObject::Metadata,
         })
     }
 
-    fn project(name: &str, text: &str) -> Stored {
+    fn project(name: &str, text: &str) -> StoredObject {
         let object = json!({
             "apiVersion": "management.loft.sh/v1", "kind": "Project",
             "metadata": { "name": name, "creationTimestamp": "2023-11-14T22:13:20Z" }, "spec": { "displayName": text },
         });
-        Stored {
+        StoredObject {
             namespace: String::new(),
             name: name.into(),
             value: object.to_string().into(),
@@ -120,77 +131,95 @@ mod tests {
         }
     }
 
-    async fn listed(form: Form, items: Vec<Item>) -> (Value, Vec<usize>) {
+    async fn encode_list(form: ResponseFormat, items: Vec<Item>) -> (Value, Vec<usize>) {
         let meta = ListMeta {
             revision: 12,
-            resume: Some("t".into()),
+            continue_token: Some("t".into()),
             remaining: Some(3),
         };
         let now = Timestamp::from_millis(1_700_000_060_000);
-        let pieces = pieces(&writer(form), Listed { items, meta }, now).await.unwrap();
-        let sizes = pieces.iter().map(Bytes::len).collect();
-        (serde_json::from_slice(&pieces.concat()).unwrap(), sizes)
+        let chunks = encode_chunks(&encoder(form), ListResult { items, meta }, now)
+            .await
+            .unwrap();
+        let sizes = chunks.iter().map(Bytes::len).collect();
+        (serde_json::from_slice(&chunks.concat()).unwrap(), sizes)
     }
 
     #[tokio::test]
-    async fn lists_are_the_same_whether_objects_were_copied_or_made() {
+    async fn raw_and_decoded_objects_encode_to_the_same_list() {
         let stored = || ["a", "b"].map(|name| project(name, "x"));
-        for form in [Form::Objects, Form::Table("v1"), Form::Metadata("v1")] {
-            let made = stored().map(|s| Item::Made(Item::Stored(s).value().unwrap()));
-            let (copied, _) = listed(form, stored().map(Item::Stored).into()).await;
-            assert_eq!(copied, listed(form, made.into()).await.0, "{form:?}");
+        for form in [
+            ResponseFormat::Objects,
+            ResponseFormat::Table("v1"),
+            ResponseFormat::Metadata("v1"),
+        ] {
+            let decoded = stored().map(|s| Item::Decoded(Item::Stored(s).value().unwrap()));
+            let (copied, _) = encode_list(form, stored().map(Item::Stored).into()).await;
+            assert_eq!(copied, encode_list(form, decoded.into()).await.0, "{form:?}");
             assert_eq!(
                 copied["metadata"],
                 json!({ "resourceVersion": "12", "continue": "t", "remainingItemCount": 3 })
             );
         }
-        let (list, _) = listed(Form::Objects, stored().map(Item::Stored).into()).await;
+        let (list, _) = encode_list(ResponseFormat::Objects, stored().map(Item::Stored).into()).await;
         assert_eq!(
             (&list["kind"], &list["items"][1]["kind"]),
             (&json!("ProjectList"), &json!("Project"))
         );
         assert_eq!(list["items"][1]["metadata"]["resourceVersion"], "9");
-        let (table, _) = listed(Form::Table("v1"), stored().map(Item::Stored).into()).await;
+        let (table, _) = encode_list(ResponseFormat::Table("v1"), stored().map(Item::Stored).into()).await;
         assert_eq!(table["columnDefinitions"][0]["name"], "Name");
         assert_eq!(table["rows"][0]["cells"], json!(["a", "x", "60s"]));
         assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-        let (partial, _) = listed(Form::Metadata("v1"), stored().map(Item::Stored).into()).await;
+        let (partial, _) = encode_list(ResponseFormat::Metadata("v1"), stored().map(Item::Stored).into()).await;
         assert_eq!(partial["items"][0].as_object().unwrap().len(), 3);
-        assert_eq!(listed(Form::Objects, Vec::new()).await.0["items"], json!([]));
+        assert_eq!(
+            encode_list(ResponseFormat::Objects, Vec::new()).await.0["items"],
+            json!([])
+        );
     }
 
     #[tokio::test]
-    async fn pieces_of_a_list_are_bounded_but_for_a_larger_object() {
+    async fn chunks_are_bounded_except_for_one_large_object() {
         let mut items: Vec<Item> = (0..300)
             .map(|_| Item::Stored(project("a", &"x".repeat(1000))))
             .collect();
-        items.insert(150, Item::Stored(project("large", &"x".repeat(PIECE))));
-        let (list, sizes) = listed(Form::Objects, items).await;
+        items.insert(150, Item::Stored(project("large", &"x".repeat(CHUNK_SIZE))));
+        let (list, sizes) = encode_list(ResponseFormat::Objects, items).await;
         assert_eq!(list["items"].as_array().unwrap().len(), 301);
         assert!(sizes.len() > 5, "{sizes:?}");
-        assert_eq!(sizes.iter().filter(|size| **size > PIECE + 2).count(), 1, "{sizes:?}");
+        assert_eq!(
+            sizes.iter().filter(|size| **size > CHUNK_SIZE + 2).count(),
+            1,
+            "{sizes:?}"
+        );
     }
 
     #[test]
-    fn events_are_lines() {
+    fn each_event_is_one_line() {
         let now = Timestamp::default();
         let item = || Item::Stored(project("a", "x"));
-        let line = |form| writer(form).event("ADDED", item(), false, now).unwrap();
-        for form in [Form::Objects, Form::Table("v1"), Form::Metadata("v1")] {
+        let line = |form| encoder(form).event("ADDED", item(), false, now).unwrap();
+        for form in [
+            ResponseFormat::Objects,
+            ResponseFormat::Table("v1"),
+            ResponseFormat::Metadata("v1"),
+        ] {
             let text = line(form);
             assert!(text.ends_with(b"}\n") && !text[..text.len() - 1].contains(&b'\n'));
-            let made = Item::Made(item().value().unwrap());
-            let made: Value = serde_json::from_slice(&writer(form).event("ADDED", made, false, now).unwrap()).unwrap();
-            assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), made);
+            let decoded = Item::Decoded(item().value().unwrap());
+            let decoded: Value =
+                serde_json::from_slice(&encoder(form).event("ADDED", decoded, false, now).unwrap()).unwrap();
+            assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), decoded);
         }
-        let left: Value = serde_json::from_slice(
-            &writer(Form::Objects)
-                .event("DELETED", item().at(77), true, now)
+        let deleted: Value = serde_json::from_slice(
+            &encoder(ResponseFormat::Objects)
+                .event("DELETED", item().with_revision(77), true, now)
                 .unwrap(),
         )
         .unwrap();
         assert_eq!(
-            (&left["type"], &left["object"]["metadata"]["resourceVersion"]),
+            (&deleted["type"], &deleted["object"]["metadata"]["resourceVersion"]),
             (&json!("DELETED"), &json!("77"))
         );
     }

@@ -1,15 +1,15 @@
-//! Kinds whose objects are made up when they are asked for: what the server tells about itself.
+//! Read-only resources that describe the installation. Their objects are computed for each request.
 
 use super::backend::Backend;
-use super::special::Question;
+use super::special::SpecialRequest;
 use crate::kinds::{announcement, config, feature, license};
 use hanse_api::kinds::LOFT_GROUP;
 use hanse_api::status::Status;
 use serde_json::{Value, json};
 
-/// Answers a get or a list.
-pub(super) async fn answer(backend: &Backend, question: &Question<'_>) -> Result<Value, Box<Status>> {
-    let info = question.info;
+/// Handles a get or list.
+pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let info = request.info;
     let (kind, items) = match info.resource.as_str() {
         "features" => ("Feature", feature::all()),
         "licenses" => ("License", license::all(backend).await?),

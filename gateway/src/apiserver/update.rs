@@ -1,99 +1,104 @@
-//! Update and patch, of objects and of their status.
+//! The `update` and `patch` verbs, for objects and their status.
 
-use super::apply::{self, Apply, Managed};
-use super::backend::{Backend, failed};
+use super::apply::{self, ApplyRequest, ManagedFields};
+use super::backend::{Backend, registry_error};
 use super::create::{check_kind, check_namespace, check_type, check_values, check_version, create_named};
 use super::list::read;
 use super::negotiation::content_type;
-use super::options::{cause, resource_version};
+use super::options::{cause, parse_resource_version};
 use super::patch::Patch;
-use super::{Call, conflict, drop_nulls, fields, idle, no_such, object, owners, schema, target};
+use super::{ResourceRequest, conflict, drop_nulls, fields, idle, not_found, object, owners, schema, target};
 use crate::body::Response;
 use crate::{answer, authz};
 use hanse_api::Timestamp;
 use hanse_api::status::{Reason, Status};
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use http::StatusCode;
 use serde_json::Value;
 
-/// Tries of a change that insists on no revision, while others change the object too.
-const TRIES: usize = 10;
+/// Maximum number of attempts for an unconditional change that conflicts with concurrent writes.
+const MAX_ATTEMPTS: usize = 10;
 
-/// `PUT` of one object or its status.
-pub(crate) async fn update(backend: &Backend, call: &Call<'_>, body: &[u8]) -> Result<Response, Box<Status>> {
-    let (mut wanted, warnings) = fields::read(call, body)?;
-    drop_nulls(&mut wanted);
-    check_version(call, &wanted)?;
-    check_values(call, &wanted)?;
-    check_name(call, &wanted)?;
-    change(backend, call, Wanted::Whole(wanted), warnings).await
+/// Handles `PUT` on an object or its status.
+pub(crate) async fn update(
+    backend: &Backend,
+    call: &ResourceRequest<'_>,
+    body: &[u8],
+) -> Result<Response, Box<Status>> {
+    let (mut object, warnings) = fields::read(call, body)?;
+    drop_nulls(&mut object);
+    check_version(call, &object)?;
+    check_values(call, &object)?;
+    check_name(call, &object)?;
+    read_modify_write(backend, call, Change::Replace(object), warnings).await
 }
 
-/// `PATCH` of one object or its status.
-pub(crate) async fn patch(backend: &Backend, call: &Call<'_>, body: &[u8]) -> Result<Response, Box<Status>> {
+/// Handles `PATCH` on an object or its status.
+pub(crate) async fn patch(backend: &Backend, call: &ResourceRequest<'_>, body: &[u8]) -> Result<Response, Box<Status>> {
     let media = content_type(call.headers);
-    if media == apply::MEDIA {
+    if media == apply::MEDIA_TYPE {
         let (applied, warnings) = apply::read(call, body)?;
-        return change(backend, call, Wanted::Applied(applied), warnings).await;
+        return read_modify_write(backend, call, Change::Apply(applied), warnings).await;
     }
     let patch = match call.kind.native() {
-        Some(_) => Patch::read_native(&media, body, &schema::of(call.kind).root)?,
+        Some(_) => Patch::read_native(&media, body, &schema::for_kind(call.kind).root)?,
         None => Patch::read(&media, body)?,
     };
-    let faults = match &patch {
+    let errors = match &patch {
         Patch::Merge(_) | Patch::Strategic(..) => fields::duplicates(body),
         Patch::Json(_) => Vec::new(),
     };
-    change(backend, call, Wanted::Patched(patch), faults).await
+    read_modify_write(backend, call, Change::Patch(patch), errors).await
 }
 
-/// What a caller wants an object to become.
-enum Wanted {
-    Whole(Value),
-    Patched(Patch),
-    Applied(Apply),
+/// A requested change to an object.
+enum Change {
+    Replace(Value),
+    Patch(Patch),
+    Apply(ApplyRequest),
 }
 
-impl Wanted {
-    /// Whether it holds for one revision only.
-    fn insists(&self, call: &Call<'_>) -> bool {
+impl Change {
+    /// Returns true if the change requires a specific `resourceVersion`.
+    fn is_conditional(&self, call: &ResourceRequest<'_>) -> bool {
         match self {
-            Self::Whole(object) => !is_unconditional(call, object),
-            Self::Patched(patch) => patch.resource_version().is_some(),
-            Self::Applied(apply) => !object::meta_text(&apply.config, "resourceVersion").is_empty(),
+            Self::Replace(object) => !is_unconditional(call, object),
+            Self::Patch(patch) => patch.resource_version().is_some(),
+            Self::Apply(apply) => !object::meta_str(&apply.config, "resourceVersion").is_empty(),
         }
     }
 
-    /// Whether it makes an object that is not there.
-    fn makes(&self, call: &Call<'_>) -> bool {
+    /// Returns true if the change creates the object when it does not exist.
+    fn creates_if_missing(&self, call: &ResourceRequest<'_>) -> bool {
         match self {
-            Self::Applied(_) => !call.status(),
-            Self::Whole(_) => call.kind.native().is_some_and(|native| native.creates),
-            Self::Patched(_) => false,
+            Self::Apply(_) => !call.is_status(),
+            Self::Replace(_) => call.kind.native().is_some_and(|native| native.allows_create_on_update),
+            Self::Patch(_) => false,
         }
     }
 
-    /// What `current` becomes, and who manages what of it when that is not left to a comparison.
-    fn applied(
+    /// Applies the change to `current`. Server-side apply also returns the new managed fields; for other writes they
+    /// are derived from a diff later.
+    fn apply_to(
         &self,
-        call: &Call<'_>,
+        call: &ResourceRequest<'_>,
         current: &Value,
         now: Timestamp,
-    ) -> Result<(Value, Option<Managed>), Box<Status>> {
+    ) -> Result<(Value, Option<ManagedFields>), Box<Status>> {
         match self {
-            Self::Whole(object) => Ok((object.clone(), None)),
-            Self::Applied(apply) => {
-                let (mut new, managed) = apply::applied(call, apply, current, now)?;
-                if !self.insists(call) {
+            Self::Replace(object) => Ok((object.clone(), None)),
+            Self::Apply(apply) => {
+                let (mut new, managed) = apply::apply_to(call, apply, current, now)?;
+                if !self.is_conditional(call) {
                     object::meta_mut(&mut new).remove("resourceVersion");
                 }
                 drop_nulls(&mut new);
                 Ok((new, Some(managed)))
             }
-            Self::Patched(patch) => {
+            Self::Patch(patch) => {
                 let mut patched = patch.apply(current)?;
-                if !self.insists(call) {
-                    // Whatever revision the patch was made up against is that of this try.
+                if !self.is_conditional(call) {
+                    // The patch does not require a revision, so drop the one that was copied from `current`.
                     object::meta_mut(&mut patched).remove("resourceVersion");
                 }
                 drop_nulls(&mut patched);
@@ -104,51 +109,53 @@ impl Wanted {
     }
 }
 
-/// Reads, changes and writes back. Without a revision to insist on it starts over when somebody else was faster.
-async fn change(
+/// Performs a read-modify-write. Retries on conflict, unless the change requires a specific `resourceVersion`.
+async fn read_modify_write(
     backend: &Backend,
-    call: &Call<'_>,
-    wanted: Wanted,
+    call: &ResourceRequest<'_>,
+    change: Change,
     mut warnings: Vec<String>,
 ) -> Result<Response, Box<Status>> {
-    let shaper = call.shaper()?;
-    for _ in 0..TRIES {
+    let renderer = call.renderer()?;
+    for _ in 0..MAX_ATTEMPTS {
         let now = backend.clock.wall();
         let (stored, current) = match read(backend, call).await {
             Ok(found) => found,
-            Err(status) if status.reason == Reason::NotFound && wanted.makes(call) => {
-                let made = made_new(backend, call, &wanted).await?;
-                let Some(made) = made else { continue };
-                warnings.extend(idle::warnings(call, &Value::Null, &made));
-                let response = answer::json(StatusCode::CREATED, &shaper.one(made, now));
-                return Ok(fields::warn(response, &warnings));
+            Err(status) if status.reason == Reason::NotFound && change.creates_if_missing(call) => {
+                let created = create_missing(backend, call, &change).await?;
+                let Some(created) = created else { continue };
+                warnings.extend(idle::warnings(call, &Value::Null, &created));
+                let response = answer::json(StatusCode::CREATED, &renderer.object(created, now));
+                return Ok(fields::add_warnings(response, &warnings));
             }
             Err(status) => return Err(status),
         };
-        // A change is made of what its author is shown: a patch must neither copy nor try out what nobody sees.
-        let mut seen = current.clone();
-        call.kind.conceal(&mut seen);
-        let typed = shaper.typed(seen);
-        let (mut new, managed) = wanted.applied(call, &typed, now)?;
-        let twice = object::deduplicate_owners(&mut new);
-        if matches!(wanted, Wanted::Patched(_)) {
-            warnings = fields::patched(call, &typed, &new, warnings)?;
+        // Apply the change to the redacted object, so that a patch can neither copy nor test hidden fields.
+        let mut redacted = current.clone();
+        call.kind.redact(&mut redacted);
+        let typed = renderer.with_type_meta(redacted);
+        let (mut new, managed) = change.apply_to(call, &typed, now)?;
+        let duplicate_warning = object::deduplicate_owners(&mut new);
+        if matches!(change, Change::Patch(_)) {
+            warnings = fields::check_patched(call, &typed, &new, warnings)?;
         }
-        check(call, &wanted, &stored, &current, &new)?;
+        check_preconditions(call, &change, &stored, &current, &new)?;
         check_kind(call, &new)?;
-        let base = apply::base(&typed, &new);
-        let mut merged = merged(call, &current, new)?;
+        let base = apply::base_managed_fields(&typed, &new);
+        let mut merged = merge_and_validate(call, &current, new)?;
         let old = stored_form(call, &current)?;
-        if !call.status() {
-            owners::admit(call.asker(backend), call.kind.names(), Some(&old), &merged).await?;
-            call.kind.admit_change(call.asker(backend), Some(&old), &merged).await?;
+        if !call.is_status() {
+            owners::admit(call.authz_context(backend), call.kind.names(), Some(&old), &merged).await?;
+            call.kind
+                .admit_change(call.authz_context(backend), Some(&old), &merged)
+                .await?;
         }
         match managed {
-            Some(managed) => apply::enter(Some(&old), &mut merged, &managed),
-            None => apply::track(call, base, Some(&old), &mut merged, now)?,
+            Some(managed) => apply::set_managed_fields(Some(&old), &mut merged, &managed),
+            None => apply::track_update(call, base, Some(&old), &mut merged, now)?,
         }
         let Some(written) = write(backend, call, &stored, &current, merged).await? else {
-            if wanted.insists(call) {
+            if change.is_conditional(call) {
                 return Err(conflict(call.kind, call.name()));
             }
             continue;
@@ -157,34 +164,38 @@ async fn change(
         let mut items = [written];
         call.kind.decorate(backend, call.caller(), &mut items).await;
         let [written] = items;
-        let response = answer::json(StatusCode::OK, &shaper.one(written, backend.clock.wall()));
-        warnings.extend(twice);
-        return Ok(fields::warn(response, &warnings));
+        let response = answer::json(StatusCode::OK, &renderer.object(written, backend.clock.wall()));
+        warnings.extend(duplicate_warning);
+        return Ok(fields::add_warnings(response, &warnings));
     }
     Err(conflict(call.kind, call.name()))
 }
 
-/// Makes what an apply or an update names. Nothing when somebody else was faster.
-async fn made_new(backend: &Backend, call: &Call<'_>, wanted: &Wanted) -> Result<Option<Value>, Box<Status>> {
-    let (mut object, apply) = match wanted {
-        Wanted::Applied(apply) => (apply.config.clone(), Some(apply)),
-        Wanted::Whole(object) => (object.clone(), None),
-        Wanted::Patched(_) => return Err(no_such(call.kind, call.name())),
+/// Creates the object that an apply or update names. Returns `None` if it was created concurrently.
+async fn create_missing(
+    backend: &Backend,
+    call: &ResourceRequest<'_>,
+    change: &Change,
+) -> Result<Option<Value>, Box<Status>> {
+    let (mut object, apply) = match change {
+        Change::Apply(apply) => (apply.config.clone(), Some(apply)),
+        Change::Replace(object) => (object.clone(), None),
+        Change::Patch(_) => return Err(not_found(call.kind, call.name())),
     };
     if apply.is_none() {
-        if !object::meta_text(&object, "uid").is_empty() {
+        if !object::meta_str(&object, "uid").is_empty() {
             return Err(conflict(call.kind, call.name()));
         }
-        // Of the one that was there before.
+        // The version belongs to a deleted object of the same name.
         object::meta_mut(&mut object).remove("resourceVersion");
     }
     authz::authorize(backend, call.principal, &["create"], &target(call.info)).await?;
     if !call.kind.verbs().contains(&"create") {
-        return Err(no_such(call.kind, call.name()));
+        return Err(not_found(call.kind, call.name()));
     }
-    if call.kind.is_made_by_post() {
+    if call.kind.is_created_by_post_only() {
         let message = format!(
-            "there is no {} {:?}, and only a POST makes one: its answer alone shows what is secret of it",
+            "{} {:?} does not exist and can be created only with POST, because only that response contains its secret",
             call.kind.singular(),
             call.name()
         );
@@ -195,21 +206,25 @@ async fn made_new(backend: &Backend, call: &Call<'_>, wanted: &Wanted) -> Result
     create_named(backend, call, object, apply).await
 }
 
-/// Whether an object may take the place of any that is there.
-fn is_unconditional(call: &Call<'_>, object: &Value) -> bool {
-    let version = object::meta_text(object, "resourceVersion");
-    matches!(version, "" | "0") && call.kind.native().is_some_and(|native| native.unconditional)
+/// Returns true if an update may replace the object regardless of its `resourceVersion`.
+fn is_unconditional(call: &ResourceRequest<'_>, object: &Value) -> bool {
+    let version = object::meta_str(object, "resourceVersion");
+    matches!(version, "" | "0")
+        && call
+            .kind
+            .native()
+            .is_some_and(|native| native.allows_unconditional_update)
 }
 
-/// The stored form carries its type; the revision is not stored.
-fn stored_form(call: &Call<'_>, current: &Value) -> Result<Value, Box<Status>> {
-    let mut old = call.shaper()?.typed(current.clone());
+/// Returns `current` in its stored form: with `apiVersion` and `kind`, and without `resourceVersion`.
+fn stored_form(call: &ResourceRequest<'_>, current: &Value) -> Result<Value, Box<Status>> {
+    let mut old = call.renderer()?.with_type_meta(current.clone());
     object::meta_mut(&mut old).remove("resourceVersion");
     Ok(old)
 }
 
-/// Refuses an object of another name than that of the URL.
-fn check_name(call: &Call<'_>, object: &Value) -> Result<(), Box<Status>> {
+/// Rejects an object whose name differs from that in the URL.
+fn check_name(call: &ResourceRequest<'_>, object: &Value) -> Result<(), Box<Status>> {
     let name = object::name(object);
     if name == call.name() {
         return Ok(());
@@ -221,20 +236,26 @@ fn check_name(call: &Call<'_>, object: &Value) -> Result<(), Box<Status>> {
     Err(Box::new(Status::new(Reason::BadRequest, message)))
 }
 
-/// What the caller says about identity and revision must be so. A whole object says which revision it was made from, as every
-/// custom resource of Kubernetes must: one that does not would undo whatever others changed meanwhile.
-fn check(call: &Call<'_>, wanted: &Wanted, stored: &Stored, current: &Value, new: &Value) -> Result<(), Box<Status>> {
+/// Checks the name, namespace, UID and `resourceVersion` in `new`. As for Kubernetes custom resources, a `PUT` must
+/// state its `resourceVersion`, so that it cannot overwrite concurrent changes.
+fn check_preconditions(
+    call: &ResourceRequest<'_>,
+    change: &Change,
+    stored: &StoredObject,
+    current: &Value,
+    new: &Value,
+) -> Result<(), Box<Status>> {
     check_name(call, new)?;
-    check_namespace(call, object::meta_text(new, "namespace"))?;
+    check_namespace(call, object::meta_str(new, "namespace"))?;
     let names = call.kind.names();
-    let invalid = |of: &str, field: &str, message: String| {
-        let faults = vec![cause("FieldValueInvalid", field, format!("Invalid value: {message}"))];
-        Err(Box::new(Status::invalid(names.group, of, call.name(), faults)))
+    let invalid = |kind: &str, field: &str, message: String| {
+        let errors = vec![cause("FieldValueInvalid", field, format!("Invalid value: {message}"))];
+        Err(Box::new(Status::invalid(names.group, kind, call.name(), errors)))
     };
-    let is_whole = matches!(wanted, Wanted::Whole(_));
-    let uid = object::meta_text(new, "uid");
-    if !uid.is_empty() && uid != object::meta_text(current, "uid") {
-        if is_whole {
+    let is_replace = matches!(change, Change::Replace(_));
+    let uid = object::meta_str(new, "uid");
+    if !uid.is_empty() && uid != object::meta_str(current, "uid") {
+        if is_replace {
             return Err(conflict(call.kind, call.name()));
         }
         return invalid(names.kind, "metadata.uid", format!("{uid:?}: field is immutable"));
@@ -245,10 +266,10 @@ fn check(call: &Call<'_>, wanted: &Wanted, stored: &Stored, current: &Value, new
         Value::String(text) => text.as_str(),
         _ => "not a string",
     };
-    match resource_version(text) {
+    match parse_resource_version(text) {
         Some(revision) if revision == stored.revision => Ok(()),
-        Some(0) | None if is_whole && matches!(text, "" | "0") && !is_unconditional(call, new) => {
-            // Where all other faults name the kind, Kubernetes names the resource.
+        Some(0) | None if is_replace && matches!(text, "" | "0") && !is_unconditional(call, new) => {
+            // Kubernetes names the resource here, and the kind in all other errors.
             invalid(
                 names.plural,
                 "metadata.resourceVersion",
@@ -266,41 +287,41 @@ fn check(call: &Call<'_>, wanted: &Wanted, stored: &Stored, current: &Value, new
     }
 }
 
-/// The object to store, if no rule forbids it.
-fn merged(call: &Call<'_>, current: &Value, mut new: Value) -> Result<Value, Box<Status>> {
+/// Merges the change into the stored object and validates the result.
+fn merge_and_validate(call: &ResourceRequest<'_>, current: &Value, mut new: Value) -> Result<Value, Box<Status>> {
     let names = call.kind.names();
     let old = stored_form(call, current)?;
-    let merged = if call.status() {
+    let merged = if call.is_status() {
         object::merge_status(&old, &new)
     } else {
         call.kind.prepare_update(&old, &mut new);
         object::merge_update(&old, new)
     };
-    let mut faults = object::meta_faults(&merged);
-    faults.extend(object::finalizer_faults(&old, &merged));
-    faults.extend(call.kind.validate_update(&old, &merged));
-    if faults.is_empty() {
+    let mut errors = object::validate_metadata(&merged);
+    errors.extend(object::validate_finalizer_update(&old, &merged));
+    errors.extend(call.kind.validate_update(&old, &merged));
+    if errors.is_empty() {
         Ok(merged)
     } else {
-        Err(Box::new(Status::invalid(names.group, names.kind, call.name(), faults)))
+        Err(Box::new(Status::invalid(names.group, names.kind, call.name(), errors)))
     }
 }
 
-/// Writes; `None` when the object changed meanwhile. A dying object without finalizers goes.
+/// Writes the object, or deletes it if it is terminating and has no finalizers. Returns `None` on a conflict.
 async fn write(
     backend: &Backend,
-    call: &Call<'_>,
-    stored: &Stored,
+    call: &ResourceRequest<'_>,
+    stored: &StoredObject,
     current: &Value,
     mut merged: Value,
 ) -> Result<Option<Value>, Box<Status>> {
     let old = stored_form(call, current)?;
-    let goes = object::is_terminating(&merged) && object::finalizers(&merged).is_empty();
+    let should_delete = object::is_terminating(&merged) && object::finalizers(&merged).is_empty();
     let mut revision = stored.revision;
-    if !call.dry_run && (goes || merged != old) {
+    if !call.dry_run && (should_delete || merged != old) {
         let key = ObjectKey::new(call.kind.stored_as(), &stored.namespace, &stored.name);
         let expected = stored.revision;
-        let op = if goes {
+        let op = if should_delete {
             Op::Delete { key, expected }
         } else {
             Op::Update {
@@ -310,9 +331,9 @@ async fn write(
             }
         };
         match backend.objects.commit(vec![op]).await {
-            Ok(now) => revision = now,
-            Err(ObjectError::Failed { .. }) => return Ok(None),
-            Err(error) => return Err(failed(&error)),
+            Ok(new_revision) => revision = new_revision,
+            Err(ObjectError::PreconditionFailed { .. }) => return Ok(None),
+            Err(error) => return Err(registry_error(&error)),
         }
     }
     object::meta_mut(&mut merged).insert("resourceVersion".into(), revision.to_string().into());

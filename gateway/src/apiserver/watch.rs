@@ -1,19 +1,19 @@
-//! Watch: one JSON object per line, in the order of revisions, until the time is up, the caller's rights end or the
-//! server drains.
+//! The `watch` verb: streams one JSON event per line in revision order, until the timeout expires, the caller loses
+//! access or the server drains.
 
-use super::backend::{Backend, expired, failed};
-use super::burst::Line;
-use super::list::{Scope, collect, may_get};
-use super::options::{ListOptions, Version};
+use super::backend::{Backend, expired, registry_error};
+use super::burst::LineKey;
+use super::list::{ListScope, collect, may_get};
+use super::options::{ListOptions, ReadVersion};
 use super::selector::Selector;
 use super::stored::Item;
-use super::table::Shaper;
-use super::text::Writer;
-use super::{Call, EndOf};
+use super::table::Renderer;
+use super::text::Encoder;
+use super::{ResourceRequest, WatchTerminator};
 use crate::authz::{RoleCache, membership};
 use crate::body::{Body, Response};
 use crate::kinds::{Caller, Kind};
-use crate::rights::Ending;
+use crate::rights::EndReason;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -23,7 +23,7 @@ use hanse_api::kinds::PROJECTS;
 use hanse_api::resources::Project;
 use hanse_api::status::Status;
 use hanse_runtime::BoxError;
-use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Stored};
+use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, StoredObject};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
@@ -33,48 +33,56 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-/// Shortest life of a watch whose client named none; a random part of the same length is added.
-const DEFAULT_LIFE: Duration = Duration::from_secs(1800);
-/// Longest life that a client may ask for.
-const MAX_LIFE: Duration = Duration::from_secs(24 * 3600);
-/// Time between bookmarks.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
-/// Bytes of events that go out as one: no more fits a frame of HTTP/2, as clients have them.
-const FRAME: usize = 16 * 1024;
+/// Minimum duration of a watch without `timeoutSeconds`. Random jitter of up to the same length is added.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
+/// Maximum timeout that a client may request.
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Interval between bookmarks.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum bytes of events to batch into one frame. This is the default maximum frame size of HTTP/2.
+const MAX_FRAME_BYTES: usize = 16 * 1024;
 
-/// Starts a watch. `end` completes when it must end early.
-pub(crate) async fn watch(backend: &Backend, call: &Call<'_>, end: EndOf) -> Result<Response, Box<Status>> {
-    let shaper = call.shaper()?;
+/// Starts a watch. `terminator` builds the future that ends it early.
+pub(crate) async fn watch(
+    backend: &Backend,
+    call: &ResourceRequest<'_>,
+    terminator: WatchTerminator,
+) -> Result<Response, Box<Status>> {
+    let renderer = call.renderer()?;
     let options = ListOptions::read(call.query, true)?;
-    let sight = Sight {
+    let filter = WatchFilter {
         backend: backend.clone(),
         kind: call.kind,
-        as_stored: call.kind.as_stored(call.caller().extended),
+        as_stored: call.kind.is_served_as_stored(call.caller().extended),
         selector: options.selector.clone(),
         principal: call.principal.clone(),
-        own_only: call.own_only,
+        filtered: call.filtered,
     };
     let mut watcher = Watcher {
-        sight,
-        shaper,
-        writer: Writer::new(shaper),
+        filter,
+        renderer,
+        encoder: Encoder::new(renderer),
         extended: call.caller().extended,
         namespace: call.namespace_filter().map(str::to_owned),
         source: None,
         memberships: None,
-        ready: Ready::default(),
-        seen: 0,
+        buffer: LineBuffer::default(),
+        revision: 0,
         first: true,
         bookmarks: options.bookmarks,
         signals: FuturesUnordered::new(),
         ended: false,
     };
-    let over = backend.clock.sleep(life(backend, &options));
-    watcher.signals.push(over.map(|()| Signal::Ended(Ending::Over)).boxed());
-    watcher.signals.push(end(call.own_only).map(Signal::Ended).boxed());
-    watcher.bookmark_later();
+    let deadline = backend.clock.sleep(watch_timeout(backend, &options));
+    watcher
+        .signals
+        .push(deadline.map(|()| Signal::Ended(EndReason::Terminated)).boxed());
+    watcher
+        .signals
+        .push(terminator(call.filtered).map(Signal::Ended).boxed());
+    watcher.schedule_bookmark();
     watcher.start(&options).await?;
-    // In a box, as it is handed to and fro with each frame.
+    // Boxed, because the state is moved for every frame.
     let frames = stream::unfold(Box::new(watcher), |mut watcher| async move {
         let line = watcher.next().await?;
         Some((Ok::<_, BoxError>(Frame::data(line)), watcher))
@@ -87,136 +95,140 @@ pub(crate) async fn watch(backend: &Backend, call: &Call<'_>, end: EndOf) -> Res
     Ok(response)
 }
 
-fn life(backend: &Backend, options: &ListOptions) -> Duration {
+fn watch_timeout(backend: &Backend, options: &ListOptions) -> Duration {
     options.timeout.map_or_else(
-        || DEFAULT_LIFE + DEFAULT_LIFE.mul_f64(backend.rng.unit()),
-        |t| t.min(MAX_LIFE),
+        || DEFAULT_TIMEOUT + DEFAULT_TIMEOUT.mul_f64(backend.rng.unit()),
+        |t| t.min(MAX_TIMEOUT),
     )
 }
 
 struct Watcher {
-    sight: Sight,
-    shaper: Shaper,
-    writer: Writer,
+    filter: WatchFilter,
+    renderer: Renderer,
+    encoder: Encoder,
     extended: bool,
     namespace: Option<String>,
     source: Option<ObjectWatch>,
-    /// Of projects, for a caller who sees a part of other objects: what he may see changes with them.
+    /// Watch on projects, for a filtered watch on another kind. Membership changes affect what the caller may see.
     memberships: Option<ObjectWatch>,
-    ready: Ready,
-    /// Everything up to this revision was sent.
-    seen: i64,
+    buffer: LineBuffer,
+    /// Revision up to which all events were processed.
+    revision: i64,
     first: bool,
     bookmarks: bool,
-    /// Each is made of several others, so they are polled when they have something to say, and not with each change.
+    /// Timers and termination futures. `FuturesUnordered` polls them only when they are woken, not for every event.
     signals: FuturesUnordered<BoxFuture<'static, Signal>>,
     ended: bool,
 }
 
-/// What comes beside changes.
+/// An input other than a store event.
 enum Signal {
     Bookmark,
-    Ended(Ending),
+    Ended(EndReason),
 }
 
-/// Lines that can be sent now.
+/// Encoded lines that are ready to be sent.
 #[derive(Debug, Default)]
-struct Ready {
+struct LineBuffer {
     lines: VecDeque<Bytes>,
     bytes: usize,
 }
 
-impl Ready {
+impl LineBuffer {
     fn push(&mut self, line: Bytes) {
         self.bytes += line.len();
         self.lines.push_back(line);
     }
 
-    fn pop(&mut self, room: usize) -> Option<Bytes> {
-        let line = self.lines.pop_front_if(|line| line.len() <= room)?;
+    fn pop(&mut self, max_bytes: usize) -> Option<Bytes> {
+        let line = self.lines.pop_front_if(|line| line.len() <= max_bytes)?;
         self.bytes -= line.len();
         Some(line)
     }
 
-    /// What goes out next: a line as it is, or a copy of several that fit a frame. A frame costs a connection more than the copy.
+    /// Returns the next frame: a single line, or several copied together. An extra frame costs more than the copy.
     fn frame(&mut self) -> Option<Bytes> {
         let first = self.pop(usize::MAX)?;
-        let Some(second) = self.pop(FRAME.saturating_sub(first.len())) else {
+        let Some(second) = self.pop(MAX_FRAME_BYTES.saturating_sub(first.len())) else {
             return Some(first);
         };
-        let mut frame = Vec::with_capacity(FRAME.min(first.len() + second.len() + self.bytes));
+        let mut frame = Vec::with_capacity(MAX_FRAME_BYTES.min(first.len() + second.len() + self.bytes));
         frame.extend_from_slice(&first);
         frame.extend_from_slice(&second);
-        while let Some(next) = self.pop(FRAME - frame.len()) {
+        while let Some(next) = self.pop(MAX_FRAME_BYTES - frame.len()) {
             frame.extend_from_slice(&next);
         }
         Some(frame.into())
     }
 }
 
-/// What a watch shows of what changes.
-struct Sight {
+/// Decides which objects a watch shows, by selector and permission.
+struct WatchFilter {
     backend: Backend,
     kind: &'static dyn Kind,
-    /// Whether the caller sees objects as they are stored.
+    /// True if objects are served as stored.
     as_stored: bool,
     selector: Selector,
     principal: Principal,
-    /// Whether only what the caller may get by himself is shown.
-    own_only: bool,
+    /// True if only objects that the caller may get are shown.
+    filtered: bool,
 }
 
-impl Sight {
-    async fn roles_by(&self, project: &Stored) -> Option<Membership> {
+impl WatchFilter {
+    async fn membership_in(&self, project: &StoredObject) -> Option<Membership> {
         let object: Project = serde_json::from_slice(&project.value).ok()?;
         Some(membership(&self.backend, &self.principal, &project.name, &object.spec).await)
     }
 
-    /// What the caller sees of an object before and after a change. Each is judged as it is, or was: a change of its owner is an
-    /// end for the one and a beginning for the other.
-    async fn change(&self, old: Option<Stored>, new: Option<Stored>) -> (Option<Item>, Option<Item>) {
+    /// Returns the visible object before and after a change. Each state is authorized separately, so a change of owner
+    /// is a deletion for one user and an addition for the other.
+    async fn visible_change(
+        &self,
+        old: Option<StoredObject>,
+        new: Option<StoredObject>,
+    ) -> (Option<Item>, Option<Item>) {
         let mut roles = RoleCache::new(&self.backend, &self.principal);
-        let old = self.selected(old, &mut roles).await;
-        (old, self.selected(new, &mut roles).await)
+        let old = self.select(old, &mut roles).await;
+        (old, self.select(new, &mut roles).await)
     }
 
-    /// The object, if it is among what the caller asked for and may see.
-    async fn selected(&self, stored: Option<Stored>, roles: &mut RoleCache<'_>) -> Option<Item> {
-        self.judged(stored?, roles).await.unwrap_or_else(|error| {
-            tracing::error!(%error, "a watched object cannot be read and is left out");
+    /// Returns the object if it matches the selector and the caller may see it.
+    async fn select(&self, stored: Option<StoredObject>, roles: &mut RoleCache<'_>) -> Option<Item> {
+        self.try_select(stored?, roles).await.unwrap_or_else(|error| {
+            tracing::error!(%error, "skipping a watched object that cannot be decoded");
             None
         })
     }
 
-    async fn judged(&self, stored: Stored, roles: &mut RoleCache<'_>) -> Result<Option<Item>, Box<Status>> {
+    async fn try_select(&self, stored: StoredObject, roles: &mut RoleCache<'_>) -> Result<Option<Item>, Box<Status>> {
         if self.as_stored {
-            if !self.own_only && !self.selector.has_labels() {
+            if !self.filtered && !self.selector.has_labels() {
                 return Ok(self.selector.matches_stored(&stored)?.then_some(Item::Stored(stored)));
             }
-            let value = self.backend.burst.object(&stored)?;
-            let seen = self.selector.matches(&value) && self.sees(&stored, &value, roles).await;
-            return Ok(seen.then_some(Item::Stored(stored)));
+            let value = self.backend.encode_cache.object(&stored)?;
+            let visible = self.selector.matches(&value) && self.may_see(&stored, &value, roles).await;
+            return Ok(visible.then_some(Item::Stored(stored)));
         }
         let value = self.backend.present(self.kind, Backend::parse(&stored)?)?;
-        let seen = self.selector.matches(&value) && self.sees(&stored, &value, roles).await;
-        Ok(seen.then_some(Item::Made(value)))
+        let visible = self.selector.matches(&value) && self.may_see(&stored, &value, roles).await;
+        Ok(visible.then_some(Item::Decoded(value)))
     }
 
-    async fn sees(&self, stored: &Stored, value: &Value, roles: &mut RoleCache<'_>) -> bool {
-        if !self.own_only {
+    async fn may_see(&self, stored: &StoredObject, value: &Value, roles: &mut RoleCache<'_>) -> bool {
+        if !self.filtered {
             return true;
         }
         match self.kind.stored_as() == &PROJECTS {
-            true => self.is_member(stored).await,
+            true => self.may_see_project(stored).await,
             false => may_get(self.kind, &self.principal, roles, value).await,
         }
     }
 
-    /// For projects themselves: by the members that are written in this state of the project.
-    async fn is_member(&self, project: &Stored) -> bool {
+    /// Authorizes a project by the members in this version of it.
+    async fn may_see_project(&self, project: &StoredObject) -> bool {
         let roles = Roles {
             management: RoleCache::new(&self.backend, &self.principal).management().await,
-            project: self.roles_by(project).await.unwrap_or_default(),
+            project: self.membership_in(project).await.unwrap_or_default(),
             ..Roles::default()
         };
         let target = Target::Resource {
@@ -230,81 +242,86 @@ impl Sight {
     }
 }
 
-enum Turn {
+enum Input {
     Source(Option<Result<ObjectEvent, ObjectError>>),
     Membership(Option<Result<ObjectEvent, ObjectError>>),
     Signal(Signal),
 }
 
 impl Watcher {
-    /// Sends the state first where that is asked for, and finds the revision to watch from.
+    /// Sends the initial state if requested, and starts watching the store.
     async fn start(&mut self, options: &ListOptions) -> Result<(), Box<Status>> {
         let initial = match (options.initial_events, options.version) {
-            (Some(wanted), _) => wanted,
-            (None, Version::Latest | Version::Any) => true,
-            (None, Version::AtLeast(_) | Version::Exactly(_)) => false,
+            (Some(requested), _) => requested,
+            (None, ReadVersion::Latest | ReadVersion::Any) => true,
+            (None, ReadVersion::AtLeast(_) | ReadVersion::Exactly(_)) => false,
         };
-        if let Version::AtLeast(revision) | Version::Exactly(revision) = options.version {
-            self.sight.backend.caught_up(revision).await?;
-            self.seen = revision;
+        if let ReadVersion::AtLeast(revision) | ReadVersion::Exactly(revision) = options.version {
+            self.filter.backend.wait_for_revision(revision).await?;
+            self.revision = revision;
         }
-        if !initial && self.seen == 0 {
-            self.seen = self.sight.backend.objects.store().revision();
+        if !initial && self.revision == 0 {
+            self.revision = self.filter.backend.objects.store().revision();
         }
-        // Roles are read at this state or a later one: a change of them after it is noticed.
-        let judged = if initial {
-            self.sight.backend.objects.store().revision()
+        // Roles are read at this revision or later, so watching from here misses no change to them.
+        let roles_revision = if initial {
+            self.filter.backend.objects.store().revision()
         } else {
-            self.seen
+            self.revision
         };
         if initial {
-            self.initial(options).await?;
+            self.send_initial_events(options).await?;
         }
-        if self.sight.own_only && self.sight.kind.stored_as() != &PROJECTS {
-            let projects = self.sight.backend.objects.watch(&PROJECTS, None, judged.max(1)).await;
-            self.memberships = Some(projects.map_err(|e| failed(&e))?);
+        if self.filter.filtered && self.filter.kind.stored_as() != &PROJECTS {
+            let projects = self
+                .filter
+                .backend
+                .objects
+                .watch(&PROJECTS, None, roles_revision.max(1))
+                .await;
+            self.memberships = Some(projects.map_err(|e| registry_error(&e))?);
         }
-        self.connect().await.map_err(|e| failed(&e))
+        self.connect().await.map_err(|e| registry_error(&e))
     }
 
-    async fn initial(&mut self, options: &ListOptions) -> Result<(), Box<Status>> {
+    async fn send_initial_events(&mut self, options: &ListOptions) -> Result<(), Box<Status>> {
         let options = ListOptions {
             limit: 0,
-            resume: None,
+            continue_token: None,
             ..options.clone()
         };
         let caller = Caller {
-            principal: &self.sight.principal,
+            principal: &self.filter.principal,
             extended: self.extended,
         };
-        let listed = collect(
-            &self.sight.backend,
-            self.sight.kind,
-            Scope {
+        let list = collect(
+            &self.filter.backend,
+            self.filter.kind,
+            ListScope {
                 namespace: self.namespace.as_deref(),
-                own_only: self.sight.own_only,
+                filtered: self.filter.filtered,
             },
             &options,
             caller,
         )
         .await?;
-        let now = self.sight.backend.clock.wall();
-        for item in listed.items {
-            self.push(self.writer.event("ADDED", item, self.first, now));
+        let now = self.filter.backend.clock.wall();
+        for item in list.items {
+            self.push(self.encoder.event("ADDED", item, self.first, now));
         }
-        self.seen = listed.meta.revision;
+        self.revision = list.meta.revision;
         if options.initial_events == Some(true) {
-            self.line("BOOKMARK", &self.shaper.bookmark(self.seen, true));
+            self.push_json("BOOKMARK", &self.renderer.bookmark(self.revision, true));
         }
         Ok(())
     }
 
     async fn connect(&mut self) -> Result<(), ObjectError> {
-        let kind = self.sight.kind.stored_as();
-        // Revision 0 would mean "from now on" and lose what happens in between; every store begins above it.
-        let after = self.seen.max(1);
+        let kind = self.filter.kind.stored_as();
+        // Revision 0 would mean "from now" and could miss events. Every store starts above it.
+        let after = self.revision.max(1);
         self.source = Some(
-            self.sight
+            self.filter
                 .backend
                 .objects
                 .watch(kind, self.namespace.as_deref(), after)
@@ -315,43 +332,44 @@ impl Watcher {
 
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if let Some(frame) = self.ready.frame() {
+            if let Some(frame) = self.buffer.frame() {
                 return Some(frame);
             }
             if self.ended {
                 return None;
             }
-            match self.turn().await {
-                Turn::Source(event) => {
-                    self.changed(event).await;
-                    self.gather().await;
+            match self.next_input().await {
+                Input::Source(event) => {
+                    self.on_store_event(event).await;
+                    self.batch_events().await;
                 }
-                Turn::Membership(event) => self.membership(event).await,
-                Turn::Signal(Signal::Bookmark) => {
-                    self.bookmark_later();
+                Input::Membership(event) => self.on_project_event(event).await,
+                Input::Signal(Signal::Bookmark) => {
+                    self.schedule_bookmark();
                     self.bookmark();
                 }
-                Turn::Signal(Signal::Ended(Ending::Over)) => self.finish(),
-                // Whoever went on from the last revision would miss what he may see since, so he is sent to list anew.
-                Turn::Signal(Signal::Ended(Ending::Changed)) => self.fail(&expired()),
+                Input::Signal(Signal::Ended(EndReason::Terminated)) => self.finish(),
+                // Resuming from the last revision would miss newly visible objects, so force the client to relist.
+                Input::Signal(Signal::Ended(EndReason::PermissionsChanged)) => self.fail(&expired()),
             }
         }
     }
 
-    /// Takes what else has changed by now, as much as goes out as one. Not for who sees a part: his roles are looked at in between.
-    async fn gather(&mut self) {
-        while self.ready.bytes < FRAME && !self.ended && !self.sight.own_only {
+    /// Batches the events that are already available, up to one frame. Filtered watches do not batch, because role
+    /// changes must be checked between events.
+    async fn batch_events(&mut self) {
+        while self.buffer.bytes < MAX_FRAME_BYTES && !self.ended && !self.filter.filtered {
             let Some(source) = &mut self.source else { return };
             let Poll::Ready(event) = poll!(pin!(source.next())) else {
                 return;
             };
-            self.changed(event).await;
+            self.on_store_event(event).await;
         }
     }
 
-    async fn turn(&mut self) -> Turn {
+    async fn next_input(&mut self) -> Input {
         let Some(source) = &mut self.source else {
-            return Turn::Signal(Signal::Ended(Ending::Over));
+            return Input::Signal(Signal::Ended(EndReason::Terminated));
         };
         let memberships = &mut self.memberships;
         let changes = async {
@@ -361,128 +379,138 @@ impl Watcher {
             }
         };
         tokio::select! {
-            // Nothing is shown after an end that is known.
+            // Check for termination first, so that no event is sent after it.
             biased;
-            Some(signal) = self.signals.next() => Turn::Signal(signal),
-            event = changes => Turn::Membership(event),
-            event = source.next() => Turn::Source(event),
+            Some(signal) = self.signals.next() => Input::Signal(signal),
+            event = changes => Input::Membership(event),
+            event = source.next() => Input::Source(event),
         }
     }
 
-    /// Ends the watch when a project gives the caller other roles than before.
-    async fn membership(&mut self, event: Option<Result<ObjectEvent, ObjectError>>) {
-        let same = match event {
+    /// Ends the watch if a change to a project alters the caller's roles in it.
+    async fn on_project_event(&mut self, event: Option<Result<ObjectEvent, ObjectError>>) {
+        let unchanged = match event {
             Some(Ok(ObjectEvent::Put { new, old: Some(old) })) => {
-                self.sight.roles_by(&old).await == self.sight.roles_by(&new).await
+                self.filter.membership_in(&old).await == self.filter.membership_in(&new).await
             }
-            // Where there was no project there was nothing to see, and what was in one goes by itself.
+            // A new project has no objects yet, and the objects of a deleted project get their own events.
             Some(Ok(
                 ObjectEvent::Put { old: None, .. } | ObjectEvent::Deleted { .. } | ObjectEvent::Progress { .. },
             )) => true,
             Some(Ok(ObjectEvent::Expired { .. }) | Err(_)) | None => false,
         };
-        if !same {
+        if !unchanged {
             self.fail(&expired());
         }
     }
 
-    async fn changed(&mut self, event: Option<Result<ObjectEvent, ObjectError>>) {
+    async fn on_store_event(&mut self, event: Option<Result<ObjectEvent, ObjectError>>) {
         match event {
-            Some(Ok(event)) => self.take(event).await,
-            Some(Err(error)) => self.fail(&failed(&error)),
+            Some(Ok(event)) => self.handle_event(event).await,
+            Some(Err(error)) => self.fail(&registry_error(&error)),
             None => self.finish(),
         }
     }
 
-    async fn take(&mut self, event: ObjectEvent) {
+    async fn handle_event(&mut self, event: ObjectEvent) {
         match event {
             ObjectEvent::Put { new, old } => {
                 let revision = new.revision;
-                self.seen = self.seen.max(revision);
-                match self.sight.change(old, Some(new)).await {
-                    (None, Some(now)) => self.show("ADDED", now).await,
-                    (Some(_), Some(now)) => self.show("MODIFIED", now).await,
-                    // It left the selection: shown as it was, at the revision at which it left.
-                    (Some(was), None) => self.show("DELETED", was.at(revision)).await,
+                self.revision = self.revision.max(revision);
+                match self.filter.visible_change(old, Some(new)).await {
+                    (None, Some(current)) => self.send("ADDED", current).await,
+                    (Some(_), Some(current)) => self.send("MODIFIED", current).await,
+                    // The object no longer matches: send its old state with the revision of the change.
+                    (Some(previous), None) => self.send("DELETED", previous.with_revision(revision)).await,
                     (None, None) => {}
                 }
             }
             ObjectEvent::Deleted { old, revision } => {
-                self.seen = self.seen.max(revision);
-                if let (Some(was), _) = self.sight.change(Some(Stored { revision, ..old }), None).await {
-                    self.show("DELETED", was).await;
+                self.revision = self.revision.max(revision);
+                if let (Some(previous), _) = self
+                    .filter
+                    .visible_change(Some(StoredObject { revision, ..old }), None)
+                    .await
+                {
+                    self.send("DELETED", previous).await;
                 }
             }
-            ObjectEvent::Progress { revision } => self.seen = self.seen.max(revision),
-            // Cut for being slow: the next revision can still be read.
+            ObjectEvent::Progress { revision } => self.revision = self.revision.max(revision),
+            // The store dropped this watch for lagging, but the next revision is still available.
             ObjectEvent::Expired { compacted: 0 } => {
                 if let Err(error) = self.connect().await {
-                    self.fail(&failed(&error));
+                    self.fail(&registry_error(&error));
                 }
             }
             ObjectEvent::Expired { .. } => self.fail(&expired()),
         }
     }
 
-    async fn show(&mut self, of: &'static str, item: Item) {
+    async fn send(&mut self, event_type: &'static str, item: Item) {
         let item = match item {
-            Item::Made(value) if !self.sight.as_stored => {
+            Item::Decoded(value) if !self.filter.as_stored => {
                 let caller = Caller {
-                    principal: &self.sight.principal,
+                    principal: &self.filter.principal,
                     extended: self.extended,
                 };
                 let mut items = [value];
-                self.sight.kind.decorate(&self.sight.backend, caller, &mut items).await;
+                self.filter
+                    .kind
+                    .decorate(&self.filter.backend, caller, &mut items)
+                    .await;
                 let [value] = items;
-                Item::Made(value)
+                Item::Decoded(value)
             }
             item => item,
         };
-        self.push(self.event(of, item));
+        self.push(self.encode_event(event_type, item));
     }
 
-    /// The line of an event, which others may have been told just now.
-    fn event(&self, of: &'static str, item: Item) -> Result<Bytes, Box<Status>> {
-        let (first, now) = (self.first, self.sight.backend.clock.wall());
-        let Item::Stored(Stored { value, revision, .. }) = &item else {
-            return self.writer.event(of, item, first, now);
+    /// Encodes an event, using the cache shared with other watches.
+    fn encode_event(&self, event_type: &'static str, item: Item) -> Result<Bytes, Box<Status>> {
+        let (first, now) = (self.first, self.filter.backend.clock.wall());
+        let Item::Stored(StoredObject { value, revision, .. }) = &item else {
+            return self.encoder.event(event_type, item, first, now);
         };
-        let (value, line) = (value.clone(), Line::new(of, *revision, &self.shaper, first, now));
-        let write = || self.writer.event(of, item, first, now);
-        self.sight.backend.burst.line(line, &value, write)
+        let (value, line) = (
+            value.clone(),
+            LineKey::new(event_type, *revision, &self.renderer, first, now),
+        );
+        let encode = || self.encoder.event(event_type, item, first, now);
+        self.filter.backend.encode_cache.line(line, &value, encode)
     }
 
     fn push(&mut self, line: Result<Bytes, Box<Status>>) {
         match line {
-            Ok(line) => self.ready.push(line),
-            // As one that cannot be judged.
-            Err(error) => tracing::error!(%error, "a watched object cannot be written and is left out"),
+            Ok(line) => self.buffer.push(line),
+            // Skip it, like an object that cannot be decoded.
+            Err(error) => tracing::error!(%error, "skipping a watched object that cannot be encoded"),
         }
         self.first = false;
     }
 
-    fn line(&mut self, kind: &str, object: &Value) {
+    fn push_json(&mut self, kind: &str, object: &Value) {
         let mut text = json!({ "type": kind, "object": object }).to_string();
         text.push('\n');
-        self.ready.push(text.into());
+        self.buffer.push(text.into());
     }
 
-    fn bookmark_later(&mut self) {
+    fn schedule_bookmark(&mut self) {
         if self.bookmarks {
-            let later = self.sight.backend.clock.sleep(BOOKMARK_EVERY);
-            self.signals.push(later.map(|()| Signal::Bookmark).boxed());
+            let timer = self.filter.backend.clock.sleep(BOOKMARK_INTERVAL);
+            self.signals.push(timer.map(|()| Signal::Bookmark).boxed());
         }
     }
 
     fn bookmark(&mut self) {
-        if self.bookmarks && self.seen > 0 {
-            self.line("BOOKMARK", &self.shaper.bookmark(self.seen, false));
+        if self.bookmarks && self.revision > 0 {
+            self.push_json("BOOKMARK", &self.renderer.bookmark(self.revision, false));
         }
     }
 
     fn fail(&mut self, status: &Status) {
         let value = serde_json::to_value(status).unwrap_or(Value::Null);
-        self.line("ERROR", &value);
+        self.push_json("ERROR", &value);
         self.ended = true;
     }
 
@@ -497,17 +525,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_that_are_ready_go_out_together_as_far_as_they_fit_a_frame() {
-        let mut ready = Ready::default();
-        let large = Bytes::from(vec![b'l'; FRAME + 1]);
+    fn buffered_lines_are_batched_up_to_the_frame_size() {
+        let mut buffer = LineBuffer::default();
+        let large = Bytes::from(vec![b'l'; MAX_FRAME_BYTES + 1]);
         for line in ["a".into(), "bc".into(), large.clone(), "d".into()] {
-            ready.push(line);
+            buffer.push(line);
         }
-        assert_eq!(ready.frame().unwrap(), "abc");
-        assert_eq!(ready.frame().unwrap().as_ptr(), large.as_ptr(), "no copy");
-        assert_eq!(ready.frame().unwrap(), "d");
-        assert_eq!((ready.frame(), ready.bytes), (None, 0));
-        (0..FRAME).for_each(|_| ready.push("ab".into()));
-        assert_eq!((ready.frame().unwrap().len(), ready.bytes), (FRAME, FRAME));
+        assert_eq!(buffer.frame().unwrap(), "abc");
+        assert_eq!(buffer.frame().unwrap().as_ptr(), large.as_ptr(), "no copy");
+        assert_eq!(buffer.frame().unwrap(), "d");
+        assert_eq!((buffer.frame(), buffer.bytes), (None, 0));
+        (0..MAX_FRAME_BYTES).for_each(|_| buffer.push("ab".into()));
+        assert_eq!(
+            (buffer.frame().unwrap().len(), buffer.bytes),
+            (MAX_FRAME_BYTES, MAX_FRAME_BYTES)
+        );
     }
 }

@@ -1,9 +1,10 @@
-//! Events as `audit.k8s.io/v1` has them: who, what, from where, with which outcome; bodies where a rule says so.
+//! Builds `audit.k8s.io/v1` events: user, action, source and outcome, and bodies if a rule asks for them.
 //!
-//! What callers choose is bounded, and of a query only the parameters that are known to hold no secret keep their values.
+//! Every value that a caller controls is truncated. Query values are redacted, except for parameters that are known to
+//! contain no secrets.
 
 use super::policy::{AuditLevel, AuditStage};
-use super::{Facts, Who};
+use super::{AuditContext, UserInfo};
 use crate::proxy::path::RequestInfo;
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
@@ -12,14 +13,14 @@ use hanse_state::machine::MAX_EVENT_BYTES;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Map, Value, json};
 
-/// Longest text of one field that a caller chooses.
+/// Maximum length of a caller-controlled field.
 const MAX_TEXT: usize = 512;
-/// Longest address, query included.
+/// Maximum length of the request URI, including the query.
 const MAX_URI: usize = 2048;
-/// Most groups of one person.
+/// Maximum number of groups recorded per user.
 const MAX_GROUPS: usize = 64;
-/// Parameters whose values are kept.
-const PLAIN: &[&str] = &[
+/// Query parameters whose values are not redacted.
+const UNREDACTED_PARAMS: &[&str] = &[
     "allowWatchBookmarks",
     "container",
     "dryRun",
@@ -54,24 +55,24 @@ const PLAIN: &[&str] = &[
     "watch",
 ];
 
-/// What an event says beside the facts of its request.
-pub(crate) struct About<'a> {
-    /// Whose API is asked.
+/// Event fields that do not come from the request's [`AuditContext`].
+pub(crate) struct EventDetails<'a> {
+    /// Target API of the request.
     pub(crate) target: &'a str,
     pub(crate) verb: &'a str,
-    pub(crate) reference: Option<Reference>,
+    pub(crate) reference: Option<ObjectReference>,
     pub(crate) stage: AuditStage,
     pub(crate) level: AuditLevel,
     pub(crate) code: Option<u16>,
-    /// Why it was refused.
-    pub(crate) refusal: Option<&'a str>,
-    /// Whose request it is, where only its outcome tells: a login.
+    /// Reason for the denial, if the request was denied.
+    pub(crate) denial_reason: Option<&'a str>,
+    /// User name, if it is known only from the outcome, as for a login.
     pub(crate) user: Option<&'a str>,
 }
 
-/// The object that a request is about.
+/// The object that a request refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Reference {
+pub(crate) struct ObjectReference {
     pub(crate) group: String,
     pub(crate) version: String,
     pub(crate) resource: String,
@@ -81,8 +82,8 @@ pub(crate) struct Reference {
     pub(crate) uid: String,
 }
 
-impl Reference {
-    pub(crate) fn of_request(info: &RequestInfo) -> Option<Self> {
+impl ObjectReference {
+    pub(crate) fn from_request(info: &RequestInfo) -> Option<Self> {
         info.is_resource.then(|| Self {
             group: info.group.clone(),
             version: info.version.clone(),
@@ -94,7 +95,7 @@ impl Reference {
         })
     }
 
-    pub(crate) fn of_object(key: &ObjectKey, uid: Option<String>) -> Self {
+    pub(crate) fn from_object_key(key: &ObjectKey, uid: Option<String>) -> Self {
         Self {
             group: key.kind.group.to_owned(),
             version: key.kind.version.to_owned(),
@@ -106,7 +107,7 @@ impl Reference {
         }
     }
 
-    fn value(&self) -> Value {
+    fn to_json(&self) -> Value {
         let mut out = Map::new();
         for (field, text) in [
             ("apiGroup", &self.group),
@@ -118,43 +119,44 @@ impl Reference {
             ("uid", &self.uid),
         ] {
             if !text.is_empty() {
-                out.insert(field.to_owned(), cut(text, MAX_TEXT).into());
+                out.insert(field.to_owned(), truncate(text, MAX_TEXT).into());
             }
         }
         out.into()
     }
 }
 
-/// An event as it is stored: canonical JSON, not longer than the store takes.
-pub(crate) fn text(facts: &Facts, about: &About<'_>, now: Timestamp) -> String {
-    bounded(value(facts, about, now))
+/// Builds an event in its stored form: canonical JSON within the store's size limit.
+pub(crate) fn build_text(context: &AuditContext, details: &EventDetails<'_>, now: Timestamp) -> String {
+    serialize_bounded(build(context, details, now))
 }
 
-/// An object that was sent or stored, or why it is not shown.
-pub(crate) type Shown = Result<Value, String>;
+/// A request or response body, or the reason why it is omitted.
+pub(crate) type RecordedBody = Result<Value, String>;
 
-/// What was sent.
-pub(crate) const REQUEST: &str = "requestObject";
-/// What became of the object.
-pub(crate) const RESPONSE: &str = "responseObject";
-/// Levels of an object that is shown. Readers take 128, and it lies within others.
+/// Event field for the request body.
+pub(crate) const REQUEST_FIELD: &str = "requestObject";
+/// Event field for the resulting object.
+pub(crate) const RESPONSE_FIELD: &str = "responseObject";
+/// Maximum nesting depth of a recorded body. JSON parsers accept 128 levels, and the body is nested in other objects.
 const MAX_DEPTH: usize = 64;
 
-/// An object as it may be shown: neither too large, nor such that it would read otherwise than it was hashed.
-pub(crate) fn shown(object: Value, most: usize) -> Shown {
+/// Checks that a body can be recorded: it is small enough, and it survives a JSON round trip, so that its hash stays
+/// valid.
+pub(crate) fn check_body(object: Value, max_bytes: usize) -> RecordedBody {
     if depth(&object) > MAX_DEPTH {
         return Err(format!("nested deeper than {MAX_DEPTH} levels"));
     }
     let text = object.to_string();
-    if text.len() > most {
-        return Err(format!("more than {most} bytes"));
+    if text.len() > max_bytes {
+        return Err(format!("more than {max_bytes} bytes"));
     }
-    // Numbers with many digits come back as others.
-    let again = serde_json::from_str(&text).map(|again: Value| again.to_string());
-    if again.is_ok_and(|again| again == text) {
+    // Numbers with many digits change in a round trip.
+    let reparsed = serde_json::from_str(&text).map(|reparsed: Value| reparsed.to_string());
+    if reparsed.is_ok_and(|reparsed| reparsed == text) {
         Ok(object)
     } else {
-        Err("numbers that cannot be kept exactly".to_owned())
+        Err("contains numbers that cannot be stored exactly".to_owned())
     }
 }
 
@@ -166,126 +168,130 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Puts an object into an event, or the reason why it is not there.
-pub(crate) fn show(event: &mut Value, field: &str, object: Shown) {
+/// Adds a body to an event, or an annotation with the reason why it is omitted.
+pub(crate) fn attach_body(event: &mut Value, field: &str, object: RecordedBody) {
     match object {
         Ok(object) => event[field] = object,
-        Err(why) => event["annotations"][format!("hanse.dev/{field}-omitted")] = why.into(),
+        Err(reason) => event["annotations"][format!("hanse.dev/{field}-omitted")] = reason.into(),
     }
 }
 
-/// The text of an event; of one that would be too long, without objects, and then without groups.
-pub(crate) fn bounded(mut event: Value) -> String {
+/// Serializes an event. If it is too large, the bodies are dropped first, and then the groups.
+pub(crate) fn serialize_bounded(mut event: Value) -> String {
     let text = event.to_string();
     if text.len() <= MAX_EVENT_BYTES {
         return text;
     }
-    for field in [RESPONSE, REQUEST] {
+    for field in [RESPONSE_FIELD, REQUEST_FIELD] {
         let removed = event.as_object_mut().and_then(|event| event.remove(field));
         if removed.is_some() {
-            show(&mut event, field, Err("the event would be too long".to_owned()));
+            attach_body(&mut event, field, Err("the event would be too long".to_owned()));
             let text = event.to_string();
             if text.len() <= MAX_EVENT_BYTES {
                 return text;
             }
         }
     }
-    for who in ["user", "impersonatedUser"] {
-        if event[who].is_object() {
-            event[who]["groups"] = json!([]);
+    for field in ["user", "impersonatedUser"] {
+        if event[field].is_object() {
+            event[field]["groups"] = json!([]);
         }
     }
     event["annotations"]["hanse.dev/left-out"] = "groups".into();
     event.to_string()
 }
 
-/// An event.
-pub(crate) fn value(facts: &Facts, about: &About<'_>, now: Timestamp) -> Value {
+/// Builds an event.
+pub(crate) fn build(context: &AuditContext, details: &EventDetails<'_>, now: Timestamp) -> Value {
     let mut event = json!({
         "apiVersion": "audit.k8s.io/v1",
         "kind": "Event",
-        "level": about.level.name(),
-        "auditID": facts.id,
-        "stage": about.stage.name(),
-        "requestURI": uri(facts),
-        "verb": about.verb,
-        "sourceIPs": [facts.source.to_string()],
-        "requestReceivedTimestamp": facts.received.micros(),
-        "stageTimestamp": now.micros(),
+        "level": details.level.name(),
+        "auditID": context.id,
+        "stage": details.stage.name(),
+        "requestURI": redacted_uri(context),
+        "verb": details.verb,
+        "sourceIPs": [context.source.to_string()],
+        "requestReceivedTimestamp": context.received.to_micro_time(),
+        "stageTimestamp": now.to_micro_time(),
     });
-    event["user"] = match (facts.who(), about.user) {
-        (Some(who), _) => caller(who),
-        (None, Some(user)) => json!({ "username": cut(user, MAX_TEXT) }),
+    event["user"] = match (context.user_info(), details.user) {
+        (Some(user_info), _) => caller_json(user_info),
+        (None, Some(user)) => json!({ "username": truncate(user, MAX_TEXT) }),
         (None, None) => json!({ "username": "system:anonymous", "groups": ["system:unauthenticated"] }),
     };
-    if let Some(other) = facts.who().and_then(|who| who.impersonated.as_ref()) {
-        event["impersonatedUser"] = person(other);
+    if let Some(other) = context
+        .user_info()
+        .and_then(|user_info| user_info.impersonated.as_ref())
+    {
+        event["impersonatedUser"] = user_json(other);
     }
-    if let Some(agent) = facts.agent.as_ref().and_then(|agent| agent.to_str().ok()) {
-        event["userAgent"] = cut(agent, MAX_TEXT).into();
+    if let Some(agent) = context.user_agent.as_ref().and_then(|agent| agent.to_str().ok()) {
+        event["userAgent"] = truncate(agent, MAX_TEXT).into();
     }
-    if let Some(reference) = &about.reference {
-        event["objectRef"] = reference.value();
+    if let Some(reference) = &details.reference {
+        event["objectRef"] = reference.to_json();
     }
     let mut annotations = json!({
-        "authorization.k8s.io/decision": if about.refusal.is_some() { "forbid" } else { "allow" },
-        "hanse.dev/target": about.target,
+        "authorization.k8s.io/decision": if details.denial_reason.is_some() { "forbid" } else { "allow" },
+        "hanse.dev/target": details.target,
     });
-    if let Some(code) = about.code {
+    if let Some(code) = details.code {
         event["responseStatus"] = json!({ "metadata": {}, "code": code });
-        if let Some(why) = about.refusal {
+        if let Some(reason) = details.denial_reason {
             event["responseStatus"]["status"] = "Failure".into();
             event["responseStatus"]["reason"] = if code == 401 { "Unauthorized" } else { "Forbidden" }.into();
-            event["responseStatus"]["message"] = cut(why, MAX_TEXT).into();
-            annotations["authorization.k8s.io/reason"] = cut(why, MAX_TEXT).into();
+            event["responseStatus"]["message"] = truncate(reason, MAX_TEXT).into();
+            annotations["authorization.k8s.io/reason"] = truncate(reason, MAX_TEXT).into();
         }
     }
     event["annotations"] = annotations;
     event
 }
 
-/// What a caller was told who got no object, as `responseStatus` has it.
-pub(crate) fn told(status: &Status) -> Value {
-    let mut told = serde_json::to_value(status).unwrap_or_default();
-    if let Some(told) = told.as_object_mut() {
-        told.remove("apiVersion");
-        told.remove("kind");
-        told.insert("message".into(), cut(&status.message, MAX_TEXT).into());
-        // Causes quote what was sent, and can be many.
-        if let Some(details) = told.get_mut("details").and_then(Value::as_object_mut) {
+/// Converts an error status to the form used in `responseStatus`.
+pub(crate) fn response_status(status: &Status) -> Value {
+    let mut value = serde_json::to_value(status).unwrap_or_default();
+    if let Some(value) = value.as_object_mut() {
+        value.remove("apiVersion");
+        value.remove("kind");
+        value.insert("message".into(), truncate(&status.message, MAX_TEXT).into());
+        // Causes quote the request body and can be numerous.
+        if let Some(details) = value.get_mut("details").and_then(Value::as_object_mut) {
             details.remove("causes");
         }
     }
-    told
+    value
 }
 
-fn caller(who: &Who) -> Value {
-    let mut user = person(&who.user);
-    if !who.key.is_empty() {
-        user["extra"] = json!({ "authentication.kubernetes.io/credential-id": [format!("accesskey={}", who.key)] });
+fn caller_json(user_info: &UserInfo) -> Value {
+    let mut user = user_json(&user_info.user);
+    if !user_info.key.is_empty() {
+        user["extra"] =
+            json!({ "authentication.kubernetes.io/credential-id": [format!("accesskey={}", user_info.key)] });
     }
     user
 }
 
-fn person(of: &Principal) -> Value {
-    let groups: Vec<String> = of
+fn user_json(principal: &Principal) -> Value {
+    let groups: Vec<String> = principal
         .groups
         .iter()
         .take(MAX_GROUPS)
-        .map(|group| cut(group, MAX_TEXT))
+        .map(|group| truncate(group, MAX_TEXT))
         .collect();
-    let mut user = json!({ "username": cut(&of.user, MAX_TEXT), "groups": groups });
-    if !of.uid.is_empty() {
-        user["uid"] = cut(&of.uid, MAX_TEXT).into();
+    let mut user = json!({ "username": truncate(&principal.user, MAX_TEXT), "groups": groups });
+    if !principal.uid.is_empty() {
+        user["uid"] = truncate(&principal.uid, MAX_TEXT).into();
     }
     user
 }
 
-/// The address that was asked for, with the values of unknown parameters left out: of a login that is all of them.
-fn uri(facts: &Facts) -> String {
-    let mut out = cut(facts.uri.path(), MAX_URI);
-    let mut mark = '?';
-    for pair in facts
+/// Returns the request URI with the values of unknown query parameters redacted. This covers all parameters of a login.
+fn redacted_uri(context: &AuditContext) -> String {
+    let mut out = truncate(context.uri.path(), MAX_URI);
+    let mut separator = '?';
+    for pair in context
         .uri
         .query()
         .unwrap_or_default()
@@ -293,22 +299,22 @@ fn uri(facts: &Facts) -> String {
         .filter(|pair| !pair.is_empty())
     {
         let name = pair.split('=').next().unwrap_or_default();
-        let shown = if PLAIN.contains(&name) {
+        let param = if UNREDACTED_PARAMS.contains(&name) {
             pair.to_owned()
         } else {
             format!("{name}=...")
         };
-        if out.len() + 1 + shown.len() > MAX_URI {
+        if out.len() + 1 + param.len() > MAX_URI {
             break;
         }
-        out.push(mark);
-        out.push_str(&shown);
-        mark = '&';
+        out.push(separator);
+        out.push_str(&param);
+        separator = '&';
     }
     out
 }
 
-fn cut(text: &str, limit: usize) -> String {
+fn truncate(text: &str, limit: usize) -> String {
     let mut end = text.len().min(limit);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -321,13 +327,13 @@ mod tests {
     use super::*;
     use http::Request;
 
-    fn facts(uri: &str) -> Facts {
+    fn test_context(uri: &str) -> AuditContext {
         let request = Request::builder()
             .uri(uri)
             .header("user-agent", "x".repeat(5000))
             .body(())
             .unwrap();
-        Facts::new(
+        AuditContext::new(
             "id".into(),
             &request,
             "127.0.0.1".parse().unwrap(),
@@ -335,41 +341,42 @@ mod tests {
         )
     }
 
-    fn about(code: u16) -> About<'static> {
-        About {
+    fn test_details(code: u16) -> EventDetails<'static> {
+        EventDetails {
             target: "management",
             verb: "get",
             reference: None,
             stage: AuditStage::ResponseComplete,
             level: AuditLevel::Metadata,
             code: Some(code),
-            refusal: Some("no"),
+            denial_reason: Some("no"),
             user: None,
         }
     }
 
     #[test]
-    fn addresses_are_kept_without_what_may_be_secret() {
-        let of = |uri: &str| value(&facts(uri), &about(403), Timestamp::default())["requestURI"].clone();
+    fn uri_is_redacted_and_truncated() {
+        let redacted =
+            |uri: &str| build(&test_context(uri), &test_details(403), Timestamp::default())["requestURI"].clone();
         assert_eq!(
-            of("/auth/corp/callback?code=c4n4ry&state=s"),
+            redacted("/auth/corp/callback?code=c4n4ry&state=s"),
             "/auth/corp/callback?code=...&state=..."
         );
         assert_eq!(
-            of("/x?limit=5&command=psql&command=-pc4n4ry&token"),
+            redacted("/x?limit=5&command=psql&command=-pc4n4ry&token"),
             "/x?limit=5&command=...&command=...&token=..."
         );
-        assert!(of(&format!("/{}", "a".repeat(5000))).as_str().unwrap().len() <= MAX_URI);
+        assert!(redacted(&format!("/{}", "a".repeat(5000))).as_str().unwrap().len() <= MAX_URI);
     }
 
     #[test]
-    fn objects_are_shown_if_they_fit_and_read_as_they_were_hashed() {
+    fn bodies_are_recorded_only_if_small_and_stable() {
         let object = json!({ "spec": { "n": 1, "x": 0.5 } });
-        assert_eq!(shown(object.clone(), 100), Ok(object.clone()));
-        assert!(shown(object.clone(), 10).unwrap_err().contains("10 bytes"));
+        assert_eq!(check_body(object.clone(), 100), Ok(object.clone()));
+        assert!(check_body(object.clone(), 10).unwrap_err().contains("10 bytes"));
         let deep = (0..70).fold(json!(1), |inner, _| json!([inner]));
-        assert!(shown(deep, 1000).unwrap_err().contains("64 levels"));
-        // A chain that holds them would not verify.
+        assert!(check_body(deep, 1000).unwrap_err().contains("64 levels"));
+        // A chain that contained these numbers might not verify.
         for number in [
             "0.1234567890123456789",
             "123456789012345678901234567890",
@@ -378,43 +385,49 @@ mod tests {
         ] {
             let object: Value = serde_json::from_str(&format!("{{\"n\":{number}}}")).unwrap();
             let text = object.to_string();
-            if let Ok(kept) = shown(object, 100) {
-                let again: Value = serde_json::from_str(&kept.to_string()).unwrap();
-                assert_eq!(again.to_string(), text, "{number}");
+            if let Ok(recorded) = check_body(object, 100) {
+                let reparsed: Value = serde_json::from_str(&recorded.to_string()).unwrap();
+                assert_eq!(reparsed.to_string(), text, "{number}");
             }
         }
-        let mut event = value(&facts("/x"), &about(403), Timestamp::default());
-        show(&mut event, REQUEST, Ok(json!({ "a": "x".repeat(9000) })));
-        show(&mut event, RESPONSE, Ok(json!({ "b": "x".repeat(9000) })));
-        let text = bounded(event);
+        let mut event = build(&test_context("/x"), &test_details(403), Timestamp::default());
+        attach_body(&mut event, REQUEST_FIELD, Ok(json!({ "a": "x".repeat(9000) })));
+        attach_body(&mut event, RESPONSE_FIELD, Ok(json!({ "b": "x".repeat(9000) })));
+        let text = serialize_bounded(event);
         assert!(text.len() <= MAX_EVENT_BYTES, "{}", text.len());
         let event: Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(event[REQUEST]["a"].as_str().unwrap().len(), 9000);
-        assert!(event["annotations"]["hanse.dev/responseObject-omitted"].is_string() && event[RESPONSE].is_null());
+        assert_eq!(event[REQUEST_FIELD]["a"].as_str().unwrap().len(), 9000);
+        assert!(
+            event["annotations"]["hanse.dev/responseObject-omitted"].is_string() && event[RESPONSE_FIELD].is_null()
+        );
     }
 
     #[test]
-    fn events_read_as_kubernetes_writes_them_and_are_bounded() {
-        let event = value(&facts("/x"), &about(401), Timestamp::from_millis(1_700_000_000_500));
+    fn events_match_kubernetes_format_and_are_bounded() {
+        let event = build(
+            &test_context("/x"),
+            &test_details(401),
+            Timestamp::from_millis(1_700_000_000_500),
+        );
         assert_eq!(event["requestReceivedTimestamp"], "2023-11-14T22:13:20.123000Z");
         assert_eq!(event["stageTimestamp"], "2023-11-14T22:13:20.500000Z");
         assert_eq!(event["user"]["username"], "system:anonymous");
         assert_eq!(event["responseStatus"]["reason"], "Unauthorized");
         assert_eq!(event["userAgent"].as_str().unwrap().len(), MAX_TEXT);
-        let facts = facts("/x");
+        let context = test_context("/x");
         let group = "\u{1}".repeat(600);
         let user = Principal {
             user: "u".into(),
             groups: vec![group; 200],
             ..Principal::default()
         };
-        let who = Who {
+        let user_info = UserInfo {
             user,
             key: "k".into(),
             impersonated: None,
         };
-        facts.who.set(who).unwrap();
-        let text = text(&facts, &about(403), Timestamp::default());
+        context.user_info.set(user_info).unwrap();
+        let text = build_text(&context, &test_details(403), Timestamp::default());
         assert!(text.len() <= MAX_EVENT_BYTES, "{}", text.len());
         let event: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(event["annotations"]["hanse.dev/left-out"], "groups");

@@ -1,5 +1,7 @@
-//! Denials on their way to the trail. What is the same within a moment becomes one event with a number, so that a flood of
-//! them is neither lost nor a flood of writes that pushes everything else out of the trail.
+//! Aggregates denials before they are written to the audit log.
+//!
+//! Identical denials within one flush interval become a single event with a count. A flood of denials is therefore
+//! neither lost nor able to push other events out of the log.
 
 use super::event;
 use serde_json::{Value, json};
@@ -7,111 +9,115 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Kinds of denials that are told apart between two writes. More are counted together, by their code.
-pub(crate) const MAX_KINDS: usize = 128;
-/// Time between two writes.
-pub(crate) const PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of distinct denials per flush. Further ones are counted together by status code.
+pub(crate) const MAX_DISTINCT_DENIALS: usize = 128;
+/// Minimum time between two flushes.
+pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What makes two denials the same.
+/// Key by which identical denials are aggregated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Key {
+pub(crate) struct DenialKey {
     pub(crate) user: String,
     pub(crate) source: IpAddr,
     pub(crate) verb: String,
-    pub(crate) what: String,
+    pub(crate) target: String,
     pub(crate) code: u16,
 }
 
-/// A request that was refused.
+/// A denied request.
 pub(crate) struct Denial {
-    pub(crate) key: Key,
+    pub(crate) key: DenialKey,
     pub(crate) event: Value,
-    /// How many it stands for.
-    pub(crate) times: u64,
+    /// Number of denials that this represents.
+    pub(crate) count: u64,
 }
 
-struct Counted {
+struct CountedEvent {
     event: Value,
-    times: u64,
+    count: u64,
 }
 
-/// Denials that are not written yet. Pure: time is an argument.
+/// Denials that have not been written yet. The caller passes in the time.
 #[derive(Default)]
-pub(crate) struct Folded {
-    kinds: BTreeMap<Key, Counted>,
-    /// Those beyond the bound, by code.
-    others: BTreeMap<u16, Counted>,
-    /// When some were taken last, on the monotonic clock.
-    taken: Option<Duration>,
+pub(crate) struct DenialAggregator {
+    distinct: BTreeMap<DenialKey, CountedEvent>,
+    /// Denials beyond [`MAX_DISTINCT_DENIALS`], by status code.
+    overflow: BTreeMap<u16, CountedEvent>,
+    /// Monotonic time of the last flush.
+    last_flush: Option<Duration>,
 }
 
-impl Folded {
-    /// Takes in one; false if it was counted with others that are not like it.
+impl DenialAggregator {
+    /// Adds a denial. Returns false if it went into an overflow bucket.
     pub(crate) fn add(&mut self, denial: Denial) -> bool {
-        let Denial { key, event, times } = denial;
-        let room = self.kinds.len() < MAX_KINDS;
+        let Denial { key, event, count } = denial;
+        let has_capacity = self.distinct.len() < MAX_DISTINCT_DENIALS;
         let code = key.code;
-        if let Some(same) = self.kinds.get_mut(&key) {
-            same.again(&event, times);
+        if let Some(existing) = self.distinct.get_mut(&key) {
+            existing.merge(&event, count);
             return true;
         }
-        if room {
-            self.kinds.insert(key, Counted { event, times });
+        if has_capacity {
+            self.distinct.insert(key, CountedEvent { event, count });
             return true;
         }
-        match self.others.get_mut(&code) {
-            Some(others) => others.again(&event, times),
+        match self.overflow.get_mut(&code) {
+            Some(overflow) => overflow.merge(&event, count),
             None => {
-                self.others.insert(code, Counted { event, times });
+                self.overflow.insert(code, CountedEvent { event, count });
             }
         }
         false
     }
 
-    /// How long until some may be taken; none when there are none.
-    pub(crate) fn due(&self, now: Duration) -> Option<Duration> {
-        if self.kinds.is_empty() && self.others.is_empty() {
+    /// Returns the time until the next flush is due, or `None` if there is nothing to flush.
+    pub(crate) fn time_until_flush(&self, now: Duration) -> Option<Duration> {
+        if self.distinct.is_empty() && self.overflow.is_empty() {
             return None;
         }
-        let next = self.taken.map_or(Duration::ZERO, |taken| taken + PAUSE);
+        let next = self
+            .last_flush
+            .map_or(Duration::ZERO, |last_flush| last_flush + FLUSH_INTERVAL);
         Some(next.saturating_sub(now))
     }
 
-    /// Takes all, as events.
-    pub(crate) fn take(&mut self, now: Duration) -> Vec<String> {
-        self.taken = Some(now);
-        let kinds = std::mem::take(&mut self.kinds).into_values().map(Counted::text);
-        let others = std::mem::take(&mut self.others)
+    /// Removes all pending denials and returns them as events.
+    pub(crate) fn flush(&mut self, now: Duration) -> Vec<String> {
+        self.last_flush = Some(now);
+        let distinct = std::mem::take(&mut self.distinct)
             .into_values()
-            .map(Counted::text_of_many);
-        kinds.chain(others).collect()
+            .map(CountedEvent::into_event);
+        let overflow = std::mem::take(&mut self.overflow)
+            .into_values()
+            .map(CountedEvent::into_overflow_event);
+        distinct.chain(overflow).collect()
     }
 }
 
-impl Counted {
-    fn again(&mut self, event: &Value, times: u64) {
-        self.times = self.times.saturating_add(times);
+impl CountedEvent {
+    fn merge(&mut self, event: &Value, count: u64) {
+        self.count = self.count.saturating_add(count);
         self.event["stageTimestamp"] = event["stageTimestamp"].clone();
     }
 
-    fn text(mut self) -> String {
-        if self.times > 1 {
-            self.event["annotations"]["hanse.dev/times"] = self.times.to_string().into();
+    fn into_event(mut self) -> String {
+        if self.count > 1 {
+            self.event["annotations"]["hanse.dev/times"] = self.count.to_string().into();
         }
-        event::bounded(self.event)
+        event::serialize_bounded(self.event)
     }
 
-    /// What differs among many is not said of one.
-    fn text_of_many(self) -> String {
-        let Self { event, times } = self;
-        let mut many = json!({
+    /// Builds the event for an overflow bucket, without the fields that differ between its denials.
+    fn into_overflow_event(self) -> String {
+        let Self { event, count } = self;
+        let mut summary = json!({
             "user": { "username": "system:hanse:several" },
             "requestURI": "",
             "verb": "",
             "annotations": {
                 "authorization.k8s.io/decision": "forbid",
-                "hanse.dev/times": times.to_string(),
-                "hanse.dev/several": format!("more than {MAX_KINDS} kinds of denials at once; these are counted only"),
+                "hanse.dev/times": count.to_string(),
+                "hanse.dev/several": format!("more than {MAX_DISTINCT_DENIALS} distinct denials at once; these were only counted"),
             },
         });
         for field in [
@@ -124,9 +130,9 @@ impl Counted {
             "requestReceivedTimestamp",
             "stageTimestamp",
         ] {
-            many[field] = event[field].clone();
+            summary[field] = event[field].clone();
         }
-        many.to_string()
+        summary.to_string()
     }
 }
 
@@ -136,32 +142,32 @@ mod tests {
     use hanse_api::Timestamp;
 
     fn at(millis: i64) -> Value {
-        Timestamp::from_millis(millis).micros().into()
+        Timestamp::from_millis(millis).to_micro_time().into()
     }
 
     fn denial(user: &str, code: u16, millis: i64) -> Denial {
         Denial {
-            key: Key {
+            key: DenialKey {
                 user: user.into(),
                 source: "127.0.0.1".parse().unwrap(),
                 verb: "get".into(),
-                what: "/x".into(),
+                target: "/x".into(),
                 code,
             },
             event: json!({ "user": { "username": user }, "stageTimestamp": at(millis), "annotations": {} }),
-            times: 1,
+            count: 1,
         }
     }
 
     #[test]
-    fn the_same_is_counted_and_nothing_is_lost() {
-        let mut folded = Folded::default();
+    fn identical_denials_are_aggregated() {
+        let mut aggregator = DenialAggregator::default();
         for n in 0..3 {
-            assert!(folded.add(denial("a", 403, n)));
+            assert!(aggregator.add(denial("a", 403, n)));
         }
-        assert!(folded.add(denial("a", 401, 9)));
-        let events: Vec<Value> = folded
-            .take(PAUSE)
+        assert!(aggregator.add(denial("a", 401, 9)));
+        let events: Vec<Value> = aggregator
+            .flush(FLUSH_INTERVAL)
             .iter()
             .map(|e| serde_json::from_str(e).unwrap())
             .collect();
@@ -171,22 +177,22 @@ mod tests {
             .find(|e| e["annotations"]["hanse.dev/times"] == "3")
             .unwrap();
         assert_eq!(thrice["stageTimestamp"], at(2));
-        assert_eq!(folded.due(PAUSE), None);
+        assert_eq!(aggregator.time_until_flush(FLUSH_INTERVAL), None);
     }
 
     #[test]
-    fn a_flood_of_different_ones_is_bounded_and_counted() {
-        let mut folded = Folded::default();
-        let total = 10 * MAX_KINDS;
+    fn flood_of_distinct_denials_is_bounded_and_counted() {
+        let mut aggregator = DenialAggregator::default();
+        let total = 10 * MAX_DISTINCT_DENIALS;
         for n in 0..total {
-            folded.add(denial(&format!("u{n}"), 403, 1));
+            aggregator.add(denial(&format!("u{n}"), 403, 1));
         }
-        let events: Vec<Value> = folded
-            .take(PAUSE)
+        let events: Vec<Value> = aggregator
+            .flush(FLUSH_INTERVAL)
             .iter()
             .map(|e| serde_json::from_str(e).unwrap())
             .collect();
-        assert_eq!(events.len(), MAX_KINDS + 1);
+        assert_eq!(events.len(), MAX_DISTINCT_DENIALS + 1);
         let count = |e: &Value| {
             e["annotations"]["hanse.dev/times"]
                 .as_str()
@@ -197,13 +203,17 @@ mod tests {
     }
 
     #[test]
-    fn writes_of_denials_keep_their_distance() {
-        let mut folded = Folded::default();
-        folded.add(denial("a", 403, 1));
-        assert_eq!(folded.due(PAUSE), Some(Duration::ZERO), "the first is written at once");
-        folded.take(PAUSE);
-        folded.add(denial("a", 403, 1));
-        assert_eq!(folded.due(PAUSE), Some(PAUSE));
-        assert_eq!(folded.due(PAUSE * 3), Some(Duration::ZERO));
+    fn flushes_are_rate_limited() {
+        let mut aggregator = DenialAggregator::default();
+        aggregator.add(denial("a", 403, 1));
+        assert_eq!(
+            aggregator.time_until_flush(FLUSH_INTERVAL),
+            Some(Duration::ZERO),
+            "the first is written at once"
+        );
+        aggregator.flush(FLUSH_INTERVAL);
+        aggregator.add(denial("a", 403, 1));
+        assert_eq!(aggregator.time_until_flush(FLUSH_INTERVAL), Some(FLUSH_INTERVAL));
+        assert_eq!(aggregator.time_until_flush(FLUSH_INTERVAL * 3), Some(Duration::ZERO));
     }
 }

@@ -1,14 +1,15 @@
-//! The audit trail's end at the gateway: who did what, from where.
+//! The gateway's side of the audit log: records who did what, and from where.
 //!
-//! - [`event`]: events in the shape of `audit.k8s.io/v1`, without anything secret.
-//! - A change carries its event in its own transaction: the registry that a request changes objects through knows the request
-//!   ([`Writer`]), so there is nothing to remember at the places that change something.
-//! - [`recorder`]: what changes nothing and must be known all the same (denials, failed logins, sessions and sensitive reads).
-//! - [`retention`]: takes out the oldest events by number and age.
-//! - [`policy`]: rules that say more or less of a request than what holds without them.
-//! - [`sinks`]: files, syslog daemons and webhooks that are given the trail; [`settings`]: what an administrator says.
+//! - [`event`] builds `audit.k8s.io/v1` events that contain no secrets.
+//! - [`AuditWriter`] adds the event of a change to the transaction that makes the change. It is attached to the
+//!   request's registry, so handlers cannot forget to audit a write.
+//! - [`recorder`] records requests that change nothing: denials, failed logins, sessions and sensitive reads.
+//! - [`retention`] removes the oldest events by count and age.
+//! - [`policy`] holds the rules that raise or lower the default level of detail.
+//! - [`sinks`] export the log to files, syslog and webhooks.
+//! - [`settings`] is the configuration.
 //!
-//! How events are chained is the store's (`hanse_api::audit`); why it is so, docs/design/0014-audit.md.
+//! The store chains the events (`hanse_api::audit`). See docs/design/0014-audit-log.md for the design.
 
 pub(crate) mod event;
 mod folded;
@@ -25,7 +26,7 @@ use crate::kinds::native::LEASES;
 use crate::proxy::path::{self, RequestInfo};
 use crate::query::Query;
 use crate::router::{Route, route};
-use event::{About, Reference, Shown};
+use event::{EventDetails, ObjectReference, RecordedBody};
 use hanse_api::access::Principal;
 use hanse_api::kinds::{
     ACCESS_KEYS, EVENTS, HANSE_GROUP, KindName, LOFT_GROUP, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PASSWORDS,
@@ -34,19 +35,19 @@ use hanse_api::kinds::{
 use hanse_api::status::Status;
 use hanse_api::{ObjectMeta, Timestamp};
 use hanse_runtime::clock::SharedClock;
-use hanse_state::objects::{Author, ObjectKey, Op};
+use hanse_state::objects::{AuditAuthor, ObjectKey, Op};
 use http::header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL, USER_AGENT};
 use http::{Method, Request, Uri};
-use policy::{Asked, AuditLevel, AuditPolicy, AuditStage, AuditTarget, Verdict};
+use policy::{AuditLevel, AuditPolicy, AuditStage, AuditTarget, RequestAttributes, RuleMatch};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Objects whose changes have no event: mostly those that requests are tied together with and that nobody asked for.
-const UNSEEN: [&str; 6] = [
-    // They tell of what happened, and who leads, all the time, and give nobody anything.
+/// Resources whose changes are not audited. Most are internal bookkeeping that no user requested.
+const UNAUDITED_RESOURCES: [&str; 6] = [
+    // Events and leases change constantly and grant no permissions.
     EVENTS.plural,
     LEASES.plural,
     LOGIN_GRANTS.plural,
@@ -55,44 +56,44 @@ const UNSEEN: [&str; 6] = [
     "projectguards",
 ];
 
-/// What a login makes, and a logout changes: whose it is, is who logged in or out.
-const LOGINS: [KindName; 3] = [ACCESS_KEYS, OIDC_GRANTS, LOGIN_SESSIONS];
+/// Kinds that a login creates and a logout changes. Their owner is the user who logged in or out.
+const LOGIN_KINDS: [KindName; 3] = [ACCESS_KEYS, OIDC_GRANTS, LOGIN_SESSIONS];
 
-/// What is known of a request whatever becomes of it. Made for every request, so it holds handles and copies nothing.
+/// Audit state of one request. It is created for every request, so it holds cheap handles instead of copies.
 #[derive(Debug)]
-pub(crate) struct Facts {
+pub(crate) struct AuditContext {
     pub(crate) id: String,
     pub(crate) received: Timestamp,
     pub(crate) method: Method,
     pub(crate) uri: Uri,
-    pub(crate) agent: Option<HeaderValue>,
+    pub(crate) user_agent: Option<HeaderValue>,
     pub(crate) source: IpAddr,
-    /// Whether the caller showed anything by which he could be known.
-    credentials: bool,
-    who: OnceLock<Who>,
-    /// What was sent, if a rule wants to know.
-    sent: OnceLock<Shown>,
-    /// Whether events were made for a transaction.
-    changes: AtomicBool,
-    /// How many failed logins this one stands for.
-    failures: AtomicU64,
-    /// Who logged in or out, where only what was changed tells.
-    whose: OnceLock<String>,
-    /// What the caller was told, if it failed.
-    told: OnceLock<Value>,
+    /// True if the request carried any credentials.
+    has_credentials: bool,
+    user_info: OnceLock<UserInfo>,
+    /// Request body, if a rule asks for it.
+    request_body: OnceLock<RecordedBody>,
+    /// True once events were created for a transaction.
+    has_change_events: AtomicBool,
+    /// Number of failed logins that this request represents.
+    failed_logins: AtomicU64,
+    /// User who logged in or out, if that is known only from the changed objects.
+    login_user: OnceLock<String>,
+    /// Status returned to the caller, if the request failed.
+    error_status: OnceLock<Value>,
 }
 
-/// A caller whose credentials hold.
+/// An authenticated caller.
 #[derive(Debug)]
-pub(crate) struct Who {
+pub(crate) struct UserInfo {
     pub(crate) user: Principal,
-    /// Id of his access key.
+    /// ID of the caller's access key.
     pub(crate) key: String,
-    /// Who the request runs as, if that is somebody else.
+    /// Impersonated user, if any.
     pub(crate) impersonated: Option<Principal>,
 }
 
-impl Facts {
+impl AuditContext {
     pub(crate) fn new<B>(id: String, request: &Request<B>, source: IpAddr, received: Timestamp) -> Self {
         let headers = request.headers();
         Self {
@@ -100,46 +101,46 @@ impl Facts {
             received,
             method: request.method().clone(),
             uri: request.uri().clone(),
-            agent: headers.get(USER_AGENT).cloned(),
+            user_agent: headers.get(USER_AGENT).cloned(),
             source,
-            credentials: headers.contains_key(AUTHORIZATION) || headers.contains_key(SEC_WEBSOCKET_PROTOCOL),
-            who: OnceLock::new(),
-            sent: OnceLock::new(),
-            changes: AtomicBool::new(false),
-            failures: AtomicU64::new(0),
-            whose: OnceLock::new(),
-            told: OnceLock::new(),
+            has_credentials: headers.contains_key(AUTHORIZATION) || headers.contains_key(SEC_WEBSOCKET_PROTOCOL),
+            user_info: OnceLock::new(),
+            request_body: OnceLock::new(),
+            has_change_events: AtomicBool::new(false),
+            failed_logins: AtomicU64::new(0),
+            login_user: OnceLock::new(),
+            error_status: OnceLock::new(),
         }
     }
 
-    /// Notes whose credentials hold, and who the request runs as.
-    pub(crate) fn known(&self, identity: &Identity, principal: &Principal) {
-        self.who.get_or_init(|| Who {
+    /// Records the authenticated identity and the principal that the request runs as.
+    pub(crate) fn set_user(&self, identity: &Identity, principal: &Principal) {
+        self.user_info.get_or_init(|| UserInfo {
             user: identity.principal.clone(),
             key: identity.key.clone(),
             impersonated: (*principal != identity.principal).then(|| principal.clone()),
         });
     }
 
-    /// Notes what the caller is told.
-    pub(crate) fn failed_with(&self, status: &Status) {
-        self.told.get_or_init(|| event::told(status));
+    /// Records the error status returned to the caller.
+    pub(crate) fn set_error_status(&self, status: &Status) {
+        self.error_status.get_or_init(|| event::response_status(status));
     }
 
-    /// Notes that this is a failed login that stands for so many.
-    pub(crate) fn failed(&self, times: u64) {
-        self.failures.store(times, Ordering::Relaxed);
+    /// Records that this request represents `count` failed logins.
+    pub(crate) fn set_failed_logins(&self, count: u64) {
+        self.failed_logins.store(count, Ordering::Relaxed);
     }
 
-    pub(crate) fn who(&self) -> Option<&Who> {
-        self.who.get()
+    pub(crate) fn user_info(&self) -> Option<&UserInfo> {
+        self.user_info.get()
     }
 
-    /// Whose API is asked, and what for.
-    fn asks(&self) -> Asks {
+    /// Parses the request's target API, verb and resource.
+    fn parse_request(&self) -> ParsedRequest {
         let route = route(self.uri.path());
         let login = match &route {
-            Route::Login(place) => Some(place.verb().to_owned()),
+            Route::Login(login_route) => Some(login_route.verb().to_owned()),
             _ => None,
         };
         let (target, rest) = match route {
@@ -156,170 +157,188 @@ impl Facts {
             (None, Some(login)) => login,
             (None, None) => self.method.as_str().to_ascii_lowercase(),
         };
-        Asks { target, verb, info }
+        ParsedRequest { target, verb, info }
     }
 
-    /// What the rules say about the request; none when there is none that fits.
-    fn verdict<'p>(&self, policy: &'p AuditPolicy, asks: &Asks) -> Option<Verdict<'p>> {
+    /// Returns the result of the first matching audit rule, if any.
+    fn match_rule<'p>(&self, policy: &'p AuditPolicy, parsed: &ParsedRequest) -> Option<RuleMatch<'p>> {
         if policy.is_empty() {
             return None;
         }
-        let (user, groups) = match self.who() {
-            Some(who) => (who.user.user.as_str(), who.user.groups.as_slice()),
+        let (user, groups) = match self.user_info() {
+            Some(user_info) => (user_info.user.user.as_str(), user_info.user.groups.as_slice()),
             None => ("system:anonymous", [].as_slice()),
         };
-        let (target, cluster) = match asks.target.split_once('/') {
+        let (target, cluster) = match parsed.target.split_once('/') {
             Some(("tenant", _)) => (Some(AuditTarget::ProjectVCluster), ""),
             Some((_, cluster)) => (Some(AuditTarget::Cluster), cluster),
             None => (
-                Some(AuditTarget::Management).filter(|_| asks.target == "management"),
+                Some(AuditTarget::Management).filter(|_| parsed.target == "management"),
                 "",
             ),
         };
-        policy.verdict(&Asked {
+        policy.match_request(&RequestAttributes {
             user,
             groups,
-            verb: &asks.verb,
+            verb: &parsed.verb,
             target,
             cluster,
-            info: asks.info.as_ref(),
-            path: asks.info.as_ref().map_or(self.uri.path(), |info| info.path.as_str()),
+            info: parsed.info.as_ref(),
+            path: parsed.info.as_ref().map_or(self.uri.path(), |info| info.path.as_str()),
         })
     }
 
-    /// How many bytes of the body a rule wants to have shown at most; none when it shall not be looked at.
-    pub(crate) fn wants_body(&self, policy: &AuditPolicy) -> Option<usize> {
-        let wants = |verdict: Verdict<'_>| verdict.level >= AuditLevel::Request;
-        let reads = matches!(self.method, Method::GET | Method::HEAD);
-        (!reads && self.verdict(policy, &self.asks()).is_some_and(wants)).then_some(policy.max_body)
+    /// Returns the maximum number of request body bytes to record, or `None` if the body is not audited.
+    pub(crate) fn body_limit(&self, policy: &AuditPolicy) -> Option<usize> {
+        let includes_body = |rule_match: RuleMatch<'_>| rule_match.level >= AuditLevel::Request;
+        let is_read = matches!(self.method, Method::GET | Method::HEAD);
+        (!is_read
+            && self
+                .match_rule(policy, &self.parse_request())
+                .is_some_and(includes_body))
+        .then_some(policy.max_body)
     }
 
-    /// Keeps what was sent, in a form that can be shown.
-    pub(crate) fn sent(&self, body: Shown, most: usize) {
-        self.sent
-            .get_or_init(|| body.and_then(|object| event::shown(object, most)));
+    /// Records the request body, or the reason why it is omitted.
+    pub(crate) fn set_request_body(&self, body: RecordedBody, max_bytes: usize) {
+        self.request_body
+            .get_or_init(|| body.and_then(|object| event::check_body(object, max_bytes)));
     }
 
-    /// The event of a request that is about to be let in, before anything of it happens; none if a rule wants none.
-    pub(crate) fn begun(&self, policy: &AuditPolicy, now: Timestamp) -> Option<String> {
-        let asks = self.asks();
-        let verdict = self.verdict(policy, &asks);
-        if verdict.is_some_and(|verdict| !verdict.shows(AuditStage::RequestReceived)) {
+    /// Returns the event to write before an allowed request runs, or `None` if a rule omits it.
+    pub(crate) fn request_received_event(&self, policy: &AuditPolicy, now: Timestamp) -> Option<String> {
+        let parsed = self.parse_request();
+        let rule_match = self.match_rule(policy, &parsed);
+        if rule_match.is_some_and(|rule_match| !rule_match.records_stage(AuditStage::RequestReceived)) {
             return None;
         }
-        let about = About {
-            target: &asks.target,
-            verb: &asks.verb,
-            reference: asks.info.as_ref().and_then(Reference::of_request),
+        let details = EventDetails {
+            target: &parsed.target,
+            verb: &parsed.verb,
+            reference: parsed.info.as_ref().and_then(ObjectReference::from_request),
             stage: AuditStage::RequestReceived,
             level: AuditLevel::Metadata,
             code: None,
-            refusal: None,
+            denial_reason: None,
             user: None,
         };
-        Some(event::text(self, &about, now))
+        Some(event::build_text(self, &details, now))
     }
 
-    /// The event of a restore of the tenant `object` that is about to begin, or has ended with `code`.
-    pub(crate) fn restored(&self, target: &str, object: &ObjectKey, code: Option<u16>, now: Timestamp) -> String {
-        let about = About {
+    /// Returns the event for a restore of the tenant `object`: before it starts, or after it has ended with `code`.
+    pub(crate) fn restore_event(&self, target: &str, object: &ObjectKey, code: Option<u16>, now: Timestamp) -> String {
+        let details = EventDetails {
             target,
             verb: "restore",
-            reference: Some(Reference::of_object(object, None)),
+            reference: Some(ObjectReference::from_object_key(object, None)),
             stage: code.map_or(AuditStage::RequestReceived, |_| AuditStage::ResponseComplete),
             level: AuditLevel::Metadata,
             code,
-            refusal: None,
+            denial_reason: None,
             user: None,
         };
-        event::text(self, &about, now)
+        event::build_text(self, &details, now)
     }
 
-    /// The event of a request that was answered, if a rule wants one and no change has brought its own.
-    pub(crate) fn answered(&self, policy: &AuditPolicy, code: u16, now: Timestamp) -> Option<String> {
-        let asks = self.asks();
-        let verdict = self.verdict(policy, &asks)?;
-        let long = asks.info.as_ref().is_some_and(RequestInfo::long_running) || code == 101;
-        let stage = if long {
+    /// Returns the event for a completed request, if a rule asks for one and no change has already recorded it.
+    pub(crate) fn response_event(&self, policy: &AuditPolicy, code: u16, now: Timestamp) -> Option<String> {
+        let parsed = self.parse_request();
+        let rule_match = self.match_rule(policy, &parsed)?;
+        let long_running = parsed.info.as_ref().is_some_and(RequestInfo::long_running) || code == 101;
+        let stage = if long_running {
             AuditStage::ResponseStarted
         } else {
             AuditStage::ResponseComplete
         };
-        let changed = self.changes.load(Ordering::Relaxed) && code < 300;
-        if changed || !verdict.shows(stage) {
+        let changed = self.has_change_events.load(Ordering::Relaxed) && code < 300;
+        if changed || !rule_match.records_stage(stage) {
             return None;
         }
-        let about = About {
-            target: &asks.target,
-            verb: &asks.verb,
-            reference: self.reference(&asks),
+        let details = EventDetails {
+            target: &parsed.target,
+            verb: &parsed.verb,
+            reference: self.reference(&parsed),
             stage,
-            // What became of objects is known of changes only, and of what failed: there it is what the caller was told.
-            level: match self.told.get() {
-                Some(_) => verdict.level,
-                None => verdict.level.min(AuditLevel::Request),
+            // A response object is available only for changes and for failures, where it is the error status.
+            level: match self.error_status.get() {
+                Some(_) => rule_match.level,
+                None => rule_match.level.min(AuditLevel::Request),
             },
             code: Some(code),
-            refusal: None,
+            denial_reason: None,
             user: None,
         };
-        let mut event = event::value(self, &about, now);
-        if let Some(told) = self.told.get() {
-            event["responseStatus"] = told.clone();
-            if verdict.level == AuditLevel::RequestResponse {
-                event::show(&mut event, event::RESPONSE, Ok(told.clone()));
+        let mut event = event::build(self, &details, now);
+        if let Some(error_status) = self.error_status.get() {
+            event["responseStatus"] = error_status.clone();
+            if rule_match.level == AuditLevel::RequestResponse {
+                event::attach_body(&mut event, event::RESPONSE_FIELD, Ok(error_status.clone()));
             }
         }
-        if let Some(sent) = self.sent.get() {
-            event::show(&mut event, event::REQUEST, sent.clone());
+        if let Some(sent) = self.request_body.get() {
+            event::attach_body(&mut event, event::REQUEST_FIELD, sent.clone());
         }
-        Some(event::bounded(event))
+        Some(event::serialize_bounded(event))
     }
 
-    /// What a request is about. Of a creation the address says no name, but what was sent does, or what the caller was told.
-    fn reference(&self, asks: &Asks) -> Option<Reference> {
-        let mut reference = asks.info.as_ref().and_then(Reference::of_request)?;
-        if asks.verb == "create" && reference.name.is_empty() {
-            let sent = self.sent.get().and_then(|sent| sent.as_ref().ok());
-            let named = sent.and_then(|sent| sent["metadata"]["name"].as_str());
-            let told = || self.told.get().and_then(|told| told["details"]["name"].as_str());
-            named.or_else(told).unwrap_or_default().clone_into(&mut reference.name);
+    /// Returns the object that the request refers to. The URL of a create request has no name, so it is taken from the
+    /// request body or the error status.
+    fn reference(&self, parsed: &ParsedRequest) -> Option<ObjectReference> {
+        let mut reference = parsed.info.as_ref().and_then(ObjectReference::from_request)?;
+        if parsed.verb == "create" && reference.name.is_empty() {
+            let sent = self.request_body.get().and_then(|sent| sent.as_ref().ok());
+            let body_name = sent.and_then(|sent| sent["metadata"]["name"].as_str());
+            let error_status = || {
+                self.error_status
+                    .get()
+                    .and_then(|error_status| error_status["details"]["name"].as_str())
+            };
+            body_name
+                .or_else(error_status)
+                .unwrap_or_default()
+                .clone_into(&mut reference.name);
         }
         Some(reference)
     }
 
-    /// The event of a request that was refused: what it is known by, and how it reads. None if a rule wants none.
-    pub(crate) fn denied(&self, policy: &AuditPolicy, code: u16, why: &str, now: Timestamp) -> Option<folded::Denial> {
+    /// Returns the event and aggregation key for a denied request, or `None` if a rule omits it.
+    pub(crate) fn denial_event(
+        &self,
+        policy: &AuditPolicy,
+        code: u16,
+        reason: &str,
+        now: Timestamp,
+    ) -> Option<folded::Denial> {
         let login = matches!(route(self.uri.path()), Route::Login(_));
-        // Whoever shows nothing is told to log in; that is no denial.
-        if self.who().is_none() && !login && !self.credentials {
+        // A request without credentials is only a prompt to log in, not a denial.
+        if self.user_info().is_none() && !login && !self.has_credentials {
             return None;
         }
-        let asks = self.asks();
-        let verdict = self.verdict(policy, &asks);
-        if verdict.is_some_and(|verdict| !verdict.shows(AuditStage::ResponseComplete)) {
+        let parsed = self.parse_request();
+        let rule_match = self.match_rule(policy, &parsed);
+        if rule_match.is_some_and(|rule_match| !rule_match.records_stage(AuditStage::ResponseComplete)) {
             return None;
         }
-        let about = About {
-            target: &asks.target,
-            verb: &asks.verb,
-            reference: asks.info.as_ref().and_then(Reference::of_request),
+        let details = EventDetails {
+            target: &parsed.target,
+            verb: &parsed.verb,
+            reference: parsed.info.as_ref().and_then(ObjectReference::from_request),
             stage: AuditStage::ResponseComplete,
             level: AuditLevel::Metadata,
             code: Some(code),
-            refusal: Some(why),
+            denial_reason: Some(reason),
             user: None,
         };
-        let user = self.who().map(|who| who.user.user.clone());
-        let key = folded::Key {
-            // Whoever is not known can ask for any number of things: all are one.
-            what: if user.is_some() {
+        let user = self.user_info().map(|user_info| user_info.user.user.clone());
+        let key = folded::DenialKey {
+            // An unauthenticated client can request any number of paths, so they all share one key.
+            target: if user.is_some() {
                 self.uri.path().to_owned()
             } else {
-                asks.target.clone()
+                parsed.target.clone()
             },
             verb: if user.is_some() {
-                asks.verb.clone()
+                parsed.verb.clone()
             } else {
                 String::new()
             },
@@ -327,23 +346,23 @@ impl Facts {
             source: self.source,
             code,
         };
-        let event = event::value(self, &about, now);
-        let times = self.failures.load(Ordering::Relaxed).max(1);
-        Some(folded::Denial { key, event, times })
+        let event = event::build(self, &details, now);
+        let count = self.failed_logins.load(Ordering::Relaxed).max(1);
+        Some(folded::Denial { key, event, count })
     }
 }
 
-/// What a request asks for.
-struct Asks {
+/// Target API, verb and resource of a request.
+struct ParsedRequest {
     target: String,
     verb: String,
     info: Option<RequestInfo>,
 }
 
-/// Whether a request, to the management API or through it to a cluster, is one that the audit knows of before it is answered:
-/// it opens a session, reads secrets, or makes credentials.
+/// Returns true if the request must be audited before it runs, because it opens a session, reads secrets or creates
+/// credentials. This applies to the management API and to proxied cluster requests.
 pub(crate) fn is_sensitive(info: &RequestInfo) -> bool {
-    let reads = matches!(info.verb.as_str(), "get" | "list" | "watch");
+    let is_read = matches!(info.verb.as_str(), "get" | "list" | "watch");
     info.is_resource
         && match (info.group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
             ("", "pods", "exec" | "attach" | "portforward") | ("", "serviceaccounts", "token") => true,
@@ -352,127 +371,135 @@ pub(crate) fn is_sensitive(info: &RequestInfo) -> bool {
             | (HANSE_GROUP, "scopedtokens", "") => true,
             ("", "secrets", _)
             | (LOFT_GROUP, "projectsecrets" | "sharedsecrets" | "ownedaccesskeys", _)
-            | (STORAGE_GROUP, "sharedsecrets", _) => reads,
+            | (STORAGE_GROUP, "sharedsecrets", _) => is_read,
             _ => false,
         }
 }
 
-/// Writes the events of what a request changes.
-pub(crate) struct Writer {
-    facts: Arc<Facts>,
+/// Creates the audit events for the changes that a request makes.
+pub(crate) struct AuditWriter {
+    context: Arc<AuditContext>,
     clock: SharedClock,
     policy: AuditPolicy,
 }
 
-impl Writer {
-    pub(crate) fn new(facts: Arc<Facts>, clock: SharedClock, policy: AuditPolicy) -> Arc<Self> {
-        Arc::new(Self { facts, clock, policy })
+impl AuditWriter {
+    pub(crate) fn new(context: Arc<AuditContext>, clock: SharedClock, policy: AuditPolicy) -> Arc<Self> {
+        Arc::new(Self { context, clock, policy })
     }
 
-    /// Puts into the event of a change what the level shows of it: what was sent, into that of the object that the request names,
-    /// and what is stored now.
-    fn show(&self, event: &mut Value, level: AuditLevel, op: &Op, asked: bool) {
+    /// Adds the bodies that `level` includes to the event of a change: the request body if the request names this
+    /// object, and the stored object.
+    fn add_bodies(&self, event: &mut Value, level: AuditLevel, op: &Op, is_request_target: bool) {
         if level >= AuditLevel::Request
-            && asked
-            && let Some(sent) = self.facts.sent.get()
+            && is_request_target
+            && let Some(sent) = self.context.request_body.get()
         {
-            event::show(event, event::REQUEST, sent.clone());
+            event::attach_body(event, event::REQUEST_FIELD, sent.clone());
         }
         if level >= AuditLevel::RequestResponse
             && let Op::Create { value, .. } | Op::Update { value, .. } = op
         {
-            let stored = serde_json::from_slice(value).map_err(|_| "it is no JSON".to_owned());
-            let stored = stored.and_then(|object| event::shown(object, self.policy.max_body));
-            event::show(event, event::RESPONSE, stored);
+            let stored = serde_json::from_slice(value).map_err(|_| "not valid JSON".to_owned());
+            let stored = stored.and_then(|object| event::check_body(object, self.policy.max_body));
+            event::attach_body(event, event::RESPONSE_FIELD, stored);
         }
     }
 }
 
-/// Of an object as it is stored, what an event says about it.
+/// The parts of a stored object that an event needs.
 #[derive(Deserialize)]
-struct Named {
+struct StoredObject {
     #[serde(default)]
     metadata: ObjectMeta,
     #[serde(default)]
     spec: Value,
 }
 
-impl Author for Writer {
+impl AuditAuthor for AuditWriter {
     fn events(&self, ops: &[Op]) -> Vec<String> {
         let now = self.clock.wall();
-        let asks = self.facts.asks();
-        let seen = |op: &&Op| op.changes() && !UNSEEN.contains(&op.key().kind.plural);
-        let whose = ops.iter().find_map(|op| match op {
+        let parsed = self.context.parse_request();
+        let is_audited = |op: &&Op| op.is_write() && !UNAUDITED_RESOURCES.contains(&op.key().kind.plural);
+        let login_user = ops.iter().find_map(|op| match op {
             Op::Create { key, value } | Op::Update { key, value, .. }
-                if LOGINS.contains(&key.kind) && self.facts.who().is_none() =>
+                if LOGIN_KINDS.contains(&key.kind) && self.context.user_info().is_none() =>
             {
-                let key: Named = serde_json::from_slice(value).ok()?;
+                let key: StoredObject = serde_json::from_slice(value).ok()?;
                 key.spec["user"]
                     .as_str()
                     .filter(|user| !user.is_empty())
                     .map(str::to_owned)
             }
-            // Whoever sets a password by a code is its user.
-            Op::Create { key, .. } | Op::Update { key, .. } if key.kind == PASSWORDS && self.facts.who().is_none() => {
+            // A password that is set with a reset code is attributed to the password's user.
+            Op::Create { key, .. } | Op::Update { key, .. }
+                if key.kind == PASSWORDS && self.context.user_info().is_none() =>
+            {
                 Some(key.name.clone())
             }
             _ => None,
         });
-        if let Some(whose) = whose {
-            self.facts.whose.get_or_init(|| whose);
+        if let Some(login_user) = login_user {
+            self.context.login_user.get_or_init(|| login_user);
         }
-        let wanted = self.facts.verdict(&self.policy, &asks).map(|verdict| verdict.level);
+        let rule_level = self
+            .context
+            .match_rule(&self.policy, &parsed)
+            .map(|rule_match| rule_match.level);
         let event = |op: &Op| {
             let object = match op {
-                Op::Create { value, .. } | Op::Update { value, .. } => serde_json::from_slice::<Named>(value).ok(),
+                Op::Create { value, .. } | Op::Update { value, .. } => {
+                    serde_json::from_slice::<StoredObject>(value).ok()
+                }
                 Op::Delete { .. } | Op::Require { .. } | Op::RequireNone { .. } => None,
             };
             let key = op.key();
-            let mut reference = Reference::of_object(key, object.map(|named| named.metadata.uid));
-            let asked = asks.info.as_ref().filter(|info| info.resource == key.kind.plural);
-            if let Some(info) = asked {
+            let mut reference =
+                ObjectReference::from_object_key(key, object.map(|is_request_target| is_request_target.metadata.uid));
+            let request_info = parsed.info.as_ref().filter(|info| info.resource == key.kind.plural);
+            if let Some(info) = request_info {
                 reference.subresource.clone_from(&info.subresource);
             }
-            // A change has an event whatever the rules say: without it the chain would not hold it.
-            let level = match wanted {
+            // A change always has an event, regardless of the rules. Otherwise the hash chain would not cover it.
+            let level = match rule_level {
                 Some(level) if !policy::is_hidden(&key.kind) => level.max(AuditLevel::Metadata),
                 _ => AuditLevel::Metadata,
             };
-            let about = About {
-                target: &asks.target,
-                verb: &asks.verb,
+            let details = EventDetails {
+                target: &parsed.target,
+                verb: &parsed.verb,
                 reference: Some(reference),
                 stage: AuditStage::ResponseComplete,
                 level,
                 code: Some(if matches!(op, Op::Create { .. }) { 201 } else { 200 }),
-                refusal: None,
-                user: self.facts.whose.get().map(String::as_str),
+                denial_reason: None,
+                user: self.context.login_user.get().map(String::as_str),
             };
-            let mut event = event::value(&self.facts, &about, now);
-            let named = asked.is_some_and(|info| info.name.is_empty() || info.name == key.name);
-            if named && asks.verb == "delete" && matches!(op, Op::Delete { .. }) {
-                // Its answer is a Status, which says what is gone.
+            let mut event = event::build(&self.context, &details, now);
+            let is_request_target = request_info.is_some_and(|info| info.name.is_empty() || info.name == key.name);
+            if is_request_target && parsed.verb == "delete" && matches!(op, Op::Delete { .. }) {
+                // The response to a delete request is a Status that names the deleted object.
                 event["responseStatus"]["status"] = "Success".into();
                 event["responseStatus"]["details"] =
                     json!({ "name": key.name, "group": key.kind.group, "kind": key.kind.plural });
             }
-            self.show(&mut event, level, op, named);
-            event::bounded(event)
+            self.add_bodies(&mut event, level, op, is_request_target);
+            event::serialize_bounded(event)
         };
-        let events: Vec<String> = ops.iter().filter(seen).map(event).collect();
+        let events: Vec<String> = ops.iter().filter(is_audited).map(event).collect();
         if !events.is_empty() {
-            self.facts.changes.store(true, Ordering::Relaxed);
+            self.context.has_change_events.store(true, Ordering::Relaxed);
         }
         events
     }
 
-    fn begun(&self) -> Option<String> {
-        self.facts.begun(&self.policy, self.clock.wall())
+    fn start_event(&self) -> Option<String> {
+        self.context.request_received_event(&self.policy, self.clock.wall())
     }
 }
 
-/// Why a request was refused, if that is for the audit.
-pub(crate) fn refusal(status: &Status) -> Option<(u16, &str)> {
+/// Returns the status code and message if `status` is an authentication or authorization failure.
+pub(crate) fn denial_reason(status: &Status) -> Option<(u16, &str)> {
     matches!(status.code, 401 | 403).then_some((status.code, status.message.as_str()))
 }
 

@@ -1,9 +1,9 @@
-//! Which requests are audited, and how much of each: rules in the shape of a Policy of `audit.k8s.io/v1`, the first that fits
-//! counts. Pure.
+//! Audit policy: rules that select which requests are audited, and in how much detail. They have the form of an
+//! `audit.k8s.io/v1` Policy, and the first matching rule applies.
 //!
-//! A rule says more or less than what holds without one ([`super`]), but two things it cannot change: a change of an object of the
-//! management API has its event, at `Metadata` at least, because the change and its place in the chain are one; and bodies of
-//! what is secret are in no event.
+//! A rule can raise or lower the default level (see [`super`]), with two exceptions. A change to a management API
+//! object always has an event at `Metadata` level or higher, because it is committed together with its link in the
+//! chain. The bodies of secret resources are never recorded.
 
 use crate::kinds;
 use crate::proxy::path::RequestInfo;
@@ -11,8 +11,8 @@ use hanse_api::kinds::{HANSE_GROUP, KindName, LOFT_GROUP, STORAGE_GROUP};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Resources whose bodies are in no event, beside kinds with a sealed field: by group and plural.
-const SECRET: &[(&str, &str)] = &[
+/// Group and plural name of the resources whose bodies are never recorded, in addition to kinds with a sealed field.
+const SECRET_RESOURCES: &[(&str, &str)] = &[
     ("", "secrets"),
     (LOFT_GROUP, "accesskeys"),
     (LOFT_GROUP, "oidcclients"),
@@ -23,8 +23,8 @@ const SECRET: &[(&str, &str)] = &[
     (HANSE_GROUP, "enrolmenttokens"),
     (HANSE_GROUP, "oidckeys"),
 ];
-/// The same for subresources of any kind.
-const SECRET_PARTS: &[&str] = &[
+/// Subresources of any kind whose bodies are never recorded.
+const SECRET_SUBRESOURCES: &[&str] = &[
     "accesskey",
     "agentconfig",
     "enrolmenttoken",
@@ -33,22 +33,22 @@ const SECRET_PARTS: &[&str] = &[
     "token",
 ];
 
-/// How much of a request an event shows. Each shows what those before it do.
+/// Level of detail of an event. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AuditLevel {
-    /// There is no event.
+    /// No event is recorded.
     None,
-    /// Who, what, from where, with which outcome.
+    /// Records the user, action, source and outcome.
     #[default]
     Metadata,
-    /// And what was sent.
+    /// Also records the request body.
     Request,
-    /// And what became of the object.
+    /// Also records the resulting object.
     RequestResponse,
 }
 
 impl AuditLevel {
-    /// As events have it.
+    /// Returns the name used in events.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::None => "None",
@@ -59,19 +59,19 @@ impl AuditLevel {
     }
 }
 
-/// How far a request was when its event was made.
+/// Stage of a request at which an event is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditStage {
-    /// It is allowed, and nothing of it has happened.
+    /// The request was allowed and has not run yet.
     RequestReceived,
-    /// The answer has begun, and may go on for long.
+    /// A long-running response has started.
     ResponseStarted,
-    /// Its outcome is known.
+    /// The response is complete.
     ResponseComplete,
 }
 
 impl AuditStage {
-    /// As events have it.
+    /// Returns the name used in events.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::RequestReceived => "RequestReceived",
@@ -81,200 +81,204 @@ impl AuditStage {
     }
 }
 
-/// Whose API a request is for, in the words of vCluster Platform.
+/// Target API of a request. The names are those of vCluster Platform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditTarget {
     /// The management API.
     Management,
-    /// A connected cluster's.
+    /// The API of a connected cluster.
     Cluster,
-    /// A tenant cluster's.
+    /// The API of a tenant cluster.
     ProjectVCluster,
 }
 
-/// Resources of a group, as `GroupResources` of `audit.k8s.io/v1`.
+/// Resources of one API group, like `GroupResources` in `audit.k8s.io/v1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "camelCase")]
 pub struct AuditResources {
-    /// API group; empty: core.
+    /// API group. Empty means the core group.
     pub group: String,
-    /// `pods`, `pods/log`, `pods/*`, `*/log` or `*`; all without one.
+    /// Resource patterns: `pods`, `pods/log`, `pods/*`, `*/log` or `*`. An empty list matches all resources.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<String>,
-    /// Names of objects; all without one.
+    /// Object names. An empty list matches all objects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resource_names: Vec<String>,
 }
 
-/// A rule, as `PolicyRule` of `audit.k8s.io/v1`. It fits a request that every one of its lists fits; an empty one fits all.
+/// An audit rule, like `PolicyRule` in `audit.k8s.io/v1`. A request matches if it matches every list. An empty list
+/// matches all requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct AuditRule {
-    /// How much is told of what fits.
+    /// Level at which matching requests are recorded.
     pub level: AuditLevel,
-    /// Names of users, as they logged in.
+    /// Names of authenticated users, before impersonation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
-    /// Groups, of which the user is in one.
+    /// Groups. The user must be in at least one of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub user_groups: Vec<String>,
     /// Verbs, such as `get` or `create`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verbs: Vec<String>,
-    /// Namespaces; the empty one is that of resources without. Only requests for resources fit then.
+    /// Namespaces. The empty string matches cluster-scoped resources. If set, only resource requests match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<String>,
-    /// Paths of what is no resource, with `*` at the end for all below. Only such requests fit then.
+    /// Non-resource paths. A trailing `*` matches any suffix. If set, only non-resource requests match.
     #[serde(default, rename = "nonResourceURLs", skip_serializing_if = "Vec::is_empty")]
     pub non_resource_urls: Vec<String>,
-    /// Whose API is asked.
+    /// Target APIs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub request_targets: Vec<AuditTarget>,
-    /// Connected clusters whose API is asked.
+    /// Connected clusters whose API is the target.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clusters: Vec<String>,
-    /// Stages of which there is no event.
+    /// Stages for which no event is recorded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omit_stages: Vec<AuditStage>,
-    /// Resources. Only requests for them fit then.
+    /// Resources. If set, only requests for these resources match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<AuditResources>,
 }
 
 impl AuditRule {
-    /// Every fault: key and text.
-    pub(crate) fn faults(&self) -> Vec<(&'static str, &'static str)> {
-        let mut faults = Vec::new();
+    /// Validates the rule and returns the key and message of each error.
+    pub(crate) fn validate(&self) -> Vec<(&'static str, &'static str)> {
+        let mut errors = Vec::new();
         let resources = !self.resources.is_empty() || !self.namespaces.is_empty();
         if resources && !self.non_resource_urls.is_empty() {
-            faults.push((
+            errors.push((
                 "nonResourceURLs",
-                "no request is for these and for resources: make two rules",
+                "cannot be combined with resources or namespaces: use two rules",
             ));
         }
-        let good = |url: &String| url == "*" || url.starts_with('/') && !url.trim_end_matches('*').contains('*');
-        if !self.non_resource_urls.iter().all(good) {
-            faults.push((
+        let is_valid_url =
+            |url: &String| url == "*" || url.starts_with('/') && !url.trim_end_matches('*').contains('*');
+        if !self.non_resource_urls.iter().all(is_valid_url) {
+            errors.push((
                 "nonResourceURLs",
-                "must be * or begin with / and have * at the end only",
+                "must be * or start with /, and may contain * only at the end",
             ));
         }
         let named = |r: &AuditResources| !r.resource_names.is_empty() && r.resources.is_empty();
         if self.resources.iter().any(named) {
-            faults.push(("resources.resourceNames", "need resources"));
+            errors.push(("resources.resourceNames", "requires resources to be set"));
         }
-        faults
+        errors
     }
 
-    fn fits(&self, asked: &Asked<'_>) -> bool {
+    fn matches(&self, request: &RequestAttributes<'_>) -> bool {
         let has = |list: &[String], text: &str| list.is_empty() || list.iter().any(|one| one == text);
-        let in_group = self.user_groups.is_empty() || self.user_groups.iter().any(|g| asked.groups.contains(g));
-        let target = asked
+        let in_group = self.user_groups.is_empty() || self.user_groups.iter().any(|g| request.groups.contains(g));
+        let target = request
             .target
             .is_some_and(|target| self.request_targets.contains(&target));
-        has(&self.users, asked.user)
+        has(&self.users, request.user)
             && in_group
-            && has(&self.verbs, asked.verb)
+            && has(&self.verbs, request.verb)
             && (self.request_targets.is_empty() || target)
-            && has(&self.clusters, asked.cluster)
-            && self.fits_what(asked)
+            && has(&self.clusters, request.cluster)
+            && self.matches_resource_or_path(request)
     }
 
-    fn fits_what(&self, asked: &Asked<'_>) -> bool {
+    fn matches_resource_or_path(&self, request: &RequestAttributes<'_>) -> bool {
         if !self.resources.is_empty() || !self.namespaces.is_empty() {
-            return asked.info.is_some_and(|info| {
+            return request.info.is_some_and(|info| {
                 let namespace = self.namespaces.is_empty() || self.namespaces.contains(&info.namespace);
-                let resource = self.resources.is_empty() || self.resources.iter().any(|r| r.fit(info));
+                let resource = self.resources.is_empty() || self.resources.iter().any(|r| r.matches_request(info));
                 info.is_resource && namespace && resource
             });
         }
-        let resource = asked.info.is_some_and(|info| info.is_resource);
+        let resource = request.info.is_some_and(|info| info.is_resource);
         self.non_resource_urls.is_empty()
-            || !resource && self.non_resource_urls.iter().any(|url| below(url, asked.path))
+            || !resource && self.non_resource_urls.iter().any(|url| matches_path(url, request.path))
     }
 }
 
 impl AuditResources {
-    fn fit(&self, info: &RequestInfo) -> bool {
-        let whole = if info.subresource.is_empty() {
+    fn matches_request(&self, info: &RequestInfo) -> bool {
+        let full_name = if info.subresource.is_empty() {
             info.resource.clone()
         } else {
             format!("{}/{}", info.resource, info.subresource)
         };
-        let fits = |pattern: &String| match pattern.split_once('/') {
-            _ if *pattern == whole || pattern == "*" => true,
+        let matches = |pattern: &String| match pattern.split_once('/') {
+            _ if *pattern == full_name || pattern == "*" => true,
             Some(("*", part)) => !part.is_empty() && part == info.subresource,
             Some((resource, "*")) => resource == info.resource,
             _ => false,
         };
         let named = self.resource_names.is_empty() || self.resource_names.contains(&info.name);
-        self.group == info.group && named && (self.resources.is_empty() || self.resources.iter().any(fits))
+        self.group == info.group && named && (self.resources.is_empty() || self.resources.iter().any(matches))
     }
 }
 
-/// Whether a path is what a pattern says; only a `*` at its end is special.
-fn below(pattern: &str, path: &str) -> bool {
+/// Returns true if `path` matches `pattern`. Only a trailing `*` is a wildcard.
+fn matches_path(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
-        Some(begin) => path.starts_with(begin),
+        Some(prefix) => path.starts_with(prefix),
         None => path == pattern,
     }
 }
 
-/// What is known of a request that rules are about.
+/// Attributes of a request that rules match on.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct RequestAttributes<'a> {
     pub(crate) user: &'a str,
     pub(crate) groups: &'a [String],
     pub(crate) verb: &'a str,
-    /// None for what is no API, such as a login.
+    /// `None` for requests that are not API requests, such as logins.
     pub(crate) target: Option<AuditTarget>,
-    /// The connected cluster, for its API.
+    /// Name of the connected cluster, if its API is the target.
     pub(crate) cluster: &'a str,
     pub(crate) info: Option<&'a RequestInfo>,
-    /// The path below that of the API.
+    /// Path relative to the root of the target API.
     pub(crate) path: &'a str,
 }
 
-impl Asked<'_> {
-    /// Whether bodies may be shown: those of other API servers go through as streams, and are theirs to audit.
-    fn has_bodies(&self) -> bool {
+impl RequestAttributes<'_> {
+    /// Returns true if bodies may be recorded. Proxied bodies are streamed, and auditing them is left to the upstream
+    /// API server.
+    fn may_record_bodies(&self) -> bool {
         let secret = |info: &RequestInfo| is_secret(&info.group, &info.resource, &info.subresource);
         self.target == Some(AuditTarget::Management) && !self.info.is_some_and(secret)
     }
 }
 
-/// Whether bodies of a resource of the management API are in no event, whatever a rule says.
+/// Returns true if the bodies of a management API resource are never recorded, regardless of the rules.
 fn is_secret(group: &str, resource: &str, subresource: &str) -> bool {
     let kind = kinds::KINDS.iter().find(|kind| {
         let names = kind.names();
         (names.group, names.plural) == (group, resource)
     });
-    SECRET.contains(&(group, resource))
-        || SECRET_PARTS.contains(&subresource)
+    SECRET_RESOURCES.contains(&(group, resource))
+        || SECRET_SUBRESOURCES.contains(&subresource)
         || kind.is_some_and(|kind| kind.secret_field().is_some())
 }
 
-/// Whether objects of a kind are in no event, whatever a rule says: those that are secret, and those that nobody serves.
+/// Returns true if objects of a kind are never recorded, regardless of the rules, because they are secret or not
+/// served.
 pub(crate) fn is_hidden(kind: &KindName) -> bool {
     let served = kinds::KINDS.iter().any(|served| served.stored_as() == kind);
     !served || is_secret(kind.group, kind.plural, "")
 }
 
-/// What a rule says about a request.
+/// Level and omitted stages of the rule that matched a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict<'a> {
+pub(crate) struct RuleMatch<'a> {
     pub(crate) level: AuditLevel,
-    omit: &'a [AuditStage],
+    omit_stages: &'a [AuditStage],
 }
 
-impl Verdict<'_> {
-    /// Whether there is an event of a stage.
-    pub(crate) fn shows(&self, stage: AuditStage) -> bool {
-        self.level > AuditLevel::None && !self.omit.contains(&stage)
+impl RuleMatch<'_> {
+    /// Returns true if an event is recorded at `stage`.
+    pub(crate) fn records_stage(&self, stage: AuditStage) -> bool {
+        self.level > AuditLevel::None && !self.omit_stages.contains(&stage)
     }
 }
 
-/// The rules of an installation. Cheap to clone.
+/// The audit rules of an installation. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct AuditPolicy {
     rules: Arc<[AuditRule]>,
@@ -282,7 +286,7 @@ pub struct AuditPolicy {
 }
 
 impl AuditPolicy {
-    /// From rules without faults, and the most bytes of a body in an event.
+    /// Creates a policy from validated rules and the maximum size of a recorded body in bytes.
     pub(crate) fn new(rules: Vec<AuditRule>, max_body: usize) -> Self {
         Self {
             rules: rules.into(),
@@ -290,22 +294,22 @@ impl AuditPolicy {
         }
     }
 
-    /// Whether there is no rule.
+    /// Returns true if there are no rules.
     pub(crate) fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }
 
-    /// What the first rule that fits says; none when none does.
-    pub(crate) fn verdict(&self, asked: &Asked<'_>) -> Option<Verdict<'_>> {
-        let rule = self.rules.iter().find(|rule| rule.fits(asked))?;
-        let most = if asked.has_bodies() {
+    /// Returns the result of the first matching rule, if any.
+    pub(crate) fn match_request(&self, request: &RequestAttributes<'_>) -> Option<RuleMatch<'_>> {
+        let rule = self.rules.iter().find(|rule| rule.matches(request))?;
+        let max_level = if request.may_record_bodies() {
             AuditLevel::RequestResponse
         } else {
             AuditLevel::Metadata
         };
-        Some(Verdict {
-            level: rule.level.min(most),
-            omit: &rule.omit_stages,
+        Some(RuleMatch {
+            level: rule.level.min(max_level),
+            omit_stages: &rule.omit_stages,
         })
     }
 }
@@ -321,10 +325,10 @@ mod tests {
         AuditPolicy::new(serde_json::from_value(rules).unwrap(), 1000)
     }
 
-    /// Level for `ann` of the group `devs`, who asks the API of `target`; `-` when no rule fits.
+    /// Returns the level for a request by user `ann` in group `devs` to `target`, or `-` if no rule matches.
     fn level_at(policy: &AuditPolicy, target: AuditTarget, method: &str, path: &str) -> &'static str {
         let info = path::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
-        let asked = Asked {
+        let request = RequestAttributes {
             user: "ann",
             groups: &["devs".to_owned()],
             verb: &info.verb,
@@ -333,7 +337,9 @@ mod tests {
             info: Some(&info),
             path,
         };
-        policy.verdict(&asked).map_or("-", |verdict| verdict.level.name())
+        policy
+            .match_request(&request)
+            .map_or("-", |rule_match| rule_match.level.name())
     }
 
     fn level(rules: Value, method: &str, path: &str) -> &'static str {
@@ -343,7 +349,7 @@ mod tests {
     const POD: &str = "/api/v1/namespaces/a/pods/p";
 
     #[test]
-    fn the_first_rule_that_fits_counts() {
+    fn first_matching_rule_applies() {
         let rules = json!([
             { "level": "None", "verbs": ["get"], "users": ["ann"] },
             { "level": "Request", "verbs": ["get", "delete"] },
@@ -359,8 +365,8 @@ mod tests {
     }
 
     #[test]
-    fn rules_fit_as_those_of_kubernetes_do() {
-        let fits = |rule: Value, method: &str, path: &str| {
+    fn rules_match_as_in_kubernetes() {
+        let matches = |rule: Value, method: &str, path: &str| {
             let mut rule = rule;
             rule["level"] = "Metadata".into();
             level(json!([rule]), method, path) == "Metadata"
@@ -416,19 +422,19 @@ mod tests {
             (json!({ "requestTargets": ["Cluster"] }), "GET", POD, false),
             (json!({ "clusters": ["eu"] }), "GET", POD, false),
         ] {
-            assert_eq!(fits(rule.clone(), method, path), want, "{rule} {method} {path}");
+            assert_eq!(matches(rule.clone(), method, path), want, "{rule} {method} {path}");
         }
         let cluster = policy(json!([{ "level": "Metadata", "clusters": ["eu"], "requestTargets": ["Cluster"] }]));
         assert_eq!(level_at(&cluster, AuditTarget::Cluster, "GET", POD), "Metadata");
     }
 
     #[test]
-    fn no_rule_shows_bodies_of_what_is_secret_or_somebody_elses() {
+    fn secret_and_proxied_bodies_are_never_recorded() {
         let all = policy(json!([{ "level": "RequestResponse" }]));
-        let of = |target, path: &str| level_at(&all, target, "POST", path);
+        let level_for = |target, path: &str| level_at(&all, target, "POST", path);
         let api = "/apis/management.loft.sh/v1";
         assert_eq!(
-            of(AuditTarget::Management, &format!("{api}/projects")),
+            level_for(AuditTarget::Management, &format!("{api}/projects")),
             "RequestResponse"
         );
         for secret in [
@@ -440,35 +446,35 @@ mod tests {
             "/apis/storage.loft.sh/v1/accesskeys".to_owned(),
             "/api/v1/namespaces/a/secrets".to_owned(),
         ] {
-            assert_eq!(of(AuditTarget::Management, &secret), "Metadata", "{secret}");
+            assert_eq!(level_for(AuditTarget::Management, &secret), "Metadata", "{secret}");
         }
-        assert_eq!(of(AuditTarget::ProjectVCluster, POD), "Metadata");
-        assert_eq!(of(AuditTarget::Cluster, POD), "Metadata");
+        assert_eq!(level_for(AuditTarget::ProjectVCluster, POD), "Metadata");
+        assert_eq!(level_for(AuditTarget::Cluster, POD), "Metadata");
     }
 
     #[test]
-    fn stages_can_be_left_out() {
-        let verdict = |level, omit| Verdict { level, omit };
-        let omit = [AuditStage::RequestReceived];
-        assert!(!verdict(AuditLevel::Metadata, &omit).shows(AuditStage::RequestReceived));
-        assert!(verdict(AuditLevel::Metadata, &omit).shows(AuditStage::ResponseComplete));
-        assert!(!verdict(AuditLevel::None, &[]).shows(AuditStage::ResponseComplete));
+    fn stages_can_be_omitted() {
+        let rule_match = |level, omit_stages| RuleMatch { level, omit_stages };
+        let omit_stages = [AuditStage::RequestReceived];
+        assert!(!rule_match(AuditLevel::Metadata, &omit_stages).records_stage(AuditStage::RequestReceived));
+        assert!(rule_match(AuditLevel::Metadata, &omit_stages).records_stage(AuditStage::ResponseComplete));
+        assert!(!rule_match(AuditLevel::None, &[]).records_stage(AuditStage::ResponseComplete));
     }
 
     #[test]
-    fn faults() {
-        let faults = |rule: Value| serde_json::from_value::<AuditRule>(rule).unwrap().faults().len();
+    fn invalid_rules_are_rejected() {
+        let errors = |rule: Value| serde_json::from_value::<AuditRule>(rule).unwrap().validate().len();
         assert_eq!(
-            faults(json!({ "level": "None", "nonResourceURLs": ["/healthz*", "*"] })),
+            errors(json!({ "level": "None", "nonResourceURLs": ["/healthz*", "*"] })),
             0
         );
-        assert_eq!(faults(json!({ "level": "None", "nonResourceURLs": ["/a*b"] })), 1);
+        assert_eq!(errors(json!({ "level": "None", "nonResourceURLs": ["/a*b"] })), 1);
         assert_eq!(
-            faults(json!({ "level": "None", "nonResourceURLs": ["/x"], "namespaces": ["a"] })),
+            errors(json!({ "level": "None", "nonResourceURLs": ["/x"], "namespaces": ["a"] })),
             1
         );
         assert_eq!(
-            faults(json!({ "level": "None", "resources": [{ "resourceNames": ["a"] }] })),
+            errors(json!({ "level": "None", "resources": [{ "resourceNames": ["a"] }] })),
             1
         );
         let unknown = json!({ "level": "None", "user": ["a"] });

@@ -1,11 +1,14 @@
-//! Brings into the trail what changes nothing by itself.
+//! Records audit events for requests that change nothing.
 //!
-//! **Sessions and sensitive reads** wait until their event is in the store; concurrent ones share a write. While the store
-//! confirms nothing (no quorum), they go on after [`CONFIRM`] as long as there is room among the [`MAX_WAITING`] that wait, and
-//! the log says so; beyond that they are refused. **Denials** have had their answer; what is the same is counted
-//! ([`super::folded`]). What could not be written when the process ends is written to the log.
+//! **Sessions and sensitive reads** wait until their event is stored, and concurrent ones share a write. If the store
+//! does not confirm (no quorum), a request proceeds after [`CONFIRM_TIMEOUT`] with a logged warning, as long as fewer
+//! than [`MAX_QUEUED_EVENTS`] events are queued. Beyond that, requests are rejected.
+//!
+//! **Denials** are recorded after the response, and identical ones are aggregated ([`super::folded`]).
+//!
+//! Events that cannot be stored before shutdown are written to the process log.
 
-use super::folded::{Denial, Folded};
+use super::folded::{Denial, DenialAggregator};
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -19,143 +22,146 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Events of sessions and reads that wait for the store.
-pub(crate) const MAX_WAITING: usize = 1024;
-/// How long a request waits for the store to confirm its event, and for room among those that wait.
-pub(crate) const CONFIRM: Duration = Duration::from_secs(2);
-/// Time for one write.
-const WRITE: Duration = Duration::from_secs(5);
-/// Between two tries of a write: at first, and at most.
-const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Maximum number of session and read events waiting to be stored.
+pub(crate) const MAX_QUEUED_EVENTS: usize = 1024;
+/// Time that a request waits for queue capacity, and again for the store to confirm its event.
+pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of one write.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Initial and maximum delay between write retries.
+const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-struct Entry {
+struct QueuedEvent {
     event: String,
     written: oneshot::Sender<()>,
 }
 
 #[derive(Default)]
-struct Meters {
+struct RecorderMetrics {
     /// Events written.
     written: Counter,
-    /// Denials that were counted with others unlike them.
+    /// Denials counted in an overflow bucket.
     merged: Counter,
-    /// Requests that went on before their event was in the store.
-    ahead: Counter,
-    /// Requests refused because too many events waited.
-    refused: Counter,
-    /// Events that only the log has.
+    /// Requests that proceeded before their event was stored.
+    admitted_unrecorded: Counter,
+    /// Requests rejected because the queue was full.
+    rejected: Counter,
+    /// Events written only to the process log.
     unwritten: Counter,
 }
 
-/// The way into the trail. Cheap to clone.
+/// Handle for recording audit events. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Recorder {
     shared: Arc<Shared>,
-    queue: mpsc::Sender<Entry>,
+    queue: mpsc::Sender<QueuedEvent>,
 }
 
 struct Shared {
     objects: Objects,
     clock: SharedClock,
-    folded: Mutex<Folded>,
+    denials: Mutex<DenialAggregator>,
     wake: Notify,
-    meters: Meters,
+    counters: RecorderMetrics,
 }
 
-/// The end that writes.
-pub(crate) struct Writing {
+/// Background task that writes the queued events.
+pub(crate) struct RecorderTask {
     shared: Arc<Shared>,
-    queue: mpsc::Receiver<Entry>,
+    queue: mpsc::Receiver<QueuedEvent>,
 }
 
 impl Recorder {
-    pub(crate) fn new(objects: Objects, clock: SharedClock, metrics: &Metrics) -> (Self, Writing) {
-        let (sender, queue) = mpsc::channel(MAX_WAITING);
-        let meters = Meters::default();
+    pub(crate) fn new(objects: Objects, clock: SharedClock, metrics: &Metrics) -> (Self, RecorderTask) {
+        let (sender, queue) = mpsc::channel(MAX_QUEUED_EVENTS);
+        let counters = RecorderMetrics::default();
         metrics.register("audit", |r| {
             r.register(
                 "events",
-                "Events written that no change carries",
-                meters.written.clone(),
+                "Audit events written for requests that change nothing",
+                counters.written.clone(),
             );
             r.register(
                 "denials_merged",
-                "Denials counted together with others unlike them, because there were too many kinds at once",
-                meters.merged.clone(),
+                "Denials counted in an overflow bucket because there were too many distinct ones",
+                counters.merged.clone(),
             );
             r.register(
                 "requests_ahead",
-                "Sessions and reads that began before their event was in the store",
-                meters.ahead.clone(),
+                "Sessions and reads that were admitted before their audit event was stored",
+                counters.admitted_unrecorded.clone(),
             );
             r.register(
                 "requests_refused",
-                "Sessions and reads refused because too many events waited for the store",
-                meters.refused.clone(),
+                "Sessions and reads that were rejected because the audit queue was full",
+                counters.rejected.clone(),
             );
             r.register(
                 "events_unwritten",
-                "Events that only the log has",
-                meters.unwritten.clone(),
+                "Audit events that could not be stored and were written to the process log",
+                counters.unwritten.clone(),
             );
         });
         let shared = Arc::new(Shared {
             objects,
             clock,
-            folded: Mutex::default(),
+            denials: Mutex::default(),
             wake: Notify::new(),
-            meters,
+            counters,
         });
-        let writing = Writing {
+        let task = RecorderTask {
             shared: Arc::clone(&shared),
             queue,
         };
-        (Self { shared, queue: sender }, writing)
+        (Self { shared, queue: sender }, task)
     }
 
-    /// Returns when the event is in the store, or waits for it with room left.
+    /// Queues an event and waits until it is stored or [`CONFIRM_TIMEOUT`] passes. Fails with 503 if the queue stays
+    /// full.
     pub(crate) async fn record(&self, event: String) -> Result<(), Box<Status>> {
-        let Shared { clock, meters, .. } = self.shared.as_ref();
-        let room = timeout(clock.as_ref(), CONFIRM, self.queue.reserve()).await;
-        let Ok(Ok(room)) = room else {
-            meters.refused.inc();
+        let Shared { clock, counters, .. } = self.shared.as_ref();
+        let permit = timeout(clock.as_ref(), CONFIRM_TIMEOUT, self.queue.reserve()).await;
+        let Ok(Ok(permit)) = permit else {
+            counters.rejected.inc();
             let message = format!(
-                "{MAX_WAITING} events wait for the audit trail, which the store does not take now; try again when it does"
+                "the audit log is unavailable and {MAX_QUEUED_EVENTS} events are queued; retry when the store \
+                 accepts writes again"
             );
             return Err(Box::new(
                 Status::new(Reason::ServiceUnavailable, message).retry_after(5),
             ));
         };
         let (written, confirmed) = oneshot::channel();
-        room.send(Entry { event, written });
-        if !matches!(timeout(clock.as_ref(), CONFIRM, confirmed).await, Ok(Ok(()))) {
-            meters.ahead.inc();
-            tracing::warn!("a request goes on before its audit event is in the store, which does not answer");
+        permit.send(QueuedEvent { event, written });
+        if !matches!(timeout(clock.as_ref(), CONFIRM_TIMEOUT, confirmed).await, Ok(Ok(()))) {
+            counters.admitted_unrecorded.inc();
+            tracing::warn!("admitting a request before its audit event is stored: the store does not respond");
         }
         Ok(())
     }
 
-    /// The same for what happened already: when too many wait, the log has the event.
+    /// Like [`Self::record`], for an action that has already happened. If the queue is full, the event goes to the
+    /// process log.
     pub(crate) async fn record_or_log(&self, event: String) {
         if let Err(status) = self.record(event.clone()).await {
-            self.shared.give_up(&[event], &status.message);
+            self.shared.log_unwritten(&[event], &status.message);
         }
     }
 
-    /// Notes a denial. Does not wait.
-    pub(crate) fn denied(&self, denial: Denial) {
-        if !self.shared.folded.lock().add(denial) {
-            self.shared.meters.merged.inc();
+    /// Records a denial without waiting.
+    pub(crate) fn record_denial(&self, denial: Denial) {
+        if !self.shared.denials.lock().add(denial) {
+            self.shared.counters.merged.inc();
         }
         self.shared.wake.notify_one();
     }
 }
 
 impl Shared {
-    /// Completes when denials may be written.
-    async fn due(&self) {
+    /// Completes when a flush of denials is due.
+    async fn wait_for_flush(&self) {
         loop {
-            let wait = self.folded.lock().due(self.clock.mono());
+            let wait = self.denials.lock().time_until_flush(self.clock.mono());
             match wait {
                 None => self.wake.notified().await,
                 Some(wait) => return self.clock.sleep(wait).await,
@@ -165,89 +171,94 @@ impl Shared {
 
     fn take_denials(&self) -> Vec<String> {
         let now = self.clock.mono();
-        let mut folded = self.folded.lock();
-        match folded.due(now) {
-            Some(Duration::ZERO) => folded.take(now),
+        let mut denials = self.denials.lock();
+        match denials.time_until_flush(now) {
+            Some(Duration::ZERO) => denials.flush(now),
             Some(_) | None => Vec::new(),
         }
     }
 
-    /// Writes events, and goes on trying until it is done or the process ends. Events may come to be there twice, when
-    /// nobody knows whether a write was done; they have the same id then.
+    /// Writes events, retrying until it succeeds or the process shuts down. If the outcome of a write is unknown, an
+    /// event may be stored twice with the same ID.
     async fn write(&self, events: &[String], stop: &CancellationToken) {
         for events in events.chunks(MAX_EVENTS) {
-            let mut pause = RETRY.0;
+            let mut delay = RETRY_DELAY.0;
             loop {
-                let tried = timeout(self.clock.as_ref(), WRITE, self.objects.record(events.to_vec())).await;
-                let error: BoxError = match tried {
+                let result = timeout(
+                    self.clock.as_ref(),
+                    WRITE_TIMEOUT,
+                    self.objects.record_audit_events(events.to_vec()),
+                )
+                .await;
+                let error: BoxError = match result {
                     Ok(Ok(())) => {
-                        self.meters.written.inc_by(events.len() as u64);
+                        self.counters.written.inc_by(events.len() as u64);
                         break;
                     }
                     Ok(Err(error)) if !error.retryable() => {
-                        self.give_up(events, &error);
+                        self.log_unwritten(events, &error);
                         break;
                     }
                     Ok(Err(error)) => error.into(),
                     Err(elapsed) => elapsed.into(),
                 };
-                tracing::warn!(%error, events = events.len(), "audit events wait: they cannot be written");
+                tracing::warn!(%error, events = events.len(), "failed to write audit events; retrying");
                 tokio::select! {
-                    () = stop.cancelled() => return self.give_up(events, &error),
-                    () = self.clock.sleep(pause) => {}
+                    () = stop.cancelled() => return self.log_unwritten(events, &error),
+                    () = self.clock.sleep(delay) => {}
                 }
-                pause = (pause * 2).min(RETRY.1);
+                delay = (delay * 2).min(RETRY_DELAY.1);
             }
         }
     }
 
-    fn give_up(&self, events: &[String], error: &dyn std::fmt::Display) {
+    fn log_unwritten(&self, events: &[String], error: &dyn std::fmt::Display) {
         for event in events {
-            self.meters.unwritten.inc();
-            tracing::error!(%error, event, "an event is not in the audit trail, but here only");
+            self.counters.unwritten.inc();
+            tracing::error!(%error, event, "failed to store an audit event; it is recorded only in this log");
         }
     }
 }
 
-impl Writing {
-    /// Writes until `stop`, and what is left then.
+impl RecorderTask {
+    /// Writes events until `stop` is cancelled, then flushes the rest.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), BoxError> {
         loop {
             let first = tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
                 entry = self.queue.recv() => entry,
-                () = self.shared.due() => None,
+                () = self.shared.wait_for_flush() => None,
             };
-            self.step(first, &stop).await;
+            self.write_batch(first, &stop).await;
         }
         self.queue.close();
         while let Ok(entry) = self.queue.try_recv() {
-            self.step(Some(entry), &stop).await;
+            self.write_batch(Some(entry), &stop).await;
         }
         let now = self.shared.clock.mono();
-        let last = self.shared.folded.lock().take(now);
+        let last = self.shared.denials.lock().flush(now);
         self.shared.write(&last, &stop).await;
         Ok(())
     }
 
-    /// Writes what waits, as far as it goes into one transaction.
-    async fn step(&mut self, first: Option<Entry>, stop: &CancellationToken) {
-        let mut entries: Vec<Entry> = first.into_iter().collect();
+    /// Writes as many queued events as fit in one transaction, and any denials that are due.
+    async fn write_batch(&mut self, first: Option<QueuedEvent>, stop: &CancellationToken) {
+        let mut entries: Vec<QueuedEvent> = first.into_iter().collect();
         while entries.len() < MAX_EVENTS
             && let Ok(entry) = self.queue.try_recv()
         {
             entries.push(entry);
         }
         let (mut events, mut waiting) = (Vec::new(), Vec::new());
-        for Entry { event, written } in entries {
+        for QueuedEvent { event, written } in entries {
             events.push(event);
             waiting.push(written);
         }
         self.shared.write(&events, stop).await;
         for written in waiting {
-            // Whoever waited may have gone.
-            let _told = written.send(()).is_ok();
+            // The waiting request may have been cancelled.
+            let _notified = written.send(()).is_ok();
         }
         let denials = self.shared.take_denials();
         self.shared.write(&denials, stop).await;
@@ -263,22 +274,25 @@ mod tests {
     use hanse_state::objects::Page;
 
     #[tokio::test]
-    async fn while_nothing_is_written_requests_go_on_up_to_the_bound_and_no_event_is_lost() {
+    async fn stalled_writer_admits_requests_up_to_queue_limit_without_losing_events() {
         let objects = testing::objects();
-        let (recorder, writing) = Recorder::new(objects.clone(), SystemClock::shared(), &Metrics::default());
-        let all = (0..MAX_WAITING).map(|n| recorder.record(format!(r#"{{"auditID":"{n}"}}"#)));
-        for went_on in futures::future::join_all(all).await {
-            went_on.unwrap();
+        let (recorder, task) = Recorder::new(objects.clone(), SystemClock::shared(), &Metrics::default());
+        let all = (0..MAX_QUEUED_EVENTS).map(|n| recorder.record(format!(r#"{{"auditID":"{n}"}}"#)));
+        for result in futures::future::join_all(all).await {
+            result.unwrap();
         }
-        assert_eq!(recorder.shared.meters.ahead.get(), MAX_WAITING as u64);
-        let refused = recorder.record("{}".into()).await.unwrap_err();
-        assert_eq!(refused.code, 503, "{refused:?}");
-        assert_eq!(recorder.shared.meters.refused.get(), 1);
-        // The end comes at once: what waits is written all the same.
+        assert_eq!(
+            recorder.shared.counters.admitted_unrecorded.get(),
+            MAX_QUEUED_EVENTS as u64
+        );
+        let rejected = recorder.record("{}".into()).await.unwrap_err();
+        assert_eq!(rejected.code, 503, "{rejected:?}");
+        assert_eq!(recorder.shared.counters.rejected.get(), 1);
+        // Queued events are written even if shutdown is immediate.
         let stop = CancellationToken::new();
         stop.cancel();
-        writing.run(stop).await.unwrap();
+        task.run(stop).await.unwrap();
         let written = objects.list(&AUDIT_EVENTS, None, Page::default()).await.unwrap();
-        assert_eq!(written.items.len(), MAX_WAITING);
+        assert_eq!(written.items.len(), MAX_QUEUED_EVENTS);
     }
 }

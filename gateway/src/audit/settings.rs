@@ -1,4 +1,4 @@
-//! What an administrator says about the audit trail: how much is kept, and who else is given it.
+//! Audit log configuration: retention, policy rules and sinks.
 
 use super::policy::{AuditPolicy, AuditRule};
 use hanse_api::name::check_label;
@@ -8,31 +8,31 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Most sinks of an installation.
+/// Maximum number of sinks.
 const MAX_SINKS: usize = 16;
-/// How many events may be kept. Each costs some hundred bytes of memory on every server.
-const KEEP_EVENTS: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
-/// Most rules of an installation: each request is held against them.
+/// Allowed range of `keep_events`. Each event takes a few hundred bytes of memory on every server.
+const KEEP_EVENTS_RANGE: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
+/// Maximum number of rules. Every request is matched against them.
 const MAX_RULES: usize = 256;
-/// Bytes of an object in an event. What the store takes of an event is not much more.
-const BODY_BYTES: std::ops::RangeInclusive<usize> = 0..=12_288;
-/// Days that events may be kept.
-const KEEP_DAYS: std::ops::RangeInclusive<u32> = 1..=3_650;
+/// Allowed range of `max_body_bytes`. The upper bound is close to the store's size limit for an event.
+const BODY_BYTES_RANGE: std::ops::RangeInclusive<usize> = 0..=12_288;
+/// Allowed range of `keep_days`.
+const KEEP_DAYS_RANGE: std::ops::RangeInclusive<u32> = 1..=3_650;
 
-/// Section `[audit]` of `server.toml`: the same on every server, but for paths.
+/// The `[audit]` section of `server.toml`. It must be the same on every server, except for paths.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuditSettings {
-    /// Events that are kept at most.
+    /// Maximum number of events to keep.
     pub keep_events: u64,
-    /// Age of an event at most, in days.
+    /// Maximum age of an event, in days.
     pub keep_days: u32,
-    /// Bytes of an object, sent or stored, that is shown in an event where a rule wants it.
+    /// Maximum size in bytes of a request or response body that is recorded in an event.
     pub max_body_bytes: usize,
-    /// How much is told of which requests: the first rule that fits counts.
+    /// Policy rules. The first matching rule applies.
     #[serde(rename = "rule", skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<AuditRule>,
-    /// Who else is given every event, in order.
+    /// Sinks that receive every event, in order.
     #[serde(rename = "sink", skip_serializing_if = "Vec::is_empty")]
     pub sinks: Vec<AuditSink>,
 }
@@ -49,36 +49,36 @@ impl Default for AuditSettings {
     }
 }
 
-/// Somebody who is given every event: exactly one of the ways.
+/// A destination that receives every event. Exactly one of `file`, `syslog` and `webhook` must be set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditSink {
-    /// Name, a DNS label: what it was given is remembered under it.
+    /// Name of the sink, a DNS label. Delivery progress is stored under this name.
     pub name: String,
-    /// A file on the server that leads.
+    /// A file on the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileSink>,
-    /// A daemon that takes RFC 5424.
+    /// A syslog daemon that accepts RFC 5424 messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub syslog: Option<SyslogSink>,
-    /// An HTTPS endpoint that takes `audit.k8s.io/v1` EventLists.
+    /// An HTTPS endpoint that accepts `audit.k8s.io/v1` EventLists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub webhook: Option<WebhookSink>,
 }
 
-/// A file with one event in each line, and the older ones beside it.
+/// A rotated file with one event per line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FileSink {
-    /// Absolute path. Its folder must be there.
+    /// Absolute path of the file. Its directory must exist.
     pub path: PathBuf,
-    /// Size from which on a new one is begun, in MiB.
+    /// Size in MiB at which the file is rotated.
     #[serde(default = "default_max_mib")]
     pub max_mib: u64,
-    /// Older ones that are kept at most.
+    /// Maximum number of rotated files to keep.
     #[serde(default = "default_max_files")]
     pub max_files: usize,
-    /// How long older ones are kept at most, in days; 0: by number only.
+    /// Maximum age of rotated files, in days. 0 disables this limit.
     #[serde(default = "default_max_days")]
     pub max_days: u32,
 }
@@ -101,7 +101,7 @@ const fn default_max_days() -> u32 {
 pub struct SyslogSink {
     /// `unix:<path>`, `tcp://<host>:<port>` or `udp://<host>:<port>`.
     pub address: String,
-    /// Number of the facility: 13, "log audit", by default.
+    /// Syslog facility number. Defaults to 13 ("log audit").
     #[serde(default = "default_facility")]
     pub facility: u8,
 }
@@ -114,34 +114,34 @@ const fn default_facility() -> u8 {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookSink {
-    /// `https://...`, without secrets.
+    /// `https://` URL, without credentials.
     pub url: String,
-    /// File of mode 0600 with the token that is sent as `Authorization: Bearer`.
+    /// File with mode 0600 that contains the token to send as `Authorization: Bearer`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// File with the certificates of the authority that the endpoint's certificate comes from; the system's by default.
+    /// File with the CA certificates that verify the endpoint. Defaults to the system roots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
 }
 
-/// How much of the audit trail is kept. What comes first counts.
+/// Retention limits of the audit log. An event is removed when it exceeds either limit.
 #[derive(Clone, Debug)]
-pub struct AuditKept {
-    /// Events at most.
+pub struct AuditRetention {
+    /// Maximum number of events.
     pub events: u64,
-    /// Age of an event at most.
+    /// Maximum age of an event.
     pub age: Duration,
 }
 
-impl Default for AuditKept {
+impl Default for AuditRetention {
     fn default() -> Self {
-        AuditSettings::default().kept()
+        AuditSettings::default().retention()
     }
 }
 
-/// Where a syslog daemon listens.
+/// Address of a syslog daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Address {
+pub(super) enum SyslogAddress {
     Unix(PathBuf),
     /// `host:port`.
     Tcp(String),
@@ -149,61 +149,57 @@ pub(super) enum Address {
     Udp(String),
 }
 
-impl Address {
+impl SyslogAddress {
     pub(super) fn parse(text: &str) -> Option<Self> {
         if let Some(path) = text.strip_prefix("unix:") {
             return path.starts_with('/').then(|| Self::Unix(path.into()));
         }
-        let (way, place) = text.split_once("://")?;
-        let (host, port) = place.rsplit_once(':')?;
+        let (scheme, authority) = text.split_once("://")?;
+        let (host, port) = authority.rsplit_once(':')?;
         if host.is_empty() || !port.parse::<u16>().is_ok_and(|port| port > 0) {
             return None;
         }
-        match way {
-            "tcp" => Some(Self::Tcp(place.to_owned())),
-            "udp" => Some(Self::Udp(place.to_owned())),
+        match scheme {
+            "tcp" => Some(Self::Tcp(authority.to_owned())),
+            "udp" => Some(Self::Udp(authority.to_owned())),
             _ => None,
         }
     }
 }
 
 impl AuditSettings {
-    /// What is kept.
-    pub fn kept(&self) -> AuditKept {
-        AuditKept {
+    /// Returns the retention limits.
+    pub fn retention(&self) -> AuditRetention {
+        AuditRetention {
             events: self.keep_events,
             age: Duration::from_secs(u64::from(self.keep_days) * 86_400),
         }
     }
 
-    /// The rules.
+    /// Returns the audit policy.
     pub fn policy(&self) -> AuditPolicy {
         AuditPolicy::new(self.rules.clone(), self.max_body_bytes)
     }
 
-    /// Every fault: key and text.
-    pub fn faults(&self) -> Vec<(String, String)> {
-        let mut faults = Vec::new();
-        let mut require = |holds: bool, key: &str, fault: &str| {
-            if !holds {
-                faults.push((key.to_owned(), fault.to_owned()));
+    /// Validates the settings and returns the key and message of each error.
+    pub fn validate(&self) -> Vec<(String, String)> {
+        let mut errors = Vec::new();
+        let mut require = |is_valid: bool, key: &str, message: &str| {
+            if !is_valid {
+                errors.push((key.to_owned(), message.to_owned()));
             }
         };
         let (events, days) = (&self.keep_events, &self.keep_days);
         require(
-            KEEP_EVENTS.contains(events),
+            KEEP_EVENTS_RANGE.contains(events),
             "keep_events",
             "must be from 1000 to 1000000",
         );
-        require(KEEP_DAYS.contains(days), "keep_days", "must be from 1 to 3650");
-        let body = BODY_BYTES.contains(&self.max_body_bytes);
+        require(KEEP_DAYS_RANGE.contains(days), "keep_days", "must be from 1 to 3650");
+        let body = BODY_BYTES_RANGE.contains(&self.max_body_bytes);
         require(body, "max_body_bytes", "must be from 0 to 12288");
-        require(
-            self.rules.len() <= MAX_RULES,
-            "rule",
-            "there may be at most 256 of them",
-        );
-        require(self.sinks.len() <= MAX_SINKS, "sink", "there may be at most 16 of them");
+        require(self.rules.len() <= MAX_RULES, "rule", "must have at most 256 entries");
+        require(self.sinks.len() <= MAX_SINKS, "sink", "must have at most 16 entries");
         let names: BTreeSet<_> = self.sinks.iter().map(|sink| &sink.name).collect();
         require(
             names.len() == self.sinks.len(),
@@ -214,30 +210,30 @@ impl AuditSettings {
         let paths: BTreeSet<_> = files.iter().map(|file| &file.path).collect();
         require(paths.len() == files.len(), "sink", "two entries have the same file");
         for (n, rule) in self.rules.iter().enumerate() {
-            let of = |(key, fault): (&str, &str)| (format!("rule {}: {key}", n + 1), fault.to_owned());
-            faults.extend(rule.faults().into_iter().map(of));
+            let qualify = |(key, message): (&str, &str)| (format!("rule {}: {key}", n + 1), message.to_owned());
+            errors.extend(rule.validate().into_iter().map(qualify));
         }
         for sink in &self.sinks {
-            let of = |(key, fault): (&str, String)| (format!("sink {:?}: {key}", sink.name), fault);
-            faults.extend(sink.faults().into_iter().map(of));
+            let qualify = |(key, message): (&str, String)| (format!("sink {:?}: {key}", sink.name), message);
+            errors.extend(sink.validate().into_iter().map(qualify));
         }
-        faults
+        errors
     }
 }
 
 impl AuditSink {
-    fn faults(&self) -> Vec<(&'static str, String)> {
-        let mut faults = Vec::new();
-        if let Err(why) = check_label(&self.name) {
-            faults.push(("name", format!("{:?}: {why}", self.name)));
+    fn validate(&self) -> Vec<(&'static str, String)> {
+        let mut errors = Vec::new();
+        if let Err(reason) = check_label(&self.name) {
+            errors.push(("name", format!("{:?}: {reason}", self.name)));
         }
-        let ways = [self.file.is_some(), self.syslog.is_some(), self.webhook.is_some()];
-        if ways.iter().filter(|there| **there).count() != 1 {
-            faults.push(("file, syslog, webhook", "exactly one of them must be there".to_owned()));
+        let configured = [self.file.is_some(), self.syslog.is_some(), self.webhook.is_some()];
+        if configured.iter().filter(|is_set| **is_set).count() != 1 {
+            errors.push(("file, syslog, webhook", "exactly one of them must be set".to_owned()));
         }
-        let mut require = |holds: bool, key: &'static str, fault: &str| {
-            if !holds {
-                faults.push((key, fault.to_owned()));
+        let mut require = |is_valid: bool, key: &'static str, message: &str| {
+            if !is_valid {
+                errors.push((key, message.to_owned()));
             }
         };
         if let Some(file) = &self.file {
@@ -262,16 +258,16 @@ impl AuditSink {
         if let Some(syslog) = &self.syslog {
             require(syslog.facility <= 23, "syslog.facility", "must be from 0 to 23");
             let form = "must be unix:<path>, tcp://<host>:<port> or udp://<host>:<port>";
-            require(Address::parse(&syslog.address).is_some(), "syslog.address", form);
+            require(SyslogAddress::parse(&syslog.address).is_some(), "syslog.address", form);
         }
         if let Some(webhook) = &self.webhook {
             let good = webhook.url.parse::<Uri>().is_ok_and(|url| {
                 url.scheme_str() == Some("https") && url.authority().is_some_and(|a| !a.as_str().contains('@'))
             });
-            let fault = "must begin with https://, name a host, and hold no user or password";
-            require(good, "webhook.url", fault);
+            let message = "must start with https://, name a host, and contain no user or password";
+            require(good, "webhook.url", message);
         }
-        faults
+        errors
     }
 }
 
@@ -280,30 +276,36 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn faults(settings: Value) -> Vec<String> {
+    fn invalid_keys(settings: Value) -> Vec<String> {
         let settings: AuditSettings = serde_json::from_value(settings).unwrap();
-        settings.faults().into_iter().map(|(key, _)| key).collect()
+        settings.validate().into_iter().map(|(key, _)| key).collect()
     }
 
     #[test]
-    fn what_is_right_is_taken() {
-        assert_eq!(faults(json!({})), [""; 0]);
+    fn valid_settings_are_accepted() {
+        assert_eq!(invalid_keys(json!({})), [""; 0]);
         let good = json!({ "keep_events": 5000, "keep_days": 7, "sink": [
             { "name": "a", "file": { "path": "/var/log/hanse/audit.log" } },
             { "name": "b", "syslog": { "address": "unix:/dev/log" } },
             { "name": "c", "syslog": { "address": "udp://log.example.com:514", "facility": 4 } },
             { "name": "d", "webhook": { "url": "https://siem.example.com/x", "token_file": "/t" } },
         ]});
-        assert_eq!(faults(good), [""; 0]);
+        assert_eq!(invalid_keys(good), [""; 0]);
     }
 
     #[test]
-    fn addresses() {
-        assert_eq!(Address::parse("unix:/dev/log"), Some(Address::Unix("/dev/log".into())));
-        assert_eq!(Address::parse("tcp://h:1"), Some(Address::Tcp("h:1".into())));
+    fn syslog_addresses_are_parsed() {
         assert_eq!(
-            Address::parse("udp://[::1]:514"),
-            Some(Address::Udp("[::1]:514".into()))
+            SyslogAddress::parse("unix:/dev/log"),
+            Some(SyslogAddress::Unix("/dev/log".into()))
+        );
+        assert_eq!(
+            SyslogAddress::parse("tcp://h:1"),
+            Some(SyslogAddress::Tcp("h:1".into()))
+        );
+        assert_eq!(
+            SyslogAddress::parse("udp://[::1]:514"),
+            Some(SyslogAddress::Udp("[::1]:514".into()))
         );
         for bad in [
             "",
@@ -315,12 +317,12 @@ mod tests {
             "tls://h:1",
             "h:1",
         ] {
-            assert_eq!(Address::parse(bad), None, "{bad}");
+            assert_eq!(SyslogAddress::parse(bad), None, "{bad}");
         }
     }
 
     #[test]
-    fn every_fault_names_its_key() {
+    fn every_error_names_its_key() {
         let rule = json!({ "level": "Request", "nonResourceURLs": ["x"] });
         let bad = json!({ "keep_events": 1, "keep_days": 0, "max_body_bytes": 20000, "rule": [rule], "sink": [
             { "name": "A", "file": { "path": "audit.log", "max_mib": 0, "max_files": 0, "max_days": 9999 } },
@@ -349,7 +351,7 @@ mod tests {
             "sink \"b\": webhook.url",
             "sink \"c\": webhook.url",
         ];
-        assert_eq!(faults(bad), want);
+        assert_eq!(invalid_keys(bad), want);
         let unknown = json!({ "sink": [{ "name": "a", "file": { "path": "/x", "max_size": 1 } }] });
         assert!(serde_json::from_value::<AuditSettings>(unknown).is_err());
     }

@@ -1,56 +1,58 @@
-//! When each access key was last used. Requests note it in memory; once a minute what is new goes to the store, many keys in one
-//! transaction, and a key that is used all the time once in five minutes. So no request writes, and what other servers know is
-//! some minutes behind.
+//! Tracks when each access key was last used.
+//!
+//! Requests record a use only in memory. Once a minute, new uses are written to the store in batches, and a key in
+//! constant use is written every five minutes. Requests therefore never write, and other servers see a use a few
+//! minutes late.
 
 use hanse_api::kinds::KEY_ACTIVITIES;
 use hanse_api::resources::{AccessKey, KeyActivity, KeyActivitySpec};
 use hanse_api::{ObjectMeta, Timestamp};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two writings.
-pub(crate) const EVERY: Duration = Duration::from_secs(60);
-/// What is stored of a key in use is at most so old, and one [`EVERY`].
-const GRAIN: Duration = Duration::from_secs(300);
-/// Shortest time after which an unused key may end: less could end one that is in use at another server.
-pub(crate) const IDLE_MIN: Duration = Duration::from_secs(600);
-/// Keys that are remembered between two writings. Of more, the use is not noted until some were written.
-const MAX: usize = 100_000;
-/// Keys in one transaction.
-const AT_ONCE: usize = 100;
-/// Tries while other servers write about the same keys.
-const ROUNDS: usize = 3;
-/// Time for the last writing, when the server stops.
-const PARTING: Duration = Duration::from_secs(1);
+/// Interval between flushes.
+pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
+/// Granularity of stored times. For a key in use, the stored time lags by at most this plus one [`FLUSH_INTERVAL`].
+const GRANULARITY: Duration = Duration::from_secs(300);
+/// Minimum idle timeout of a key. A shorter one could expire a key that is in use on another server.
+pub(crate) const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Maximum number of keys tracked between flushes. Uses of further keys are dropped until the next flush.
+const MAX_PENDING_KEYS: usize = 100_000;
+/// Maximum number of keys per transaction.
+const BATCH_SIZE: usize = 100;
+/// Maximum number of attempts when other servers write the same keys.
+const MAX_ATTEMPTS: usize = 3;
+/// Timeout of the final flush at shutdown.
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Knows when keys were used. Cheap to clone.
+/// Tracker of the last use of access keys. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Activity {
+pub(crate) struct ActivityTracker {
     objects: Objects,
-    seen: Arc<Mutex<HashMap<String, Timestamp>>>,
+    pending: Arc<Mutex<HashMap<String, Timestamp>>>,
 }
 
-/// Keys and when they were used.
-type Seen = Vec<(String, Timestamp)>;
+/// Key names and their last-use times.
+type KeyUses = Vec<(String, Timestamp)>;
 
-fn place(key: &str) -> ObjectKey {
+fn activity_key(key: &str) -> ObjectKey {
     ObjectKey::new(&KEY_ACTIVITIES, "", key)
 }
 
-/// A use that cannot be read is none.
-fn read(stored: &Stored) -> Timestamp {
+/// Decodes a stored last-use time. A malformed object counts as never used.
+fn decode(stored: &StoredObject) -> Timestamp {
     let activity = serde_json::from_slice::<KeyActivity>(&stored.value);
-    activity.map(|found| found.spec.last).unwrap_or_default()
+    activity.map(|activity| activity.spec.last).unwrap_or_default()
 }
 
-/// What is stored about a key.
-fn written(key: &str, last: Timestamp) -> Result<bytes::Bytes, serde_json::Error> {
+/// Encodes the KeyActivity object of a key.
+fn encode(key: &str, last: Timestamp) -> Result<bytes::Bytes, serde_json::Error> {
     let activity = KeyActivity {
         api_version: KEY_ACTIVITIES.api_version(),
         kind: KEY_ACTIVITIES.kind.to_owned(),
@@ -64,106 +66,107 @@ fn written(key: &str, last: Timestamp) -> Result<bytes::Bytes, serde_json::Error
     serde_json::to_vec(&activity).map(Into::into)
 }
 
-/// Whether a use must be written now, beside what is stored: the first one, one that is much later, and the last one of a key that
-/// has been quiet since.
-fn is_due(seen: Timestamp, stored: Option<Timestamp>, now: Timestamp) -> bool {
-    stored.is_none_or(|stored| seen.since(stored) >= GRAIN) || now.since(seen) >= GRAIN
+/// Returns true if a use must be written now: it is the first, it is much later than the stored one, or the key has
+/// been idle since.
+fn is_due(last_use: Timestamp, stored: Option<Timestamp>, now: Timestamp) -> bool {
+    stored.is_none_or(|stored| last_use.since(stored) >= GRANULARITY) || now.since(last_use) >= GRANULARITY
 }
 
-impl Activity {
+impl ActivityTracker {
     pub(crate) fn new(objects: Objects) -> Self {
         Self {
             objects,
-            seen: Arc::default(),
+            pending: Arc::default(),
         }
     }
 
-    /// Notes that a key is used now.
-    pub(crate) fn used(&self, key: &str, now: Timestamp) {
-        let mut seen = self.seen.lock();
-        if let Some(last) = seen.get_mut(key) {
+    /// Records a use of `key`.
+    pub(crate) fn record_use(&self, key: &str, now: Timestamp) {
+        let mut pending = self.pending.lock();
+        if let Some(last) = pending.get_mut(key) {
             *last = now.max(*last);
-        } else if seen.len() < MAX {
-            seen.insert(key.to_owned(), now);
+        } else if pending.len() < MAX_PENDING_KEYS {
+            pending.insert(key.to_owned(), now);
         }
     }
 
-    /// When a key was last used, as far as it is known here.
-    pub(crate) async fn last(&self, key: &str) -> Result<Option<Timestamp>, ObjectError> {
-        let here = self.seen.lock().get(key).copied();
-        let stored = self.objects.get_local(&place(key)).await?;
-        Ok(here.max(stored.as_ref().map(read)))
+    /// Returns the last use of a key that this server knows of.
+    pub(crate) async fn last_use(&self, key: &str) -> Result<Option<Timestamp>, ObjectError> {
+        let local = self.pending.lock().get(key).copied();
+        let stored = self.objects.get_local(&activity_key(key)).await?;
+        Ok(local.max(stored.as_ref().map(decode)))
     }
 
-    /// When a key ends because nobody uses it; none if that does not end it.
-    pub(crate) async fn idle_end(&self, key: &AccessKey) -> Result<Option<Timestamp>, ObjectError> {
-        let Some(idle) = key.spec.idle() else {
+    /// Returns the time at which a key expires from inactivity, or `None` if it has no idle timeout.
+    pub(crate) async fn idle_expiry(&self, key: &AccessKey) -> Result<Option<Timestamp>, ObjectError> {
+        let Some(idle) = key.spec.idle_timeout() else {
             return Ok(None);
         };
-        let last = self.last(&key.metadata.name).await?;
-        let known = [key.metadata.creation_timestamp, key.spec.rotated, last];
-        Ok(known.into_iter().max().flatten().map(|last| last.plus(idle)))
+        let last = self.last_use(&key.metadata.name).await?;
+        let candidates = [key.metadata.creation_timestamp, key.spec.rotated, last];
+        Ok(candidates.into_iter().max().flatten().map(|last| last.plus(idle)))
     }
 
-    /// Writes what is new, until `stop`; then what is left.
+    /// Flushes periodically until `stop` is cancelled, then flushes everything that is left.
     pub(crate) async fn run(self, clock: SharedClock, stop: CancellationToken) -> Result<(), BoxError> {
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = clock.sleep(EVERY) => {}
+                () = clock.sleep(FLUSH_INTERVAL) => {}
             }
-            // Without a majority it would take seconds, which a server that stops does not have.
+            // Without a quorum, a write takes seconds, which must not delay shutdown.
             let written = tokio::select! {
                 () = stop.cancelled() => break,
-                written = self.write(clock.wall(), false) => written,
+                written = self.flush(clock.wall(), false) => written,
             };
             if let Err(error) = written {
-                tracing::debug!(%error, "when access keys were used cannot be written now");
+                tracing::debug!(%error, "failed to store the last-use times of access keys");
             }
         }
-        let rest = timeout(clock.as_ref(), PARTING, self.write(clock.wall(), true)).await;
-        if !matches!(rest, Ok(Ok(()))) {
-            tracing::info!("when access keys were used in the last minutes could not be written");
+        let result = timeout(clock.as_ref(), SHUTDOWN_FLUSH_TIMEOUT, self.flush(clock.wall(), true)).await;
+        if !matches!(result, Ok(Ok(()))) {
+            tracing::info!("failed to store the latest last-use times of access keys at shutdown");
         }
         Ok(())
     }
 
-    /// Writes what is due, or `all`. Other servers write about the same keys: what they were faster with is looked at again.
-    async fn write(&self, now: Timestamp, all: bool) -> Result<(), ObjectError> {
-        let mut due: Seen = {
-            let seen = self.seen.lock();
-            seen.iter().map(|(key, last)| (key.clone(), *last)).collect()
+    /// Writes the uses that are due, or all of them if `all` is set. Retries batches that conflict with another
+    /// server's write.
+    async fn flush(&self, now: Timestamp, all: bool) -> Result<(), ObjectError> {
+        let mut due: KeyUses = {
+            let pending = self.pending.lock();
+            pending.iter().map(|(key, last)| (key.clone(), *last)).collect()
         };
-        for _ in 0..ROUNDS {
-            let mut again = Seen::new();
-            for some in due.chunks(AT_ONCE) {
-                if !self.write_some(some, now, all).await? {
-                    again.extend_from_slice(some);
+        for _ in 0..MAX_ATTEMPTS {
+            let mut conflicted = KeyUses::new();
+            for batch in due.chunks(BATCH_SIZE) {
+                if !self.flush_batch(batch, now, all).await? {
+                    conflicted.extend_from_slice(batch);
                 }
             }
-            if again.is_empty() {
+            if conflicted.is_empty() {
                 break;
             }
-            due = again;
+            due = conflicted;
         }
         Ok(())
     }
 
-    /// False when somebody else wrote about one of them at this moment.
-    async fn write_some(&self, some: &[(String, Timestamp)], now: Timestamp, all: bool) -> Result<bool, ObjectError> {
+    /// Writes one batch. Returns false if another server wrote one of its keys concurrently.
+    async fn flush_batch(&self, batch: &[(String, Timestamp)], now: Timestamp, all: bool) -> Result<bool, ObjectError> {
         let (mut ops, mut done) = (Vec::new(), Vec::new());
-        for (name, last) in some {
-            let key = place(name);
+        for (name, last) in batch {
+            let key = activity_key(name);
             let stored = self.objects.get_local(&key).await?;
-            let known = stored.as_ref().map(read);
-            if known.is_some_and(|known| known >= *last) {
+            let stored_time = stored.as_ref().map(decode);
+            if stored_time.is_some_and(|stored_time| stored_time >= *last) {
                 done.push((name, *last));
                 continue;
             }
-            if !all && !is_due(*last, known, now) {
+            if !all && !is_due(*last, stored_time, now) {
                 continue;
             }
-            let Ok(value) = written(name, *last) else { continue };
+            let Ok(value) = encode(name, *last) else { continue };
             ops.push(match stored {
                 None => Op::Create { key, value },
                 Some(stored) => Op::Update {
@@ -177,14 +180,14 @@ impl Activity {
         if !ops.is_empty() {
             match self.objects.commit(ops).await {
                 Ok(_) => {}
-                Err(ObjectError::Failed { .. }) => return Ok(false),
+                Err(ObjectError::PreconditionFailed { .. }) => return Ok(false),
                 Err(error) => return Err(error),
             }
         }
-        let mut seen = self.seen.lock();
+        let mut pending = self.pending.lock();
         for (name, last) in done {
-            if seen.get(name) == Some(&last) {
-                seen.remove(name);
+            if pending.get(name) == Some(&last) {
+                pending.remove(name);
             }
         }
         Ok(true)
@@ -197,43 +200,46 @@ mod tests {
     use crate::audit::testing::objects;
 
     #[tokio::test]
-    async fn servers_write_about_the_same_keys_seldom_and_lose_no_last_use() {
+    async fn concurrent_servers_write_rarely_and_keep_the_last_use() {
         let objects = objects();
-        let (here, there) = (Activity::new(objects.clone()), Activity::new(objects.clone()));
+        let (here, there) = (
+            ActivityTracker::new(objects.clone()),
+            ActivityTracker::new(objects.clone()),
+        );
         let at = |seconds: i64| Timestamp::from_millis(seconds * 1000);
-        // More than one transaction of them.
+        // More keys than fit in one transaction.
         let keys: Vec<String> = (0..250).map(|n| format!("k{n}")).collect();
-        keys.iter().for_each(|key| here.used(key, at(1000)));
-        keys.iter().for_each(|key| there.used(key, at(1010)));
-        let (one, other) = tokio::join!(here.write(at(1020), false), there.write(at(1020), false));
+        keys.iter().for_each(|key| here.record_use(key, at(1000)));
+        keys.iter().for_each(|key| there.record_use(key, at(1010)));
+        let (one, other) = tokio::join!(here.flush(at(1020), false), there.flush(at(1020), false));
         assert!(one.is_ok() && other.is_ok());
         let written = objects.store().revision();
         for key in &keys {
-            let stored = objects.get_local(&place(key)).await.unwrap().unwrap();
-            assert!([at(1000), at(1010)].contains(&read(&stored)));
-            assert_eq!(there.last(key).await.unwrap(), Some(at(1010)));
+            let stored = objects.get_local(&activity_key(key)).await.unwrap().unwrap();
+            assert!([at(1000), at(1010)].contains(&decode(&stored)));
+            assert_eq!(there.last_use(key).await.unwrap(), Some(at(1010)));
         }
-        there.used("k7", at(1200));
-        there.write(at(1210), false).await.unwrap();
+        there.record_use("k7", at(1200));
+        there.flush(at(1210), false).await.unwrap();
         assert_eq!(objects.store().revision(), written, "not yet");
-        there.write(at(1500), false).await.unwrap();
+        there.flush(at(1500), false).await.unwrap();
         assert_eq!(
-            here.last("k7").await.unwrap(),
+            here.last_use("k7").await.unwrap(),
             Some(at(1200)),
             "it has been quiet since"
         );
-        here.used("k8", at(1505));
-        here.write(at(1506), true).await.unwrap();
+        here.record_use("k8", at(1505));
+        here.flush(at(1506), true).await.unwrap();
         assert_eq!(
-            there.last("k8").await.unwrap(),
+            there.last_use("k8").await.unwrap(),
             Some(at(1505)),
-            "a server that stops says what it knows"
+            "a server flushes everything at shutdown"
         );
-        assert!(here.seen.lock().is_empty());
+        assert!(here.pending.lock().is_empty());
     }
 
     #[test]
-    fn a_key_in_use_is_written_about_now_and_then_and_its_last_use_in_the_end() {
+    fn use_is_due_when_first_stale_or_final() {
         let at = |seconds: i64| Timestamp::from_millis(seconds * 1000);
         assert!(is_due(at(1000), None, at(1000)), "the first use");
         assert!(!is_due(at(1000), Some(at(900)), at(1010)));
@@ -242,16 +248,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn activity_round_trips() {
         let last = Timestamp::from_millis(1_700_000_000_000);
-        let stored = |value: bytes::Bytes| Stored {
+        let stored = |value: bytes::Bytes| StoredObject {
             namespace: String::new(),
             name: "a".into(),
             value,
             revision: 1,
             created: 1,
         };
-        assert_eq!(read(&stored(written("a", last).unwrap())), last);
-        assert_eq!(read(&stored("nonsense".into())), Timestamp::default());
+        assert_eq!(decode(&stored(encode("a", last).unwrap())), last);
+        assert_eq!(decode(&stored("nonsense".into())), Timestamp::default());
     }
 }

@@ -1,56 +1,59 @@
-//! Reads credentials from a request. No credentials, empty ones and several at once are all "none": the type has no
-//! value for "anonymous", so nothing can slip through.
+//! Parses bearer credentials from a request.
+//!
+//! Missing, empty and multiple credentials all yield `None`. There is no value for an anonymous caller, so one cannot
+//! be accepted by accident.
 
 use http::header::{AUTHORIZATION, HeaderMap};
 use std::fmt;
 
-/// What every access key begins with, so that leaked ones can be searched for.
+/// Prefix of every access key, so that secret scanners can find leaked keys.
 pub const ACCESS_KEY_PREFIX: &str = "hak1";
-/// What every enrolment token begins with.
+/// Prefix of every enrolment token.
 pub const ENROLMENT_TOKEN_PREFIX: &str = "het1";
-/// What every token begins with that comes from an access key.
+/// Prefix of every scoped token.
 pub(crate) const SCOPED_TOKEN_PREFIX: &str = "hst1";
-/// Longest part of a key.
-const MAX_PART: usize = 128;
-/// Longest ID token.
-const MAX_TOKEN: usize = 16 * 1024;
+/// Maximum length of a key's secret.
+const MAX_SECRET_LEN: usize = 128;
+/// Maximum length of an ID token.
+const MAX_ID_TOKEN_LEN: usize = 16 * 1024;
 
-/// An access key as the caller sent it. `Debug` shows the public id only.
+/// An access key as the caller presented it. `Debug` shows only the public ID.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Presented {
-    /// Public id: the name of the AccessKey object.
+pub(crate) struct PresentedKey {
+    /// Public ID, which is the name of the AccessKey object.
     pub(crate) id: String,
     /// The secret.
     pub(crate) secret: String,
 }
 
-impl fmt::Debug for Presented {
+impl fmt::Debug for PresentedKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Presented")
+        f.debug_struct("PresentedKey")
             .field("id", &self.id)
             .finish_non_exhaustive()
     }
 }
 
-/// The access key in the `Authorization` header, if there is exactly one and it has the right form.
-pub(crate) fn presented(headers: &HeaderMap) -> Option<Presented> {
-    token(headers).and_then(read_key)
+/// Returns the access key in the `Authorization` header, if there is exactly one header and the key is well-formed.
+pub(crate) fn presented_key(headers: &HeaderMap) -> Option<PresentedKey> {
+    bearer_token(headers).and_then(parse_access_key)
 }
 
-/// The ID token of an identity provider there, in the same way: three parts, the first of which is a JSON object.
+/// Returns the ID token in the `Authorization` header, if it looks like a JWT: three parts, the first of which is a
+/// JSON object.
 pub(crate) fn id_token(headers: &HeaderMap) -> Option<&str> {
     let part = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
     let parts = |token: &str| token.split('.').count() == 3 && token.split('.').all(part);
-    token(headers).filter(|token| token.len() <= MAX_TOKEN && token.starts_with("eyJ") && parts(token))
+    bearer_token(headers).filter(|token| token.len() <= MAX_ID_TOKEN_LEN && token.starts_with("eyJ") && parts(token))
 }
 
-/// The sealed part of a token that came from an access key.
+/// Returns the sealed part of a scoped token in the `Authorization` header.
 pub(crate) fn scoped_token(headers: &HeaderMap) -> Option<&str> {
-    let (prefix, sealed) = token(headers)?.split_once('.')?;
+    let (prefix, sealed) = bearer_token(headers)?.split_once('.')?;
     (prefix == SCOPED_TOKEN_PREFIX && !sealed.is_empty()).then_some(sealed)
 }
 
-fn token(headers: &HeaderMap) -> Option<&str> {
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let (Some(value), None) = (values.next(), values.next()) else {
         return None;
@@ -59,32 +62,32 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// The access key that a text is, if it has the right form.
-pub(crate) fn read_key(token: &str) -> Option<Presented> {
+/// Parses an access key.
+pub(crate) fn parse_access_key(token: &str) -> Option<PresentedKey> {
     let mut parts = token.split('.');
     let (Some(ACCESS_KEY_PREFIX), Some(id), Some(secret), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
         return None;
     };
-    let fits = |part: &str| {
+    let is_well_formed = |part: &str| {
         !part.is_empty()
-            && part.len() <= MAX_PART
+            && part.len() <= MAX_SECRET_LEN
             && part.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
     };
     let id_is_name = hanse_api::name::check_label(id).is_ok();
-    (id_is_name && fits(secret)).then(|| Presented {
+    (id_is_name && is_well_formed(secret)).then(|| PresentedKey {
         id: id.to_owned(),
         secret: secret.to_owned(),
     })
 }
 
-/// An access key in the form in which it is handed to its owner, once.
+/// Formats an access key as it is shown, once, to its owner.
 pub fn access_key(id: &str, secret: &str) -> String {
     format!("{ACCESS_KEY_PREFIX}.{id}.{secret}")
 }
 
-/// An enrolment token in the form in which it is handed out, once. It pins the control plane's CA.
+/// Formats an enrolment token as it is shown, once, to its creator. The token pins the control plane's CA.
 pub fn enrolment_token(id: &str, secret: &str, ca_sha256: &str) -> String {
     format!("{ENROLMENT_TOKEN_PREFIX}.{id}.{secret}.{ca_sha256}")
 }
@@ -93,26 +96,26 @@ pub fn enrolment_token(id: &str, secret: &str, ca_sha256: &str) -> String {
 mod tests {
     use super::*;
 
-    fn with(values: &[&str]) -> Option<Presented> {
+    fn parse_headers(values: &[&str]) -> Option<PresentedKey> {
         let mut headers = HeaderMap::new();
         for value in values {
             headers.append(AUTHORIZATION, value.parse().unwrap());
         }
-        presented(&headers)
+        presented_key(&headers)
     }
 
     #[test]
-    fn a_key_is_read() {
+    fn access_key_is_parsed() {
         let key = access_key("abc-1", "s3cret_-");
         for scheme in ["Bearer", "bearer", "BEARER"] {
-            let got = with(&[&format!("{scheme} {key}")]).unwrap();
-            assert_eq!((got.id.as_str(), got.secret.as_str()), ("abc-1", "s3cret_-"));
-            assert!(!format!("{got:?}").contains("s3cret"));
+            let parsed = parse_headers(&[&format!("{scheme} {key}")]).unwrap();
+            assert_eq!((parsed.id.as_str(), parsed.secret.as_str()), ("abc-1", "s3cret_-"));
+            assert!(!format!("{parsed:?}").contains("s3cret"));
         }
     }
 
     #[test]
-    fn everything_else_is_no_credentials() {
+    fn malformed_credentials_are_ignored() {
         let long = format!("Bearer hak1.a.{}", "x".repeat(200));
         for bad in [
             &[][..],
@@ -133,19 +136,22 @@ mod tests {
             &["Bearer hak1.A.b"],
             &[long.as_str()],
         ] {
-            assert_eq!(with(bad), None, "{bad:?}");
+            assert_eq!(parse_headers(bad), None, "{bad:?}");
         }
     }
 
     #[test]
-    fn an_id_token_is_no_access_key_and_the_reverse() {
-        let found = |value: &str| {
+    fn id_tokens_and_access_keys_are_distinguished() {
+        let classify = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.append(AUTHORIZATION, value.parse().unwrap());
-            (presented(&headers).is_some(), id_token(&headers).is_some())
+            (presented_key(&headers).is_some(), id_token(&headers).is_some())
         };
-        assert_eq!(found("Bearer eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiIxIn0.c2ln"), (false, true));
-        assert_eq!(found("Bearer hak1.a.b"), (true, false));
+        assert_eq!(
+            classify("Bearer eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiIxIn0.c2ln"),
+            (false, true)
+        );
+        assert_eq!(classify("Bearer hak1.a.b"), (true, false));
         for bad in [
             "eyJhbGciOiJub25lIn0.eyJzdWIiOiIxIn0.",
             "eyJ.eyJ",
@@ -153,9 +159,9 @@ mod tests {
             "eyJ.e+J.a",
             "xeyJ.a.b",
         ] {
-            assert_eq!(found(&format!("Bearer {bad}")), (false, false), "{bad}");
+            assert_eq!(classify(&format!("Bearer {bad}")), (false, false), "{bad}");
         }
-        let long = format!("Bearer eyJ.{}.a", "a".repeat(MAX_TOKEN));
-        assert_eq!(found(&long), (false, false));
+        let long = format!("Bearer eyJ.{}.a", "a".repeat(MAX_ID_TOKEN_LEN));
+        assert_eq!(classify(&long), (false, false));
     }
 }

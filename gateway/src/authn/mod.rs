@@ -1,6 +1,8 @@
-//! Who asks. Access keys are looked up in this server's own applied state for every request, unless nothing at all was applied since
-//! the last look. So a key that is revoked or disabled stops working as soon as the change is applied here; requests that go on for
-//! long are told of changes ([`revocation`]).
+//! Authentication of access keys, scoped tokens and ID tokens.
+//!
+//! Every request looks up its access key in this server's applied state. A cached result is used only if nothing was
+//! applied since. A revoked or disabled key therefore stops working as soon as this server applies the change.
+//! Long-running requests are notified of changes ([`revocation`]).
 
 pub(crate) mod activity;
 mod bearer;
@@ -10,13 +12,13 @@ mod scoped;
 pub(crate) mod sessions;
 
 pub use bearer::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, access_key, enrolment_token};
-pub(crate) use bearer::{Presented, SCOPED_TOKEN_PREFIX, read_key};
+pub(crate) use bearer::{PresentedKey, SCOPED_TOKEN_PREFIX, parse_access_key};
 pub(crate) use scoped::ScopedToken;
 
-use crate::apiserver::backend::failed;
-use crate::directory::{Directory, Found};
-use crate::oidc::{Oidc, Person, Refusal, ended_at, identity_name, open};
-use activity::Activity;
+use crate::apiserver::backend::registry_error;
+use crate::directory::{LookupCache, RbacCache};
+use crate::oidc::{ExternalUser, Oidc, ProviderError, ended_at, identity_name, open};
+use activity::ActivityTracker;
 use hanse_api::Timestamp;
 use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, KindName, USERS};
@@ -25,77 +27,77 @@ use hanse_api::status::{Reason, Status};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::seal::Sealer;
-use hanse_state::objects::{ObjectKey, Objects, Stored};
+use hanse_state::objects::{ObjectKey, Objects, StoredObject};
 use http::HeaderMap;
-use impersonate::Wish;
+use impersonate::ImpersonationRequest;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Lookups at the leader at once. Only keys that this server does not know need one, such as those made a moment ago
-/// elsewhere; guessing at ids must not become a load on the leader.
-const REMOTE_LOOKUPS: usize = 4;
-/// Time for one of them.
-const REMOTE_LOOKUP: Duration = Duration::from_secs(2);
+/// Maximum number of concurrent lookups at the leader. They are needed only for keys that this server has not applied
+/// yet. The limit keeps ID guessing from overloading the leader.
+const MAX_LEADER_LOOKUPS: usize = 4;
+/// Timeout of a lookup at the leader.
+const LEADER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Types of keys that requests may come with; one that sets a password does just that.
-const OF_REQUESTS: [&str; 3] = ["", "User", LOGIN];
-/// Type of the key of a login.
-pub(crate) const LOGIN: &str = "Login";
-/// Type of a key that sets a password, once.
-pub(crate) const RESET: &str = "Reset";
+/// Key types that can authenticate requests. A reset key can only set a password.
+const REQUEST_KEY_TYPES: [&str; 3] = ["", "User", LOGIN_KEY_TYPE];
+/// Type of a key created by a login.
+pub(crate) const LOGIN_KEY_TYPE: &str = "Login";
+/// Type of a one-time key that sets a password.
+pub(crate) const RESET_KEY_TYPE: &str = "Reset";
 
-/// What a caller showed, to look at it again later.
+/// The credential that a caller presented, kept for later revalidation.
 #[derive(Clone, Debug)]
-enum Shown {
-    /// An access key: the hash of the secret that was shown, to notice when that is good no more.
-    Key(String),
-    /// A token that came from the access key.
+enum Credential {
+    /// Hash of the presented access key secret, used to detect a rotation.
+    AccessKey(String),
+    /// A token derived from an access key.
     Scoped(Box<ScopedToken>),
-    /// An ID token about this person. It cannot be replaced, and ends by itself.
-    Token(Box<Person>),
+    /// The user described by an ID token. The token cannot be rotated and simply expires.
+    IdToken(Box<ExternalUser>),
 }
 
-/// A caller whose credentials hold.
+/// An authenticated caller and the credential that was used.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
-    /// Who he is.
+    /// The authenticated principal.
     pub(crate) principal: Principal,
     /// Name of the AccessKey object; empty for an ID token.
     pub(crate) key: String,
-    /// Its type, such as `Login`.
+    /// Type of the key, such as `Login`.
     pub(crate) kind: String,
-    /// What was shown.
-    shown: Shown,
+    /// The presented credential.
+    credential: Credential,
     /// When the key or token expires.
     pub(crate) expires: Option<Timestamp>,
-    /// Whether the key ends when it is not used: what goes on for long is a use.
-    pub(crate) idles: bool,
-    /// Whom he wants to be in this request; nothing: himself.
-    pub(crate) wish: Option<Wish>,
+    /// True if the key has an idle timeout. A long-running request then counts as continued use.
+    pub(crate) has_idle_timeout: bool,
+    /// Impersonation that this request asks for, if any.
+    pub(crate) impersonation: Option<ImpersonationRequest>,
 }
 
-/// Checks access keys.
+/// Authenticates requests.
 #[derive(Clone)]
 pub(crate) struct Authenticator {
     objects: Objects,
     clock: SharedClock,
-    /// Opens tokens that came from access keys.
+    /// Opens scoped tokens.
     sealer: Sealer,
-    remote: Arc<Semaphore>,
-    directory: Directory,
-    activity: Activity,
+    leader_lookups: Arc<Semaphore>,
+    directory: RbacCache,
+    activity: ActivityTracker,
     oidc: Option<Arc<Oidc>>,
-    /// By id and hash of the key that was shown.
-    known: Found<Identity>,
+    /// Cache of identities, by key ID and secret hash.
+    cache: LookupCache<Identity>,
 }
 
 impl Authenticator {
     pub(crate) fn new(
         objects: Objects,
         (clock, sealer): (SharedClock, Sealer),
-        (directory, activity): (Directory, Activity),
+        (directory, activity): (RbacCache, ActivityTracker),
         oidc: Option<Arc<Oidc>>,
     ) -> Self {
         Self {
@@ -105,14 +107,15 @@ impl Authenticator {
             directory,
             activity,
             oidc,
-            remote: Arc::new(Semaphore::new(REMOTE_LOOKUPS)),
-            known: Found::default(),
+            leader_lookups: Arc::new(Semaphore::new(MAX_LEADER_LOOKUPS)),
+            cache: LookupCache::default(),
         }
     }
 
-    /// What a failure is counted by, if the request shows anything that could hold: the id of its access key, or nothing more.
-    pub(crate) fn shown(headers: &HeaderMap) -> Option<Option<String>> {
-        match bearer::presented(headers) {
+    /// Returns the key under which a failed attempt is throttled: `Some(Some(id))` for an access key, `Some(None)` for
+    /// another token, and `None` without well-formed credentials.
+    pub(crate) fn throttle_key(headers: &HeaderMap) -> Option<Option<String>> {
+        match bearer::presented_key(headers) {
             Some(presented) => Some(Some(presented.id)),
             None => bearer::id_token(headers)
                 .or_else(|| bearer::scoped_token(headers))
@@ -120,203 +123,212 @@ impl Authenticator {
         }
     }
 
-    /// The caller behind a request, or 401. The reason goes to the log only.
+    /// Authenticates a request, or fails with 401. The reason is only logged.
     pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
-        if let Some(presented) = bearer::presented(headers) {
-            return self.by_key(&presented).await;
+        if let Some(presented) = bearer::presented_key(headers) {
+            return self.authenticate_key(&presented).await;
         }
         match bearer::scoped_token(headers) {
-            Some(sealed) => self.by_scoped_token(sealed).await,
-            None => self.authenticate_token(headers).await,
+            Some(sealed) => self.authenticate_scoped_token(sealed).await,
+            None => self.authenticate_id_token(headers).await,
         }
     }
 
-    async fn by_scoped_token(&self, sealed: &str) -> Result<Identity, Box<Status>> {
+    async fn authenticate_scoped_token(&self, sealed: &str) -> Result<Identity, Box<Status>> {
         let token: Option<ScopedToken> = open(&self.sealer, self.clock.wall(), sealed);
-        let token = token.ok_or_else(|| unauthorized("no token of ours, or one that is over"))?;
-        let owner = self.by_hash(&token.key, token.secret_sha256.clone()).await?;
+        let token = token.ok_or_else(|| unauthorized("invalid or expired scoped token"))?;
+        let owner = self
+            .authenticate_key_hash(&token.key, token.secret_sha256.clone())
+            .await?;
         token.narrow(owner)
     }
 
-    /// Whoever an access key belongs to that a caller shows beside his own.
-    pub(crate) async fn by_text(&self, key: &str) -> Result<Identity, Box<Status>> {
-        let presented = read_key(key).ok_or_else(|| unauthorized("no access key"))?;
-        self.by_key(&presented).await
+    /// Authenticates an access key that is passed as data, separately from the caller's own credentials.
+    pub(crate) async fn authenticate_key_text(&self, key: &str) -> Result<Identity, Box<Status>> {
+        let presented = parse_access_key(key).ok_or_else(|| unauthorized("malformed access key"))?;
+        self.authenticate_key(&presented).await
     }
 
-    async fn by_key(&self, presented: &Presented) -> Result<Identity, Box<Status>> {
-        self.by_hash(&presented.id, sha256_hex(presented.secret.as_bytes()))
+    async fn authenticate_key(&self, presented: &PresentedKey) -> Result<Identity, Box<Status>> {
+        self.authenticate_key_hash(&presented.id, sha256_hex(presented.secret.as_bytes()))
             .await
     }
 
-    /// Who knows the secret with this hash of the access key `id`.
-    async fn by_hash(&self, id: &str, hash: String) -> Result<Identity, Box<Status>> {
-        let shown = [id.as_bytes(), b".", hash.as_bytes()].concat();
+    /// Authenticates the access key `id` by the hash of the presented secret.
+    async fn authenticate_key_hash(&self, id: &str, hash: String) -> Result<Identity, Box<Status>> {
+        let cache_key = [id.as_bytes(), b".", hash.as_bytes()].concat();
         let now = self.clock.wall();
-        let state = self.directory.state();
-        let holds = |identity: &Identity| identity.expires.is_none_or(|end| end > now);
-        let identity = match self.known.get(&shown, state).filter(holds) {
+        let state = self.directory.version();
+        let is_unexpired = |identity: &Identity| identity.expires.is_none_or(|end| end > now);
+        let identity = match self.cache.get(&cache_key, state).filter(is_unexpired) {
             Some(identity) => identity,
             None => {
-                let key = self.stored(&ACCESS_KEYS, id).await?;
+                let key = self.get_stored(&ACCESS_KEYS, id).await?;
                 let key = key.ok_or_else(|| unauthorized("unknown access key"))?;
-                let identity = self.identity(&key, hash).await?;
-                // The end of one that ends unused moves with each use.
-                if !identity.idles {
-                    self.known.put(shown, state, identity.clone());
+                let identity = self.identity_from_key(&key, hash).await?;
+                // A key with an idle timeout is not cached, because each use moves its expiry.
+                if !identity.has_idle_timeout {
+                    self.cache.put(cache_key, state, identity.clone());
                 }
                 identity
             }
         };
-        self.activity.used(&identity.key, now);
+        self.activity.record_use(&identity.key, now);
         Ok(identity)
     }
 
-    /// Notes that what was begun with a key goes on.
-    pub(crate) fn goes_on(&self, identity: &Identity) {
-        self.activity.used(&identity.key, self.clock.wall());
+    /// Records that a long-running request is still using its key.
+    pub(crate) fn record_activity(&self, identity: &Identity) {
+        self.activity.record_use(&identity.key, self.clock.wall());
     }
 
-    /// The same caller now, if his key and user are still good.
-    pub(crate) async fn again(&self, identity: &Identity) -> Result<Identity, Box<Status>> {
-        let (hash, token) = match &identity.shown {
-            Shown::Key(hash) => (hash, None),
-            Shown::Scoped(token) => (&token.secret_sha256, Some(token)),
-            Shown::Token(person) => return self.by_token(person, identity.expires).await,
+    /// Revalidates an identity. Fails if its key or user is no longer valid.
+    pub(crate) async fn revalidate(&self, identity: &Identity) -> Result<Identity, Box<Status>> {
+        let (hash, token) = match &identity.credential {
+            Credential::AccessKey(hash) => (hash, None),
+            Credential::Scoped(token) => (&token.secret_sha256, Some(token)),
+            Credential::IdToken(external_user) => {
+                return self.identity_from_claims(external_user, identity.expires).await;
+            }
         };
-        let key = self.stored(&ACCESS_KEYS, &identity.key).await?;
-        let key = key.ok_or_else(|| unauthorized("the access key is gone"))?;
-        let owner = self.identity(&key, hash.clone()).await?;
+        let key = self.get_stored(&ACCESS_KEYS, &identity.key).await?;
+        let key = key.ok_or_else(|| unauthorized("the access key was deleted"))?;
+        let owner = self.identity_from_key(&key, hash.clone()).await?;
         match token {
             Some(token) => token.narrow(owner),
             None => Ok(owner),
         }
     }
 
-    /// The caller by an ID token of a provider that is trusted with that.
-    async fn authenticate_token(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
+    /// Authenticates an ID token from a provider whose tokens the API accepts.
+    async fn authenticate_id_token(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
         let (Some(token), Some(oidc)) = (bearer::id_token(headers), &self.oidc) else {
             return Err(unauthorized("no usable credentials"));
         };
-        match oidc.bearer(token).await {
-            Ok((person, expires)) => self.by_token(&person, Some(expires)).await,
-            Err(Refusal::Refused(why)) => Err(unauthorized(&why)),
-            // The caller may be who he says: that it cannot be known now is another thing than a no.
-            Err(Refusal::Unreachable(why)) => {
-                Err(Box::new(Status::new(Reason::ServiceUnavailable, why).retry_after(5)))
+        match oidc.verify_bearer(token).await {
+            Ok((external_user, expires)) => self.identity_from_claims(&external_user, Some(expires)).await,
+            Err(ProviderError::Refused(reason)) => Err(unauthorized(&reason)),
+            // The token may be valid, so report unavailability and not an authentication failure.
+            Err(ProviderError::Unreachable(reason)) => {
+                Err(Box::new(Status::new(Reason::ServiceUnavailable, reason).retry_after(5)))
             }
         }
     }
 
-    /// Who a person of a provider is here. Nobody becomes a user by a request: he has logged in before, or an administrator
-    /// bound him.
-    async fn by_token(&self, person: &Person, expires: Option<Timestamp>) -> Result<Identity, Box<Status>> {
+    /// Maps a provider's user to a Hanse user. An API request never creates a user: the user must have logged in
+    /// before, or an administrator must have linked the identity.
+    async fn identity_from_claims(
+        &self,
+        external_user: &ExternalUser,
+        expires: Option<Timestamp>,
+    ) -> Result<Identity, Box<Status>> {
         if expires.is_none_or(|end| end <= self.clock.wall()) {
-            return Err(unauthorized("the token is over"));
+            return Err(unauthorized("the token has expired"));
         }
-        let name = identity_name(&person.issuer, &person.subject);
-        let bound: Option<hanse_api::resources::Identity> = self.object(&IDENTITIES, &name).await?;
-        let bound = bound.ok_or_else(|| unauthorized("nobody here is this person of the provider"))?;
-        let everywhere = ended_at(&self.objects, &name)
+        let name = identity_name(&external_user.issuer, &external_user.subject);
+        let link: Option<hanse_api::resources::Identity> = self.get_object(&IDENTITIES, &name).await?;
+        let link = link.ok_or_else(|| unauthorized("no user is linked to this provider account"))?;
+        let all_sessions_ended = ended_at(&self.objects, &name)
             .await?
-            .is_some_and(|at| person.issued <= at);
-        let session = !person.session.is_empty() && ended_at(&self.objects, &person.session).await?.is_some();
-        if everywhere || session {
-            return Err(unauthorized("the provider has logged the person out"));
+            .is_some_and(|at| external_user.issued <= at);
+        let session_ended =
+            !external_user.session.is_empty() && ended_at(&self.objects, &external_user.session).await?.is_some();
+        if all_sessions_ended || session_ended {
+            return Err(unauthorized("the provider has logged the user out"));
         }
-        let mut user = self.user_object(&bound.spec.user).await?;
-        if !bound.spec.user_uid.is_empty() && bound.spec.user_uid != user.metadata.uid {
-            return Err(unauthorized("the person was an earlier user of this name"));
+        let mut user = self.enabled_user(&link.spec.user).await?;
+        if !link.spec.user_uid.is_empty() && link.spec.user_uid != user.metadata.uid {
+            return Err(unauthorized("the account is linked to an earlier user with this name"));
         }
-        user.spec.sso_groups = person.sso_groups(&user.spec.sso_groups);
+        user.spec.sso_groups = external_user.sso_groups(&user.spec.sso_groups);
         Ok(Identity {
-            principal: self.directory.snapshot().await?.as_user(user),
+            principal: self.directory.snapshot().await?.user_principal(user),
             key: String::new(),
             kind: String::new(),
-            shown: Shown::Token(Box::new(person.clone())),
+            credential: Credential::IdToken(Box::new(external_user.clone())),
             expires,
-            idles: false,
-            wish: None,
+            has_idle_timeout: false,
+            impersonation: None,
         })
     }
 
-    /// Who shows a secret with the hash `shown` of this key.
-    async fn identity(&self, stored: &Stored, shown: String) -> Result<Identity, Box<Status>> {
+    /// Validates a stored key against the hash of the presented secret, and resolves its owner.
+    async fn identity_from_key(&self, stored: &StoredObject, secret_hash: String) -> Result<Identity, Box<Status>> {
         let now = self.clock.wall();
-        let key: AccessKey = read(&ACCESS_KEYS, stored)?;
-        let Some(good) = good_until(&shown, &key.spec, now) else {
-            return Err(unauthorized("wrong secret, or one that was replaced"));
+        let key: AccessKey = decode(&ACCESS_KEYS, stored)?;
+        let Some(secret_expiry) = secret_validity(&secret_hash, &key.spec, now) else {
+            return Err(unauthorized("wrong or rotated secret"));
         };
-        let expires = [good, key.spec.expires].into_iter().flatten().min();
-        let gone = key.spec.disabled || key.metadata.deletion_timestamp.is_some();
-        if gone || expires.is_some_and(|end| end <= now) || !OF_REQUESTS.contains(&key.spec.kind.as_str()) {
-            return Err(unauthorized("the access key is disabled, expired or not for this"));
+        let expires = [secret_expiry, key.spec.expires].into_iter().flatten().min();
+        let revoked = key.spec.disabled || key.metadata.deletion_timestamp.is_some();
+        if revoked || expires.is_some_and(|end| end <= now) || !REQUEST_KEY_TYPES.contains(&key.spec.kind.as_str()) {
+            return Err(unauthorized("the access key is disabled, expired or of the wrong type"));
         }
-        let unused = self.activity.idle_end(&key).await.map_err(|e| failed(&e))?;
-        if unused.is_some_and(|end| end <= now) {
-            return Err(unauthorized("the access key was not used for too long"));
+        let idle_expiry = self.activity.idle_expiry(&key).await.map_err(|e| registry_error(&e))?;
+        if idle_expiry.is_some_and(|end| end <= now) {
+            return Err(unauthorized("the access key expired after inactivity"));
         }
-        if key.spec.kind == LOGIN
-            && sessions::is_ended(&self.objects, &key.spec.user, &stored.name, stored.created)
+        if key.spec.kind == LOGIN_KEY_TYPE
+            && sessions::is_signed_out(&self.objects, &key.spec.user, &stored.name, stored.created)
                 .await
-                .map_err(|e| failed(&e))?
+                .map_err(|e| registry_error(&e))?
         {
-            return Err(unauthorized("the user ended his logins"));
+            return Err(unauthorized("the user signed out of all sessions"));
         }
         let mut principal = if key.spec.team.is_empty() {
-            self.user(key.spec.user).await?
+            self.user_principal(key.spec.user).await?
         } else {
-            self.team(&key.spec.team).await?
+            self.team_principal(&key.spec.team).await?
         };
         principal.scope = key.spec.scope;
         Ok(Identity {
             principal,
             key: stored.name.clone(),
             kind: key.spec.kind,
-            shown: Shown::Key(shown),
+            credential: Credential::AccessKey(secret_hash),
             expires,
-            idles: unused.is_some(),
-            wish: None,
+            has_idle_timeout: idle_expiry.is_some(),
+            impersonation: None,
         })
     }
 
-    /// Whoever owns an object, if that is somebody who may come in.
-    pub(crate) async fn owner(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
+    /// Returns the principal of an object's owner. Fails if the owner is missing or disabled.
+    pub(crate) async fn owner_principal(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
         if owner.team.is_empty() {
-            return self.user(owner.user.clone()).await;
+            return self.user_principal(owner.user.clone()).await;
         }
-        self.team(&owner.team).await
+        self.team_principal(&owner.team).await
     }
 
-    async fn user(&self, name: String) -> Result<Principal, Box<Status>> {
-        let user = self.user_object(&name).await?;
-        Ok(self.directory.snapshot().await?.as_user(user))
+    async fn user_principal(&self, name: String) -> Result<Principal, Box<Status>> {
+        let user = self.enabled_user(&name).await?;
+        Ok(self.directory.snapshot().await?.user_principal(user))
     }
 
-    /// A user with all that he is, for somebody who is him for a moment; none if there is no such user.
-    pub(crate) async fn known_user(&self, name: &str) -> Result<Option<Principal>, Box<Status>> {
-        if hanse_api::name::check_subdomain(name).is_err() || self.stored(&USERS, name).await?.is_none() {
+    /// Returns the principal of a user to impersonate, or `None` if the user does not exist.
+    pub(crate) async fn impersonated_user(&self, name: &str) -> Result<Option<Principal>, Box<Status>> {
+        if hanse_api::name::check_subdomain(name).is_err() || self.get_stored(&USERS, name).await?.is_none() {
             return Ok(None);
         }
-        // 401 would say that the caller's own credentials are bad.
+        // A 401 would imply that the caller's own credentials are invalid.
         let disabled = |status: Box<Status>| match status.reason {
             Reason::Unauthorized => {
-                let message = format!("User {name:?} is disabled, and nobody can be him");
+                let message = format!("User {name:?} is disabled and cannot be impersonated");
                 Box::new(Status::new(Reason::Forbidden, message))
             }
             _ => status,
         };
-        self.user(name.to_owned()).await.map(Some).map_err(disabled)
+        self.user_principal(name.to_owned()).await.map(Some).map_err(disabled)
     }
 
-    /// A user who may come in.
-    async fn user_object(&self, name: &str) -> Result<User, Box<Status>> {
-        // Kubernetes' own identities are no users of ours, whatever somebody stored.
+    /// Returns a user that exists and is enabled.
+    async fn enabled_user(&self, name: &str) -> Result<User, Box<Status>> {
+        // Never accept Kubernetes' own `system:` identities, even if such a user was stored.
         if hanse_api::name::check_subdomain(name).is_err() {
-            return Err(unauthorized("the user's name is no name"));
+            return Err(unauthorized("invalid user name"));
         }
         let user: User = self
-            .object(&USERS, name)
+            .get_object(&USERS, name)
             .await?
             .ok_or_else(|| unauthorized("unknown user"))?;
         if user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
@@ -325,32 +337,32 @@ impl Authenticator {
         Ok(user)
     }
 
-    /// Whoever has a key of a team is the team, and none of its members.
-    async fn team(&self, name: &str) -> Result<Principal, Box<Status>> {
+    /// Returns the principal of a team's key. It is the team itself, not one of its members.
+    async fn team_principal(&self, name: &str) -> Result<Principal, Box<Status>> {
         let directory = self.directory.snapshot().await?;
         directory.team(name).ok_or_else(|| unauthorized("unknown team"))?;
-        Ok(directory.as_team(name))
+        Ok(directory.team_principal(name))
     }
 
-    async fn object<T: DeserializeOwned>(&self, kind: &KindName, name: &str) -> Result<Option<T>, Box<Status>> {
-        let found = self.stored(kind, name).await?;
-        found.map(|stored| read(kind, &stored)).transpose()
+    async fn get_object<T: DeserializeOwned>(&self, kind: &KindName, name: &str) -> Result<Option<T>, Box<Status>> {
+        let stored = self.get_stored(kind, name).await?;
+        stored.map(|stored| decode(kind, &stored)).transpose()
     }
 
-    async fn stored(&self, kind: &KindName, name: &str) -> Result<Option<Stored>, Box<Status>> {
+    async fn get_stored(&self, kind: &KindName, name: &str) -> Result<Option<StoredObject>, Box<Status>> {
         let key = ObjectKey::new(kind, "", name);
-        match self.objects.get_local(&key).await.map_err(|e| failed(&e))? {
-            Some(found) => Ok(Some(found)),
-            None => self.remote(&key).await,
+        match self.objects.get_local(&key).await.map_err(|e| registry_error(&e))? {
+            Some(stored) => Ok(Some(stored)),
+            None => self.get_from_leader(&key).await,
         }
     }
 
-    async fn remote(&self, key: &ObjectKey) -> Result<Option<Stored>, Box<Status>> {
-        let Ok(_permit) = self.remote.try_acquire() else {
+    async fn get_from_leader(&self, key: &ObjectKey) -> Result<Option<StoredObject>, Box<Status>> {
+        let Ok(_permit) = self.leader_lookups.try_acquire() else {
             return Ok(None);
         };
-        match timeout(self.clock.as_ref(), REMOTE_LOOKUP, self.objects.get(key)).await {
-            Ok(Ok(found)) => Ok(found),
+        match timeout(self.clock.as_ref(), LEADER_LOOKUP_TIMEOUT, self.objects.get(key)).await {
+            Ok(Ok(stored)) => Ok(stored),
             Ok(Err(error)) => {
                 tracing::debug!(%error, "an unknown key could not be looked up at the leader");
                 Ok(None)
@@ -363,7 +375,7 @@ impl Authenticator {
     }
 }
 
-fn read<T: DeserializeOwned>(kind: &KindName, stored: &Stored) -> Result<T, Box<Status>> {
+fn decode<T: DeserializeOwned>(kind: &KindName, stored: &StoredObject) -> Result<T, Box<Status>> {
     serde_json::from_slice(&stored.value).map_err(|error| {
         let name = &stored.name;
         tracing::error!(%error, kind = kind.kind, name, "a stored object cannot be read");
@@ -372,22 +384,22 @@ fn read<T: DeserializeOwned>(kind: &KindName, stored: &Stored) -> Result<T, Box<
     })
 }
 
-/// Whether the secret with this hash is the key's, and if so, until when it is good beside the key's own end: one that was replaced
-/// holds for a while.
-pub(crate) fn good_until(hash: &str, key: &AccessKeySpec, now: Timestamp) -> Option<Option<Timestamp>> {
-    let is = |stored: &str| {
+/// Checks a secret's hash against a key. Returns `None` if it is invalid, `Some(None)` for the current secret, and
+/// `Some(Some(expiry))` for a rotated secret that is still in its grace period.
+pub(crate) fn secret_validity(hash: &str, key: &AccessKeySpec, now: Timestamp) -> Option<Option<Timestamp>> {
+    let matches_hash = |stored: &str| {
         let same = aws_lc_rs::constant_time::verify_slices_are_equal(hash.as_bytes(), stored.as_bytes());
         !stored.is_empty() && same.is_ok()
     };
-    let previous = key.previous_secret.as_ref().filter(|old| is(&old.sha256));
-    if is(&key.secret_sha256) {
+    let previous = key.previous_secret.as_ref().filter(|old| matches_hash(&old.sha256));
+    if matches_hash(&key.secret_sha256) {
         return Some(None);
     }
     previous.filter(|old| old.expires > now).map(|old| Some(old.expires))
 }
 
-fn unauthorized(why: &str) -> Box<Status> {
-    tracing::debug!(why, "a caller was not let in");
+fn unauthorized(reason: &str) -> Box<Status> {
+    tracing::debug!(reason, "authentication failed");
     Box::new(Status::new(Reason::Unauthorized, "Unauthorized"))
 }
 
@@ -397,7 +409,7 @@ mod tests {
     use hanse_api::resources::PreviousSecret;
 
     #[test]
-    fn a_replaced_secret_holds_until_its_end_and_no_secret_is_an_empty_one() {
+    fn rotated_secret_is_valid_until_expiry_and_empty_hash_never_matches() {
         let at = Timestamp::from_millis;
         let mut key = AccessKeySpec {
             secret_sha256: "new".into(),
@@ -407,11 +419,11 @@ mod tests {
             }),
             ..AccessKeySpec::default()
         };
-        assert_eq!(good_until("new", &key, at(5)), Some(None));
-        assert_eq!(good_until("old", &key, at(9)), Some(Some(at(10))));
-        assert_eq!(good_until("old", &key, at(10)), None);
-        assert_eq!(good_until("other", &key, at(5)), None);
+        assert_eq!(secret_validity("new", &key, at(5)), Some(None));
+        assert_eq!(secret_validity("old", &key, at(9)), Some(Some(at(10))));
+        assert_eq!(secret_validity("old", &key, at(10)), None);
+        assert_eq!(secret_validity("other", &key, at(5)), None);
         key.secret_sha256.clear();
-        assert_eq!(good_until("", &key, at(5)), None);
+        assert_eq!(secret_validity("", &key, at(5)), None);
     }
 }

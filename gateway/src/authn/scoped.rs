@@ -1,7 +1,9 @@
-//! Tokens that come from an access key: for a part of what its owner may, and for an hour at most. They are sealed and stored nowhere. Whoever
-//! opens one looks at the key that it came from, as for the key itself, so it ends with that, and with its owner's rights.
+//! Scoped tokens: tokens derived from an access key, with a narrower scope and a lifetime of at most one hour.
+//!
+//! They are sealed and never stored. Authenticating one validates its parent key, so the token ends with that key and
+//! with its owner's permissions.
 
-use super::{Identity, Shown, unauthorized};
+use super::{Credential, Identity, unauthorized};
 use crate::oidc::Sealed;
 use hanse_api::Timestamp;
 use hanse_api::access::Scope;
@@ -9,22 +11,22 @@ use hanse_api::status::Status;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// What the sealed text says.
+/// Payload of a scoped token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScopedToken {
-    /// Name of the AccessKey.
+    /// Name of the parent AccessKey.
     pub(super) key: String,
-    /// Hash of the secret that it was made with: a key that was rotated takes its tokens along.
+    /// Hash of the secret that created the token, so that rotating the key invalidates its tokens.
     pub(super) secret_sha256: String,
-    /// What it is for; never everything.
+    /// Scope of the token. It is never unrestricted.
     scope: Scope,
-    /// When it ends. What began before goes on, as long as the key and the rights do.
+    /// Expiry time. Requests that started earlier continue while the key and its permissions are valid.
     expires: Timestamp,
 }
 
 impl Sealed for ScopedToken {
     const PURPOSE: &'static [u8] = b"hanse scoped token";
-    const LIFE: Duration = Duration::from_secs(3600);
+    const TTL: Duration = Duration::from_secs(3600);
 
     fn expires(&self) -> Timestamp {
         self.expires
@@ -32,11 +34,14 @@ impl Sealed for ScopedToken {
 }
 
 impl ScopedToken {
-    /// One from the access key that a caller showed; none if he showed something else, or one that is good for a part only.
-    pub(crate) fn of(caller: &Identity, scope: Scope, expires: Timestamp) -> Option<Self> {
-        let Shown::Key(hash) = &caller.shown else { return None };
-        let whole = caller.principal.scope.is_everything() && !scope.is_everything();
-        whole.then(|| Self {
+    /// Derives a token from the caller's access key. Returns `None` unless the caller used an unscoped access key and
+    /// `scope` is restricted.
+    pub(crate) fn derive(caller: &Identity, scope: Scope, expires: Timestamp) -> Option<Self> {
+        let Credential::AccessKey(hash) = &caller.credential else {
+            return None;
+        };
+        let can_derive = caller.principal.scope.is_everything() && !scope.is_everything();
+        can_derive.then(|| Self {
             key: caller.key.clone(),
             secret_sha256: hash.clone(),
             scope,
@@ -44,13 +49,13 @@ impl ScopedToken {
         })
     }
 
-    /// Whoever shows it, if `owner` shows its key.
+    /// Applies the token's scope to `owner`, the identity of its parent key.
     pub(super) fn narrow(&self, mut owner: Identity) -> Result<Identity, Box<Status>> {
         if self.scope.is_everything() || !owner.principal.scope.is_everything() {
-            return Err(unauthorized("a scoped token of a scoped key"));
+            return Err(unauthorized("a scoped token cannot derive from a scoped key"));
         }
         owner.principal.scope = self.scope.clone();
-        owner.shown = Shown::Scoped(Box::new(self.clone()));
+        owner.credential = Credential::Scoped(Box::new(self.clone()));
         Ok(owner)
     }
 }

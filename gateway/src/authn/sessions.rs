@@ -1,45 +1,47 @@
-//! Logins of a user, ended all at once: one object says at which revision of the store, and every key of a login that was made before
-//! is over. So it is one small transaction however many there are, and no clock decides what was before.
+//! Signs a user out of all sessions.
+//!
+//! One SignOut object per user invalidates every login key created at an earlier store revision. A sign-out is
+//! therefore one small transaction regardless of the number of keys, and does not depend on clocks.
 
-use crate::apiserver::backend::{Backend, failed};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::keys::{new_meta, stored_json};
 use hanse_api::kinds::SIGN_OUTS;
 use hanse_api::resources::{SignOut, SignOutSpec};
 use hanse_api::status::Status;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 
-fn place(user: &str) -> ObjectKey {
+fn sign_out_key(user: &str) -> ObjectKey {
     ObjectKey::new(&SIGN_OUTS, "", user)
 }
 
-/// Whether a login of `user` that was made at the revision `made`, with the key of this name, was ended with all his others.
-pub(crate) async fn is_ended(objects: &Objects, user: &str, key: &str, made: i64) -> Result<bool, ObjectError> {
-    let Some(stored) = objects.get_local(&place(user)).await? else {
+/// Returns true if the login key `key` of `user`, created at revision `created`, was invalidated by a sign-out.
+pub(crate) async fn is_signed_out(objects: &Objects, user: &str, key: &str, created: i64) -> Result<bool, ObjectError> {
+    let Some(stored) = objects.get_local(&sign_out_key(user)).await? else {
         return Ok(false);
     };
-    if stored.revision < made {
+    if stored.revision < created {
         return Ok(false);
     }
-    // One that cannot be read keeps none.
+    // A malformed SignOut exempts no key.
     let keeps = serde_json::from_slice::<SignOut>(&stored.value).map(|out| out.spec.keeps);
     Ok(!keeps.is_ok_and(|keeps| keeps == key && !key.is_empty()))
 }
 
-/// What ends all logins of `user` but the one with the key `keeps`.
-pub(crate) async fn end(backend: &Backend, user: &str, keeps: &str) -> Result<Op, Box<Status>> {
-    let (key, now) = (place(user), backend.clock.wall());
+/// Returns the operation that invalidates all login keys of `user` except `exempt_key`.
+pub(crate) async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str) -> Result<Op, Box<Status>> {
+    let (key, now) = (sign_out_key(user), backend.clock.wall());
     let object = SignOut {
         api_version: SIGN_OUTS.api_version(),
         kind: SIGN_OUTS.kind.into(),
         metadata: new_meta(backend, user),
         spec: SignOutSpec {
-            keeps: keeps.to_owned(),
+            keeps: exempt_key.to_owned(),
             at: now,
         },
         status: (),
     };
     let value = stored_json(&object)?;
-    let old = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
+    let old = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     Ok(match old {
         None => Op::Create { key, value },
         Some(old) => Op::Update {

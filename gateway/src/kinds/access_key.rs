@@ -1,11 +1,13 @@
-//! Access keys: all of them for those who administer keys, and each caller's own. They are made at [`crate::apiserver::keys`], which
-//! alone knows a secret, and once; here they are looked at, disabled, renamed and deleted. Nobody ever sees a hash.
+//! Access keys, as two kinds: all keys for administrators, and each caller's own keys.
+//!
+//! Keys are created in [`crate::apiserver::keys`], the only place that handles their secrets. Here they are read,
+//! disabled, renamed and deleted. Hashes are never returned.
 
-use super::{Caller, Column, Kind, Subresource, cell, check, column, wide};
+use super::{Caller, Column, Kind, Subresource, cell, check, column, wide_column};
 use crate::apiserver::backend::Backend;
-use crate::apiserver::keys::HIDDEN;
+use crate::apiserver::keys::SECRET_FIELDS;
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
+use crate::apiserver::schema::KindSchemas;
 use async_trait::async_trait;
 use hanse_api::access::{ObjectAccess, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, KindName, OWNED_ACCESS_KEYS, STORAGE_ACCESS_KEYS};
@@ -14,8 +16,8 @@ use hanse_api::status::Cause;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
 
-/// What a key is, which never changes: whoever could change it could take it over.
-const FIXED: [&str; 10] = [
+/// Immutable fields. Changing one would allow taking over the key.
+const IMMUTABLE_FIELDS: [&str; 10] = [
     "user",
     "team",
     "type",
@@ -24,22 +26,22 @@ const FIXED: [&str; 10] = [
     "ttlAfterLastActivity",
     "rotated",
     "session",
-    HIDDEN[0],
-    HIDDEN[1],
+    SECRET_FIELDS[0],
+    SECRET_FIELDS[1],
 ];
 
-/// Whose keys are there.
+/// The two views of access keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AccessKeys {
-    /// Those of everybody.
+    /// All keys.
     All,
-    /// The caller's and those of his teams.
+    /// The keys of the caller and of the caller's teams.
     Own,
 }
 
-fn is_his(caller: &Principal, key: &Value) -> bool {
+fn is_owned_by(caller: &Principal, key: &Value) -> bool {
     let spec = &key["spec"];
-    ObjectAccess::of(&json!({ "owner": { "user": spec["user"].as_str().unwrap_or_default(),
+    ObjectAccess::from_spec(&json!({ "owner": { "user": spec["user"].as_str().unwrap_or_default(),
         "team": spec["team"].as_str().unwrap_or_default() } }))
     .owner
     .is(caller)
@@ -61,13 +63,15 @@ impl Kind for AccessKeys {
         }
     }
 
-    fn about(&self) -> &'static str {
+    fn description(&self) -> &'static str {
         match self {
             Self::All => {
-                "An access key of a user or a team. The key itself is in the answer to its creation, in `spec.key`, and nowhere afterwards; what it stands for never changes."
+                "An access key of a user or team. The key is returned only once, in `spec.key` of the response to \
+                 its creation. Its owner, type, scope and expiry are immutable."
             }
             Self::Own => {
-                "The caller's own access keys, and those of his teams. The key itself is in the answer to its creation only."
+                "The access keys of the caller and of the caller's teams. A key is returned only once, in the \
+                 response to its creation."
             }
         }
     }
@@ -92,7 +96,7 @@ impl Kind for AccessKeys {
         false
     }
 
-    fn is_made_by_post(&self) -> bool {
+    fn is_created_by_post_only(&self) -> bool {
         true
     }
 
@@ -101,22 +105,23 @@ impl Kind for AccessKeys {
             name: "rotate",
             kind: "AccessKey",
             verbs: &["create"],
-            about: "Gives it a new secret, which the answer shows. The old one is good for `spec.keepSeconds` more, an hour if that is not said.",
+            description: "Replaces the key's secret and returns the new one. The old secret stays valid for \
+                 `spec.keepSeconds` (one hour by default).",
         }]
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<AccessKeySpec, AccessKeyStatus>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<AccessKeySpec, AccessKeyStatus>()
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("User", "User that it speaks for"),
-            column("Team", "Team that it speaks for"),
-            column("Disabled", "Whether it is refused"),
-            column("Expires", "When it ends"),
-            wide("Last Activity", "When it was last used"),
-            wide("Display Name", "Name for people"),
+            column("User", "User that the key authenticates as"),
+            column("Team", "Team that the key authenticates as"),
+            column("Disabled", "Whether the key is disabled"),
+            column("Expires", "Expiry time"),
+            wide_column("Last Activity", "Time of last use"),
+            wide_column("Display Name", "Human-readable name"),
         ];
         COLUMNS
     }
@@ -138,7 +143,7 @@ impl Kind for AccessKeys {
         &ACCESS_KEYS
     }
 
-    fn is_again(&self) -> bool {
+    fn is_alias(&self) -> bool {
         *self == Self::Own
     }
 
@@ -146,19 +151,19 @@ impl Kind for AccessKeys {
         Some(ObjectKey::new(&ACCESS_KEYS, "", name))
     }
 
-    fn whose(&self) -> Option<fn(&Principal, &Value) -> bool> {
-        (*self == Self::Own).then_some(is_his)
+    fn owner_filter(&self) -> Option<fn(&Principal, &Value) -> bool> {
+        (*self == Self::Own).then_some(is_owned_by)
     }
 
-    fn conceal(&self, object: &mut Value) {
+    fn redact(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.retain(|field, _| !HIDDEN.contains(&field.as_str()));
+            spec.retain(|field, _| !SECRET_FIELDS.contains(&field.as_str()));
         }
     }
 
     fn prepare_update(&self, old: &Value, new: &mut Value) {
         let spec = object::member_mut(new, "spec");
-        for field in FIXED {
+        for field in IMMUTABLE_FIELDS {
             if let (Some(old), None) = (old["spec"].get(field), spec.get(field)) {
                 spec.insert(field.to_owned(), old.clone());
             }
@@ -170,25 +175,27 @@ impl Kind for AccessKeys {
     }
 
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
-        let mut faults = self.validate(new);
-        let changed = FIXED.into_iter().filter(|f| old["spec"].get(f) != new["spec"].get(f));
-        faults.extend(changed.map(|field| Cause {
+        let mut errors = self.validate(new);
+        let changed = IMMUTABLE_FIELDS
+            .into_iter()
+            .filter(|f| old["spec"].get(f) != new["spec"].get(f));
+        errors.extend(changed.map(|field| Cause {
             reason: "FieldValueInvalid".into(),
-            message: "Invalid value: field is immutable; make another key".into(),
+            message: "Invalid value: field is immutable; create a new key".into(),
             field: format!("spec.{field}"),
         }));
-        faults
+        errors
     }
 
     async fn decorate(&self, backend: &Backend, _caller: Caller<'_>, objects: &mut [Value]) {
         for object in objects {
-            let old = &object["spec"][HIDDEN[1]]["expires"];
+            let previous_expiry = &object["spec"][SECRET_FIELDS[1]]["expires"];
             let mut status = json!({});
-            if old.is_string() {
-                status["previousExpires"] = old.clone();
+            if previous_expiry.is_string() {
+                status["previousExpires"] = previous_expiry.clone();
             }
-            // What is not known is left out: a key can be looked at without it.
-            if let Ok(Some(last)) = backend.activity.last(object::name(object)).await {
+            // Omit the last activity if it is unavailable, rather than fail the read.
+            if let Ok(Some(last)) = backend.activity.last_use(object::name(object)).await {
                 status["lastActivity"] = last.to_string().into();
             }
             object["status"] = status;
@@ -201,17 +208,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_stays_what_it_is_and_never_shows_its_hashes() {
+    fn identity_fields_are_immutable_and_hashes_are_redacted() {
         let old = json!({ "metadata": { "name": "a" }, "spec": {
             "user": "ann", "secretSha256": "h", "previousSecret": { "sha256": "g", "expires": "2030-01-01T00:00:00Z" },
         } });
-        let mut shown = old.clone();
-        AccessKeys::All.conceal(&mut shown);
-        assert_eq!(shown["spec"], json!({ "user": "ann" }));
-        shown["spec"]["disabled"] = true.into();
-        AccessKeys::All.prepare_update(&old, &mut shown);
-        assert!(AccessKeys::All.validate_update(&old, &shown).is_empty());
-        assert_eq!(shown["spec"]["secretSha256"], "h");
+        let mut redacted = old.clone();
+        AccessKeys::All.redact(&mut redacted);
+        assert_eq!(redacted["spec"], json!({ "user": "ann" }));
+        redacted["spec"]["disabled"] = true.into();
+        AccessKeys::All.prepare_update(&old, &mut redacted);
+        assert!(AccessKeys::All.validate_update(&old, &redacted).is_empty());
+        assert_eq!(redacted["spec"]["secretSha256"], "h");
         for (field, value) in [
             ("user", json!("eve")),
             ("secretSha256", json!("x")),
@@ -221,14 +228,14 @@ mod tests {
             ),
             ("scope", json!({})),
         ] {
-            let mut taken = old.clone();
-            taken["spec"][field] = value;
-            assert_eq!(AccessKeys::All.validate_update(&old, &taken).len(), 1, "{field}");
+            let mut hijacked = old.clone();
+            hijacked["spec"][field] = value;
+            assert_eq!(AccessKeys::All.validate_update(&old, &hijacked).len(), 1, "{field}");
         }
     }
 
     #[test]
-    fn own_keys_are_ones_own_and_those_of_ones_teams() {
+    fn owned_keys_include_those_of_the_callers_teams() {
         let ann = Principal {
             user: "ann".into(),
             groups: vec!["loft:team:ops".into()],
@@ -241,7 +248,7 @@ mod tests {
             (json!({ "team": "devs" }), false),
             (json!({}), false),
         ] {
-            assert_eq!(is_his(&ann, &json!({ "spec": spec })), want, "{spec}");
+            assert_eq!(is_owned_by(&ann, &json!({ "spec": spec })), want, "{spec}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Announcements: messages that the maker of vCluster Platform sends to its administrators. This system asks nobody for any.
+//! Announcements, which vCluster Platform fetches from its vendor. Hanse fetches none.
 
 use serde_json::Value;
 
-/// All of them.
+/// Returns all announcements.
 pub(crate) const fn all() -> Vec<Value> {
     Vec::new()
 }

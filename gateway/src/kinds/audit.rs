@@ -1,8 +1,8 @@
-//! Events of the audit trail, where its chain begins and ends, and how far its sinks are. They are written by changes and
-//! requests, never by clients; without a role that says so only administrators see them.
+//! Audit events, the ends of their hash chain, and the progress of audit sinks. Only the server writes them. Only
+//! administrators can read them, unless a role grants access.
 
 use super::read_only::ReadOnly;
-use super::{cell, column, wide};
+use super::{cell, column, wide_column};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, AUDIT_SINKS};
 use serde_json::Value;
 
@@ -10,15 +10,15 @@ pub(super) static EVENTS: ReadOnly = ReadOnly {
     names: &AUDIT_EVENTS,
     singular: "event",
     short_names: &[],
-    about: "An event of the audit trail: who did what, and how it was answered.",
+    description: "An audit event: who performed which action, and with what result.",
     columns: &[
-        column("User", "Who it was"),
-        column("Verb", "What he did"),
-        column("Resource", "To which kind of objects"),
+        column("User", "User who made the request"),
+        column("Verb", "Verb of the request"),
+        column("Resource", "Resource and subresource"),
         column("Object", "Namespace and name of the object"),
-        column("Code", "How it was answered"),
-        wide("Source", "Where the request came from"),
-        wide("Target", "Whose API it was"),
+        column("Code", "HTTP status code of the response"),
+        wide_column("Source", "IP address of the client"),
+        wide_column("Target", "API that the request was for"),
     ],
     cells: event_cells,
 };
@@ -27,9 +27,9 @@ pub(super) static CHAINS: ReadOnly = ReadOnly {
     names: &AUDIT_CHAINS,
     singular: "auditchain",
     short_names: &[],
-    about: "Where the hash chain of the audit trail begins and ends.",
+    description: "The first or last position of the audit log's hash chain.",
     columns: &[
-        column("Sequence", "Number of the event"),
+        column("Sequence", "Sequence number of the event"),
         column("Hash", "Hash of the event"),
     ],
     cells: |object| vec![cell(object, "/spec/sequence"), cell(object, "/spec/hash")],
@@ -39,8 +39,8 @@ pub(super) static SINKS: ReadOnly = ReadOnly {
     names: &AUDIT_SINKS,
     singular: "auditsink",
     short_names: &[],
-    about: "How far a sink of the audit trail has come.",
-    columns: &[column("Sequence", "Number of the last event that it was given")],
+    description: "The delivery progress of an audit sink.",
+    columns: &[column("Sequence", "Sequence number of the last delivered event")],
     cells: |object| vec![cell(object, "/spec/sequence")],
 };
 

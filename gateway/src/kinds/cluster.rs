@@ -1,12 +1,12 @@
 //! Connected clusters.
 
 use super::grants::admit_grants;
-use super::{Column, Kind, Subresource, Terms, cell, check, column, wide};
+use super::{Column, DeletePlan, Kind, Subresource, cell, check, column, wide_column};
 use crate::apiserver::agents;
 use crate::apiserver::backend::Backend;
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::access::changes_grants;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, VIRTUAL_CLUSTER_INSTANCES};
@@ -26,8 +26,9 @@ impl Kind for Clusters {
         "cluster"
     }
 
-    fn about(&self) -> &'static str {
-        "A connected cluster: where control planes of tenant clusters run. Its agent enrols with a token (subresource `enrolmenttoken`) and dials out."
+    fn description(&self) -> &'static str {
+        "A connected cluster, which runs the control planes of tenant clusters. Its agent enrols with a token \
+         (subresource `enrolmenttoken`) and dials out to the servers."
     }
 
     fn example(&self) -> Value {
@@ -42,13 +43,13 @@ impl Kind for Clusters {
             name: &'static str,
             kind: &'static str,
             verbs: &'static [&'static str],
-            about: &'static str,
+            description: &'static str,
         ) -> Subresource {
             Subresource {
                 name,
                 kind,
                 verbs,
-                about,
+                description,
             }
         }
         const SUBRESOURCES: &[Subresource] = &[
@@ -56,50 +57,51 @@ impl Kind for Clusters {
                 "accesskey",
                 "ClusterAccessKey",
                 &["get"],
-                "The key with which its agent speaks. Makes one where there is none.",
+                "Creates a one-time enrolment token for the cluster's agent, in the format of vCluster Platform.",
             ),
             sub(
                 "agentconfig",
                 "ClusterAgentConfig",
                 &["get"],
-                "What its agent needs to know.",
+                "The settings that the cluster's agent needs.",
             ),
             sub(
                 "agentrevocation",
                 "AgentRevocation",
                 &["create"],
-                "Revokes its agent: every server ends its sessions, and lets none in before one has enrolled with a new token.",
+                "Revokes the cluster's agent. Every server closes its sessions and rejects it until an agent \
+                 enrols with a new token.",
             ),
             sub(
                 "enrolmenttoken",
                 "EnrolmentToken",
                 &["create"],
-                "A token with which its agent enrols. Shown once.",
+                "Creates a one-time token with which the cluster's agent enrols. It is shown once.",
             ),
             sub(
                 "members",
                 "ClusterMembers",
                 &["get"],
-                "Users and teams that have rights there.",
+                "The users and teams that have permissions on the cluster.",
             ),
         ];
         SUBRESOURCES
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<hanse_api::resources::ClusterSpec, hanse_api::resources::ClusterStatus>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<hanse_api::resources::ClusterSpec, hanse_api::resources::ClusterStatus>()
     }
 
-    fn as_stored(&self, _extended: bool) -> bool {
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
         true
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("Region", "Region that it belongs to"),
-            column("Phase", "Whether an agent runs there"),
-            column("Online", "Whether its agent is connected"),
-            wide("Message", "What is wrong"),
+            column("Region", "Region of the cluster"),
+            column("Phase", "Lifecycle phase of the cluster"),
+            column("Online", "Whether the agent is connected"),
+            wide_column("Message", "Description of the current problem"),
         ];
         COLUMNS
     }
@@ -120,30 +122,36 @@ impl Kind for Clusters {
         check(object, cluster::validate)
     }
 
-    /// Its owner and whoever may change that say who may enter it and see its keys.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    /// Changing the owner or access list controls who may use the cluster and read its keys, so it needs extra
+    /// permissions.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
         if old.is_none() && !changes_grants(&Value::Null, &new["spec"]) {
             return Ok(());
         }
-        admit_grants(asker, &CLUSTERS, old, new).await
+        admit_grants(authz_context, &CLUSTERS, old, new).await
     }
 
     async fn admit_delete(
         &self,
         backend: &Backend,
-        _asker: Option<Asker<'_>>,
+        _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<Terms, Box<Status>> {
+    ) -> Result<DeletePlan, Box<Status>> {
         let name = object::name(object);
         let hosted = |tenant: &Value| tenant["spec"]["clusterRef"]["cluster"] == name;
-        let refusal = format!("cluster {name:?} still hosts tenant clusters");
+        let prefix = format!("cluster {name:?} still hosts tenant clusters");
         backend
-            .refuse_while_used(&VIRTUAL_CLUSTER_INSTANCES, &refusal, hosted)
+            .ensure_unused(&VIRTUAL_CLUSTER_INSTANCES, &prefix, hosted)
             .await?;
-        // Another cluster may get its name.
-        Ok(Terms {
-            guards: vec![agents::revocation(backend, name).await?],
-            ..Terms::default()
+        // Revoke the agent, because a new cluster may reuse the name.
+        Ok(DeletePlan {
+            guards: vec![agents::revocation_op(backend, name).await?],
+            ..DeletePlan::default()
         })
     }
 }

@@ -1,8 +1,8 @@
-//! Who may enter connected clusters themselves.
+//! ClusterAccess: grants direct access to connected clusters.
 
-use super::{Column, Kind, cell, check, column, wide};
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use super::{Column, Kind, cell, check, column, wide_column};
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::kinds::{CLUSTER_ACCESSES, CLUSTERS, KindName};
 use hanse_api::resources::{ClusterAccessSpec, cluster_access};
@@ -21,8 +21,9 @@ impl Kind for ClusterAccesses {
         "clusteraccess"
     }
 
-    fn about(&self) -> &'static str {
-        "Lets users and teams into connected clusters themselves, beside the tenant clusters that run there. Nobody lets others in where he may not `bind`."
+    fn description(&self) -> &'static str {
+        "Grants users and teams direct access to connected clusters, as opposed to the tenant clusters that run \
+         there. Granting access requires the `bind` permission on each cluster."
     }
 
     fn example(&self) -> Value {
@@ -41,14 +42,14 @@ impl Kind for ClusterAccesses {
         false
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<ClusterAccessSpec, ()>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<ClusterAccessSpec, ()>()
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("Clusters", "Connected clusters that it is about"),
-            wide("Display Name", "Name for people"),
+            column("Clusters", "Connected clusters that it applies to"),
+            wide_column("Display Name", "Human-readable name"),
         ];
         COLUMNS
     }
@@ -66,15 +67,20 @@ impl Kind for ClusterAccesses {
         check(object, cluster_access::validate)
     }
 
-    /// Whoever lets others into a cluster gives them what is in it.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
-        let part = |object: &Value| {
+    /// Granting access to a cluster requires `bind` on that cluster.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
+        let grants = |object: &Value| {
             (
                 object["spec"]["clusters"].clone(),
                 object["spec"]["localClusterAccessTemplate"].clone(),
             )
         };
-        if old.is_some_and(|old| part(old) == part(new)) {
+        if old.is_some_and(|old| grants(old) == grants(new)) {
             return Ok(());
         }
         let clusters = new["spec"]["clusters"]
@@ -83,7 +89,7 @@ impl Kind for ClusterAccesses {
             .unwrap_or_default();
         for cluster in clusters.iter().filter_map(Value::as_str) {
             let name = Some(cluster).filter(|name| *name != "*");
-            asker.require("bind", &CLUSTERS, None, ("", name)).await?;
+            authz_context.require("bind", &CLUSTERS, None, ("", name)).await?;
         }
         Ok(())
     }

@@ -1,9 +1,9 @@
-//! Roles that administrators define.
+//! ClusterRoleTemplate: roles that administrators define.
 
-use super::{Column, Kind, cell, check, column, wide};
+use super::{Column, Kind, cell, check, column, wide_column};
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::access::PolicyRule;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, VIRTUAL_CLUSTER_INSTANCES};
@@ -23,8 +23,10 @@ impl Kind for ClusterRoleTemplates {
         "clusterroletemplate"
     }
 
-    fn about(&self) -> &'static str {
-        "A role: rules as in Kubernetes, to be given to users and teams, or (labelled `loft.sh/project-role=true`) to members of projects. Without `management` it is a ClusterRole of the tenant clusters whose access rules name it. Nobody defines one that can do more than he can."
+    fn description(&self) -> &'static str {
+        "A role with Kubernetes RBAC rules, which can be granted to users and teams or, with the label \
+         `loft.sh/project-role=true`, to project members. Without `management`, it is a ClusterRole in the tenant \
+         clusters whose access rules name it. Users cannot define a role with more permissions than they have."
     }
 
     fn example(&self) -> Value {
@@ -43,18 +45,18 @@ impl Kind for ClusterRoleTemplates {
         false
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<ClusterRoleTemplateSpec, ()>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<ClusterRoleTemplateSpec, ()>()
     }
 
-    fn as_stored(&self, _extended: bool) -> bool {
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
         true
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
             column("Management", "Whether it is a role of the management API"),
-            wide("Display Name", "Name for people"),
+            wide_column("Display Name", "Human-readable name"),
         ];
         COLUMNS
     }
@@ -67,31 +69,36 @@ impl Kind for ClusterRoleTemplates {
         check(object, |_: &ClusterRoleTemplate| Vec::new())
     }
 
-    /// Nobody defines a role that can do more than he can, unless he has the right to escalate.
-    async fn admit_change(&self, asker: Asker<'_>, _old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    /// Prevents escalation: without the `escalate` permission, a role may contain only permissions that the caller has.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        _old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
         let name = object::name(new);
-        let escalates = asker.require("escalate", &CLUSTER_ROLE_TEMPLATES, None, ("", Some(name)));
-        if asker.is_admin() || escalates.await.is_ok() {
+        let escalates = authz_context.require("escalate", &CLUSTER_ROLE_TEMPLATES, None, ("", Some(name)));
+        if authz_context.is_admin() || escalates.await.is_ok() {
             return Ok(());
         }
         if new["spec"]["management"] != true {
-            return admit_inside(asker).await;
+            return admit_tenant_role(authz_context).await;
         }
         if !new["spec"]["clusterRoleTemplate"]["aggregationRule"].is_null() {
-            // What it will hold is for others to say, who have the labels to give.
+            // The rules of an aggregated role depend on other roles' labels, so they cannot be checked here.
             let message = format!(
-                "User {:?} cannot define a role that is put together from others: that needs the right to escalate",
-                asker.principal.user
+                "User {:?} cannot define an aggregated role: that requires the escalate permission",
+                authz_context.principal.user
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
         let rules = &new["spec"]["clusterRoleTemplate"]["rules"];
         let rules: Vec<PolicyRule> = serde_json::from_value(rules.clone()).unwrap_or_default();
         for rule in &rules {
-            if !asker.holds(rule).await {
+            if !authz_context.covers_rule(rule).await {
                 let message = format!(
-                    "User {:?} cannot define a role with rights that he does not have: {}",
-                    asker.principal.user,
+                    "User {:?} cannot define a role with permissions that the user does not have: {}",
+                    authz_context.principal.user,
                     serde_json::to_string(rule).unwrap_or_default()
                 );
                 return Err(Box::new(Status::new(Reason::Forbidden, message)));
@@ -101,19 +108,20 @@ impl Kind for ClusterRoleTemplates {
     }
 }
 
-/// A role that is not of the management API is made in every tenant cluster whose rules name it. What it holds there is for those
-/// to say who may do everything in all of them.
-async fn admit_inside(asker: Asker<'_>) -> Result<(), Box<Status>> {
+/// Admits a role for tenant clusters. It is created in every tenant cluster whose access rules name it, so the caller
+/// must be allowed to use all of them.
+async fn admit_tenant_role(authz_context: AuthzContext<'_>) -> Result<(), Box<Status>> {
     let tenants = &VIRTUAL_CLUSTER_INSTANCES;
-    if asker
-        .holds(&PolicyRule::on(&["use"], &[tenants.group], &[tenants.plural]))
+    if authz_context
+        .covers_rule(&PolicyRule::new(&["use"], &[tenants.group], &[tenants.plural]))
         .await
     {
         return Ok(());
     }
     let message = format!(
-        "User {:?} cannot define a role of tenant clusters: that needs the right to use all of them, or to escalate",
-        asker.principal.user
+        "User {:?} cannot define a role for tenant clusters: that requires permission to use all of them, or to \
+         escalate",
+        authz_context.principal.user
     );
     Err(Box::new(Status::new(Reason::Forbidden, message)))
 }

@@ -1,14 +1,14 @@
-//! The configuration, as clients of vCluster Platform look for it. It is not changed here: it stands in `server.toml` of each server,
-//! where those who run the hosts keep it under version control, and with it what is secret.
+//! The read-only Config resource that vCluster Platform clients expect. The real configuration, including its secrets,
+//! is in each server's `server.toml`, which operators can keep under version control.
 
 use crate::apiserver::backend::Backend;
 use hanse_api::name::PROJECT_NAMESPACE_PREFIX;
 use serde_json::{Value, json};
 
-/// The only one.
+/// Returns the single Config object.
 pub(crate) fn all(backend: &Backend) -> Vec<Value> {
     let (host, auth) = match &backend.oidc {
-        Some(oidc) => (oidc.external_url(), oidc.told()),
+        Some(oidc) => (oidc.external_url(), oidc.summary()),
         None => ("", json!({ "password": { "disabled": true } })),
     };
     vec![json!({

@@ -1,57 +1,65 @@
-//! What is in projects, and what it means for their deletion.
+//! The contents of projects, and their effect on project deletion.
 
 use super::native::LEASES;
-use super::{KINDS, Kind, Terms, refuse_kept};
-use crate::apiserver::backend::{Backend, failed};
+use super::{DeletePlan, KINDS, Kind, check_deletion_protection};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::object;
-use crate::authz::Asker;
+use crate::authz::AuthzContext;
 use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::status::Status;
 use hanse_state::objects::{Op, Page};
 use std::sync::LazyLock;
 
-/// Most tenant clusters named in a warning.
-const NAMED: usize = 5;
+/// Maximum number of tenant clusters to name in a warning.
+const MAX_NAMES_IN_WARNING: usize = 5;
 
-/// Kinds whose objects are in projects, each once.
-pub(crate) static CONTENTS: LazyLock<Vec<&'static dyn Kind>> = LazyLock::new(|| {
+/// Kinds that projects can contain, without aliases.
+pub(crate) static PROJECT_KINDS: LazyLock<Vec<&'static dyn Kind>> = LazyLock::new(|| {
     let mut contents: Vec<&'static dyn Kind> = Vec::new();
     for kind in KINDS.iter().copied() {
-        let is_there = contents.iter().any(|k| k.stored_as() == kind.stored_as());
-        if kind.names().namespaced && kind.verbs().contains(&"delete") && !kind.is_again() && !is_there {
+        let is_duplicate = contents.iter().any(|k| k.stored_as() == kind.stored_as());
+        if kind.names().namespaced && kind.verbs().contains(&"delete") && !kind.is_alias() && !is_duplicate {
             contents.push(kind);
         }
     }
     contents
 });
 
-/// Whether objects of a kind are what programs write for the moment. They go without a word about each.
-pub(crate) fn is_momentary(kind: &dyn Kind) -> bool {
+/// Returns true for short-lived kinds that controllers write (events and leases). Deleting them with their project
+/// needs no separate permission.
+pub(crate) fn is_ephemeral(kind: &dyn Kind) -> bool {
     [&EVENTS, &LEASES].contains(&kind.stored_as())
 }
 
-/// On which terms a project goes: with all that is in it, as far as `asker` may delete that and nobody protects it.
-pub(super) async fn terms(backend: &Backend, asker: Option<Asker<'_>>, project: &str) -> Result<Terms, Box<Status>> {
+/// Plans the deletion of a project with all its contents. Fails if the caller may not delete them or a tenant cluster
+/// is protected.
+pub(super) async fn delete_plan(
+    backend: &Backend,
+    authz_context: Option<AuthzContext<'_>>,
+    project: &str,
+) -> Result<DeletePlan, Box<Status>> {
     let namespace = project_namespace(project);
-    let mut guards = Vec::with_capacity(CONTENTS.len());
-    for kind in CONTENTS.iter().copied() {
+    let mut guards = Vec::with_capacity(PROJECT_KINDS.len());
+    for kind in PROJECT_KINDS.iter().copied() {
         if !has_any(backend, kind.stored_as(), &namespace).await? {
-            guards.push(Op::none_made(kind.stored_as(), &namespace, 0));
-        } else if let Some(asker) = asker.filter(|_| !is_momentary(kind)) {
-            asker.require("delete", kind.names(), None, (&namespace, None)).await?;
+            guards.push(Op::none_created_since(kind.stored_as(), &namespace, 0));
+        } else if let Some(authz_context) = authz_context.filter(|_| !is_ephemeral(kind)) {
+            authz_context
+                .require("delete", kind.names(), None, (&namespace, None))
+                .await?;
         }
     }
-    if guards.len() == CONTENTS.len() {
-        return Ok(Terms {
+    if guards.len() == PROJECT_KINDS.len() {
+        return Ok(DeletePlan {
             guards,
-            ..Terms::default()
+            ..DeletePlan::default()
         });
     }
-    Ok(Terms {
+    Ok(DeletePlan {
         finalizer: Some(FINALIZER_CONTENTS),
-        warning: tenants(backend, project, &namespace).await?,
-        ..Terms::default()
+        warning: tenant_warning(backend, project, &namespace).await?,
+        ..DeletePlan::default()
     })
 }
 
@@ -61,21 +69,21 @@ async fn has_any(backend: &Backend, kind: &KindName, namespace: &str) -> Result<
         ..Page::default()
     };
     let list = backend.objects.list(kind, Some(namespace), page).await;
-    Ok(!list.map_err(|e| failed(&e))?.items.is_empty())
+    Ok(!list.map_err(|e| registry_error(&e))?.items.is_empty())
 }
 
-/// What to say about the tenant clusters that go with a project. One that is protected keeps it.
-async fn tenants(backend: &Backend, project: &str, namespace: &str) -> Result<Option<String>, Box<Status>> {
+/// Returns the warning about the tenant clusters that are deleted with a project. Fails if one of them is protected.
+async fn tenant_warning(backend: &Backend, project: &str, namespace: &str) -> Result<Option<String>, Box<Status>> {
     let kind = &VIRTUAL_CLUSTER_INSTANCES;
     let (mut names, mut more) = (Vec::new(), 0_usize);
-    let mut pages = backend.objects.walk(kind, Some(namespace));
-    while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
+    let mut pages = backend.objects.pager(kind, Some(namespace));
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             let tenant = Backend::parse(stored)?;
             if !object::is_terminating(&tenant) {
-                refuse_kept(kind, &tenant)?;
+                check_deletion_protection(kind, &tenant)?;
             }
-            if names.len() < NAMED {
+            if names.len() < MAX_NAMES_IN_WARNING {
                 names.push(stored.name.clone());
             } else {
                 more += 1;
@@ -92,7 +100,7 @@ fn warning(project: &str, names: &[String], more: usize) -> String {
         format!(" and {more} more")
     };
     let names = names.join(", ");
-    format!("with project {project:?} go its tenant clusters and all that is in them: {names}{more}")
+    format!("deleting project {project:?} also deletes its tenant clusters and all their data: {names}{more}")
 }
 
 #[cfg(test)]
@@ -100,8 +108,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_can_be_in_a_project_goes_with_it() {
-        let plurals: Vec<&str> = CONTENTS.iter().map(|kind| kind.names().plural).collect();
+    fn every_namespaced_kind_is_deleted_with_its_project() {
+        let plurals: Vec<&str> = PROJECT_KINDS.iter().map(|kind| kind.names().plural).collect();
         for one in [
             "virtualclusterinstances",
             "projectsecrets",
@@ -120,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_names_are_told_and_the_others_counted() {
+    fn warning_names_the_first_tenants_and_counts_the_rest() {
         let names = ["a".to_owned(), "b".to_owned()];
         assert!(warning("x", &names, 0).ends_with(": a, b"));
         assert!(warning("x", &names, 7).ends_with(": a, b and 7 more"));

@@ -1,27 +1,27 @@
-//! Features, by the names that the licence interface of vCluster Platform gives them: clients ask whether they may offer something.
-//! What this version does not have is not in the list, whoever would pay for it.
+//! Features, under the names of vCluster Platform's licence API. Clients check them before offering a function. Only
+//! implemented features are listed.
 
 use serde_json::{Value, json};
 
-/// Name, and name for people.
+/// Name and display name of each feature.
 const FEATURES: &[(&str, &str)] = &[
-    ("air-gapped-mode", "Works without the internet"),
-    ("audit-logging", "Audit trail"),
+    ("air-gapped-mode", "Air-gapped operation"),
+    ("audit-logging", "Audit log"),
     ("cluster-access", "Direct access to connected clusters"),
     ("cluster-roles", "Roles"),
     ("connected-clusters", "Connected clusters"),
-    ("ha-mode", "Several servers"),
-    ("multi-region-platform", "Several regions"),
-    ("multiple-sso-providers", "Several identity providers"),
-    ("oidc-provider", "Identity provider for other programs"),
-    ("password-auth", "Logins by password"),
+    ("ha-mode", "High availability"),
+    ("multi-region-platform", "Multiple regions"),
+    ("multiple-sso-providers", "Multiple identity providers"),
+    ("oidc-provider", "OpenID Connect provider"),
+    ("password-auth", "Password login"),
     ("secret-encryption", "Sealed secrets"),
-    ("secrets", "Secrets of projects and of the installation"),
-    ("sso-authentication", "Logins by identity providers"),
+    ("secrets", "Project and shared secrets"),
+    ("sso-authentication", "Single sign-on"),
     ("vclusters", "Tenant clusters"),
 ];
 
-/// All of them.
+/// Returns all features.
 pub(crate) fn all() -> Vec<Value> {
     let feature = |(name, title): &(&str, &str)| {
         json!({
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_there_once_and_in_order() {
+    fn features_are_unique_sorted_and_active() {
         assert!(FEATURES.windows(2).all(|pair| pair[0].0 < pair[1].0));
         assert!(all().iter().all(|feature| feature["status"]["status"] == "active"));
     }

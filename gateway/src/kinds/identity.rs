@@ -1,9 +1,11 @@
-//! Identities: who somebody of an identity provider is here. A first login makes one where users may come by themselves;
-//! elsewhere, and for those that shall be a user who exists already, an administrator does.
+//! Identity: links an account at an identity provider to a Hanse user.
+//!
+//! The first login creates one if the provider allows just-in-time users. Otherwise, or to link an existing user, an
+//! administrator creates it.
 
 use super::{Column, Kind, cell, check, column};
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use crate::oidc::identity_name;
 use async_trait::async_trait;
 use hanse_api::kinds::{IDENTITIES, KindName, USERS};
@@ -23,8 +25,8 @@ impl Kind for Identities {
         "identity"
     }
 
-    fn about(&self) -> &'static str {
-        "Who somebody of an identity provider is here. Its name follows from issuer and subject."
+    fn description(&self) -> &'static str {
+        "Links an account at an identity provider to a user. Its name is derived from the issuer and subject."
     }
 
     fn example(&self) -> Value {
@@ -41,15 +43,15 @@ impl Kind for Identities {
         false
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<IdentitySpec, ()>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<IdentitySpec, ()>()
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("User", "User that he is here"),
-            column("Issuer", "Where he comes from"),
-            column("Subject", "Who he is there"),
+            column("User", "User that the account logs in as"),
+            column("Issuer", "Issuer URL of the identity provider"),
+            column("Subject", "ID of the account at the provider"),
         ];
         COLUMNS
     }
@@ -60,13 +62,13 @@ impl Kind for Identities {
             .into()
     }
 
-    /// The name is found from issuer and subject at each login: another would never be.
+    /// The name must be derived from the issuer and subject, because logins look it up that way.
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, |identity: &Identity| {
-            let mut faults = identity::validate(identity);
+            let mut errors = identity::validate(identity);
             let name = identity_name(&identity.spec.issuer, &identity.spec.subject);
-            if faults.is_empty() && identity.metadata.name != name {
-                faults.push(Cause {
+            if errors.is_empty() && identity.metadata.name != name {
+                errors.push(Cause {
                     reason: "FieldValueInvalid".into(),
                     message: format!(
                         "Invalid value: {:?}: the name for this issuer and subject is {name}",
@@ -75,16 +77,23 @@ impl Kind for Identities {
                     field: "metadata.name".into(),
                 });
             }
-            faults
+            errors
         })
     }
 
-    /// Whoever can say that he is a user can be that user.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    /// Linking an account to a user allows logging in as that user, so it requires `impersonate`.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
         if old.is_some_and(|old| old["spec"] == new["spec"]) {
             return Ok(());
         }
         let user = new["spec"]["user"].as_str().unwrap_or_default();
-        asker.require("impersonate", &USERS, None, ("", Some(user))).await
+        authz_context
+            .require("impersonate", &USERS, None, ("", Some(user)))
+            .await
     }
 }

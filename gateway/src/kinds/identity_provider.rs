@@ -1,14 +1,14 @@
-//! Identity providers that administrators write into the registry; every server follows them ([`crate::oidc`]). Whoever writes one
-//! says who somebody is, so nobody but an administrator does.
+//! Identity providers that are configured through the API. Every server watches them ([`crate::oidc`]). A provider can
+//! assert any identity, so only administrators may write one.
 
-use super::oidc::forget_applied;
-use super::{Column, Kind, Subresource, cell, check, column, wide};
-use crate::apiserver::backend::failed;
+use super::oidc::redact_last_applied;
+use super::{Column, Kind, Subresource, cell, check, column, wide_column};
+use crate::apiserver::backend::registry_error;
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use crate::oidc::{
-    MOST, OidcIssuer, default_groups_claim, default_scopes, default_username_claim, everything, field_of,
+    MAX_PROVIDERS, OidcIssuer, api_field_for, default_groups_claim, default_scopes, default_username_claim, match_all,
 };
 use async_trait::async_trait;
 use hanse_api::access::Principal;
@@ -19,12 +19,12 @@ use hanse_runtime::pki::load_certs;
 use hanse_state::objects::Page;
 use serde_json::{Value, json};
 
-/// Where the secret is.
-const SECRET: &str = "clientSecret";
+/// Field that holds the client secret.
+const SECRET_FIELD: &str = "clientSecret";
 
 pub(super) struct IdentityProviders;
 
-fn fault(field: &str, message: String) -> Cause {
+fn invalid_field(field: &str, message: String) -> Cause {
     Cause {
         reason: "FieldValueInvalid".into(),
         message: format!("Invalid value: {message}"),
@@ -32,8 +32,8 @@ fn fault(field: &str, message: String) -> Cause {
     }
 }
 
-/// Fills in what is left out, so that everybody sees what holds.
-fn fill(object: &mut Value) {
+/// Applies defaults, so that the effective settings are visible.
+fn apply_defaults(object: &mut Value) {
     let name = object::name(object).to_owned();
     let spec = object::member_mut(object, "spec");
     for (field, value) in [
@@ -41,12 +41,12 @@ fn fill(object: &mut Value) {
         ("usernameClaim", json!(default_username_claim())),
         ("groupsClaim", json!(default_groups_claim())),
         ("groupsPrefix", json!(format!("{name}:"))),
-        ("groups", json!(everything())),
-        ("allowedGroups", json!(everything())),
+        ("groups", json!(match_all())),
+        ("allowedGroups", json!(match_all())),
     ] {
         spec.entry(field).or_insert(value);
     }
-    forget_applied(object);
+    redact_last_applied(object);
 }
 
 #[async_trait]
@@ -59,9 +59,9 @@ impl Kind for IdentityProviders {
         "identityprovider"
     }
 
-    fn about(&self) -> &'static str {
-        "An OpenID Connect provider by which people log in. Every server follows it at once, beside those of its file. Its secret is \
-         stored sealed, and never shown."
+    fn description(&self) -> &'static str {
+        "An OpenID Connect provider for user login. All servers use it immediately, in addition to the providers \
+         in their configuration files. Its secret is stored sealed and never returned."
     }
 
     fn example(&self) -> Value {
@@ -80,21 +80,22 @@ impl Kind for IdentityProviders {
             name: "test",
             kind: "IdentityProviderTest",
             verbs: &["create"],
-            about: "Tries the provider, also one of the servers' files: what works, what to change, and in `status.loginURL` a login \
-                    that logs nobody in. For administrators.",
+            description: "Tests the provider, which may also be one from the configuration files. Reports what works and \
+                 what to fix, and returns a test login in `status.loginURL` that creates no session. For \
+                 administrators.",
         }]
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<IdentityProviderSpec, ()>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<IdentityProviderSpec, ()>()
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("Title", "Name for people"),
-            column("Issuer", "Where people come from"),
-            column("Disabled", "Whether nobody can log in by it"),
-            wide("Client", "Id that the provider gave Hanse"),
+            column("Title", "Human-readable name"),
+            column("Issuer", "Issuer URL"),
+            column("Disabled", "Whether login through it is disabled"),
+            wide_column("Client", "Hanse's client ID at the provider"),
         ];
         COLUMNS
     }
@@ -106,77 +107,98 @@ impl Kind for IdentityProviders {
     }
 
     fn secret_field(&self) -> Option<&'static str> {
-        Some(SECRET)
+        Some(SECRET_FIELD)
     }
 
-    fn conceal(&self, object: &mut Value) {
+    fn redact(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.remove(SECRET);
+            spec.remove(SECRET_FIELD);
         }
     }
 
     fn prepare(&self, object: &mut Value, _caller: &Principal) {
-        fill(object);
+        apply_defaults(object);
     }
 
-    /// A secret that is not given anew stays; an empty one takes it away.
+    /// Keeps the secret if the update omits it. An empty secret clears it.
     fn prepare_update(&self, old: &Value, new: &mut Value) {
-        if let (None, Some(secret)) = (new["spec"].get(SECRET), old["spec"].get(SECRET)) {
-            object::member_mut(new, "spec").insert(SECRET.into(), secret.clone());
+        if let (None, Some(secret)) = (new["spec"].get(SECRET_FIELD), old["spec"].get(SECRET_FIELD)) {
+            object::member_mut(new, "spec").insert(SECRET_FIELD.into(), secret.clone());
         }
-        fill(new);
+        apply_defaults(new);
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, |provider: &IdentityProvider| {
-            let mut faults = identity_provider::validate(provider);
-            if faults.is_empty() {
-                let settings = OidcIssuer::from(provider).faults();
-                faults.extend(settings.into_iter().map(|(key, why)| fault(field_of(key), why)));
+            let mut errors = identity_provider::validate(provider);
+            if errors.is_empty() {
+                let settings = OidcIssuer::from(provider).validate();
+                errors.extend(
+                    settings
+                        .into_iter()
+                        .map(|(key, reason)| invalid_field(api_field_for(key), reason)),
+                );
             }
             let ca = &provider.spec.ca_certificates;
             if !ca.is_empty() && !load_certs(ca).is_ok_and(|certs| !certs.is_empty()) {
-                let why = "must be certificates in PEM";
-                faults.push(fault("spec.caCertificates", why.into()));
+                let reason = "must be PEM certificates";
+                errors.push(invalid_field("spec.caCertificates", reason.into()));
             }
-            faults
+            errors
         })
     }
 
-    /// Also that no two have the same issuer: an ID token names its issuer only.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
-        if !asker.is_admin() {
+    /// Requires an administrator and a unique issuer, because an ID token identifies its provider only by issuer.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
+        if !authz_context.is_admin() {
             let message = format!(
-                "only administrators write identity providers, which user {:?} is not: by one he could be anybody",
-                asker.principal.user
+                "only administrators can write identity providers, because a provider can assert any identity; \
+                 user {:?} is not an administrator",
+                authz_context.principal.user
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
         let (name, issuer) = (object::name(new), new["spec"]["issuerUrl"].as_str().unwrap_or_default());
-        let refuse = |field: &str, why: String| {
+        let reject = |field: &str, reason: String| {
             let names = &IDENTITY_PROVIDERS;
             Err(Box::new(Status::invalid(
                 names.group,
                 names.kind,
                 name,
-                vec![fault(field, why)],
+                vec![invalid_field(field, reason)],
             )))
         };
-        let file = asker.backend.oidc.as_ref().and_then(|oidc| oidc.of_files(name, issuer));
-        if let Some(id) = file {
+        let configured_id = authz_context
+            .backend
+            .oidc
+            .as_ref()
+            .and_then(|oidc| oidc.configured_provider_id(name, issuer));
+        if let Some(id) = configured_id {
             let field = if id == name { "metadata.name" } else { "spec.issuerUrl" };
-            return refuse(field, format!("the servers' files have it already, in [[oidc]] {id:?}"));
+            return reject(
+                field,
+                format!("already defined in the servers' configuration files, in [[oidc]] {id:?}"),
+            );
         }
         let page = Page {
-            limit: i64::try_from(MOST).unwrap_or(i64::MAX) + 1,
+            limit: i64::try_from(MAX_PROVIDERS).unwrap_or(i64::MAX) + 1,
             ..Page::default()
         };
-        let list = asker.backend.objects.list(&IDENTITY_PROVIDERS, None, page).await;
-        let others = list.map_err(|e| failed(&e))?.items;
-        if old.is_none() && others.len() >= MOST {
-            return refuse(
+        let list = authz_context
+            .backend
+            .objects
+            .list(&IDENTITY_PROVIDERS, None, page)
+            .await;
+        let others = list.map_err(|e| registry_error(&e))?.items;
+        if old.is_none() && others.len() >= MAX_PROVIDERS {
+            return reject(
                 "metadata.name",
-                format!("there are {MOST} identity providers already, which is the most"),
+                format!("the limit of {MAX_PROVIDERS} identity providers is reached"),
             );
         }
         let other = others.iter().filter(|other| other.name != name).find(|other| {
@@ -184,9 +206,9 @@ impl Kind for IdentityProviders {
             other.is_some_and(|other| other["spec"]["issuerUrl"] == issuer)
         });
         match other {
-            Some(other) => refuse(
+            Some(other) => reject(
                 "spec.issuerUrl",
-                format!("{issuer:?} is that of {:?} already", other.name),
+                format!("{issuer:?} is already the issuer of {:?}", other.name),
             ),
             None => Ok(()),
         }
@@ -202,27 +224,27 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_not_shown_and_stays_until_another_comes() {
+    fn secret_is_redacted_and_kept_until_replaced() {
         let good = json!({ "issuerUrl": "https://id.example.com", "clientId": "hanse", "clientSecret": "canary" });
-        let mut made = provider(good);
+        let mut created = provider(good);
         let applied = "{\"spec\":{\"clientSecret\":\"canary\"}}";
-        made["metadata"]["annotations"] = json!({ "kubectl.kubernetes.io/last-applied-configuration": applied });
-        IdentityProviders.prepare(&mut made, &Principal::default());
-        assert_eq!(IdentityProviders.validate(&made), []);
-        assert_eq!(made["spec"]["groupsPrefix"], "corp:");
-        let mut shown = made.clone();
-        IdentityProviders.conceal(&mut shown);
-        assert!(!shown.to_string().contains("canary"), "{shown}");
-        IdentityProviders.prepare_update(&made, &mut shown);
-        assert_eq!(shown["spec"][SECRET], "canary");
-        shown["spec"][SECRET] = "".into();
-        IdentityProviders.prepare_update(&made, &mut shown);
-        assert_eq!(shown["spec"][SECRET], "");
+        created["metadata"]["annotations"] = json!({ "kubectl.kubernetes.io/last-applied-configuration": applied });
+        IdentityProviders.prepare(&mut created, &Principal::default());
+        assert_eq!(IdentityProviders.validate(&created), []);
+        assert_eq!(created["spec"]["groupsPrefix"], "corp:");
+        let mut redacted = created.clone();
+        IdentityProviders.redact(&mut redacted);
+        assert!(!redacted.to_string().contains("canary"), "{redacted}");
+        IdentityProviders.prepare_update(&created, &mut redacted);
+        assert_eq!(redacted["spec"][SECRET_FIELD], "canary");
+        redacted["spec"][SECRET_FIELD] = "".into();
+        IdentityProviders.prepare_update(&created, &mut redacted);
+        assert_eq!(redacted["spec"][SECRET_FIELD], "");
     }
 
     #[test]
-    fn faults_name_their_fields() {
-        for (field, value, at) in [
+    fn validation_errors_name_their_fields() {
+        for (field, value, expected_field) in [
             ("issuerUrl", json!("http://id.example.com"), "spec.issuerUrl"),
             ("clientId", json!(""), "spec.clientId"),
             ("groupsPrefix", json!("system:"), "spec.groupsPrefix"),
@@ -232,8 +254,8 @@ mod tests {
             let mut bad = provider(json!({ "issuerUrl": "https://id.example.com", "clientId": "hanse" }));
             bad["spec"][field] = value;
             IdentityProviders.prepare(&mut bad, &Principal::default());
-            let at_all: Vec<_> = IdentityProviders.validate(&bad).into_iter().map(|c| c.field).collect();
-            assert_eq!(at_all, [at]);
+            let fields: Vec<_> = IdentityProviders.validate(&bad).into_iter().map(|c| c.field).collect();
+            assert_eq!(fields, [expected_field]);
         }
         let mut device = provider(json!({ "issuerUrl": "https://id.example.com", "clientId": "hanse" }));
         device["metadata"]["name"] = "device".into();

@@ -1,26 +1,30 @@
-//! The licence, as clients of vCluster Platform ask for it: everything is included, nobody is told, and how much is in use is for
-//! those who run the system.
+//! The License resource that vCluster Platform clients expect. All features are included, and usage is only shown to
+//! operators, never reported.
 
 use super::feature;
-use crate::apiserver::backend::{Backend, failed};
+use crate::apiserver::backend::{Backend, registry_error};
 use hanse_api::kinds::{CLUSTERS, KindName, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::Status;
 use hanse_state::objects::Page;
 use serde_json::{Value, json};
 
-/// What is counted.
-const COUNTED: [&KindName; 3] = [&CLUSTERS, &USERS, &VIRTUAL_CLUSTER_INSTANCES];
+/// Kinds whose objects are counted as usage.
+const COUNTED_KINDS: [&KindName; 3] = [&CLUSTERS, &USERS, &VIRTUAL_CLUSTER_INSTANCES];
 
-/// The only one.
+/// Returns the single License object.
 pub(crate) async fn all(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
     let mut usage = json!({});
-    for kind in COUNTED {
+    for kind in COUNTED_KINDS {
         let page = Page {
             limit: 1,
             local: true,
             ..Page::default()
         };
-        let list = backend.objects.list(kind, None, page).await.map_err(|e| failed(&e))?;
+        let list = backend
+            .objects
+            .list(kind, None, page)
+            .await
+            .map_err(|e| registry_error(&e))?;
         let total = i64::try_from(list.items.len()).unwrap_or_default() + list.remaining;
         usage[kind.plural] = json!({ "total": total });
     }

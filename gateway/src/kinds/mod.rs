@@ -1,5 +1,5 @@
-//! The table of kinds that the management API serves. One file per kind says everything that is particular to it; the
-//! machinery in [`crate::apiserver`] knows none by name.
+//! Registry of the kinds that the management API serves. Each kind's file holds everything specific to it, so that the
+//! code in [`crate::apiserver`] stays generic.
 
 mod access_key;
 pub(crate) mod announcement;
@@ -28,22 +28,22 @@ mod user;
 mod virtual_cluster_instance;
 
 use crate::apiserver::backend::Backend;
-use crate::apiserver::made::Maker;
+use crate::apiserver::made::VirtualStorage;
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{ANNOTATION_KEPT, KindName};
+use hanse_api::kinds::{ANNOTATION_NON_DELETABLE, KindName};
 use hanse_api::status::{Cause, Status};
 use hanse_state::objects::{ObjectKey, Op};
-use native::Native;
+use native::BuiltinTraits;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 
-/// Verbs of a kind that clients may do everything with.
+/// Verbs of a fully writable kind.
 pub(crate) const ALL_VERBS: &[&str] = &[
     "create",
     "delete",
@@ -54,175 +54,178 @@ pub(crate) const ALL_VERBS: &[&str] = &[
     "update",
     "watch",
 ];
-/// Verbs of a kind that clients may only look at.
+/// Verbs of a read-only kind.
 pub(crate) const READ_VERBS: &[&str] = &["get", "list", "watch"];
 
-/// A column of a kind's table.
+/// A column in a kind's table output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Column {
     /// Heading.
     pub(crate) name: &'static str,
     /// `string`, `integer`, `boolean` or `date`.
-    pub(crate) of: &'static str,
-    /// 0 is always shown, 1 with `-o wide` only.
+    pub(crate) column_type: &'static str,
+    /// 0 for a column that is always shown, 1 for `-o wide` only.
     pub(crate) priority: i32,
-    /// What it says.
-    pub(crate) about: &'static str,
+    /// Description of the column.
+    pub(crate) description: &'static str,
 }
 
-/// A column that is always shown.
-pub(crate) const fn column(name: &'static str, about: &'static str) -> Column {
+/// Describes a column that is always shown.
+pub(crate) const fn column(name: &'static str, description: &'static str) -> Column {
     Column {
         name,
-        of: "string",
+        column_type: "string",
         priority: 0,
-        about,
+        description,
     }
 }
 
-/// A column of `-o wide`.
-pub(crate) const fn wide(name: &'static str, about: &'static str) -> Column {
+/// Describes a column that is shown with `-o wide` only.
+pub(crate) const fn wide_column(name: &'static str, description: &'static str) -> Column {
     Column {
         name,
-        of: "string",
+        column_type: "string",
         priority: 1,
-        about,
+        description,
     }
 }
 
-/// A part of an object with an endpoint of its own, for discovery.
+/// Discovery information for a subresource.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subresource {
     /// Last segment of its path.
     pub(crate) name: &'static str,
-    /// Kind of what it takes and gives.
+    /// Kind of its requests and responses.
     pub(crate) kind: &'static str,
-    /// Verbs.
+    /// Supported verbs.
     pub(crate) verbs: &'static [&'static str],
-    /// What it is, in a sentence.
-    pub(crate) about: &'static str,
+    /// One-sentence description.
+    pub(crate) description: &'static str,
 }
 
-/// Who asks, as far as a kind needs to know.
+/// The caller, as seen by a kind's hooks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller<'a> {
     /// The verified identity.
     pub(crate) principal: &'a Principal,
-    /// Whether computed fields are wanted (`?extended=true`).
+    /// True if the client requested computed fields (`?extended=true`).
     pub(crate) extended: bool,
 }
 
-/// On which terms an object may be deleted.
+/// Conditions and side effects of deleting an object.
 #[derive(Debug, Default)]
-pub(crate) struct Terms {
-    /// What must hold elsewhere, and what goes with it. They are in the same transaction; when one of them fails there, the terms
-    /// are asked for again.
+pub(crate) struct DeletePlan {
+    /// Preconditions and writes that are committed with the deletion. If one fails, the plan is computed again.
     pub(crate) guards: Vec<Op>,
-    /// Finalizer that it gets, for what has to be done before it goes.
+    /// Finalizer to add, for cleanup that must precede the deletion.
     pub(crate) finalizer: Option<&'static str>,
-    /// What whoever deletes it should know.
+    /// Warning for the client.
     pub(crate) warning: Option<String>,
 }
 
-/// Everything particular to one kind.
+/// Behaviour specific to one kind: names, schema, defaulting, validation and admission.
 #[async_trait]
 pub(crate) trait Kind: Send + Sync + 'static {
-    /// Names.
+    /// Returns the group, version, kind and plural name.
     fn names(&self) -> &'static KindName;
 
-    /// Name of one object, in lower case.
+    /// Returns the singular name in lower case.
     fn singular(&self) -> &'static str;
 
-    /// What its objects are, in sentences.
-    fn about(&self) -> &'static str;
+    /// Returns the description for OpenAPI and the API reference.
+    fn description(&self) -> &'static str;
 
-    /// What a client makes, for the reference: an object that is whole, but for its type. Null where clients make none.
+    /// Returns a valid example without `apiVersion` and `kind`, for the API reference. Null if clients cannot create
+    /// this kind.
     fn example(&self) -> Value {
         Value::Null
     }
 
-    /// Further names for people.
+    /// Returns the short names for kubectl.
     fn short_names(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// Names under which several kinds are shown together: `kubectl get all`.
+    /// Returns the categories of the kind, as in `kubectl get all`.
     fn categories(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// What clients may do.
+    /// Returns the supported verbs.
     fn verbs(&self) -> &'static [&'static str] {
         ALL_VERBS
     }
 
-    /// Whether there is a `/status` endpoint that alone writes the status.
+    /// Returns true if the status is written only through a `/status` subresource.
     fn has_status(&self) -> bool {
         true
     }
 
-    /// Endpoints below an object beside `/status`.
+    /// Returns the subresources other than `/status`.
     fn subresources(&self) -> &'static [Subresource] {
         &[]
     }
 
-    /// What to use instead of an endpoint that Kubernetes has below such objects, and this system has not.
-    fn instead_of(&self, _subresource: &str) -> Option<&'static str> {
+    /// Returns a hint about what to use instead of a Kubernetes subresource that Hanse does not support.
+    fn unsupported_subresource_hint(&self, _subresource: &str) -> Option<&'static str> {
         None
     }
 
-    /// Schemas of `spec` and `status`.
-    fn schemas(&self) -> Parts {
-        Parts::default()
+    /// Returns the schemas of `spec` and `status`.
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::default()
     }
 
-    /// What sets it apart from custom resources, if Kubernetes has it itself.
-    fn native(&self) -> Option<&Native> {
+    /// Returns the properties of a Kubernetes built-in kind, or `None` for a custom kind.
+    fn native(&self) -> Option<&BuiltinTraits> {
         None
     }
 
-    /// What makes its objects up, if none are stored.
-    fn maker(&self) -> Option<&dyn Maker> {
+    /// Returns the source of the objects, if they are computed instead of stored.
+    fn virtual_storage(&self) -> Option<&dyn VirtualStorage> {
         None
     }
 
-    /// Path of what is kept in `object` and changes nothing, where the schema does not say so of the field.
-    fn idle(&self, _object: &Value) -> Option<&'static str> {
+    /// Returns the path of a field that `object` sets and Hanse ignores, unless the schema already marks it as ignored.
+    fn ignored_field(&self, _object: &Value) -> Option<&'static str> {
         None
     }
 
-    /// Whether objects have more parts than metadata, `spec` and `status`.
-    fn open(&self) -> bool {
+    /// Returns true if objects have top-level fields besides `metadata`, `spec` and `status`.
+    fn has_extra_fields(&self) -> bool {
         false
     }
 
-    /// Columns between the name and the age.
+    /// Returns the table columns between Name and Age.
     fn columns(&self) -> &'static [Column];
 
-    /// Values of [`Kind::columns`].
+    /// Returns the values of [`Kind::columns`] for `object`.
     fn cells(&self, object: &Value) -> Vec<Value>;
 
-    /// Whether objects are made by a POST alone, whose answer holds what is shown once.
-    fn is_made_by_post(&self) -> bool {
+    /// Returns true if objects can be created only by `POST`, because the response contains a secret that is shown
+    /// once.
+    fn is_created_by_post_only(&self) -> bool {
         false
     }
 
-    /// Whether another kind of the table has the same objects, and is the one that they are followed by.
-    fn is_again(&self) -> bool {
+    /// Returns true if this kind is an alias of another kind's stored objects. Internal watchers follow the primary
+    /// kind only.
+    fn is_alias(&self) -> bool {
         false
     }
 
-    /// Of a kind that shows each caller just what is his: which objects those are. There are no others for him.
-    fn whose(&self) -> Option<fn(&Principal, &Value) -> bool> {
+    /// For a kind that shows callers only their own objects, returns the ownership test. Other objects appear not to
+    /// exist.
+    fn owner_filter(&self) -> Option<fn(&Principal, &Value) -> bool> {
         None
     }
 
-    /// The kind under which objects are stored, when it is not this one.
+    /// Returns the kind under which the objects are stored.
     fn stored_as(&self) -> &'static KindName {
         self.names()
     }
 
-    /// Key of the object that a client calls `name`; `None` when no such name can exist.
+    /// Returns the storage key of the object that clients call `name`, or `None` if no such object can exist.
     fn key(&self, namespace: &str, name: &str) -> Option<ObjectKey> {
         Some(ObjectKey {
             kind: *self.stored_as(),
@@ -231,87 +234,95 @@ pub(crate) trait Kind: Send + Sync + 'static {
         })
     }
 
-    /// The project that a stored object is part of, for kinds of which a caller may see a part.
+    /// Returns the project that an object belongs to. Only kinds that support lists filtered by permission return
+    /// `Some`.
     fn project<'a>(&self, _namespace: &'a str, _name: &'a str) -> Option<&'a str> {
         None
     }
 
-    /// The field that is stored sealed ([`crate::apiserver::sealed`]): of `spec`, or of the whole where there is none.
+    /// Returns the field that is stored sealed ([`crate::apiserver::sealed`]). It is in `spec`, or at the top level for
+    /// built-in kinds.
     fn secret_field(&self) -> Option<&'static str> {
         None
     }
 
-    /// Whether clients see objects as they are stored: none of the functions below changes one, and no field is sealed. Lists and
-    /// watches then copy their bytes. `extended` is that of the [`Caller`].
-    fn as_stored(&self, _extended: bool) -> bool {
+    /// Returns true if clients see objects exactly as stored: no hook below changes them and no field is sealed. Lists
+    /// and watches then copy the raw bytes. `extended` comes from the [`Caller`].
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
         false
     }
 
-    /// What clients see of a stored object.
+    /// Converts a stored object into the form that clients see.
     fn present(&self, object: Value) -> Value {
         object
     }
 
-    /// What is stored of an object that clients see as this: the other way round.
+    /// Converts an object into its stored form. This is the inverse of `present`.
     fn to_stored(&self, object: Value) -> Value {
         object
     }
 
-    /// Takes out what is stored and never shown, from an object that is about to be.
-    fn conceal(&self, _object: &mut Value) {}
+    /// Removes the stored fields that clients must never see.
+    fn redact(&self, _object: &mut Value) {}
 
-    /// Fills in what a new object leaves out.
+    /// Applies defaults to a new object.
     fn prepare(&self, _object: &mut Value, _caller: &Principal) {}
 
-    /// Fills in what an update leaves out.
+    /// Applies defaults to an update.
     fn prepare_update(&self, _old: &Value, _new: &mut Value) {}
 
-    /// Every fault of an object.
+    /// Returns all validation errors of an object.
     fn validate(&self, object: &Value) -> Vec<Cause>;
 
-    /// Every fault of an update.
+    /// Returns all validation errors of an update.
     fn validate_update(&self, _old: &Value, new: &Value) -> Vec<Cause> {
         self.validate(new)
     }
 
-    /// Whether the caller may make just this change: by it nobody gets or gives rights that he does not hold. That he may
-    /// write objects of this kind is known.
-    async fn admit_change(&self, _asker: Asker<'_>, _old: Option<&Value>, _new: &Value) -> Result<(), Box<Status>> {
+    /// Rejects a create or update by which the caller would gain or grant permissions that the caller lacks. The write
+    /// itself is already authorized.
+    async fn admit_change(
+        &self,
+        _authz_context: AuthzContext<'_>,
+        _old: Option<&Value>,
+        _new: &Value,
+    ) -> Result<(), Box<Status>> {
         Ok(())
     }
 
-    /// What must hold elsewhere for the object to be made. The operations go into the same transaction; when one of them
-    /// fails there, this is asked again.
+    /// Returns the preconditions for creating the object. They are committed in the same transaction; if one fails,
+    /// this is called again.
     async fn admit_create(&self, _backend: &Backend, _object: &Value) -> Result<Vec<Op>, Box<Status>> {
         Ok(Vec::new())
     }
 
-    /// On which terms the object may go, if it may; for `asker`, or if there is none for the system itself.
+    /// Decides whether and how the object may be deleted. The authorization context is `None` when the system itself
+    /// deletes.
     async fn admit_delete(
         &self,
         _backend: &Backend,
-        _asker: Option<Asker<'_>>,
+        _authz_context: Option<AuthzContext<'_>>,
         _object: &Value,
-    ) -> Result<Terms, Box<Status>> {
-        Ok(Terms::default())
+    ) -> Result<DeletePlan, Box<Status>> {
+        Ok(DeletePlan::default())
     }
 
-    /// Carries a deletion out that is more than taking an object away. True: the object goes by what was done.
-    async fn delete_whole(&self, _backend: &Backend, _object: &Value) -> Result<bool, Box<Status>> {
+    /// Performs a deletion that involves more than removing the object. Returns true if that also removed the object.
+    async fn custom_delete(&self, _backend: &Backend, _object: &Value) -> Result<bool, Box<Status>> {
         Ok(false)
     }
 
-    /// Adds computed fields to objects that are about to be shown.
+    /// Adds computed fields to objects before they are returned.
     async fn decorate(&self, _backend: &Backend, _caller: Caller<'_>, _objects: &mut [Value]) {}
 }
 
-/// All kinds, in the order of discovery.
+/// All kinds, in discovery order.
 pub(crate) static KINDS: &[&dyn Kind] = &[
     &namespace::Namespaces,
     &native::secret::SECRETS,
     &native::config_map::CONFIG_MAPS,
-    &native::event::OLDER_EVENTS,
-    &native::event::NEWER_EVENTS,
+    &native::event::CORE_EVENTS,
+    &native::event::EVENTS_API_EVENTS,
     &native::service_account::SERVICE_ACCOUNTS,
     &native::lease::LEASE,
     &native::roles::CLUSTER_ROLES,
@@ -350,7 +361,7 @@ pub(crate) static KINDS: &[&dyn Kind] = &[
     &server::Servers,
 ];
 
-/// The kind that serves `plural` of a group and version.
+/// Returns the kind for a group, version and resource name.
 pub(crate) fn find(group: &str, version: &str, plural: &str) -> Option<&'static dyn Kind> {
     KINDS.iter().copied().find(|k| {
         let names = k.names();
@@ -358,17 +369,17 @@ pub(crate) fn find(group: &str, version: &str, plural: &str) -> Option<&'static 
     })
 }
 
-/// Refuses to delete what somebody has protected.
-pub(crate) fn refuse_kept(kind: &KindName, object: &Value) -> Result<(), Box<Status>> {
-    if object["metadata"]["annotations"][ANNOTATION_KEPT] != "true" {
+/// Rejects the deletion of an object that has the deletion protection annotation.
+pub(crate) fn check_deletion_protection(kind: &KindName, object: &Value) -> Result<(), Box<Status>> {
+    if object["metadata"]["annotations"][ANNOTATION_NON_DELETABLE] != "true" {
         return Ok(());
     }
-    let why = format!("it is protected against deletion; take its annotation {ANNOTATION_KEPT} away first");
+    let reason = format!("it is protected against deletion; remove the annotation {ANNOTATION_NON_DELETABLE} first");
     let name = object::name(object);
-    Err(Box::new(Status::forbidden(kind.group, kind.plural, name, &why)))
+    Err(Box::new(Status::forbidden(kind.group, kind.plural, name, &reason)))
 }
 
-/// `group/version`, or the version alone for core.
+/// Returns `group/version`, or only the version for the core group.
 pub(crate) fn api_version(names: &KindName) -> String {
     if names.group.is_empty() {
         names.version.to_owned()
@@ -377,7 +388,7 @@ pub(crate) fn api_version(names: &KindName) -> String {
     }
 }
 
-/// Reads an object as its type; the fault names what does not fit.
+/// Decodes an object as `T`, or returns a validation error.
 pub(crate) fn typed<T: DeserializeOwned>(object: &Value) -> Result<T, Cause> {
     T::deserialize(object).map_err(|e| Cause {
         reason: "FieldValueTypeInvalid".into(),
@@ -386,12 +397,12 @@ pub(crate) fn typed<T: DeserializeOwned>(object: &Value) -> Result<T, Cause> {
     })
 }
 
-/// The faults that `check` finds in an object that can be read at all.
+/// Decodes an object as `T` and runs `check` on it.
 pub(crate) fn check<T: DeserializeOwned>(object: &Value, check: impl FnOnce(&T) -> Vec<Cause>) -> Vec<Cause> {
-    typed(object).map_or_else(|fault| vec![fault], |object| check(&object))
+    typed(object).map_or_else(|error| vec![error], |object| check(&object))
 }
 
-/// A text for a cell, from a JSON pointer.
+/// Returns the value at a JSON pointer as a table cell.
 pub(crate) fn cell(object: &Value, pointer: &str) -> Value {
     match object.pointer(pointer) {
         Some(Value::String(text)) => text.as_str().into(),
@@ -400,13 +411,13 @@ pub(crate) fn cell(object: &Value, pointer: &str) -> Value {
     }
 }
 
-/// Age of an object in at most two units, as kubectl's users know it.
+/// Formats the age of an object in at most two units, as kubectl does.
 pub(crate) fn age(object: &Value, now: Timestamp) -> String {
     let created: Option<Timestamp> = serde_json::from_value(object["metadata"]["creationTimestamp"].clone()).ok();
-    created.map_or_else(|| "<unknown>".to_owned(), |created| human(now.since(created)))
+    created.map_or_else(|| "<unknown>".to_owned(), |created| format_age(now.since(created)))
 }
 
-fn human(age: Duration) -> String {
+fn format_age(age: Duration) -> String {
     let s = age.as_secs();
     let (m, h, d) = (s / 60, s / 3600, s / 86_400);
     let pair = |big: u64, unit: char, small: u64, small_unit: char| match small {
@@ -430,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_read_like_kubectls() {
+    fn ages_are_formatted_like_kubectl() {
         let table = [
             (0, "0s"),
             (119, "119s"),
@@ -447,12 +458,12 @@ mod tests {
             (63_072_000, "2y"),
         ];
         for (seconds, want) in table {
-            assert_eq!(human(Duration::from_secs(seconds)), want, "{seconds}");
+            assert_eq!(format_age(Duration::from_secs(seconds)), want, "{seconds}");
         }
     }
 
     #[test]
-    fn names_are_unique_and_rows_fit_their_columns() {
+    fn names_are_unique_and_cells_match_columns() {
         for (i, kind) in KINDS.iter().enumerate() {
             let cells = kind.cells(&serde_json::json!({}));
             assert_eq!(cells.len(), kind.columns().len(), "{}", kind.names().kind);

@@ -1,5 +1,4 @@
-//! Core namespaces, read only: one for each project, made up from it. kubectl asks for them before it creates something
-//! in one.
+//! Read-only core namespaces, derived from projects. kubectl looks up a namespace before it creates an object in it.
 
 use super::{Column, Kind, READ_VERBS, cell, column};
 use crate::apiserver::object;
@@ -28,8 +27,9 @@ impl Kind for Namespaces {
         "namespace"
     }
 
-    fn about(&self) -> &'static str {
-        "A project, as clients of Kubernetes look for it: the namespace `p-NAME` of the project NAME. Made up, never stored."
+    fn description(&self) -> &'static str {
+        "The namespace `p-NAME` of the project NAME, for Kubernetes clients. It is derived from the project and \
+         not stored."
     }
 
     fn short_names(&self) -> &'static [&'static str] {
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn made_up_from_projects() {
+    fn namespaces_are_derived_from_projects() {
         let project =
             json!({ "metadata": { "name": "x", "uid": "u", "resourceVersion": "7" }, "spec": { "secret": 1 } });
         let namespace = Namespaces.present(project);

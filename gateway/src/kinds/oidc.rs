@@ -1,42 +1,43 @@
-//! What Hanse keeps as an OpenID provider: its clients, which administrators write, and what it makes by itself, which they look
-//! at and end: logins at clients, and signing keys. A key that is deleted is replaced by another when it is needed next.
+//! Kinds for Hanse's role as an OpenID provider. Administrators write clients. The server creates grants (logins at
+//! clients) and signing keys, which administrators can read and delete. A deleted key is replaced when one is next
+//! needed.
 
-use super::{Column, Kind, cell, check, column, typed, wide};
+use super::{Column, Kind, cell, check, column, typed, wide_column};
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
+use crate::apiserver::schema::KindSchemas;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS};
-use hanse_api::resources::oidc::{REDIRECT_MAX, is_client_secret, validate_client};
+use hanse_api::resources::oidc::{MAX_REDIRECT_URI_LEN, is_client_secret, validate_client};
 use hanse_api::resources::{OidcClient, OidcClientSpec, OidcGrantSpec, OidcKeySpec};
 use hanse_api::status::Cause;
 use hanse_runtime::pki::sha256_hex;
 use openidconnect::url::{Host, Url};
 use serde_json::{Value, json};
 
-/// Where a client's secret comes in.
-const SECRET: &str = "clientSecret";
-/// What is stored of it.
-const HASH: &str = "clientSecretSha256";
-/// Where `kubectl apply` keeps the whole object as it was given.
+/// Field in which a client's secret is submitted.
+const SECRET_FIELD: &str = "clientSecret";
+/// Field in which the secret's hash is stored.
+const HASH_FIELD: &str = "clientSecretSha256";
+/// Annotation in which `kubectl apply` stores the whole applied object.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Programs that people log in to by Hanse.
+/// Applications that use Hanse as their OpenID provider.
 pub(super) struct Clients;
 
-/// Takes the secret out of an object and leaves its hash. One that cannot be a secret stays, to be refused.
+/// Replaces the secret with its hash. An invalid secret is left in place for validation to reject.
 fn hash_secret(object: &mut Value) {
     let spec = object::member_mut(object, "spec");
-    let secret = spec.get(SECRET).and_then(Value::as_str).unwrap_or_default();
+    let secret = spec.get(SECRET_FIELD).and_then(Value::as_str).unwrap_or_default();
     if is_client_secret(secret) && spec.get("public") != Some(&true.into()) {
         let hash = sha256_hex(secret.as_bytes());
-        spec.insert(HASH.to_owned(), hash.into());
-        spec.remove(SECRET);
+        spec.insert(HASH_FIELD.to_owned(), hash.into());
+        spec.remove(SECRET_FIELD);
     }
-    forget_applied(object);
+    redact_last_applied(object);
 }
 
-/// kubectl writes what it applied into an annotation, with the secret; there it is not needed to apply once more.
-pub(super) fn forget_applied(object: &mut Value) {
+/// Removes the secret from kubectl's last-applied annotation. The next apply does not need it there.
+pub(super) fn redact_last_applied(object: &mut Value) {
     let annotation = object
         .pointer_mut("/metadata/annotations")
         .and_then(|all| all.get_mut(LAST_APPLIED));
@@ -45,18 +46,18 @@ pub(super) fn forget_applied(object: &mut Value) {
         .as_str()
         .and_then(|text| serde_json::from_str::<Value>(text).ok());
     let Some(mut applied) = applied else {
-        // Whatever it is, it is not what kubectl writes.
+        // This is not kubectl's format, so the secret cannot be located. Clear the annotation.
         *annotation = "{}".into();
         return;
     };
     if let Some(spec) = applied.get_mut("spec").and_then(Value::as_object_mut)
-        && spec.remove(SECRET).is_some()
+        && spec.remove(SECRET_FIELD).is_some()
     {
         *annotation = format!("{applied}\n").into();
     }
 }
 
-fn fill(object: &mut Value) {
+fn apply_defaults(object: &mut Value) {
     let name = object::name(object).to_owned();
     let spec = object::member_mut(object, "spec");
     if spec.get("clientId").is_none_or(|id| id == "") {
@@ -65,25 +66,25 @@ fn fill(object: &mut Value) {
     hash_secret(object);
 }
 
-/// What is wrong with an address that people shall be led back to.
-fn redirect_fault(address: &str) -> Option<&'static str> {
+/// Validates a redirect URI and returns the problem, if any.
+fn redirect_uri_error(address: &str) -> Option<&'static str> {
     let Ok(url) = Url::parse(address) else {
-        return Some("is no URL");
+        return Some("is not a valid URL");
     };
-    let own = match url.host() {
+    let is_loopback = match url.host() {
         Some(Host::Ipv4(ip)) => ip.is_loopback(),
         Some(Host::Ipv6(ip)) => ip.is_loopback(),
         Some(Host::Domain(name)) => name == "localhost",
         None => false,
     };
-    if address.len() > REDIRECT_MAX {
+    if address.len() > MAX_REDIRECT_URI_LEN {
         Some("is too long")
-    } else if url.scheme() != "https" && !(url.scheme() == "http" && own) {
-        Some("must begin with https://, or with http:// on the person's own machine")
+    } else if url.scheme() != "https" && !(url.scheme() == "http" && is_loopback) {
+        Some("must begin with https://, or with http:// for a loopback host")
     } else if url.fragment().is_some() {
         Some("must have no fragment")
     } else if !url.username().is_empty() || url.password().is_some() {
-        Some("must name no user")
+        Some("must not contain user info")
     } else if address.contains('*') {
         Some("must have no wildcard: list every address")
     } else {
@@ -100,8 +101,8 @@ impl Kind for Clients {
         "oidcclient"
     }
 
-    fn about(&self) -> &'static str {
-        "A program that people log in to by Hanse, its OpenID provider. Its secret is taken, and never shown."
+    fn description(&self) -> &'static str {
+        "An application that uses Hanse as its OpenID provider. Its secret is stored as a hash and never returned."
     }
 
     fn example(&self) -> Value {
@@ -115,15 +116,15 @@ impl Kind for Clients {
         false
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<OidcClientSpec, ()>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<OidcClientSpec, ()>()
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("Title", "Name for people"),
-            column("Public", "Whether it has no secret"),
-            wide("Redirects", "Where people are led back to"),
+            column("Title", "Human-readable name"),
+            column("Public", "Whether it is a public client without a secret"),
+            wide_column("Redirects", "Allowed redirect URIs"),
         ];
         COLUMNS
     }
@@ -134,78 +135,78 @@ impl Kind for Clients {
             .into()
     }
 
-    fn conceal(&self, object: &mut Value) {
+    fn redact(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.remove(HASH);
+            spec.remove(HASH_FIELD);
         }
     }
 
     fn prepare(&self, object: &mut Value, _caller: &Principal) {
-        // Only what was hashed here is a hash.
-        object::member_mut(object, "spec").remove(HASH);
-        fill(object);
+        // Never accept a hash from the client.
+        object::member_mut(object, "spec").remove(HASH_FIELD);
+        apply_defaults(object);
     }
 
-    /// A secret that is not given anew stays, unless the client shall have none any more.
+    /// Keeps the secret if the update omits it, unless the client becomes public.
     fn prepare_update(&self, old: &Value, new: &mut Value) {
         let public = new["spec"]["public"] == true;
         let spec = object::member_mut(new, "spec");
-        spec.remove(HASH);
-        if let (Some(hash), false) = (old["spec"].get(HASH), public) {
-            spec.insert(HASH.to_owned(), hash.clone());
+        spec.remove(HASH_FIELD);
+        if let (Some(hash), false) = (old["spec"].get(HASH_FIELD), public) {
+            spec.insert(HASH_FIELD.to_owned(), hash.clone());
         }
-        fill(new);
+        apply_defaults(new);
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, |client: &OidcClient| {
-            let mut faults = validate_client(client);
+            let mut errors = validate_client(client);
             for (i, address) in client.spec.redirect_uris.iter().enumerate() {
-                faults.extend(redirect_fault(address).map(|why| Cause {
+                errors.extend(redirect_uri_error(address).map(|reason| Cause {
                     reason: "FieldValueInvalid".into(),
-                    message: format!("Invalid value: {address:?}: {why}"),
+                    message: format!("Invalid value: {address:?}: {reason}"),
                     field: format!("spec.redirectURIs[{i}]"),
                 }));
             }
-            faults
+            errors
         })
     }
 }
 
-/// Something that the system makes, and administrators look at and end.
-pub(super) struct Made {
+/// A kind that the server creates, and that administrators can read and delete.
+pub(super) struct ServerManagedKind {
     names: &'static KindName,
     singular: &'static str,
-    about: &'static str,
+    description: &'static str,
     columns: &'static [Column],
     fields: &'static [&'static str],
-    schemas: fn() -> Parts,
+    schemas: fn() -> KindSchemas,
 }
 
-/// Logins at clients.
-pub(super) static GRANTS: Made = Made {
+/// Logins at OpenID clients.
+pub(super) static GRANTS: ServerManagedKind = ServerManagedKind {
     names: &OIDC_GRANTS,
     singular: "oidcgrant",
-    about: "A login of somebody at an OpenID client. Deleting it ends the login: no token of it is good any more.",
+    description: "A user's login at an OpenID client. Deleting it invalidates all tokens of that login.",
     columns: &[
-        column("User", "Who logged in"),
-        column("Client", "Where"),
-        column("Expires", "When it ends"),
+        column("User", "User who logged in"),
+        column("Client", "OpenID client"),
+        column("Expires", "Expiry time"),
     ],
     fields: &["user", "client", "expires"],
-    schemas: Parts::of::<OidcGrantSpec, ()>,
+    schemas: KindSchemas::of::<OidcGrantSpec, ()>,
 };
-/// Keys that sign tokens.
-pub(super) static KEYS: Made = Made {
+/// Token signing keys.
+pub(super) static KEYS: ServerManagedKind = ServerManagedKind {
     names: &OIDC_KEYS,
     singular: "oidckey",
-    about: "A key that signs ID tokens. One that is deleted is replaced by another when it is needed next.",
-    columns: &[column("Key ID", "Its id in tokens")],
+    description: "A key that signs ID tokens. If it is deleted, a new one is generated when needed.",
+    columns: &[column("Key ID", "Key ID in token headers")],
     fields: &["kid"],
-    schemas: Parts::of::<OidcKeySpec, ()>,
+    schemas: KindSchemas::of::<OidcKeySpec, ()>,
 };
 
-impl Kind for Made {
+impl Kind for ServerManagedKind {
     fn names(&self) -> &'static KindName {
         self.names
     }
@@ -214,8 +215,8 @@ impl Kind for Made {
         self.singular
     }
 
-    fn about(&self) -> &'static str {
-        self.about
+    fn description(&self) -> &'static str {
+        self.description
     }
 
     fn verbs(&self) -> &'static [&'static str] {
@@ -226,7 +227,7 @@ impl Kind for Made {
         false
     }
 
-    fn schemas(&self) -> Parts {
+    fn schemas(&self) -> KindSchemas {
         (self.schemas)()
     }
 
@@ -239,7 +240,7 @@ impl Kind for Made {
         self.fields.iter().map(value).collect()
     }
 
-    fn conceal(&self, object: &mut Value) {
+    fn redact(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
             spec.remove("sealed");
         }
@@ -259,35 +260,35 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_becomes_a_hash_that_stays_until_another_comes() {
+    fn secret_is_hashed_and_kept_until_replaced() {
         let secret = "s".repeat(32);
         let applied = format!("{{\"spec\":{{\"clientSecret\":\"{secret}\",\"name\":\"x\"}}}}");
-        let mut made = client(json!({ "clientSecret": secret, "redirectURIs": ["https://a/cb"] }));
-        made["metadata"]["annotations"] = json!({ LAST_APPLIED: applied });
-        Clients.prepare(&mut made, &Principal::default());
-        assert!(!made.to_string().contains(&secret), "{made}");
-        assert_eq!(Clients.validate(&made), []);
-        assert_eq!(made["spec"][HASH], sha256_hex(secret.as_bytes()));
-        assert_eq!(made["spec"]["clientId"], "grafana");
-        let mut shown = made.clone();
-        Clients.conceal(&mut shown);
-        assert!(shown["spec"].get(HASH).is_none());
-        Clients.prepare_update(&made, &mut shown);
-        assert_eq!(shown["spec"][HASH], made["spec"][HASH]);
-        let mut other = made.clone();
-        other["spec"][SECRET] = "t".repeat(32).into();
-        Clients.prepare_update(&made, &mut other);
-        assert_ne!(other["spec"][HASH], made["spec"][HASH]);
-        let mut public = made.clone();
+        let mut created = client(json!({ "clientSecret": secret, "redirectURIs": ["https://a/cb"] }));
+        created["metadata"]["annotations"] = json!({ LAST_APPLIED: applied });
+        Clients.prepare(&mut created, &Principal::default());
+        assert!(!created.to_string().contains(&secret), "{created}");
+        assert_eq!(Clients.validate(&created), []);
+        assert_eq!(created["spec"][HASH_FIELD], sha256_hex(secret.as_bytes()));
+        assert_eq!(created["spec"]["clientId"], "grafana");
+        let mut redacted = created.clone();
+        Clients.redact(&mut redacted);
+        assert!(redacted["spec"].get(HASH_FIELD).is_none());
+        Clients.prepare_update(&created, &mut redacted);
+        assert_eq!(redacted["spec"][HASH_FIELD], created["spec"][HASH_FIELD]);
+        let mut other = created.clone();
+        other["spec"][SECRET_FIELD] = "t".repeat(32).into();
+        Clients.prepare_update(&created, &mut other);
+        assert_ne!(other["spec"][HASH_FIELD], created["spec"][HASH_FIELD]);
+        let mut public = created.clone();
         public["spec"]["public"] = true.into();
-        Clients.prepare_update(&made, &mut public);
-        assert!(public["spec"].get(HASH).is_none() && Clients.validate(&public).is_empty());
+        Clients.prepare_update(&created, &mut public);
+        assert!(public["spec"].get(HASH_FIELD).is_none() && Clients.validate(&public).is_empty());
     }
 
     #[test]
-    fn what_cannot_be_a_client_is_refused() {
+    fn invalid_clients_are_rejected() {
         let good = json!({ "clientSecret": "s".repeat(32), "redirectURIs": ["https://a/cb"] });
-        for (field, value, at) in [
+        for (field, value, expected_field) in [
             ("clientSecret", json!("short"), "spec.clientSecret"),
             ("clientSecret", json!(""), "spec.clientSecret"),
             ("public", json!(true), "spec.clientSecret"),
@@ -307,10 +308,10 @@ mod tests {
             let mut bad = good.clone();
             bad[field] = value;
             let mut bad = client(bad);
-            bad["spec"][HASH] = "0".repeat(64).into();
+            bad["spec"][HASH_FIELD] = "0".repeat(64).into();
             Clients.prepare(&mut bad, &Principal::default());
-            let at_all: Vec<_> = Clients.validate(&bad).into_iter().map(|c| c.field).collect();
-            assert_eq!(at_all, [at], "{bad}");
+            let fields: Vec<_> = Clients.validate(&bad).into_iter().map(|c| c.field).collect();
+            assert_eq!(fields, [expected_field], "{bad}");
         }
     }
 }

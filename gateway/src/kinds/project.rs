@@ -1,13 +1,13 @@
-//! Projects. What is in one goes before it, as with a namespace of Kubernetes: its deletion marks it, from then on nothing can be made
-//! in it, and the collector ([`crate::garbage`]) takes away what is there. One with nothing in it goes at once, in a transaction that
-//! requires just that.
+//! Projects. As with a Kubernetes namespace, deletion marks the project, which blocks new objects in it, and the
+//! garbage collector ([`crate::garbage`]) deletes its contents first. An empty project is deleted immediately, in a
+//! transaction that requires it to be empty.
 
 use super::grants::admit_owner;
-use super::{Column, Kind, Subresource, Terms, cell, check, contents, refuse_kept, wide};
-use crate::apiserver::backend::{Backend, failed};
+use super::{Column, DeletePlan, Kind, Subresource, cell, check, check_deletion_protection, contents, wide_column};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
@@ -16,10 +16,10 @@ use hanse_api::status::{Cause, Status};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
-/// Fields that come with the right to update a project.
-const FREE: &[&str] = &["displayName", "description", "members"];
-/// By which clients know that a namespace is being emptied.
-const TERMINATING: &str = "NamespaceTerminating";
+/// Fields that need only the permission to update the project.
+const UNRESTRICTED_FIELDS: &[&str] = &["displayName", "description", "members"];
+/// Cause by which Kubernetes clients recognize a terminating namespace.
+const TERMINATING_CAUSE: &str = "NamespaceTerminating";
 
 pub(super) struct Projects;
 
@@ -33,8 +33,9 @@ impl Kind for Projects {
         "project"
     }
 
-    fn about(&self) -> &'static str {
-        "A project: whose members make tenant clusters in it, and on which connected clusters these may run. Its objects are in the namespace `p-NAME`; whoever deletes it deletes them."
+    fn description(&self) -> &'static str {
+        "A project, which defines who may create tenant clusters in it and on which connected clusters they may \
+         run. Its objects are in the namespace `p-NAME` and are deleted with it."
     }
 
     fn example(&self) -> Value {
@@ -54,19 +55,19 @@ impl Kind for Projects {
                 name: "clusters",
                 kind: "ProjectClusters",
                 verbs: &["get"],
-                about: "Connected clusters that its tenant clusters may run on.",
+                description: "The connected clusters on which the project's tenant clusters may run.",
             },
             Subresource {
                 name: "templates",
                 kind: "ProjectTemplates",
                 verbs: &["get"],
-                about: "Templates that its tenant clusters may be made from.",
+                description: "The templates from which the project's tenant clusters may be created.",
             },
             Subresource {
                 name: "members",
                 kind: "ProjectMembers",
                 verbs: &["get"],
-                about: "Users and teams that belong to it, by name.",
+                description: "The users and teams that the project names as members.",
             },
         ]
     }
@@ -75,16 +76,16 @@ impl Kind for Projects {
         Some(name)
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<hanse_api::resources::ProjectSpec, hanse_api::resources::ProjectStatus>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<hanse_api::resources::ProjectSpec, hanse_api::resources::ProjectStatus>()
     }
 
-    fn as_stored(&self, _extended: bool) -> bool {
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
         true
     }
 
     fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[wide("Display Name", "Name for people")];
+        const COLUMNS: &[Column] = &[wide_column("Display Name", "Human-readable name")];
         COLUMNS
     }
 
@@ -96,78 +97,92 @@ impl Kind for Projects {
         check(object, project::validate)
     }
 
-    /// What is in a project is not left behind by taking away what it waits for.
+    /// Forbids removing the contents finalizer from a terminating project, which would orphan its objects.
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
-        let mut faults = self.validate(new);
-        let waits = |object: &Value| object::finalizers(object).contains(&FINALIZER_CONTENTS);
-        if object::is_terminating(old) && waits(old) && !waits(new) {
-            faults.push(Cause {
+        let mut errors = self.validate(new);
+        let has_finalizer = |object: &Value| object::finalizers(object).contains(&FINALIZER_CONTENTS);
+        if object::is_terminating(old) && has_finalizer(old) && !has_finalizer(new) {
+            errors.push(Cause {
                 reason: "FieldValueForbidden".into(),
-                message: format!("Forbidden: {FINALIZER_CONTENTS} goes by itself, when nothing is left in the project"),
+                message: format!("Forbidden: {FINALIZER_CONTENTS} is removed automatically when the project is empty"),
                 field: "metadata.finalizers".into(),
             });
         }
-        faults
+        errors
     }
 
-    /// A project's own administrators change its members and what it is called; the rest, such as where its tenants may run,
-    /// is for those who may update `projects/<field>`.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    /// Project administrators may change the members, display name and description. Any other field, such as the
+    /// allowed clusters, requires `update` on `projects/<field>`.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
         let Some(old) = old else {
             let grants = new["spec"]["access"]
                 .as_array()
                 .is_some_and(|access| !access.is_empty());
             if grants {
-                asker.require("create", &PROJECTS, Some("access"), ("", None)).await?;
+                authz_context
+                    .require("create", &PROJECTS, Some("access"), ("", None))
+                    .await?;
             }
-            return admit_owner(asker, None, None, new).await;
+            return admit_owner(authz_context, None, None, new).await;
         };
         let fields = |object: &Value| object["spec"].as_object().cloned().unwrap_or_default();
-        let (was, is) = (fields(old), fields(new));
-        let changed = was.keys().chain(is.keys()).filter(|f| was.get(*f) != is.get(*f));
-        for field in changed.filter(|f| !FREE.contains(&f.as_str())) {
-            asker
+        let (old_fields, new_fields) = (fields(old), fields(new));
+        let changed = old_fields
+            .keys()
+            .chain(new_fields.keys())
+            .filter(|f| old_fields.get(*f) != new_fields.get(*f));
+        for field in changed.filter(|f| !UNRESTRICTED_FIELDS.contains(&f.as_str())) {
+            authz_context
                 .require("update", &PROJECTS, Some(field), ("", Some(object::name(new))))
                 .await?;
         }
-        admit_owner(asker, Some(object::name(new)), Some(old), new).await
+        admit_owner(authz_context, Some(object::name(new)), Some(old), new).await
     }
 
     async fn admit_delete(
         &self,
         backend: &Backend,
-        asker: Option<Asker<'_>>,
+        authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<Terms, Box<Status>> {
-        refuse_kept(&PROJECTS, object)?;
-        contents::terms(backend, asker, object::name(object)).await
+    ) -> Result<DeletePlan, Box<Status>> {
+        check_deletion_protection(&PROJECTS, object)?;
+        contents::delete_plan(backend, authz_context, object::name(object)).await
     }
 }
 
-/// For the creation of something in the namespace of a project: what its transaction must require for the project to be
-/// there, and to stay.
-pub(super) async fn inside_project(backend: &Backend, kind: &KindName, object: &Value) -> Result<Vec<Op>, Box<Status>> {
-    let namespace = object::meta_text(object, "namespace");
+/// Returns the precondition for creating an object in a project's namespace: the project exists and is not being
+/// deleted.
+pub(super) async fn require_active_project(
+    backend: &Backend,
+    kind: &KindName,
+    object: &Value,
+) -> Result<Vec<Op>, Box<Status>> {
+    let namespace = object::meta_str(object, "namespace");
     let Some(project) = project_of_namespace(namespace) else {
         return Err(Box::new(Status::not_found("", "namespaces", namespace)));
     };
     let key = ObjectKey::new(&PROJECTS, "", project);
-    let Some(stored) = backend.objects.get(&key).await.map_err(|e| failed(&e))? else {
+    let Some(stored) = backend.objects.get(&key).await.map_err(|e| registry_error(&e))? else {
         return Err(Box::new(Status::not_found(PROJECTS.group, PROJECTS.plural, project)));
     };
     if object::is_terminating(&Backend::parse(&stored)?) {
-        return Err(terminating(kind, object::name(object), namespace));
+        return Err(terminating_error(kind, object::name(object), namespace));
     }
     let revision = stored.revision;
     Ok(vec![Op::Require { key, revision }])
 }
 
-/// 403 in the words of Kubernetes, whose clients know the cause.
-fn terminating(kind: &KindName, name: &str, namespace: &str) -> Box<Status> {
-    let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
-    let mut status = Status::forbidden(kind.group, kind.plural, name, &why);
+/// Returns Kubernetes' 403 error for a terminating namespace, with the cause that clients recognize.
+fn terminating_error(kind: &KindName, name: &str, namespace: &str) -> Box<Status> {
+    let reason = format!("unable to create new content in namespace {namespace} because it is being terminated");
+    let mut status = Status::forbidden(kind.group, kind.plural, name, &reason);
     status.details.get_or_insert_default().causes = vec![Cause {
-        reason: TERMINATING.into(),
+        reason: TERMINATING_CAUSE.into(),
         message: format!("namespace {namespace} is being terminated"),
         field: "metadata.namespace".into(),
     }];

@@ -1,16 +1,16 @@
-//! Kinds that the system writes by itself and that clients may only look at.
+//! Kinds that only the server writes and clients can only read.
 
 use super::{Column, Kind, READ_VERBS};
 use hanse_api::kinds::KindName;
 use hanse_api::status::Cause;
 use serde_json::Value;
 
-/// What tells one of them from the others.
+/// Definition of a read-only kind.
 pub(super) struct ReadOnly {
     pub(super) names: &'static KindName,
     pub(super) singular: &'static str,
     pub(super) short_names: &'static [&'static str],
-    pub(super) about: &'static str,
+    pub(super) description: &'static str,
     pub(super) columns: &'static [Column],
     pub(super) cells: fn(&Value) -> Vec<Value>,
 }
@@ -24,8 +24,8 @@ impl Kind for ReadOnly {
         self.singular
     }
 
-    fn about(&self) -> &'static str {
-        self.about
+    fn description(&self) -> &'static str {
+        self.description
     }
 
     fn short_names(&self) -> &'static [&'static str] {
@@ -40,7 +40,7 @@ impl Kind for ReadOnly {
         false
     }
 
-    fn open(&self) -> bool {
+    fn has_extra_fields(&self) -> bool {
         true
     }
 

@@ -1,10 +1,10 @@
 //! Regions.
 
-use super::{Column, Kind, Subresource, Terms, cell, check, column};
+use super::{Column, DeletePlan, Kind, Subresource, cell, check, column};
 use crate::apiserver::backend::Backend;
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, REGIONS};
 use hanse_api::resources::region;
@@ -23,8 +23,9 @@ impl Kind for Regions {
         "region"
     }
 
-    fn about(&self) -> &'static str {
-        "A region: servers and connected clusters with a failure domain of their own. Cannot go while it has connected clusters."
+    fn description(&self) -> &'static str {
+        "A region: a failure domain with its own servers and connected clusters. It cannot be deleted while it has \
+         connected clusters."
     }
 
     fn example(&self) -> Value {
@@ -36,20 +37,20 @@ impl Kind for Regions {
             name: "jointoken",
             kind: "JoinToken",
             verbs: &["create"],
-            about: "A token with which one server joins the region. Shown once; for administrators.",
+            description: "Creates a one-time token with which a server joins the region. It is shown once. For administrators.",
         }]
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<hanse_api::resources::RegionSpec, hanse_api::resources::RegionStatus>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<hanse_api::resources::RegionSpec, hanse_api::resources::RegionStatus>()
     }
 
-    fn as_stored(&self, _extended: bool) -> bool {
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
         true
     }
 
     fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[column("Coordinator", "Server that runs its controllers")];
+        const COLUMNS: &[Column] = &[column("Coordinator", "Server that runs the region's controllers")];
         COLUMNS
     }
 
@@ -64,13 +65,13 @@ impl Kind for Regions {
     async fn admit_delete(
         &self,
         backend: &Backend,
-        _asker: Option<Asker<'_>>,
+        _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<Terms, Box<Status>> {
+    ) -> Result<DeletePlan, Box<Status>> {
         let name = object::name(object);
-        let there = |cluster: &Value| cluster["metadata"]["annotations"][ANNOTATION_REGION] == name;
-        let refusal = format!("region {name:?} still has connected clusters");
-        backend.refuse_while_used(&CLUSTERS, &refusal, there).await?;
-        Ok(Terms::default())
+        let in_region = |cluster: &Value| cluster["metadata"]["annotations"][ANNOTATION_REGION] == name;
+        let prefix = format!("region {name:?} still has connected clusters");
+        backend.ensure_unused(&CLUSTERS, &prefix, in_region).await?;
+        Ok(DeletePlan::default())
     }
 }

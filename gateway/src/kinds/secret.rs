@@ -1,12 +1,12 @@
-//! Secrets of a project and of the whole installation: named values, stored sealed ([`crate::apiserver::sealed`]).
+//! Project secrets and shared secrets: named values that are stored sealed ([`crate::apiserver::sealed`]).
 
-use super::grants::{admit_grants, fill_owner, keep_owner};
-use super::project::inside_project;
-use super::{Column, Kind, cell, check, column, wide};
+use super::grants::{admit_grants, default_owner, keep_owner};
+use super::project::require_active_project;
+use super::{Column, Kind, cell, check, column, wide_column};
 use crate::apiserver::backend::Backend;
-use crate::apiserver::object::meta_text;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::object::meta_str;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
@@ -16,10 +16,10 @@ use hanse_api::status::{Cause, Status};
 use hanse_state::objects::Op;
 use serde_json::{Value, json};
 
-/// Where values are.
-const FIELD: &str = "data";
+/// Field that holds the values.
+const DATA_FIELD: &str = "data";
 
-/// Secrets of one reach.
+/// A kind of secret, for a project or for the whole installation.
 pub(super) struct Secrets {
     names: &'static KindName,
     singular: &'static str,
@@ -30,15 +30,15 @@ pub(super) static PROJECT: Secrets = Secrets {
     names: &PROJECT_SECRETS,
     singular: "projectsecret",
 };
-/// Secrets of the installation, in the namespace that vCluster Platform's clients look into.
+/// Secrets of the installation, in the namespace where vCluster Platform clients expect them.
 pub(super) static SHARED: Secrets = Secrets {
     names: &SHARED_SECRETS,
     singular: "sharedsecret",
 };
 
 const COLUMNS: &[Column] = &[
-    column("Keys", "Names of its values"),
-    wide("Display Name", "Name for people"),
+    column("Keys", "Keys of the secret's values"),
+    wide_column("Display Name", "Human-readable name"),
 ];
 
 #[async_trait]
@@ -51,7 +51,7 @@ impl Kind for Secrets {
         self.singular
     }
 
-    fn about(&self) -> &'static str {
+    fn description(&self) -> &'static str {
         match self.singular {
             "projectsecret" => "Named values of a project, stored sealed.",
             _ => "Named values of the installation, stored sealed, in the namespace `vcluster-platform`.",
@@ -73,25 +73,25 @@ impl Kind for Secrets {
     }
 
     fn secret_field(&self) -> Option<&'static str> {
-        Some(FIELD)
+        Some(DATA_FIELD)
     }
 
-    /// Shared ones are in a namespace of no project.
+    /// Shared secrets belong to no project.
     fn project<'a>(&self, namespace: &'a str, _name: &'a str) -> Option<&'a str> {
         project_of_namespace(namespace)
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<SecretSpec, ()>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<SecretSpec, ()>()
     }
 
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    /// Names of the values, never the values.
+    /// Shows the keys, never the values.
     fn cells(&self, object: &Value) -> Vec<Value> {
-        let names: Vec<&str> = object["spec"][FIELD]
+        let names: Vec<&str> = object["spec"][DATA_FIELD]
             .as_object()
             .map(|data| data.keys().map(String::as_str).collect())
             .unwrap_or_default();
@@ -99,7 +99,7 @@ impl Kind for Secrets {
     }
 
     fn prepare(&self, object: &mut Value, caller: &Principal) {
-        fill_owner(object, caller);
+        default_owner(object, caller);
     }
 
     fn prepare_update(&self, old: &Value, new: &mut Value) {
@@ -110,15 +110,20 @@ impl Kind for Secrets {
         check(object, |object: &ProjectSecret| secret::validate(&object.spec))
     }
 
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
-        admit_grants(asker, self.names, old, new).await
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
+        admit_grants(authz_context, self.names, old, new).await
     }
 
     async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
         if self.names == &PROJECT_SECRETS {
-            return inside_project(backend, self.names, object).await;
+            return require_active_project(backend, self.names, object).await;
         }
-        match meta_text(object, "namespace") {
+        match meta_str(object, "namespace") {
             PLATFORM_NAMESPACE => Ok(Vec::new()),
             other => Err(Box::new(Status::not_found("", "namespaces", other))),
         }

@@ -1,9 +1,10 @@
-//! Servers. What is stored is where they are; how they are is asked when somebody looks. Deleting one removes it from the system.
+//! Servers. Their addresses are stored, and their status is queried on each read. Deleting a server removes it from the
+//! installation.
 
-use super::{Caller, Column, Kind, Subresource, cell, column, wide};
-use crate::apiserver::backend::{Backend, failed};
+use super::{Caller, Column, Kind, Subresource, cell, column, wide_column};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
+use crate::apiserver::schema::KindSchemas;
 use crate::apiserver::servers;
 use async_trait::async_trait;
 use hanse_api::kinds::{KindName, SERVERS};
@@ -22,12 +23,13 @@ impl Kind for Servers {
         "server"
     }
 
-    fn about(&self) -> &'static str {
-        "A server of Hanse. Servers come by `hanse server join`; deleting one removes it for good. Its status is asked for when somebody looks."
+    fn description(&self) -> &'static str {
+        "A Hanse server. Servers are added with `hanse server join`, and deleting one removes it permanently. Its \
+         status is queried on each read."
     }
 
     fn verbs(&self) -> &'static [&'static str] {
-        // Servers come by `hanse server join`, and go for good.
+        // Servers are created by `hanse server join`, and deletion is permanent.
         &["delete", "get", "list", "watch"]
     }
 
@@ -36,7 +38,7 @@ impl Kind for Servers {
             name: "move",
             kind: "ServerMove",
             verbs: &["create"],
-            about: "Tells the members that it has another address (`spec.raft`). For administrators.",
+            description: "Changes the peer address (`spec.raft`) at which other members reach the server. For administrators.",
         }]
     }
 
@@ -44,20 +46,20 @@ impl Kind for Servers {
         false
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<hanse_api::resources::ServerSpec, hanse_api::resources::ServerStatus>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<hanse_api::resources::ServerSpec, hanse_api::resources::ServerStatus>()
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("Region", "Region that it belongs to"),
-            column("Online", "Whether it answers"),
-            column("Seat", "Voter, AwaitingVote, Learner, or None if it is no member"),
-            column("Role", "Role in the council"),
-            column("Term", "Term of the council"),
-            column("Applied", "Last log entry of the council that it applied"),
-            wide("Version", "Version of its program"),
-            wide("Gateway", "Base address of its gateway"),
+            column("Region", "Region of the server"),
+            column("Online", "Whether the server is reachable"),
+            column("Seat", "Voter, AwaitingVote, Learner, or None if it is not a member"),
+            column("Role", "Raft role in the management group"),
+            column("Term", "Raft term of the management group"),
+            column("Applied", "Last applied log index of the management group"),
+            wide_column("Version", "Version of the server binary"),
+            wide_column("Gateway", "Base URL of the server's gateway"),
         ];
         COLUMNS
     }
@@ -79,12 +81,16 @@ impl Kind for Servers {
         Vec::new()
     }
 
-    async fn delete_whole(&self, backend: &Backend, object: &Value) -> Result<bool, Box<Status>> {
+    async fn custom_delete(&self, backend: &Backend, object: &Value) -> Result<bool, Box<Status>> {
         let id = object.pointer("/spec/id").and_then(Value::as_u64).unwrap_or_default();
         let name = object::name(object);
-        backend.objects.begin().await.map_err(|error| failed(&error))?;
+        backend
+            .objects
+            .record_start()
+            .await
+            .map_err(|error| registry_error(&error))?;
         let removed = backend.cluster_status.remove(&backend.objects, name, id).await;
-        removed.map_err(|error| servers::fault(&format!("server {name:?} cannot be removed"), &error))?;
+        removed.map_err(|error| servers::membership_error(&format!("server {name:?} cannot be removed"), &error))?;
         Ok(true)
     }
 

@@ -1,5 +1,5 @@
-//! Kinds of the management API once more, in `storage.loft.sh/v1`: there GitOps tools and backups of vCluster Platform look for what
-//! it stores. They are the same objects under the same rules; rights are asked for under this group's name.
+//! Aliases of management API kinds in `storage.loft.sh/v1`, where GitOps and backup tools for vCluster Platform expect
+//! them. They serve the same objects with the same rules, but requests are authorized under this group's name.
 
 use super::cluster::Clusters;
 use super::cluster_access::ClusterAccesses;
@@ -8,10 +8,10 @@ use super::project::Projects;
 use super::team::Teams;
 use super::user::Users;
 use super::virtual_cluster_instance::VirtualClusterInstances;
-use super::{Caller, Column, Kind, Terms, secret};
+use super::{Caller, Column, DeletePlan, Kind, secret};
 use crate::apiserver::backend::Backend;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{self, KindName, STORAGE_GROUP};
@@ -19,152 +19,157 @@ use hanse_api::status::{Cause, Status};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::Value;
 
-/// A kind under another group.
-pub(super) struct Storage {
+/// Alias of a kind in the storage group.
+pub(super) struct StorageAlias {
     names: &'static KindName,
-    of: &'static dyn Kind,
+    inner: &'static dyn Kind,
 }
 
-const fn stored(names: &KindName) -> KindName {
+const fn in_storage_group(names: &KindName) -> KindName {
     KindName {
         group: STORAGE_GROUP,
         ..*names
     }
 }
 
-pub(super) static CLUSTER_ACCESSES: Storage = Storage {
-    names: &stored(&kinds::CLUSTER_ACCESSES),
-    of: &ClusterAccesses,
+pub(super) static CLUSTER_ACCESSES: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::CLUSTER_ACCESSES),
+    inner: &ClusterAccesses,
 };
-pub(super) static CLUSTER_ROLE_TEMPLATES: Storage = Storage {
-    names: &stored(&kinds::CLUSTER_ROLE_TEMPLATES),
-    of: &ClusterRoleTemplates,
+pub(super) static CLUSTER_ROLE_TEMPLATES: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::CLUSTER_ROLE_TEMPLATES),
+    inner: &ClusterRoleTemplates,
 };
-pub(super) static CLUSTERS: Storage = Storage {
-    names: &stored(&kinds::CLUSTERS),
-    of: &Clusters,
+pub(super) static CLUSTERS: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::CLUSTERS),
+    inner: &Clusters,
 };
-pub(super) static PROJECTS: Storage = Storage {
-    names: &stored(&kinds::PROJECTS),
-    of: &Projects,
+pub(super) static PROJECTS: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::PROJECTS),
+    inner: &Projects,
 };
-pub(super) static SHARED_SECRETS: Storage = Storage {
-    names: &stored(&kinds::SHARED_SECRETS),
-    of: &secret::SHARED,
+pub(super) static SHARED_SECRETS: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::SHARED_SECRETS),
+    inner: &secret::SHARED,
 };
-pub(super) static TEAMS: Storage = Storage {
-    names: &stored(&kinds::TEAMS),
-    of: &Teams,
+pub(super) static TEAMS: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::TEAMS),
+    inner: &Teams,
 };
-pub(super) static USERS: Storage = Storage {
-    names: &stored(&kinds::USERS),
-    of: &Users,
+pub(super) static USERS: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::USERS),
+    inner: &Users,
 };
-pub(super) static VIRTUAL_CLUSTER_INSTANCES: Storage = Storage {
-    names: &stored(&kinds::VIRTUAL_CLUSTER_INSTANCES),
-    of: &VirtualClusterInstances,
+pub(super) static VIRTUAL_CLUSTER_INSTANCES: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::VIRTUAL_CLUSTER_INSTANCES),
+    inner: &VirtualClusterInstances,
 };
 
 #[async_trait]
-impl Kind for Storage {
+impl Kind for StorageAlias {
     fn names(&self) -> &'static KindName {
         self.names
     }
 
     fn singular(&self) -> &'static str {
-        self.of.singular()
+        self.inner.singular()
     }
 
-    fn about(&self) -> &'static str {
-        "The same objects as those of this name in `management.loft.sh/v1`, as GitOps tools look for them."
+    fn description(&self) -> &'static str {
+        "An alias of the kind with the same name in `management.loft.sh/v1`, for GitOps tools."
     }
 
     fn verbs(&self) -> &'static [&'static str] {
-        self.of.verbs()
+        self.inner.verbs()
     }
 
     fn has_status(&self) -> bool {
-        self.of.has_status()
+        self.inner.has_status()
     }
 
-    fn schemas(&self) -> Parts {
-        self.of.schemas()
+    fn schemas(&self) -> KindSchemas {
+        self.inner.schemas()
     }
 
-    fn open(&self) -> bool {
-        self.of.open()
+    fn has_extra_fields(&self) -> bool {
+        self.inner.has_extra_fields()
     }
 
     fn columns(&self) -> &'static [Column] {
-        self.of.columns()
+        self.inner.columns()
     }
 
     fn cells(&self, object: &Value) -> Vec<Value> {
-        self.of.cells(object)
+        self.inner.cells(object)
     }
 
-    fn is_again(&self) -> bool {
+    fn is_alias(&self) -> bool {
         true
     }
 
     fn stored_as(&self) -> &'static KindName {
-        self.of.stored_as()
+        self.inner.stored_as()
     }
 
     fn key(&self, namespace: &str, name: &str) -> Option<ObjectKey> {
-        self.of.key(namespace, name)
+        self.inner.key(namespace, name)
     }
 
     fn secret_field(&self) -> Option<&'static str> {
-        self.of.secret_field()
+        self.inner.secret_field()
     }
 
     fn present(&self, object: Value) -> Value {
-        self.of.present(object)
+        self.inner.present(object)
     }
 
-    fn conceal(&self, object: &mut Value) {
-        self.of.conceal(object);
+    fn redact(&self, object: &mut Value) {
+        self.inner.redact(object);
     }
 
     fn prepare(&self, object: &mut Value, caller: &Principal) {
-        self.of.prepare(object, caller);
+        self.inner.prepare(object, caller);
     }
 
     fn prepare_update(&self, old: &Value, new: &mut Value) {
-        self.of.prepare_update(old, new);
+        self.inner.prepare_update(old, new);
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {
-        self.of.validate(object)
+        self.inner.validate(object)
     }
 
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
-        self.of.validate_update(old, new)
+        self.inner.validate_update(old, new)
     }
 
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
-        self.of.admit_change(asker, old, new).await
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
+        self.inner.admit_change(authz_context, old, new).await
     }
 
     async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
-        self.of.admit_create(backend, object).await
+        self.inner.admit_create(backend, object).await
     }
 
     async fn admit_delete(
         &self,
         backend: &Backend,
-        asker: Option<Asker<'_>>,
+        authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<Terms, Box<Status>> {
-        self.of.admit_delete(backend, asker, object).await
+    ) -> Result<DeletePlan, Box<Status>> {
+        self.inner.admit_delete(backend, authz_context, object).await
     }
 
-    async fn delete_whole(&self, backend: &Backend, object: &Value) -> Result<bool, Box<Status>> {
-        self.of.delete_whole(backend, object).await
+    async fn custom_delete(&self, backend: &Backend, object: &Value) -> Result<bool, Box<Status>> {
+        self.inner.custom_delete(backend, object).await
     }
 
     async fn decorate(&self, backend: &Backend, caller: Caller<'_>, objects: &mut [Value]) {
-        self.of.decorate(backend, caller, objects).await;
+        self.inner.decorate(backend, caller, objects).await;
     }
 }

@@ -1,11 +1,11 @@
 //! Teams.
 
-use super::grants::admit_people_grants;
-use super::user::{added, bound_roles};
-use super::{Column, Kind, Subresource, cell, check, column, wide};
+use super::grants::admit_subject_grants;
+use super::user::{added, admit_role_bindings};
+use super::{Column, Kind, Subresource, cell, check, column, wide_column};
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::kinds::{KindName, TEAMS};
 use hanse_api::resources::{TeamSpec, user};
@@ -24,8 +24,8 @@ impl Kind for Teams {
         "team"
     }
 
-    fn about(&self) -> &'static str {
-        "A team: its members have the group `loft:team:NAME`, its roles and its keys."
+    fn description(&self) -> &'static str {
+        "A team. Its members belong to the group `loft:team:NAME` and share its roles and access keys."
     }
 
     fn example(&self) -> Value {
@@ -42,41 +42,41 @@ impl Kind for Teams {
                 name: "permissions",
                 kind: "TeamPermissions",
                 verbs: &["get"],
-                about: "Everything that its members may by it, and who they are.",
+                description: "All permissions that the team grants, and its members.",
             },
             Subresource {
                 name: "object-permissions",
                 kind: "TeamObjectPermissions",
                 verbs: &["get"],
-                about: "Objects whose owner or access list names it, and what that lets its members do.",
+                description: "The objects whose owner or access list names the team, with the verbs that this grants.",
             },
             Subresource {
                 name: "clusters",
                 kind: "TeamClusters",
                 verbs: &["get"],
-                about: "The connected clusters that its members may enter by it.",
+                description: "The connected clusters that the team grants access to.",
             },
             Subresource {
                 name: "accesskeys",
                 kind: "TeamAccessKeys",
                 verbs: &["get"],
-                about: "Its access keys, without what is secret.",
+                description: "The team's access keys, without their secrets.",
             },
         ]
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<TeamSpec, ()>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<TeamSpec, ()>()
     }
 
-    fn as_stored(&self, _extended: bool) -> bool {
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
         true
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("Users", "How many are named"),
-            wide("Display Name", "Name for people"),
+            column("Users", "Number of users listed as members"),
+            wide_column("Display Name", "Human-readable name"),
         ];
         COLUMNS
     }
@@ -90,15 +90,21 @@ impl Kind for Teams {
         check(object, user::validate_team)
     }
 
-    /// Whoever puts somebody into a team gives him what the team has: that needs membership, or the right to bind the team.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    /// New members gain the team's permissions, so adding them requires membership or the `bind` permission on the
+    /// team.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
         let name = object::name(new);
-        let grows = !added(old, new, "users").is_empty() || !added(old, new, "groups").is_empty();
-        // A team that is new has nothing to give but its roles.
-        if old.is_some() && grows && !asker.principal.teams().any(|t| t == name) {
-            asker.require("bind", &TEAMS, None, ("", Some(name))).await?;
+        let adds_members = !added(old, new, "users").is_empty() || !added(old, new, "groups").is_empty();
+        // A new team grants only its roles, which are checked below.
+        if old.is_some() && adds_members && !authz_context.principal.teams().any(|t| t == name) {
+            authz_context.require("bind", &TEAMS, None, ("", Some(name))).await?;
         }
-        admit_people_grants(asker, &TEAMS, old, new).await?;
-        bound_roles(asker, old, new).await
+        admit_subject_grants(authz_context, &TEAMS, old, new).await?;
+        admit_role_bindings(authz_context, old, new).await
     }
 }

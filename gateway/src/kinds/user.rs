@@ -1,11 +1,11 @@
-//! Users. Every caller may look at himself; the `vcluster` CLI does so when it logs in.
+//! Users. Every user may read their own object, which the `vcluster` CLI does at login.
 
-use super::grants::admit_people_grants;
+use super::grants::admit_subject_grants;
 use super::{Caller, Column, Kind, Subresource, cell, check, column};
 use crate::apiserver::backend::Backend;
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::Asker;
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, USERS};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
@@ -25,15 +25,15 @@ impl Kind for Users {
         "user"
     }
 
-    fn about(&self) -> &'static str {
-        "Somebody who may log in, or has access keys. Every caller may look at himself."
+    fn description(&self) -> &'static str {
+        "A user who can log in or own access keys. Every user can read their own object."
     }
 
     fn example(&self) -> Value {
         json!({ "metadata": { "name": "ann" }, "spec": { "displayName": "Ann", "email": "ann@example.com" } })
     }
 
-    /// All but the deletion of many: nobody means to lock out everybody at once.
+    /// All verbs except `deletecollection`, which could lock out all users at once.
     fn verbs(&self) -> &'static [&'static str] {
         &["create", "delete", "get", "list", "patch", "update", "watch"]
     }
@@ -48,47 +48,49 @@ impl Kind for Users {
                 name: "profile",
                 kind: "UserProfile",
                 verbs: &["create", "get"],
-                about: "How he is shown. With `password`, and `currentPassword` if he has one, it sets his password; his other logins end then.",
+                description: "The user's profile. Sending `password` (and `currentPassword`, if one is set) changes the \
+                     password and ends the user's other sessions.",
             },
             Subresource {
                 name: "permissions",
                 kind: "UserPermissions",
                 verbs: &["get"],
-                about: "Everything that he may, and by which role, team or project.",
+                description: "All permissions of the user, with the role, team or project that grants each.",
             },
             Subresource {
                 name: "object-permissions",
                 kind: "UserObjectPermissions",
                 verbs: &["get"],
-                about: "Objects whose owner or access list names him or one of his teams, and what that lets him do.",
+                description: "The objects whose owner or access list names the user or one of the user's teams, with the \
+                     verbs that this grants.",
             },
             Subresource {
                 name: "clusters",
                 kind: "UserClusters",
                 verbs: &["get"],
-                about: "The connected clusters that he may enter.",
+                description: "The connected clusters that the user may access.",
             },
             Subresource {
                 name: "accesskeys",
                 kind: "UserAccessKeys",
                 verbs: &["get"],
-                about: "His access keys, without what is secret.",
+                description: "The user's access keys, without their secrets.",
             },
             Subresource {
                 name: "signout",
                 kind: "UserSignOut",
                 verbs: &["create"],
-                about: "Ends all his logins; with `spec.keepThis` all but that of the request.",
+                description: "Ends all sessions of the user. With `spec.keepThis`, the current session is kept.",
             },
         ]
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<UserSpec, UserStatus>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<UserSpec, UserStatus>()
     }
 
     fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[column("Username", "Login name"), column("Email", "Address")];
+        const COLUMNS: &[Column] = &[column("Username", "Login name"), column("Email", "Email address")];
         COLUMNS
     }
 
@@ -108,36 +110,41 @@ impl Kind for Users {
         check(object, user::validate_user)
     }
 
-    /// Nobody puts anybody into a group that he is not in himself, or gives a role that he may not bind.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    /// Prevents escalation: callers may assign only groups that they belong to, and roles that they may bind.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
         let groups = added(old, new, "groups").into_iter();
         for group in groups.chain(added(old, new, "ssoGroups")) {
-            if !asker.is_admin() && !asker.principal.is_in(group) {
+            if !authz_context.is_admin() && !authz_context.principal.is_in(group) {
                 let message = format!(
-                    "User {:?} cannot give the group {group:?}: he is not in it",
-                    asker.principal.user
+                    "User {:?} cannot assign the group {group:?} without being a member of it",
+                    authz_context.principal.user
                 );
                 return Err(Box::new(Status::new(Reason::Forbidden, message)));
             }
         }
-        admit_people_grants(asker, &USERS, old, new).await?;
-        bound_roles(asker, old, new).await
+        admit_subject_grants(authz_context, &USERS, old, new).await?;
+        admit_role_bindings(authz_context, old, new).await
     }
 
     async fn decorate(&self, backend: &Backend, _caller: Caller<'_>, objects: &mut [Value]) {
-        let Ok(directory) = backend.directory.snapshot().await else {
+        let Ok(rbac) = backend.rbac.snapshot().await else {
             return;
         };
         for object in objects {
             let spec: UserSpec = serde_json::from_value(object["spec"].clone()).unwrap_or_default();
             let groups = spec.own_groups();
-            let teams = directory.teams_of(object::name(object), &groups);
+            let teams = rbac.teams_of(object::name(object), &groups);
             object["status"] = json!({ "teams": teams });
         }
     }
 }
 
-/// Items of a list of names in `spec` that were not there before; an item is the name, or has one.
+/// Returns the names that were added to the list `spec.<list>`. An item is a name or an object with a `name`.
 pub(super) fn added<'a>(old: Option<&'a Value>, new: &'a Value, list: &str) -> Vec<&'a str> {
     let items = |object: &'a Value| -> Vec<&'a str> {
         let items = object["spec"][list].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -146,21 +153,25 @@ pub(super) fn added<'a>(old: Option<&'a Value>, new: &'a Value, list: &str) -> V
             .filter_map(|v| v.as_str().or_else(|| v["name"].as_str()))
             .collect()
     };
-    let had = old.map(items).unwrap_or_default();
-    items(new).into_iter().filter(|item| !had.contains(item)).collect()
+    let existing = old.map(items).unwrap_or_default();
+    items(new).into_iter().filter(|item| !existing.contains(item)).collect()
 }
 
-/// New `clusterRoles` need the right to bind them.
-pub(super) async fn bound_roles(asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+/// Requires the `bind` permission for each role added to `clusterRoles`.
+pub(super) async fn admit_role_bindings(
+    authz_context: AuthzContext<'_>,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), Box<Status>> {
     for role in added(old, new, "clusterRoles") {
-        if role == MANAGEMENT_ADMIN && !asker.is_admin() {
+        if role == MANAGEMENT_ADMIN && !authz_context.is_admin() {
             let message = format!(
-                "User {:?} cannot give the role {role:?}: it has every right",
-                asker.principal.user
+                "User {:?} cannot assign the role {role:?}: it grants all permissions",
+                authz_context.principal.user
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
-        asker
+        authz_context
             .require("bind", &CLUSTER_ROLE_TEMPLATES, None, ("", Some(role)))
             .await?;
     }

@@ -1,12 +1,14 @@
 //! Tenant clusters.
 
-use super::grants::{admit_grants, fill_owner, keep_owner};
-use super::project::inside_project;
-use super::{Caller, Column, Kind, Subresource, Terms, cell, check, column, refuse_kept, typed, wide};
+use super::grants::{admit_grants, default_owner, keep_owner};
+use super::project::require_active_project;
+use super::{
+    Caller, Column, DeletePlan, Kind, Subresource, cell, check, check_deletion_protection, column, typed, wide_column,
+};
 use crate::apiserver::backend::Backend;
 use crate::apiserver::object;
-use crate::apiserver::schema::Parts;
-use crate::authz::{Asker, RoleCache};
+use crate::apiserver::schema::KindSchemas;
+use crate::authz::{AuthzContext, RoleCache};
 use async_trait::async_trait;
 use hanse_api::access::{Action, Principal, Target, decide};
 use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
@@ -28,8 +30,9 @@ impl Kind for VirtualClusterInstances {
         "virtualclusterinstance"
     }
 
-    fn about(&self) -> &'static str {
-        "A tenant cluster of a project. Where it runs is decided once (`spec.clusterRef`) and stays. With `?extended=true` answers say what the caller may do with it."
+    fn description(&self) -> &'static str {
+        "A tenant cluster in a project. Its placement (`spec.clusterRef`) is decided once and is then immutable. \
+         With `?extended=true`, responses include what the caller may do with it."
     }
 
     fn example(&self) -> Value {
@@ -53,19 +56,21 @@ impl Kind for VirtualClusterInstances {
                 name: "accesskey",
                 kind: "VirtualClusterAccessKey",
                 verbs: &["get"],
-                about: "A key with which the tenant cluster itself is reached.",
+                description: "Creates an access key that is scoped to this tenant cluster.",
             },
             Subresource {
                 name: "kubeconfig",
                 kind: "VirtualClusterInstanceKubeConfig",
                 verbs: &["create"],
-                about: "A kubeconfig for the caller, made for this request.",
+                description: "Creates a kubeconfig with which the caller accesses this tenant cluster.",
             },
             Subresource {
                 name: "log",
                 kind: "VirtualClusterInstanceLog",
                 verbs: &["get"],
-                about: "What its control plane writes, as text. `container` is kube-apiserver (if none is named), kube-controller-manager, kube-scheduler or kwok; `tailLines` and `follow` are those of a pod's log.",
+                description: "The logs of the control plane, as text. `container` is kube-apiserver (the default), \
+                     kube-controller-manager, kube-scheduler or kwok. `tailLines` and `follow` work as for pod \
+                     logs.",
             },
         ]
     }
@@ -74,32 +79,33 @@ impl Kind for VirtualClusterInstances {
         project_of_namespace(namespace)
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::of::<hanse_api::resources::VciSpec, hanse_api::resources::VciStatus>()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<hanse_api::resources::VciSpec, hanse_api::resources::VciStatus>()
     }
 
-    /// The `vcluster` CLI always sends values, at least those about itself.
-    fn idle(&self, object: &Value) -> Option<&'static str> {
+    /// Reports Helm values as ignored, except for the `telemetry` section that the `vcluster` CLI always sends.
+    fn ignored_field(&self, object: &Value) -> Option<&'static str> {
         let values = object["spec"]["template"]["helmRelease"]["values"].as_str()?;
-        let is_wish = |line: &str| line.starts_with(|c: char| c.is_alphabetic()) && !line.starts_with("telemetry:");
+        let is_user_value =
+            |line: &str| line.starts_with(|c: char| c.is_alphabetic()) && !line.starts_with("telemetry:");
         values
             .lines()
-            .any(is_wish)
+            .any(is_user_value)
             .then_some("spec.template.helmRelease.values")
     }
 
-    fn as_stored(&self, extended: bool) -> bool {
+    fn is_served_as_stored(&self, extended: bool) -> bool {
         !extended
     }
 
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
-            column("Phase", "Life cycle"),
-            column("Online", "Whether its API answers"),
+            column("Phase", "Lifecycle phase"),
+            column("Online", "Whether its API server is reachable"),
             column("Cluster", "Connected cluster that hosts it"),
             column("Version", "Kubernetes version"),
-            wide("Reason", "Why it is not ready"),
-            wide("Message", "Why it is not ready, in a sentence"),
+            wide_column("Reason", "Reason why it is not ready"),
+            wide_column("Message", "Human-readable reason why it is not ready"),
         ];
         COLUMNS
     }
@@ -122,22 +128,22 @@ impl Kind for VirtualClusterInstances {
 
     fn prepare(&self, object: &mut Value, caller: &Principal) {
         object::add_finalizer(object, FINALIZER_TENANT);
-        fill_owner(object, caller);
+        default_owner(object, caller);
         let name = object::name(object).to_owned();
-        // Clients of vCluster Platform show this as the name.
-        let host = object::member_mut(&mut object["spec"], "clusterRef");
-        if host.get("virtualCluster").is_none_or(|v| v == "") {
-            host.insert("virtualCluster".into(), name.into());
+        // vCluster Platform clients display this as the name.
+        let cluster_ref = object::member_mut(&mut object["spec"], "clusterRef");
+        if cluster_ref.get("virtualCluster").is_none_or(|v| v == "") {
+            cluster_ref.insert("virtualCluster".into(), name.into());
         }
         object["status"] = json!({ "phase": "Pending" });
     }
 
     fn prepare_update(&self, old: &Value, new: &mut Value) {
-        // A client that knows nothing of the placement does not undo it.
-        let was = old["spec"]["clusterRef"].as_object().cloned().unwrap_or_default();
-        let host = object::member_mut(as_spec(new), "clusterRef");
-        for (key, value) in was {
-            host.entry(key).or_insert(value);
+        // Keep the placement if the client omits it.
+        let old_ref = old["spec"]["clusterRef"].as_object().cloned().unwrap_or_default();
+        let cluster_ref = object::member_mut(spec_mut(new), "clusterRef");
+        for (key, value) in old_ref {
+            cluster_ref.entry(key).or_insert(value);
         }
         keep_owner(old, new);
     }
@@ -149,37 +155,42 @@ impl Kind for VirtualClusterInstances {
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
         match (typed(old), typed(new)) {
             (Ok(old), Ok(new)) => rules::validate_update(&old, &new),
-            // An old object that cannot be read must stay repairable.
+            // An undecodable stored object must remain repairable.
             (Err(_), Ok(new)) => rules::validate(&new),
-            (_, Err(fault)) => vec![fault],
+            (_, Err(error)) => vec![error],
         }
     }
 
-    /// Owners and project administrators say who may use a tenant cluster. A member makes one for himself or his team, and
-    /// from a template where the project asks for that.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    /// Owners and project administrators control access to a tenant cluster. Members may create one for themselves or
+    /// their teams, and must use a template if the project requires it.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         if old.is_none() {
-            let namespace = object::meta_text(new, "namespace");
-            asker
+            let namespace = object::meta_str(new, "namespace");
+            authz_context
                 .require("create", kind, Some("restricted"), (namespace, None))
                 .await?;
         }
-        admit_grants(asker, kind, old, new).await
+        admit_grants(authz_context, kind, old, new).await
     }
 
     async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
-        inside_project(backend, &VIRTUAL_CLUSTER_INSTANCES, object).await
+        require_active_project(backend, &VIRTUAL_CLUSTER_INSTANCES, object).await
     }
 
     async fn admit_delete(
         &self,
         _backend: &Backend,
-        _asker: Option<Asker<'_>>,
+        _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<Terms, Box<Status>> {
-        refuse_kept(&VIRTUAL_CLUSTER_INSTANCES, object)?;
-        Ok(Terms::default())
+    ) -> Result<DeletePlan, Box<Status>> {
+        check_deletion_protection(&VIRTUAL_CLUSTER_INSTANCES, object)?;
+        Ok(DeletePlan::default())
     }
 
     async fn decorate(&self, backend: &Backend, caller: Caller<'_>, objects: &mut [Value]) {
@@ -190,13 +201,13 @@ impl Kind for VirtualClusterInstances {
         for object in objects {
             let (name, namespace) = (
                 object::name(object).to_owned(),
-                object::meta_text(object, "namespace").to_owned(),
+                object::meta_str(object, "namespace").to_owned(),
             );
             let project = project_of_namespace(&namespace).unwrap_or_default();
-            let roles = roles.of(Some(project), Some(&object["spec"])).await;
-            let may = |verb, target: &Target<'_>| decide(caller.principal, &Action { verb }, target, &roles).allowed;
-            let can_use = may("use", &Target::Tenant { project, name: &name });
-            let can_update = may(
+            let roles = roles.for_object(Some(project), Some(&object["spec"])).await;
+            let allows = |verb, target: &Target<'_>| decide(caller.principal, &Action { verb }, target, &roles).allowed;
+            let can_use = allows("use", &Target::Tenant { project, name: &name });
+            let can_update = allows(
                 "update",
                 &Target::Resource {
                     group: VIRTUAL_CLUSTER_INSTANCES.group,
@@ -206,7 +217,7 @@ impl Kind for VirtualClusterInstances {
                     name: Some(&name),
                 },
             );
-            // Without parameters the definition is the template itself; `vcluster describe` reads it here.
+            // Without parameters, the definition equals the template. `vcluster describe` reads it here.
             let definition = object["spec"].get("template").cloned().unwrap_or_else(|| json!({}));
             let status = object::member_mut(object, "status");
             status.entry("virtualCluster").or_insert(definition);
@@ -217,7 +228,7 @@ impl Kind for VirtualClusterInstances {
     }
 }
 
-fn as_spec(object: &mut Value) -> &mut Value {
+fn spec_mut(object: &mut Value) -> &mut Value {
     object::member_mut(object, "spec");
     &mut object["spec"]
 }
@@ -238,13 +249,13 @@ mod tests {
     }
 
     #[test]
-    fn defaults() {
+    fn new_instance_gets_defaults() {
         let got = prepared(json!({ "metadata": { "name": "demo" } }));
         assert_eq!(got["spec"]["owner"]["user"], "ann");
         assert_eq!(got["spec"]["clusterRef"]["virtualCluster"], "demo");
         assert_eq!(got["metadata"]["finalizers"][0], FINALIZER_TENANT);
-        let kept = prepared(json!({ "metadata": { "name": "demo" }, "spec": { "owner": { "team": "t" } } }));
-        assert_eq!(kept["spec"]["owner"], json!({ "team": "t" }));
+        let with_owner = prepared(json!({ "metadata": { "name": "demo" }, "spec": { "owner": { "team": "t" } } }));
+        assert_eq!(with_owner["spec"]["owner"], json!({ "team": "t" }));
     }
 
     #[test]
@@ -264,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn phases_as_people_see_them() {
+    fn phase_column_shows_pending_and_terminating() {
         let phase = |object: Value| VirtualClusterInstances.cells(&object)[0].clone();
         assert_eq!(phase(json!({})), "Pending");
         assert_eq!(phase(json!({ "status": { "phase": "Ready" } })), "Ready");

@@ -1,14 +1,16 @@
-//! The steps in the browser: the choice of a provider, the way there, and the way back.
+//! The browser login flow: provider selection, the redirect to the provider, and the callback.
 
 use super::cookies;
-use super::issuer::Proof;
-use super::pages::Purpose;
-use super::people::{Fault, Known, admit};
-use super::provider::{Provider, Refusal};
-use super::sealed::{Ask, Attempt, Grant, Question, Sealed, Then, open, seal};
-use super::sessions::Login;
-use super::terminal::{check_challenge, is_plain, read_code};
-use super::{Desk, Place, pages};
+use super::issuer::AuthenticationDetails;
+use super::pages::LoginPurpose;
+use super::people::{AuthenticatedUser, LoginError, complete_login};
+use super::provider::{Provider, ProviderError};
+use super::sealed::{
+    AuthorizationRequest, CliLoginCode, DeviceConfirmation, LoginAttempt, PostLoginAction, Sealed, open, seal,
+};
+use super::sessions::PendingLogin;
+use super::terminal::{check_challenge, is_url_safe, parse_user_code};
+use super::{LoginHandler, LoginRoute, pages};
 use crate::answer;
 use crate::apiserver::keys::login_key;
 use crate::body::Response;
@@ -22,19 +24,19 @@ use parking_lot::Mutex;
 use serde_json::json;
 use std::sync::Arc;
 
-/// Where the `vcluster` CLI waits for its key.
-const VCLUSTER_CLI: &str = "http://localhost:25843/login";
-/// Longest text of a provider's error that is shown.
-const MAX_TOLD: usize = 300;
+/// URL at which the `vcluster` CLI listens for its access key.
+const VCLUSTER_CLI_CALLBACK: &str = "http://localhost:25843/login";
+/// Maximum number of characters of a provider's error message that are shown.
+const MAX_PROVIDER_ERROR_CHARS: usize = 300;
 
-fn refused(text: impl Into<String>) -> Fault {
-    Fault::Refused(Refusal::Refused(text.into()))
+fn rejected(text: impl Into<String>) -> LoginError {
+    LoginError::Refused(ProviderError::Refused(text.into()))
 }
 
-fn enabled(provider: &Provider) -> Result<(), Fault> {
+fn check_enabled(provider: &Provider) -> Result<(), LoginError> {
     if provider.settings.disabled {
-        return Err(refused(format!(
-            "nobody can log in by {} now: an administrator has disabled it",
+        return Err(rejected(format!(
+            "login with {} has been disabled by an administrator",
             provider.settings.title()
         )));
     }
@@ -48,35 +50,41 @@ pub(super) fn sealing_failed() -> Box<Status> {
     ))
 }
 
-impl Desk<'_> {
-    /// Answers a GET.
-    pub(super) async fn get(&self, place: &Place, headers: &HeaderMap, query: &Query) -> Result<Response, Fault> {
-        match place {
-            Place::Choice => self.choice(query).await,
-            Place::DeviceCode => Ok(pages::device()),
-            Place::NewPassword => self.check_passwords().map(|()| pages::new_password()),
-            Place::Done => Ok(pages::done(None)),
-            Place::Begin(id) => self.begin(&*self.provider(id)?, headers, query).await,
-            Place::Callback(id) => {
+impl LoginHandler<'_> {
+    /// Handles a GET request.
+    pub(super) async fn handle_get(
+        &self,
+        route: &LoginRoute,
+        headers: &HeaderMap,
+        query: &Query,
+    ) -> Result<Response, LoginError> {
+        match route {
+            LoginRoute::LoginPage => self.login_page(query).await,
+            LoginRoute::DevicePage => Ok(pages::device_code_page()),
+            LoginRoute::ResetPage => self.check_passwords_enabled().map(|()| pages::reset_password_page()),
+            LoginRoute::DonePage => Ok(pages::login_complete_page(None)),
+            LoginRoute::Start(id) => self.start_login(&*self.provider(id)?, headers, query).await,
+            LoginRoute::Callback(id) => {
                 let provider = self.provider(id)?;
                 let mut response = match self.callback(&provider, headers, query).await {
                     Ok(response) => response,
-                    Err(fault) => super::told(fault, true)?,
+                    Err(error) => super::render_error(error, true)?,
                 };
-                // Whatever came of it, this login is over. Others of this browser go on.
-                if let Some(over) = cookies::over(headers, query.text("state").unwrap_or_default()) {
-                    response.headers_mut().append(SET_COOKIE, over);
+                // This login attempt is finished, whatever its outcome. Other attempts in the same browser are
+                // unaffected.
+                if let Some(removal) = cookies::remove_attempt(headers, query.non_empty("state").unwrap_or_default()) {
+                    response.headers_mut().append(SET_COOKIE, removal);
                 }
                 Ok(response)
             }
-            Place::FrontLogout(id) => Ok(self.front_channel(&*self.provider(id)?, query).await?),
+            LoginRoute::FrontChannelLogout(id) => Ok(self.front_channel_logout(&*self.provider(id)?, query).await?),
             _ => Ok(self.info()),
         }
     }
 
-    pub(super) fn provider(&self, id: &str) -> Result<Arc<Provider>, Fault> {
+    pub(super) fn provider(&self, id: &str) -> Result<Arc<Provider>, LoginError> {
         let missing = || {
-            Fault::Status(Box::new(Status::new(
+            LoginError::Status(Box::new(Status::new(
                 Reason::NotFound,
                 format!("there is no identity provider {id:?}"),
             )))
@@ -84,7 +92,7 @@ impl Desk<'_> {
         self.oidc.provider(id).ok_or_else(missing)
     }
 
-    /// How one can log in, for programs.
+    /// Returns the available login methods as JSON.
     fn info(&self) -> Response {
         let methods = |p: &Arc<Provider>| {
             json!({
@@ -92,7 +100,7 @@ impl Desk<'_> {
                 "loginEndpoint": format!("/auth/{}/login", p.settings.id),
             })
         };
-        let sso: Vec<_> = self.oidc.offered().iter().map(methods).collect();
+        let sso: Vec<_> = self.oidc.enabled_providers().iter().map(methods).collect();
         let value = json!({
             "methods": { "sso": sso, "password": { "enabled": self.oidc.passwords } },
             "loginUrl": format!("{}/login", self.oidc.external_url),
@@ -100,232 +108,273 @@ impl Desk<'_> {
         answer::json(StatusCode::OK, &value)
     }
 
-    async fn choice(&self, query: &Query) -> Result<Response, Fault> {
-        let then = then(query).map_err(refused)?;
-        let purpose = match &then {
-            Then::Device { code } => Purpose::Device(code),
-            Then::VclusterCli | Then::Code { .. } => Purpose::Terminal,
-            Then::Nothing | Then::Client(_) | Then::Trial => Purpose::Nothing,
+    async fn login_page(&self, query: &Query) -> Result<Response, LoginError> {
+        let action = parse_action(query).map_err(rejected)?;
+        let purpose = match &action {
+            PostLoginAction::Device { code } => LoginPurpose::Device(code),
+            PostLoginAction::VclusterCli | PostLoginAction::Code { .. } => LoginPurpose::Terminal,
+            PostLoginAction::Nothing | PostLoginAction::Client(_) | PostLoginAction::Trial => LoginPurpose::Direct,
         };
-        Ok(self.ways(&to_query(&then), purpose, self.has_passwords().await))
+        Ok(self.render_login_methods(&to_query(&action), purpose, self.has_passwords().await))
     }
 
-    /// All ways to log in, each with what is wanted of the login behind its address.
-    pub(super) fn ways(&self, more: &str, purpose: Purpose<'_>, passwords: bool) -> Response {
+    /// Renders the page with all login methods. `query_suffix` carries the post-login action in each link.
+    pub(super) fn render_login_methods(
+        &self,
+        query_suffix: &str,
+        purpose: LoginPurpose<'_>,
+        passwords: bool,
+    ) -> Response {
         let base = &self.oidc.external_url;
         let button = |p: &Arc<Provider>| {
-            let href = format!("{base}/auth/{}/login{more}", p.settings.id);
+            let href = format!("{base}/auth/{}/login{query_suffix}", p.settings.id);
             (p.settings.title().to_owned(), href)
         };
-        let buttons: Vec<_> = self.oidc.offered().iter().map(button).collect();
-        let form = passwords.then(|| format!("/auth/password/login{more}"));
-        pages::choice(&buttons, form.as_deref(), purpose)
+        let buttons: Vec<_> = self.oidc.enabled_providers().iter().map(button).collect();
+        let form = passwords.then(|| format!("/auth/password/login{query_suffix}"));
+        pages::login_page(&buttons, form.as_deref(), purpose)
     }
 
-    /// What comes after the login: what a client of ours asked for, or what the address says.
-    fn then(&self, provider: &Provider, query: &Query) -> Result<Then, Fault> {
-        if let Some(ticket) = query.text("trial") {
-            return self.trial(provider, ticket);
+    /// Determines the post-login action for a login with `provider`, which may be a test login.
+    fn action_for_provider(&self, provider: &Provider, query: &Query) -> Result<PostLoginAction, LoginError> {
+        if let Some(ticket) = query.non_empty("trial") {
+            return self.start_test_login(provider, ticket);
         }
-        enabled(provider)?;
-        self.wanted(query)
+        check_enabled(provider)?;
+        self.requested_action(query)
     }
 
-    /// The same, whatever the login is by.
-    pub(super) fn wanted(&self, query: &Query) -> Result<Then, Fault> {
-        let Some(sealed) = query.text("client") else {
-            return then(query).map_err(refused);
+    /// Determines the post-login action from the query: a sealed authorization request of an OIDC client, or plain
+    /// parameters.
+    pub(super) fn requested_action(&self, query: &Query) -> Result<PostLoginAction, LoginError> {
+        let Some(sealed) = query.non_empty("client") else {
+            return parse_action(query).map_err(rejected);
         };
-        let ask: Option<Ask> = open(&self.oidc.sealer, self.backend.clock.wall(), sealed);
-        let again = || refused("what you came for took too long; go back to the program, and log in there again");
-        ask.map(|ask| Then::Client(Box::new(ask))).ok_or_else(again)
+        let request: Option<AuthorizationRequest> = open(&self.oidc.sealer, self.backend.clock.wall(), sealed);
+        let expired = || rejected("the login request has expired; return to the application and log in again");
+        request
+            .map(|request| PostLoginAction::Client(Box::new(request)))
+            .ok_or_else(expired)
     }
 
-    async fn begin(&self, provider: &Provider, headers: &HeaderMap, query: &Query) -> Result<Response, Fault> {
+    async fn start_login(
+        &self,
+        provider: &Provider,
+        headers: &HeaderMap,
+        query: &Query,
+    ) -> Result<Response, LoginError> {
         let (rng, now) = (self.backend.rng.as_ref(), self.backend.clock.wall());
-        let attempt = Attempt {
+        let attempt = LoginAttempt {
             id: rng.uuid(),
             provider: provider.settings.id.clone(),
             state: rng.token(),
             nonce: rng.token(),
             verifier: rng.token(),
-            then: self.then(provider, query)?,
+            then: self.action_for_provider(provider, query)?,
             began: self.backend.objects.store().revision(),
-            expires: now.plus(Attempt::LIFE),
+            expires: now.plus(LoginAttempt::TTL),
         };
-        let address = provider.address(&attempt).await.map_err(Fault::Refused)?;
+        let authorization_url = provider
+            .authorization_url(&attempt)
+            .await
+            .map_err(LoginError::Refused)?;
         let sealed = seal(&self.oidc.sealer, rng, &attempt).ok_or_else(sealing_failed)?;
-        let mut response = pages::redirect(address.as_str());
-        let ends = |sealed: &str| open::<Attempt>(&self.oidc.sealer, now, sealed).map(|attempt| attempt.expires);
-        let kept = cookies::begun(headers, &attempt.state, &sealed, ends).ok_or_else(sealing_failed)?;
-        for cookie in kept {
+        let mut response = pages::redirect(authorization_url.as_str());
+        let expiry_of =
+            |sealed: &str| open::<LoginAttempt>(&self.oidc.sealer, now, sealed).map(|attempt| attempt.expires);
+        let set_cookies =
+            cookies::store_attempt(headers, &attempt.state, &sealed, expiry_of).ok_or_else(sealing_failed)?;
+        for cookie in set_cookies {
             response.headers_mut().append(SET_COOKIE, cookie);
         }
         Ok(response)
     }
 
-    async fn callback(&self, provider: &Provider, headers: &HeaderMap, query: &Query) -> Result<Response, Fault> {
-        let attempt = self.attempt(provider, headers, query)?;
-        if let Some(error) = query.text("error") {
-            if let Then::Client(ask) = attempt.then {
-                return self.not_logged_in(&ask, error).await;
+    async fn callback(&self, provider: &Provider, headers: &HeaderMap, query: &Query) -> Result<Response, LoginError> {
+        let attempt = self.find_attempt(provider, headers, query)?;
+        if let Some(error) = query.non_empty("error") {
+            if let PostLoginAction::Client(request) = attempt.then {
+                return self.redirect_with_error(&request, error).await;
             }
-            let about: String = query
-                .text("error_description")
+            let description: String = query
+                .non_empty("error_description")
                 .unwrap_or(error)
                 .chars()
-                .take(MAX_TOLD)
+                .take(MAX_PROVIDER_ERROR_CHARS)
                 .collect();
-            return Err(refused(format!(
-                "the identity provider {} did not log you in: {about}",
+            return Err(rejected(format!(
+                "the identity provider {} did not log you in: {description}",
                 provider.settings.title()
             )));
         }
         let code = query
-            .text("code")
-            .ok_or_else(|| refused("the identity provider sent you back without a code"))?;
-        let person = provider.finish(&attempt, code).await.map_err(Fault::Refused)?;
-        if attempt.then == Then::Trial {
-            return self.tried(provider, &person).await;
+            .non_empty("code")
+            .ok_or_else(|| rejected("the identity provider returned no authorization code"))?;
+        let person = provider
+            .exchange_code(&attempt, code)
+            .await
+            .map_err(LoginError::Refused)?;
+        if attempt.then == PostLoginAction::Trial {
+            return self.finish_test_login(provider, &person).await;
         }
-        enabled(provider)?;
-        let login = Login {
+        check_enabled(provider)?;
+        let login = PendingLogin {
             id: &attempt.id,
-            began: attempt.began,
-            life: self.oidc.session,
+            start_revision: attempt.began,
+            key_ttl: self.oidc.session_ttl,
         };
         let key = Mutex::new(None);
-        let about = format!("Login by {}", provider.settings.title());
-        let more = |known: &Known| {
-            if attempt.then != Then::VclusterCli {
+        let description = format!("Login by {}", provider.settings.title());
+        let extra_ops = |logged_in: &AuthenticatedUser| {
+            if attempt.then != PostLoginAction::VclusterCli {
                 return Ok(Vec::new());
             }
-            let whose = (known.user.as_str(), known.session.as_str());
-            let (op, made) = login_key(self.backend, whose, &about, self.oidc.session)?;
-            *key.lock() = Some(made);
+            let owner = (logged_in.user.as_str(), logged_in.session.as_str());
+            let (op, new_key) = login_key(self.backend, owner, &description, self.oidc.session_ttl)?;
+            *key.lock() = Some(new_key);
             Ok(vec![op])
         };
         let login = (login, attempt.expires);
-        let known = admit(self.backend, &provider.settings, &person, login, &more).await?;
-        tracing::info!(provider = provider.settings.id, user = known.user, "a login");
+        let logged_in = complete_login(self.backend, &provider.settings, &person, login, &extra_ops).await?;
+        tracing::info!(provider = provider.settings.id, user = logged_in.user, "user logged in");
         let key = key.lock().take();
-        if let Then::Client(ask) = attempt.then {
-            let proof = Proof {
+        if let PostLoginAction::Client(request) = attempt.then {
+            let proof = AuthenticationDetails {
                 auth_time: person.auth_time,
                 verified_email: person.email,
             };
-            self.code_for(*ask, known, proof).await
+            self.redirect_with_code(*request, logged_in, proof).await
         } else {
-            self.onward(attempt.then, known, key)
+            self.finish_login(attempt.then, logged_in, key)
         }
     }
 
-    /// The login that this browser began, if the answer is one to it.
-    fn attempt(&self, provider: &Provider, headers: &HeaderMap, query: &Query) -> Result<Attempt, Fault> {
-        let again = "this is no answer to a login that this browser began, or it took too long; begin again";
+    /// Returns the login attempt that this browser started, if the callback belongs to it.
+    fn find_attempt(
+        &self,
+        provider: &Provider,
+        headers: &HeaderMap,
+        query: &Query,
+    ) -> Result<LoginAttempt, LoginError> {
+        let message = "this login was not started in this browser or has expired; start again";
         let now = self.backend.clock.wall();
-        let state = query.text("state").unwrap_or_default();
-        let attempt: Attempt = cookies::find(headers, state)
+        let state = query.non_empty("state").unwrap_or_default();
+        let attempt: LoginAttempt = cookies::find(headers, state)
             .and_then(|sealed| open(&self.oidc.sealer, now, sealed))
-            .ok_or_else(|| refused(again))?;
+            .ok_or_else(|| rejected(message))?;
         if verify_slices_are_equal(state.as_bytes(), attempt.state.as_bytes()).is_err() {
-            return Err(refused(again));
+            return Err(rejected(message));
         }
-        // One provider's code must never be shown to another (RFC 9700, 4.4).
-        let other = query.text("iss").is_some_and(|iss| iss != provider.settings.issuer);
-        if other || attempt.provider != provider.settings.id {
-            return Err(refused(
-                "the answer is of another identity provider than the one that was asked; begin again",
+        // Prevents mix-up attacks: one provider's code must never be sent to another (RFC 9700, section 4.4).
+        let wrong_issuer = query
+            .non_empty("iss")
+            .is_some_and(|iss| iss != provider.settings.issuer);
+        if wrong_issuer || attempt.provider != provider.settings.id {
+            return Err(rejected(
+                "the response came from a different identity provider than the login was started with; start again",
             ));
         }
         Ok(attempt)
     }
 
-    /// Whatever comes after a login but the way back to a client of ours.
-    pub(super) fn onward(&self, then: Then, known: Known, key: Option<String>) -> Result<Response, Fault> {
+    /// Performs any post-login action other than the redirect to an OIDC client.
+    pub(super) fn finish_login(
+        &self,
+        action: PostLoginAction,
+        logged_in: AuthenticatedUser,
+        key: Option<String>,
+    ) -> Result<Response, LoginError> {
         let (rng, sealer) = (self.backend.rng.as_ref(), &self.oidc.sealer);
         let now = self.backend.clock.wall();
-        match then {
-            Then::Nothing | Then::Client(_) | Then::Trial => Ok(pages::done(Some(&known.user))),
-            // Its contract wants the key in the address, which goes to the person's own machine only.
-            Then::VclusterCli => {
-                let key = key.ok_or_else(sealing_failed)?;
-                Ok(pages::redirect(&address(VCLUSTER_CLI, &[("key", &key)])?))
+        match action {
+            PostLoginAction::Nothing | PostLoginAction::Client(_) | PostLoginAction::Trial => {
+                Ok(pages::login_complete_page(Some(&logged_in.user)))
             }
-            Then::Code { challenge, port, state } => {
-                let grant = Grant {
+            // The `vcluster` CLI expects the key in the URL, which only goes to the user's own machine.
+            PostLoginAction::VclusterCli => {
+                let key = key.ok_or_else(sealing_failed)?;
+                Ok(pages::redirect(&url_with_params(
+                    VCLUSTER_CLI_CALLBACK,
+                    &[("key", &key)],
+                )?))
+            }
+            PostLoginAction::Code { challenge, port, state } => {
+                let grant = CliLoginCode {
                     id: rng.uuid(),
-                    user: known.user.clone(),
-                    uid: known.uid,
-                    session: known.session,
+                    user: logged_in.user.clone(),
+                    uid: logged_in.uid,
+                    session: logged_in.session,
                     challenge,
-                    expires: now.plus(Grant::LIFE),
+                    expires: now.plus(CliLoginCode::TTL),
                 };
                 let code = seal(sealer, rng, &grant).ok_or_else(sealing_failed)?;
                 let Some(port) = port else {
-                    return Ok(pages::paste(&known.user, &code));
+                    return Ok(pages::paste_code_page(&logged_in.user, &code));
                 };
                 let base = format!("http://127.0.0.1:{port}/callback");
-                Ok(pages::redirect(&address(&base, &[("code", &code), ("state", &state)])?))
+                Ok(pages::redirect(&url_with_params(
+                    &base,
+                    &[("code", &code), ("state", &state)],
+                )?))
             }
-            Then::Device { code } => {
-                let question = Question {
+            PostLoginAction::Device { code } => {
+                let confirmation = DeviceConfirmation {
                     id: rng.uuid(),
-                    user: known.user.clone(),
-                    uid: known.uid,
-                    session: known.session,
+                    user: logged_in.user.clone(),
+                    uid: logged_in.uid,
+                    session: logged_in.session,
                     code: code.clone(),
-                    expires: now.plus(Question::LIFE),
+                    expires: now.plus(DeviceConfirmation::TTL),
                 };
-                let sealed = seal(sealer, rng, &question).ok_or_else(sealing_failed)?;
-                Ok(pages::question(&known.user, &code, &sealed))
+                let sealed = seal(sealer, rng, &confirmation).ok_or_else(sealing_failed)?;
+                Ok(pages::confirm_device_page(&logged_in.user, &code, &sealed))
             }
         }
     }
 }
 
-fn address(base: &str, parameters: &[(&str, &str)]) -> Result<String, Fault> {
+fn url_with_params(base: &str, parameters: &[(&str, &str)]) -> Result<String, LoginError> {
     let url = Url::parse_with_params(base, parameters).map_err(|_| sealing_failed())?;
     Ok(url.into())
 }
 
-/// What a client wants of a login.
-fn then(query: &Query) -> Result<Then, String> {
+/// Parses the post-login action from the query.
+fn parse_action(query: &Query) -> Result<PostLoginAction, String> {
     if query.flag("cli") {
-        return Ok(Then::VclusterCli);
+        return Ok(PostLoginAction::VclusterCli);
     }
-    if let Some(code) = query.text("device") {
-        let code = read_code(code).ok_or("this is no code of a device: type it again as the device shows it")?;
-        return Ok(Then::Device { code });
+    if let Some(code) = query.non_empty("device") {
+        let code = parse_user_code(code).ok_or("invalid device code: enter it exactly as the device shows it")?;
+        return Ok(PostLoginAction::Device { code });
     }
-    let Some(challenge) = query.text("challenge") else {
-        return Ok(Then::Nothing);
+    let Some(challenge) = query.non_empty("challenge") else {
+        return Ok(PostLoginAction::Nothing);
     };
     check_challenge(challenge)?;
-    let port = match query.text("port").map(str::parse::<u16>) {
+    let port = match query.non_empty("port").map(str::parse::<u16>) {
         None => None,
         Some(Ok(port)) if port >= 1024 => Some(port),
         Some(_) => return Err("port: must be a number from 1024 to 65535".into()),
     };
-    let state = query.text("state").unwrap_or_default();
-    if !is_plain(state) {
+    let state = query.non_empty("state").unwrap_or_default();
+    if !is_url_safe(state) {
         return Err("state: must be at most 128 letters, digits, dashes and underscores".into());
     }
-    Ok(Then::Code {
+    Ok(PostLoginAction::Code {
         challenge: challenge.to_owned(),
         port,
         state: state.to_owned(),
     })
 }
 
-/// The same as a query, with its question mark. Every part was checked to need no escape.
-fn to_query(then: &Then) -> String {
-    match then {
-        // A client's question goes its own way, sealed.
-        Then::Nothing | Then::Client(_) | Then::Trial => String::new(),
-        Then::VclusterCli => "?cli=true".into(),
-        Then::Device { code } => format!("?device={code}"),
-        Then::Code { challenge, port, state } => {
+/// Formats the post-login action as a query string, including the `?`. All parts were validated to need no escaping.
+fn to_query(action: &PostLoginAction) -> String {
+    match action {
+        // An OIDC client's request is passed separately, sealed.
+        PostLoginAction::Nothing | PostLoginAction::Client(_) | PostLoginAction::Trial => String::new(),
+        PostLoginAction::VclusterCli => "?cli=true".into(),
+        PostLoginAction::Device { code } => format!("?device={code}"),
+        PostLoginAction::Code { challenge, port, state } => {
             let port = port.map(|port| format!("&port={port}")).unwrap_or_default();
             format!("?challenge={challenge}{port}&state={state}")
         }
@@ -337,29 +386,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wanted_survives_the_choice() {
+    fn post_login_action_round_trips_through_query() {
         let challenge = "A".repeat(43);
-        let code = |port, state: &str| Then::Code {
+        let code = |port, state: &str| PostLoginAction::Code {
             challenge: challenge.clone(),
             port,
             state: state.into(),
         };
-        let device = Then::Device {
+        let device = PostLoginAction::Device {
             code: "BCDFG-HJKLM".into(),
         };
         for want in [
-            Then::Nothing,
-            Then::VclusterCli,
+            PostLoginAction::Nothing,
+            PostLoginAction::VclusterCli,
             device,
             code(None, ""),
             code(Some(40_000), "a_-9"),
         ] {
             let query = to_query(&want);
             let query = Query::parse(query.trim_start_matches('?')).unwrap();
-            assert_eq!(then(&query).unwrap(), want);
+            assert_eq!(parse_action(&query).unwrap(), want);
         }
         for bad in ["device=x", "challenge=short", "device=AAAAA-AAAAA"] {
-            assert!(then(&Query::parse(bad).unwrap()).is_err(), "{bad}");
+            assert!(parse_action(&Query::parse(bad).unwrap()).is_err(), "{bad}");
         }
         for bad in [
             "port=80",
@@ -369,7 +418,7 @@ mod tests {
             &format!("state={}", "a".repeat(129)),
         ] {
             let query = format!("challenge={challenge}&{bad}");
-            assert!(then(&Query::parse(&query).unwrap()).is_err(), "{bad}");
+            assert!(parse_action(&Query::parse(&query).unwrap()).is_err(), "{bad}");
         }
     }
 }

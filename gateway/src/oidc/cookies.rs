@@ -1,65 +1,73 @@
-//! Logins that a browser has begun, each in a cookie of its own: whoever logs in in two tabs, or to two programs, comes back to
-//! both. Pure.
+//! Cookies for login attempts in progress. Each attempt has its own cookie, so concurrent logins in several tabs all
+//! complete.
 
-use super::sealed::{Attempt, Sealed as _};
-use super::terminal::is_plain;
+use super::sealed::{LoginAttempt, Sealed as _};
+use super::terminal::is_url_safe;
 use ::http::header::{COOKIE, HeaderMap, HeaderValue};
 use hanse_api::Timestamp;
 use std::cmp::Reverse;
 
-/// What the names begin with. `__Host-` makes browsers refuse them from anybody but this very host.
-const PREFIX: &str = "__Host-hanse-login-";
-/// Letters of the state that the rest of a name is made of.
-const TAG: usize = 8;
-/// Logins of one browser at once. The oldest are forgotten: all cookies go with every request, and there is a limit to its head.
-const MOST: usize = 4;
+/// Prefix of the cookie names. With `__Host-`, browsers accept the cookies only from this exact host.
+const COOKIE_PREFIX: &str = "__Host-hanse-login-";
+/// Number of characters of the OAuth `state` that form the rest of the cookie name.
+const TAG_LEN: usize = 8;
+/// Maximum number of concurrent attempts per browser. The oldest are dropped, because every request carries all cookies
+/// and header size is limited.
+const MAX_ATTEMPTS: usize = 4;
 
-/// Tag and value of each of our cookies. HTTP/2 may send each in a header of its own.
-fn ours(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+/// Returns the tag and value of each login cookie. HTTP/2 may send each cookie in a separate header.
+fn login_cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     let all = headers.get_all(COOKIE).iter().filter_map(|v| v.to_str().ok());
     all.flat_map(|v| v.split(';'))
         .filter_map(|pair| pair.trim().split_once('='))
-        .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value)))
+        .filter_map(|(name, value)| Some((name.strip_prefix(COOKIE_PREFIX)?, value)))
 }
 
 fn tag(state: &str) -> Option<&str> {
-    state.get(..TAG).filter(|tag| is_plain(tag))
+    state.get(..TAG_LEN).filter(|tag| is_url_safe(tag))
 }
 
-fn forget(tag: &str) -> Option<HeaderValue> {
-    let cookie = format!("{PREFIX}{tag}=; Path=/; Max-Age=0; Secure; HttpOnly; SameSite=Lax");
+fn removal_cookie(tag: &str) -> Option<HeaderValue> {
+    let cookie = format!("{COOKIE_PREFIX}{tag}=; Path=/; Max-Age=0; Secure; HttpOnly; SameSite=Lax");
     HeaderValue::from_str(&cookie).ok()
 }
 
-/// The sealed login that `state` came from.
+/// Returns the sealed login attempt for `state`.
 pub(super) fn find<'a>(headers: &'a HeaderMap, state: &str) -> Option<&'a str> {
     let wanted = tag(state)?;
-    ours(headers).find(|(tag, _)| *tag == wanted).map(|(_, value)| value)
+    login_cookies(headers)
+        .find(|(tag, _)| *tag == wanted)
+        .map(|(_, value)| value)
 }
 
-/// What takes the login of `state` out of the browser.
-pub(super) fn over(headers: &HeaderMap, state: &str) -> Option<HeaderValue> {
+/// Returns the `Set-Cookie` value that removes the attempt for `state`.
+pub(super) fn remove_attempt(headers: &HeaderMap, state: &str) -> Option<HeaderValue> {
     find(headers, state)?;
-    forget(tag(state)?)
+    removal_cookie(tag(state)?)
 }
 
-/// What keeps a login that begins in the browser, and takes those out that are too many. `ends` says when one ends; none for what
-/// is over already, or is none of ours.
-pub(super) fn begun(
+/// Returns the `Set-Cookie` values that store a new attempt and remove surplus ones. `expiry_of` returns an attempt's
+/// expiry time, or `None` if it is expired or invalid.
+pub(super) fn store_attempt(
     headers: &HeaderMap,
     state: &str,
     sealed: &str,
-    ends: impl Fn(&str) -> Option<Timestamp>,
+    expiry_of: impl Fn(&str) -> Option<Timestamp>,
 ) -> Option<Vec<HeaderValue>> {
-    let mut others: Vec<_> = ours(headers).map(|(tag, value)| (Reverse(ends(value)), tag)).collect();
+    let mut others: Vec<_> = login_cookies(headers)
+        .map(|(tag, value)| (Reverse(expiry_of(value)), tag))
+        .collect();
     others.sort_unstable();
-    let (life, tag) = (Attempt::LIFE.as_secs(), tag(state)?);
-    // Lax: the provider leads the browser back here from its own site, by GET.
-    let cookie = format!("{PREFIX}{tag}={sealed}; Path=/; Max-Age={life}; Secure; HttpOnly; SameSite=Lax");
+    let (max_age, tag) = (LoginAttempt::TTL.as_secs(), tag(state)?);
+    // `SameSite=Lax` is required, because the provider redirects the browser here from its own site with a GET.
+    let cookie = format!("{COOKIE_PREFIX}{tag}={sealed}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Lax");
     let mut all = vec![HeaderValue::from_str(&cookie).ok()?];
-    let fits = |at: usize, end: &Reverse<Option<Timestamp>>| at + 1 < MOST && end.0.is_some();
-    let useless = others.iter().enumerate().filter(|(at, (end, _))| !fits(*at, end));
-    all.extend(useless.filter_map(|(_, (_, tag))| is_plain(tag).then(|| forget(tag)).flatten()));
+    let should_keep = |at: usize, end: &Reverse<Option<Timestamp>>| at + 1 < MAX_ATTEMPTS && end.0.is_some();
+    let surplus = others
+        .iter()
+        .enumerate()
+        .filter(|(at, (end, _))| !should_keep(*at, end));
+    all.extend(surplus.filter_map(|(_, (_, tag))| is_url_safe(tag).then(|| removal_cookie(tag)).flatten()));
     Some(all)
 }
 
@@ -84,30 +92,33 @@ mod tests {
         assert_eq!(find(&all, "aaaaaaaa-rest"), Some("one"));
         assert_eq!(find(&all, "bbbbbbbb"), Some("two"));
         for none in ["", "aaaaaaa", "cccccccc", "aaaaaaa;", "é".repeat(8).as_str()] {
-            assert!(find(&all, none).is_none() && over(&all, none).is_none(), "{none}");
+            assert!(
+                find(&all, none).is_none() && remove_attempt(&all, none).is_none(),
+                "{none}"
+            );
         }
-        let over = over(&all, "bbbbbbbb").unwrap();
-        let over = over.to_str().unwrap();
+        let removal = remove_attempt(&all, "bbbbbbbb").unwrap();
+        let removal = removal.to_str().unwrap();
         assert!(
-            over.starts_with("__Host-hanse-login-bbbbbbbb=; Path=/; Max-Age=0; Secure"),
-            "{over}"
+            removal.starts_with("__Host-hanse-login-bbbbbbbb=; Path=/; Max-Age=0; Secure"),
+            "{removal}"
         );
     }
 
     #[test]
-    fn a_browser_keeps_a_few_logins_and_the_latest() {
+    fn only_the_newest_attempts_are_kept() {
         let all: Vec<String> = (1..=5).map(|n| format!("__Host-hanse-login-aaaaaaa{n}={n}")).collect();
         let all = headers(&all.iter().map(String::as_str).collect::<Vec<_>>());
-        // The second is over.
-        let ends = |value: &str| Some(Timestamp::from_millis(value.parse().unwrap())).filter(|_| value != "2");
-        let said = begun(&all, "bbbbbbbbrest", "new", ends).unwrap();
-        let said: Vec<&str> = said
+        // The second attempt has expired.
+        let expiry_of = |value: &str| Some(Timestamp::from_millis(value.parse().unwrap())).filter(|_| value != "2");
+        let set_cookies = store_attempt(&all, "bbbbbbbbrest", "new", expiry_of).unwrap();
+        let set_cookies: Vec<&str> = set_cookies
             .iter()
             .map(|v| v.to_str().unwrap().split(';').next().unwrap())
             .collect();
-        let gone = ["__Host-hanse-login-aaaaaaa1=", "__Host-hanse-login-aaaaaaa2="];
-        assert_eq!(said[0], "__Host-hanse-login-bbbbbbbb=new");
-        assert_eq!(said[1..], gone);
-        assert!(begun(&all, "short", "new", ends).is_none());
+        let removed = ["__Host-hanse-login-aaaaaaa1=", "__Host-hanse-login-aaaaaaa2="];
+        assert_eq!(set_cookies[0], "__Host-hanse-login-bbbbbbbb=new");
+        assert_eq!(set_cookies[1..], removed);
+        assert!(store_attempt(&all, "short", "new", expiry_of).is_none());
     }
 }

@@ -1,7 +1,7 @@
-//! Requests to identity providers, as the OpenID Connect library wants them.
+//! HTTP client for identity providers, in the form that the `openidconnect` crate expects.
 
 use crate::error::GatewayError;
-use crate::https::Https;
+use crate::https::HttpsClient;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -9,17 +9,17 @@ use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Time for one exchange, connecting and the wait for a place included.
-const EXCHANGE: Duration = Duration::from_secs(20);
-/// Exchanges with one provider at once; further logins wait for their turn.
-const AT_ONCE: usize = 32;
+/// Timeout of one request, including the wait for a permit and connection setup.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum number of concurrent requests per provider. Further requests wait.
+const MAX_CONCURRENT_REQUESTS: usize = 32;
 
-/// Why a provider gave no answer.
+/// Error from a request to a provider.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct HttpError(String);
 
-impl<'c> AsyncHttpClient<'c> for Http {
+impl<'c> AsyncHttpClient<'c> for ProviderHttpClient {
     type Error = HttpError;
     type Future = BoxFuture<'c, Result<HttpResponse, HttpError>>;
 
@@ -28,37 +28,37 @@ impl<'c> AsyncHttpClient<'c> for Http {
     }
 }
 
-/// A client of one provider.
-pub(super) struct Http {
-    https: Https,
+/// HTTP client for one provider.
+pub(super) struct ProviderHttpClient {
+    https: HttpsClient,
     clock: SharedClock,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
-impl Http {
-    /// That trusts the authorities in `ca` (PEM), or the system's.
+impl ProviderHttpClient {
+    /// Creates a client that trusts the PEM certificates in `ca`, or the system roots.
     pub(super) fn new(id: &str, ca: Option<&str>, clock: SharedClock) -> Result<Self, GatewayError> {
-        let https = Https::new(ca, clock.clone()).map_err(|fault| GatewayError::IdentityProvider {
+        let https = HttpsClient::new(ca, clock.clone()).map_err(|error| GatewayError::IdentityProvider {
             id: id.to_owned(),
-            fault,
+            reason: error,
         })?;
         Ok(Self {
             https,
             clock,
-            places: Semaphore::new(AT_ONCE),
+            permits: Semaphore::new(MAX_CONCURRENT_REQUESTS),
         })
     }
 
-    /// One exchange. What is told of a fault holds neither the query nor the body: codes and secrets are in them.
+    /// Sends one request. Errors never include the query or the body, which contain codes and secrets.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().host().unwrap_or_default().to_owned();
-        let place = format!("{host}{}", request.uri().path());
+        let endpoint = format!("{host}{}", request.uri().path());
         let work = async {
-            let _place = self.places.acquire().await.map_err(|e| e.to_string())?;
-            self.https.exchange(request, EXCHANGE).await
+            let _permit = self.permits.acquire().await.map_err(|e| e.to_string())?;
+            self.https.exchange(request, REQUEST_TIMEOUT).await
         };
-        let answer = timeout(self.clock.as_ref(), EXCHANGE, work).await;
-        let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {} s", EXCHANGE.as_secs())));
-        answer.map_err(|why| HttpError(format!("{place}: {why}")))
+        let result = timeout(self.clock.as_ref(), REQUEST_TIMEOUT, work).await;
+        let result = result.unwrap_or_else(|_| Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())));
+        result.map_err(|reason| HttpError(format!("{endpoint}: {reason}")))
     }
 }

@@ -1,13 +1,13 @@
-//! Logins that their provider ends: it tells us so itself (Back-Channel Logout 1.0), or by the person's browser (Front-Channel
-//! Logout 1.0).
+//! Provider-initiated logout, sent directly (OpenID Connect Back-Channel Logout 1.0) or through the user's browser
+//! (Front-Channel Logout 1.0).
 
-use super::logout_token::Said;
-use super::people::Spent;
-use super::provider::{Provider, Refusal};
-use super::sessions::{Ended, end, is_known, session_name};
-use super::{Desk, pages};
+use super::logout_token::LogoutClaims;
+use super::people::OneTimeToken;
+use super::provider::{Provider, ProviderError};
+use super::sessions::{LogoutTarget, end_sessions, is_active_session, session_name};
+use super::{LoginHandler, pages};
 use crate::answer;
-use crate::apiserver::backend::failed;
+use crate::apiserver::backend::registry_error;
 use crate::body::{self, Response};
 use crate::query::Query;
 use ::http::StatusCode;
@@ -16,94 +16,107 @@ use hanse_api::status::{Reason, Status};
 use hanse_state::objects::ObjectError;
 use serde_json::json;
 
-/// The answer of 2.8: nothing, or 400 with the reason, whatever that is.
-fn answered(outcome: Result<(), String>) -> Response {
+/// Builds the response of Back-Channel Logout section 2.8: empty on success, and 400 with the reason on any failure.
+fn logout_response(outcome: Result<(), String>) -> Response {
     let mut response = match outcome {
         Ok(()) => Response::new(body::empty()),
-        Err(why) => {
-            let value = json!({ "error": "invalid_request", "error_description": why });
+        Err(reason) => {
+            let value = json!({ "error": "invalid_request", "error_description": reason });
             answer::json(StatusCode::BAD_REQUEST, &value)
         }
     };
-    let fresh = HeaderValue::from_static("no-store");
-    response.headers_mut().insert(CACHE_CONTROL, fresh);
+    let no_store = HeaderValue::from_static("no-store");
+    response.headers_mut().insert(CACHE_CONTROL, no_store);
     response
 }
 
-/// The one value of a parameter; none when it is missing or there several times.
-fn single<'a>(query: &'a Query, name: &str) -> Option<&'a str> {
-    query.text(name).filter(|_| query.all(name).count() == 1)
+/// Returns the value of a parameter that occurs exactly once.
+fn single_param<'a>(query: &'a Query, name: &str) -> Option<&'a str> {
+    query.non_empty(name).filter(|_| query.all(name).count() == 1)
 }
 
-impl Desk<'_> {
-    /// The provider says that somebody logged out.
-    pub(super) async fn back_channel(&self, provider: &Provider, form: &[u8]) -> Response {
+impl LoginHandler<'_> {
+    /// Handles a back-channel logout request.
+    pub(super) async fn back_channel_logout(&self, provider: &Provider, form: &[u8]) -> Response {
         let form = std::str::from_utf8(form).ok().and_then(|form| Query::parse(form).ok());
-        let token = form.as_ref().and_then(|form| single(form, "logout_token"));
+        let token = form.as_ref().and_then(|form| single_param(form, "logout_token"));
         let Some(token) = token else {
-            return answered(Err("the body must be a form with one logout_token".into()));
+            return logout_response(Err("the body must be a form with one logout_token".into()));
         };
-        let said = match provider.logged_out(token).await {
-            Ok(said) => said,
-            Err(Refusal::Refused(why) | Refusal::Unreachable(why)) => return answered(Err(why)),
+        let claims = match provider.verify_logout_token(token).await {
+            Ok(claims) => claims,
+            Err(ProviderError::Refused(reason) | ProviderError::Unreachable(reason)) => {
+                return logout_response(Err(reason));
+            }
         };
         let id = &provider.settings.id;
-        match self.log_out(id, &said).await {
-            Ok(()) => answered(Ok(())),
+        match self.log_out(id, &claims).await {
+            Ok(()) => logout_response(Ok(())),
             Err(status) => {
-                tracing::warn!(provider = id, why = status.message, "a logout failed");
-                answered(Err(status.message))
+                tracing::warn!(provider = id, why = status.message, "back-channel logout failed");
+                logout_response(Err(status.message))
             }
         }
     }
 
-    async fn log_out(&self, provider: &str, said: &Said) -> Result<(), Box<Status>> {
-        let used = Spent {
-            id: &said.id,
-            expires: said.expires,
+    async fn log_out(&self, provider: &str, claims: &LogoutClaims) -> Result<(), Box<Status>> {
+        let used = OneTimeToken {
+            id: &claims.id,
+            expires: claims.expires,
         };
-        let known = self.backend.objects.get(&used.key()).await.map_err(|e| failed(&e))?;
-        if known.is_some() {
-            let why = "the logout token was used already (jti)";
-            return Err(Box::new(Status::new(Reason::BadRequest, why)));
+        let existing = self
+            .backend
+            .objects
+            .get(&used.key())
+            .await
+            .map_err(|e| registry_error(&e))?;
+        if existing.is_some() {
+            let reason = "the logout token was used already (jti)";
+            return Err(Box::new(Status::new(Reason::BadRequest, reason)));
         }
-        self.end(provider, &said.ended).await?;
-        // Last: a provider that got no answer may come with it again.
-        match self.backend.objects.commit(vec![used.op(self.backend)?]).await {
-            // Another copy of it did the same.
-            Ok(_) | Err(ObjectError::Failed { .. }) => Ok(()),
-            Err(error) => Err(failed(&error)),
+        self.end_sessions(provider, &claims.target).await?;
+        // Mark the token as used last, so that a provider that got no response can retry it.
+        match self.backend.objects.commit(vec![used.consume_op(self.backend)?]).await {
+            // A concurrent request with the same token has already done this.
+            Ok(_) | Err(ObjectError::PreconditionFailed { .. }) => Ok(()),
+            Err(error) => Err(registry_error(&error)),
         }
     }
 
-    async fn end(&self, provider: &str, ended: &Ended) -> Result<(), Box<Status>> {
-        let gone = end(self.backend, ended).await?;
-        tracing::info!(provider, gone, "the identity provider ended logins");
+    async fn end_sessions(&self, provider: &str, target: &LogoutTarget) -> Result<(), Box<Status>> {
+        let revoked = end_sessions(self.backend, target).await?;
+        tracing::info!(provider, revoked, "the identity provider ended sessions");
         Ok(())
     }
 
-    /// The provider's page has the browser say so, in a frame. Nobody signs that: it counts for a session whose id, which only the
-    /// provider and its clients know, goes on here, and what does not is answered alike.
-    pub(super) async fn front_channel(&self, provider: &Provider, query: &Query) -> Result<Response, Box<Status>> {
+    /// Handles a front-channel logout, which the provider's page requests in a frame.
+    ///
+    /// The request is unsigned. It takes effect only for an active session, whose ID only the provider and its clients
+    /// know. An unknown session gets the same response.
+    pub(super) async fn front_channel_logout(
+        &self,
+        provider: &Provider,
+        query: &Query,
+    ) -> Result<Response, Box<Status>> {
         let issuer = &provider.settings.issuer;
-        let (iss, sid) = (single(query, "iss"), single(query, "sid"));
+        let (iss, sid) = (single_param(query, "iss"), single_param(query, "sid"));
         let (Some(iss), Some(sid)) = (iss, sid) else {
-            let why =
+            let reason =
                 "a logout needs iss and sid: the provider has to send both (frontchannel_logout_session_required)";
-            return Err(Box::new(Status::new(Reason::BadRequest, why)));
+            return Err(Box::new(Status::new(Reason::BadRequest, reason)));
         };
         if iss != issuer {
-            let why = "the logout is of another identity provider";
-            return Err(Box::new(Status::new(Reason::BadRequest, why)));
+            let reason = "the logout request is from a different identity provider";
+            return Err(Box::new(Status::new(Reason::BadRequest, reason)));
         }
         let session = session_name(issuer, sid);
-        if is_known(self.backend, &session).await? {
-            let ended = Ended {
+        if is_active_session(self.backend, &session).await? {
+            let target = LogoutTarget {
                 session,
-                ..Ended::default()
+                ..LogoutTarget::default()
             };
-            self.end(&provider.settings.id, &ended).await?;
+            self.end_sessions(&provider.settings.id, &target).await?;
         }
-        Ok(pages::logged_out(&provider.origin()))
+        Ok(pages::logged_out_page(&provider.origin()))
     }
 }

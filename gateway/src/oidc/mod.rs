@@ -1,12 +1,19 @@
-//! Logins by OpenID Connect: Hanse as relying party of several issuers at once, and as provider of others.
+//! Login with OpenID Connect. Hanse is a relying party of several identity providers, and is itself a provider for
+//! other applications.
 //!
-//! - [`registry`]: which providers there are; [`trial`]: whether one works. [`settings`]: what is said about an issuer. [`provider`], [`http`]: asking it, and checking its tokens.
-//! - [`person`]: who somebody is by his claims; [`people`]: which user that is here.
-//! - [`sessions`]: what comes from a login ends with it; [`logout`], [`logout_token`]: a provider says so.
-//! - [`sealed`]: what browser and client keep between two steps. Nothing is remembered here, so any server goes on with what
-//!   another began; what may be used once is used up in the transaction that it brings about.
-//! - [`browser`]: the steps in the browser; [`cookies`]: which of them it has begun. [`terminal`]: how a program gets its key. [`pages`]: HTML.
-//! - [`issuer`]: Hanse as provider. [`password`]: logins without a provider.
+//! - [`settings`], [`registry`]: configuration of the providers.
+//! - [`provider`], [`http`]: requests to a provider and verification of its tokens.
+//! - [`trial`]: test logins.
+//! - [`person`], [`people`]: claim mapping and user provisioning.
+//! - [`sessions`], [`logout`], [`logout_token`]: sessions and provider-initiated logout.
+//! - [`sealed`]: state that the browser or client carries between steps.
+//! - [`browser`], [`cookies`], [`pages`]: the browser flow.
+//! - [`terminal`]: CLI and device logins.
+//! - [`password`]: logins without a provider.
+//! - [`issuer`]: Hanse as an OpenID provider.
+//!
+//! Servers keep no login state in memory, so any server can continue a login that another one started. A one-time value
+//! is consumed in the same transaction as its effect.
 
 mod browser;
 mod cookies;
@@ -28,17 +35,17 @@ mod trial;
 
 pub use settings::OidcIssuer;
 
-pub(crate) use issuer::Step;
-pub(crate) use person::{Person, identity_name};
-pub(crate) use provider::Refusal;
-pub(crate) use registry::{MOST, follow};
+pub(crate) use issuer::IssuerEndpoint;
+pub(crate) use person::{ExternalUser, identity_name};
+pub(crate) use provider::ProviderError;
+pub(crate) use registry::{MAX_PROVIDERS, watch_providers};
 pub(crate) use sealed::{Sealed, open, seal};
 pub(crate) use sessions::ended_at;
-pub(crate) use settings::{default_groups_claim, default_scopes, default_username_claim, everything, field_of};
-pub(crate) use trial::{is_trial, test};
+pub(crate) use settings::{api_field_for, default_groups_claim, default_scopes, default_username_claim, match_all};
+pub(crate) use trial::{is_provider_test, test_provider};
 
 use crate::apiserver::backend::Backend;
-use crate::apiserver::not_allowed;
+use crate::apiserver::method_not_allowed;
 use crate::body::{self, Body, Response};
 use crate::error::GatewayError;
 use crate::query::Query;
@@ -50,23 +57,23 @@ use hanse_api::Timestamp;
 use hanse_api::status::Status;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::seal::Sealer;
-use people::Fault;
+use people::LoginError;
 use provider::Provider;
-use registry::Registry;
+use registry::ProviderRegistry;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Most bytes of a request of a login.
-const MAX_BODY: usize = 16 * 1024;
+/// Maximum body size of a login request.
+const MAX_BODY_BYTES: usize = 16 * 1024;
 
-/// Contents of the files that an [`OidcIssuer`] names.
+/// Contents of the files that an [`OidcIssuer`] refers to.
 #[derive(Clone, Default)]
 pub struct OidcFiles {
-    /// Secret of the client.
+    /// Client secret.
     pub client_secret: Option<String>,
-    /// Certificates of the provider's authority, PEM.
+    /// CA certificates of the provider, in PEM.
     pub ca: Option<String>,
 }
 
@@ -76,16 +83,16 @@ impl fmt::Debug for OidcFiles {
     }
 }
 
-/// The identity providers of an installation.
+/// Login configuration and identity providers of an installation.
 pub struct Oidc {
     external_url: String,
-    session: Duration,
+    session_ttl: Duration,
     sealer: Sealer,
-    registry: Registry,
-    /// Whether people may log in by password.
+    registry: ProviderRegistry,
+    /// True if password login is enabled.
     passwords: bool,
-    /// Held while a key for ID tokens is made.
-    making: tokio::sync::Mutex<()>,
+    /// Held while an ID token signing key is generated.
+    key_generation_lock: tokio::sync::Mutex<()>,
 }
 
 impl fmt::Debug for Oidc {
@@ -97,12 +104,17 @@ impl fmt::Debug for Oidc {
 }
 
 impl Oidc {
-    /// With a key that all servers share, the address that browsers use, and how long the key of a login holds.
+    /// Creates the login configuration from the providers in the configuration file, the sealer that all servers share,
+    /// the URL that browsers use, and the lifetime of login keys.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the settings or CA certificates of a provider are invalid.
     pub fn new(
         issuers: Vec<(OidcIssuer, OidcFiles)>,
         sealer: Sealer,
         external_url: &str,
-        session: Duration,
+        session_ttl: Duration,
         clock: &SharedClock,
     ) -> Result<Self, GatewayError> {
         let external_url = external_url.trim_end_matches('/').to_owned();
@@ -110,46 +122,46 @@ impl Oidc {
             let secret = files.client_secret.map(|secret| secret.trim().to_owned());
             Provider::new(settings, secret, files.ca.as_deref(), &external_url, Arc::clone(clock)).map(Arc::new)
         };
-        let fixed = issuers.into_iter().map(make).collect::<Result<_, _>>()?;
+        let configured = issuers.into_iter().map(make).collect::<Result<_, _>>()?;
         Ok(Self {
-            registry: Registry::new(fixed, &external_url, clock),
+            registry: ProviderRegistry::new(configured, &external_url, clock),
             passwords: false,
             external_url,
-            session,
+            session_ttl,
             sealer,
-            making: tokio::sync::Mutex::default(),
+            key_generation_lock: tokio::sync::Mutex::default(),
         })
     }
 
-    /// The same, with logins by password or without.
+    /// Enables or disables password login.
     #[must_use]
     pub fn with_passwords(mut self, passwords: bool) -> Self {
         self.passwords = passwords;
         self
     }
 
-    /// The address that browsers use.
+    /// Returns the base URL that browsers use.
     pub(crate) fn external_url(&self) -> &str {
         &self.external_url
     }
 
-    /// How people log in, for administrators; nothing of it is secret.
-    pub(crate) fn told(&self) -> serde_json::Value {
+    /// Returns a summary of the login methods for administrators. It contains no secrets.
+    pub(crate) fn summary(&self) -> serde_json::Value {
         let connector = |p: &Arc<Provider>| {
             serde_json::json!({
                 "id": p.settings.id, "displayName": p.settings.title(),
                 "oidc": { "issuerUrl": p.settings.issuer, "clientId": p.settings.client_id },
             })
         };
-        let connectors: Vec<_> = self.offered().iter().map(connector).collect();
+        let connectors: Vec<_> = self.enabled_providers().iter().map(connector).collect();
         serde_json::json!({ "password": { "disabled": !self.passwords }, "connectors": connectors })
     }
 
-    /// Who an ID token is about that somebody shows as his credentials, and when it ends.
-    pub(crate) async fn bearer(&self, token: &str) -> Result<(Person, Timestamp), Refusal> {
-        // Not checked yet: it only says whom to ask.
+    /// Verifies an ID token presented as API credentials. Returns its user and expiry time.
+    pub(crate) async fn verify_bearer(&self, token: &str) -> Result<(ExternalUser, Timestamp), ProviderError> {
+        // The issuer is not verified yet. It only selects the provider.
         let issuer = claimed_issuer(token).unwrap_or_default();
-        let takes = |p: &&Arc<Provider>| {
+        let accepts_token = |p: &&Arc<Provider>| {
             let OidcIssuer {
                 disabled,
                 api_audiences,
@@ -157,28 +169,32 @@ impl Oidc {
             } = &p.settings;
             p.settings.issuer == issuer && !disabled && !api_audiences.is_empty()
         };
-        match self.providers().iter().find(takes) {
-            Some(provider) => provider.bearer(token).await,
-            None => Err(Refusal::Refused("no provider of this issuer gives credentials".into())),
+        match self.providers().iter().find(accepts_token) {
+            Some(provider) => provider.verify_bearer(token).await,
+            None => Err(ProviderError::Refused(
+                "no provider accepts ID tokens of this issuer as credentials".into(),
+            )),
         }
     }
 
-    /// Whether there is any provider, or people log in by password, so that steps of logins are answered.
-    pub(crate) fn is_open(&self) -> bool {
+    /// Returns true if any login method is configured, so that the login endpoints are served.
+    pub(crate) fn is_enabled(&self) -> bool {
         self.passwords || !self.providers().is_empty()
     }
 
-    /// The provider of a file that has this id, or this issuer: its id.
-    pub(crate) fn of_files(&self, id: &str, issuer: &str) -> Option<&str> {
-        self.registry.of_files(id, issuer).map(|settings| settings.id.as_str())
+    /// Returns the ID of the provider from the configuration file that has this ID or issuer.
+    pub(crate) fn configured_provider_id(&self, id: &str, issuer: &str) -> Option<&str> {
+        self.registry
+            .find_configured(id, issuer)
+            .map(|settings| settings.id.as_str())
     }
 
     fn providers(&self) -> Arc<[Arc<Provider>]> {
         self.registry.all()
     }
 
-    /// Those that people may choose.
-    fn offered(&self) -> Vec<Arc<Provider>> {
+    /// Returns the enabled providers.
+    fn enabled_providers(&self) -> Vec<Arc<Provider>> {
         let all = self.providers();
         all.iter().filter(|p| !p.settings.disabled).cloned().collect()
     }
@@ -194,55 +210,55 @@ fn claimed_issuer(token: &str) -> Option<String> {
     claims["iss"].as_str().map(str::to_owned)
 }
 
-/// Where a request of a login goes.
+/// Endpoint of a login request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// `/login`: a button for each provider.
-    Choice,
-    /// `/login/device`: where a short code is typed.
-    DeviceCode,
-    /// `/spaces`: where the `vcluster` CLI leads the browser in the end.
-    Done,
-    /// `/auth/info`: how one can log in, for programs.
+pub(crate) enum LoginRoute {
+    /// `/login`: page with a button for each provider.
+    LoginPage,
+    /// `/login/device`: page for entering a device's user code.
+    DevicePage,
+    /// `/spaces`: page that the `vcluster` CLI redirects the browser to after a login.
+    DonePage,
+    /// `/auth/info`: the available login methods, as JSON.
     Info,
-    /// `/auth/<provider>/login`: off to the provider.
-    Begin(String),
-    /// `/auth/<provider>/callback`: back from it.
+    /// `/auth/<provider>/login`: redirects to the provider.
+    Start(String),
+    /// `/auth/<provider>/callback`: receives the provider's authorization response.
     Callback(String),
-    /// `/auth/<provider>/backchannel-logout`: the provider ends logins.
-    BackLogout(String),
-    /// `/auth/<provider>/frontchannel-logout`: the same by the person's browser.
-    FrontLogout(String),
-    /// `/auth/exchange`: a key for a code.
+    /// `/auth/<provider>/backchannel-logout`: logout sent directly by the provider.
+    BackChannelLogout(String),
+    /// `/auth/<provider>/frontchannel-logout`: logout sent through the user's browser.
+    FrontChannelLogout(String),
+    /// `/auth/exchange`: exchanges a code for an access key.
     Exchange,
-    /// `/auth/password/login`: a name and a password.
-    Password,
-    /// `/login/reset`: where a new password is typed.
-    NewPassword,
-    /// `/auth/password/reset`: a new password, by a code.
+    /// `/auth/password/login`: logs in with a name and password.
+    PasswordLogin,
+    /// `/login/reset`: page for entering a new password.
+    ResetPage,
+    /// `/auth/password/reset`: sets a password with a reset code.
     SetPassword,
-    /// `/auth/device/start`: a device begins.
+    /// `/auth/device/start`: starts a device login.
     DeviceStart,
-    /// `/auth/device/poll`: it asks for its key.
+    /// `/auth/device/poll`: polls for a device's access key.
     DevicePoll,
-    /// `/auth/device/confirm`: the person's yes.
+    /// `/auth/device/confirm`: the user approves a device.
     DeviceConfirm,
-    /// `/oidc/...`: for clients of ours.
-    Issuer(Step),
+    /// `/oidc/...`: endpoints of Hanse's own OpenID provider.
+    Issuer(IssuerEndpoint),
 }
 
-impl Place {
-    /// The place of a raw path.
-    pub(crate) fn of(path: &str) -> Option<Self> {
+impl LoginRoute {
+    /// Parses a raw request path.
+    pub(crate) fn from_path(path: &str) -> Option<Self> {
         match path {
-            "/login" => return Some(Self::Choice),
-            "/login/device" => return Some(Self::DeviceCode),
-            "/login/reset" => return Some(Self::NewPassword),
-            "/spaces" => return Some(Self::Done),
+            "/login" => return Some(Self::LoginPage),
+            "/login/device" => return Some(Self::DevicePage),
+            "/login/reset" => return Some(Self::ResetPage),
+            "/spaces" => return Some(Self::DonePage),
             _ => {}
         }
         if let Some(rest) = path.strip_prefix("/oidc/") {
-            return Step::of(rest).map(Self::Issuer);
+            return IssuerEndpoint::from_path(rest).map(Self::Issuer);
         }
         let (head, tail) = path
             .strip_prefix("/auth/")
@@ -250,7 +266,7 @@ impl Place {
         match (head, tail) {
             ("info", "") => Some(Self::Info),
             ("exchange", "") => Some(Self::Exchange),
-            ("password", "login") => Some(Self::Password),
+            ("password", "login") => Some(Self::PasswordLogin),
             ("password", "reset") => Some(Self::SetPassword),
             ("password", _) => None,
             ("device", "start") => Some(Self::DeviceStart),
@@ -259,134 +275,140 @@ impl Place {
             (id, step) => {
                 let id = hanse_api::name::check_label(id).ok().map(|()| id.to_owned())?;
                 match step {
-                    "login" => Some(Self::Begin(id)),
+                    "login" => Some(Self::Start(id)),
                     "callback" => Some(Self::Callback(id)),
-                    "backchannel-logout" => Some(Self::BackLogout(id)),
-                    "frontchannel-logout" => Some(Self::FrontLogout(id)),
+                    "backchannel-logout" => Some(Self::BackChannelLogout(id)),
+                    "frontchannel-logout" => Some(Self::FrontChannelLogout(id)),
                     _ => None,
                 }
             }
         }
     }
 
-    const fn takes_post(&self) -> bool {
+    const fn is_post(&self) -> bool {
         matches!(
             self,
             Self::Exchange
                 | Self::DeviceStart
                 | Self::DevicePoll
                 | Self::DeviceConfirm
-                | Self::BackLogout(_)
-                | Self::Password
+                | Self::BackChannelLogout(_)
+                | Self::PasswordLogin
                 | Self::SetPassword
         )
     }
 
-    /// What the audit calls it.
+    /// Returns the verb for the audit log.
     pub(crate) const fn verb(&self) -> &'static str {
         match self {
-            Self::BackLogout(_) | Self::FrontLogout(_) => "logout",
+            Self::BackChannelLogout(_) | Self::FrontChannelLogout(_) => "logout",
             _ => "login",
         }
     }
 
-    /// Whether an answer with this code refuses somebody who showed credentials, or something like them.
-    pub(crate) const fn refuses(&self, code: u16) -> bool {
-        // What a provider is told when its logout token is not good.
-        matches!(code, 401 | 403) || code == 400 && matches!(self, Self::BackLogout(_))
+    /// Returns true if a response with this status code means that credentials were rejected.
+    pub(crate) const fn is_rejection(&self, code: u16) -> bool {
+        // An invalid logout token gets a 400.
+        matches!(code, 401 | 403) || code == 400 && matches!(self, Self::BackChannelLogout(_))
     }
 
-    /// Whether it asks a provider, or writes to the store.
-    pub(crate) const fn makes_work(&self) -> bool {
+    /// Returns true if the endpoint calls a provider or writes to the store.
+    pub(crate) const fn is_expensive(&self) -> bool {
         match self {
-            Self::Begin(_) | Self::Callback(_) | Self::Exchange | Self::DeviceStart | Self::DeviceConfirm => true,
-            Self::BackLogout(_) | Self::FrontLogout(_) | Self::Password | Self::SetPassword => true,
-            Self::Issuer(step) => step.makes_work(),
-            Self::Choice | Self::DeviceCode | Self::Done | Self::Info | Self::DevicePoll | Self::NewPassword => false,
+            Self::Start(_) | Self::Callback(_) | Self::Exchange | Self::DeviceStart | Self::DeviceConfirm => true,
+            Self::BackChannelLogout(_) | Self::FrontChannelLogout(_) | Self::PasswordLogin | Self::SetPassword => true,
+            Self::Issuer(step) => step.is_expensive(),
+            Self::LoginPage | Self::DevicePage | Self::DonePage | Self::Info | Self::DevicePoll | Self::ResetPage => {
+                false
+            }
         }
     }
 
-    /// Whether a person reads the answer.
-    const fn is_for_people(&self) -> bool {
+    /// Returns true if the response is shown to a user in a browser.
+    const fn is_browser_facing(&self) -> bool {
         match self {
-            Self::Info | Self::Exchange | Self::DeviceStart | Self::DevicePoll | Self::BackLogout(_) => false,
-            Self::Issuer(step) => matches!(step, Step::Authorize),
-            Self::Choice | Self::DeviceCode | Self::Done | Self::Begin(_) | Self::Callback(_) => true,
-            Self::DeviceConfirm | Self::FrontLogout(_) => true,
-            Self::NewPassword | Self::Password | Self::SetPassword => true,
+            Self::Info | Self::Exchange | Self::DeviceStart | Self::DevicePoll | Self::BackChannelLogout(_) => false,
+            Self::Issuer(step) => matches!(step, IssuerEndpoint::Authorize),
+            Self::LoginPage | Self::DevicePage | Self::DonePage | Self::Start(_) | Self::Callback(_) => true,
+            Self::DeviceConfirm | Self::FrontChannelLogout(_) => true,
+            Self::ResetPage | Self::PasswordLogin | Self::SetPassword => true,
         }
     }
 }
 
-/// Answers a request of a login, for a caller that nobody knows yet.
+/// Handles an unauthenticated login request.
 pub(crate) async fn serve(
     backend: &Backend,
     oidc: &Oidc,
     request: Request<Body>,
-    (place, source): (Place, IpAddr),
+    (route, source): (LoginRoute, IpAddr),
 ) -> Result<Response, Box<Status>> {
-    let desk = Desk { oidc, backend, source };
-    if let Place::Issuer(step) = place {
+    let handler = LoginHandler { oidc, backend, source };
+    if let LoginRoute::Issuer(endpoint) = route {
         let (head, body) = request.into_parts();
-        let answer = desk.issue(step, &head, body).await;
-        return answer.or_else(|fault| told(fault, place.is_for_people()));
+        let result = handler.handle_issuer_request(endpoint, &head, body).await;
+        return result.or_else(|error| render_error(error, route.is_browser_facing()));
     }
-    let wanted = if place.takes_post() { Method::POST } else { Method::GET };
-    if request.method() != wanted {
-        return Err(not_allowed());
+    let expected_method = if route.is_post() { Method::POST } else { Method::GET };
+    if request.method() != expected_method {
+        return Err(method_not_allowed());
     }
-    let for_people = is_page(&place, request.headers());
+    let as_html = wants_html(&route, request.headers());
     let (head, body) = request.into_parts();
     let query = Query::parse(head.uri.query().unwrap_or_default()).unwrap_or_default();
-    let answer = if place.takes_post() {
-        let body = body::read(&head.headers, body, MAX_BODY).await?;
-        match place {
-            Place::Password => desk.by_password(&head.headers, &query, &body).await,
-            Place::SetPassword => desk.new_password(&head.headers, &body).await,
-            _ => desk.post(&place, &body).await,
+    let result = if route.is_post() {
+        let body = body::read(&head.headers, body, MAX_BODY_BYTES).await?;
+        match route {
+            LoginRoute::PasswordLogin => handler.password_login(&head.headers, &query, &body).await,
+            LoginRoute::SetPassword => handler.reset_password(&head.headers, &body).await,
+            _ => handler.handle_post(&route, &body).await,
         }
     } else {
-        desk.get(&place, &head.headers, &query).await
+        handler.handle_get(&route, &head.headers, &query).await
     };
-    match answer {
+    match result {
         Ok(response) => Ok(response),
-        Err(fault) => told(fault, for_people),
+        Err(error) => render_error(error, as_html),
     }
 }
 
-/// Whether the answer is a page: programs that send JSON get JSON.
-fn is_page(place: &Place, headers: &HeaderMap) -> bool {
-    place.is_for_people() && !password::is_json(headers)
+/// Returns true if the response should be HTML. Clients that send JSON get JSON.
+fn wants_html(route: &LoginRoute, headers: &HeaderMap) -> bool {
+    route.is_browser_facing() && !password::is_json(headers)
 }
 
-/// A step that is not taken at all, told in the form that its reader understands.
-pub(crate) fn refused(place: &Place, headers: &HeaderMap, status: Box<Status>) -> Result<Response, Box<Status>> {
-    told(Fault::Status(status), is_page(place, headers))
+/// Renders the rejection of a login request as HTML or JSON, whichever the client expects.
+pub(crate) fn render_rejection(
+    route: &LoginRoute,
+    headers: &HeaderMap,
+    status: Box<Status>,
+) -> Result<Response, Box<Status>> {
+    render_error(LoginError::Status(status), wants_html(route, headers))
 }
 
-/// What all steps of logins stand on.
-struct Desk<'a> {
+/// Context for handling one login request.
+struct LoginHandler<'a> {
     oidc: &'a Oidc,
     backend: &'a Backend,
-    /// Where the request comes from.
+    /// IP address of the client.
     source: IpAddr,
 }
 
-/// A fault, in the form that its reader understands.
-fn told(fault: Fault, for_people: bool) -> Result<Response, Box<Status>> {
+/// Renders an error as an HTML page if `as_html` is set, and returns it as a `Status` otherwise.
+fn render_error(error: LoginError, as_html: bool) -> Result<Response, Box<Status>> {
     use hanse_api::status::Reason;
-    let status = match fault {
-        Fault::Status(status) => status,
-        Fault::Refused(Refusal::Refused(why)) => Box::new(Status::new(Reason::Forbidden, why)),
-        Fault::Refused(Refusal::Unreachable(why)) => {
-            Box::new(Status::new(Reason::ServiceUnavailable, why).retry_after(5))
+    let status = match error {
+        LoginError::Status(status) => status,
+        LoginError::Refused(ProviderError::Refused(reason)) => Box::new(Status::new(Reason::Forbidden, reason)),
+        LoginError::Refused(ProviderError::Unreachable(reason)) => {
+            Box::new(Status::new(Reason::ServiceUnavailable, reason).retry_after(5))
         }
     };
-    if !for_people {
+    if !as_html {
         return Err(status);
     }
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut page = pages::failure(code, &status.message);
+    let mut page = pages::error_page(code, &status.message);
     if let Some(seconds) = status.details.as_ref().and_then(|details| details.retry_after_seconds) {
         page.headers_mut().insert(RETRY_AFTER, seconds.into());
     }

@@ -1,4 +1,4 @@
-//! The few pages that people see in a browser. No scripts, nothing from elsewhere; whatever comes from outside is escaped.
+//! HTML pages of the login flow. They have no scripts or external resources, and all untrusted text is escaped.
 
 use crate::body::{self, Response};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -13,13 +13,13 @@ use std::fmt::Write as _;
 use std::sync::LazyLock;
 
 const STYLE: &str = include_str!("pages.css");
-/// By its hash the style of a page is known from any other that somebody might bring in.
+/// Hash by which the Content Security Policy allows this style sheet and no other.
 static STYLE_HASH: LazyLock<String> = LazyLock::new(|| STANDARD.encode(digest(&SHA256, STYLE.as_bytes())));
-/// Three hulls at one quay.
-const MARK: &str = "<svg viewBox=\"0 0 32 32\" fill=\"currentColor\" aria-hidden=\"true\"><path d=\"M2 19h8l-2 6H4zM12 19h8l-2 6h-4zM22 19h8l-2 \
+/// The Hanse logo.
+const LOGO: &str = "<svg viewBox=\"0 0 32 32\" fill=\"currentColor\" aria-hidden=\"true\"><path d=\"M2 19h8l-2 6H4zM12 19h8l-2 6h-4zM22 19h8l-2 \
                     6h-4zM5 8h2v9H5zM15 5h2v12h-2zM25 8h2v9h-2zM2 28h28v2H2z\"/></svg>";
 
-/// Text that is safe inside HTML and in quoted attributes.
+/// Escapes text for use in HTML content and quoted attributes.
 pub(super) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
@@ -35,38 +35,38 @@ pub(super) fn escape(text: &str) -> String {
     safe
 }
 
-/// What no page and no redirect of a login may do without.
-fn guard(headers: &mut HeaderMap) {
+/// Sets the security headers that every login page and redirect needs.
+fn set_security_headers(headers: &mut HeaderMap) {
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Addresses hold codes.
+    // URLs contain authorization codes.
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 }
 
-/// What a page comes to, for its heading.
+/// Outcome that a page reports, which selects the style of its heading.
 #[derive(Clone, Copy)]
-enum Mood {
-    Plain,
-    Good,
-    Bad,
+enum Outcome {
+    Neutral,
+    Success,
+    Failure,
 }
 
-/// A page that may be shown in frames of `framed_by` only; `content` is HTML already.
-fn framed(code: StatusCode, mood: Mood, title: &str, content: &str, framed_by: &str) -> Response {
+/// Renders a page that only `frame_ancestors` may embed. `content` must already be escaped.
+fn render_embeddable(code: StatusCode, tone: Outcome, title: &str, content: &str, frame_ancestors: &str) -> Response {
     let title = escape(title);
-    let class = match mood {
-        Mood::Plain => "",
-        Mood::Good => " class=\"good\"",
-        Mood::Bad => " class=\"bad\"",
+    let class = match tone {
+        Outcome::Neutral => "",
+        Outcome::Success => " class=\"good\"",
+        Outcome::Failure => " class=\"bad\"",
     };
     let html = format!(
         "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" \
          content=\"width=device-width,initial-scale=1\"><title>{title} - Hanse</title><style>{STYLE}</style></head><body>\
-         <header>{MARK}Hanse</header><main><h1{class}>{title}</h1>{content}</main></body></html>\n"
+         <header>{LOGO}Hanse</header><main><h1{class}>{title}</h1>{content}</main></body></html>\n"
     );
-    // Forms may be sent to us only.
+    // Forms may be submitted only to this origin.
     let policy = format!(
-        "default-src 'none'; style-src 'sha256-{}'; form-action 'self'; base-uri 'none'; frame-ancestors {framed_by}",
+        "default-src 'none'; style-src 'sha256-{}'; form-action 'self'; base-uri 'none'; frame-ancestors {frame_ancestors}",
         *STYLE_HASH
     );
     let mut response = Response::new(body::full(html));
@@ -78,65 +78,63 @@ fn framed(code: StatusCode, mood: Mood, title: &str, content: &str, framed_by: &
         CONTENT_SECURITY_POLICY,
         HeaderValue::from_str(&policy).unwrap_or(strict),
     );
-    guard(headers);
+    set_security_headers(headers);
     response
 }
 
-/// A page; `content` is HTML already.
-fn page(code: StatusCode, mood: Mood, title: &str, content: &str) -> Response {
-    let mut response = framed(code, mood, title, content, "'none'");
+/// Renders a page that cannot be embedded. `content` must already be escaped.
+fn page(code: StatusCode, tone: Outcome, title: &str, content: &str) -> Response {
+    let mut response = render_embeddable(code, tone, title, content, "'none'");
     response
         .headers_mut()
         .insert(X_FRAME_OPTIONS, HeaderValue::from_static("DENY"));
     response
 }
 
-/// A page that says what went wrong.
-pub(super) fn failure(code: StatusCode, why: &str) -> Response {
+/// Renders an error page.
+pub(super) fn error_page(code: StatusCode, reason: &str) -> Response {
     let content = format!(
-        "<p class=\"why\">{}</p><p class=\"soft\">If a program sent you here, begin again there. Otherwise <a href=\"/login\">log in \
-         again</a>.</p>",
-        escape(why)
+        "<p class=\"why\">{}</p><p class=\"soft\">If an application sent you here, start again from there. \
+         Otherwise, <a href=\"/login\">log in again</a>.</p>",
+        escape(reason)
     );
-    page(code, Mood::Bad, "Login failed", &content)
+    page(code, Outcome::Failure, "Login failed", &content)
 }
 
-/// Sends the browser elsewhere, with GET.
+/// Redirects the browser with 303 See Other.
 pub(super) fn redirect(to: &str) -> Response {
     let Ok(location) = HeaderValue::from_str(to) else {
-        return failure(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "the way on cannot be told to the browser",
-        );
+        return error_page(StatusCode::INTERNAL_SERVER_ERROR, "the redirect URL is invalid");
     };
     let mut response = Response::new(body::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;
     response.headers_mut().insert(LOCATION, location);
-    guard(response.headers_mut());
+    set_security_headers(response.headers_mut());
     response
 }
 
-/// What somebody logs in for.
+/// What the user is logging in for.
 #[derive(Clone, Copy)]
-pub(super) enum Purpose<'a> {
-    /// He came by himself.
-    Nothing,
-    /// A program on the command line waits.
+pub(super) enum LoginPurpose<'a> {
+    /// The user opened the login page directly.
+    Direct,
+    /// A command-line client is waiting.
     Terminal,
-    /// A device waits that shows this code.
+    /// A device that shows this user code is waiting.
     Device(&'a str),
-    /// A client of ours of this name waits.
+    /// An OIDC client with this name is waiting.
     Client(&'a str),
 }
 
-/// One button per provider: its name and where it leads. And a form for a name and a password, where `form` says where it goes.
-pub(super) fn choice(buttons: &[(String, String)], form: Option<&str>, purpose: Purpose<'_>) -> Response {
+/// Renders the login page with one button (title and link) per provider. If `form` is set, adds a password form that
+/// posts to that URL.
+pub(super) fn login_page(buttons: &[(String, String)], form: Option<&str>, purpose: LoginPurpose<'_>) -> Response {
     let mut content = match purpose {
-        Purpose::Nothing => String::new(),
-        Purpose::Terminal => "<p>Then go on in your terminal.</p>".to_owned(),
-        Purpose::Client(name) => format!("<p>Then go on to <b>{}</b>.</p>", escape(name)),
-        Purpose::Device(code) => format!(
-            "<p>To let a device in that shows this code:</p><code class=\"code\">{}</code>",
+        LoginPurpose::Direct => String::new(),
+        LoginPurpose::Terminal => "<p>After logging in, return to your terminal.</p>".to_owned(),
+        LoginPurpose::Client(name) => format!("<p>Log in to continue to <b>{}</b>.</p>", escape(name)),
+        LoginPurpose::Device(code) => format!(
+            "<p>Log in to authorize the device that shows this code:</p><code class=\"code\">{}</code>",
             escape(code)
         ),
     };
@@ -148,106 +146,111 @@ pub(super) fn choice(buttons: &[(String, String)], form: Option<&str>, purpose: 
         let action = escape(action);
         write!(
             content,
-            "<form action=\"{action}\" method=\"post\"><p><label>Name or address <input name=\"username\" autocomplete=\"username\" \
-             required maxlength=\"253\"></label></p><p><label>Password <input type=\"password\" name=\"password\" \
-             autocomplete=\"current-password\" required maxlength=\"1024\"></label></p><button>Log in</button></form>"
+            "<form action=\"{action}\" method=\"post\"><p><label>User name or email <input name=\"username\" \
+             autocomplete=\"username\" required maxlength=\"253\"></label></p><p><label>Password <input \
+             type=\"password\" name=\"password\" autocomplete=\"current-password\" required \
+             maxlength=\"1024\"></label></p><button>Log in</button></form>"
         )
         .ok();
     }
-    page(StatusCode::OK, Mood::Plain, "Log in", &content)
+    page(StatusCode::OK, Outcome::Neutral, "Log in", &content)
 }
 
-/// Where a new password is typed, by a code that somebody was given.
-pub(super) fn new_password() -> Response {
-    let content = "<form action=\"/auth/password/reset\" method=\"post\"><p><label>Code that you were given \
-                   <input type=\"password\" name=\"code\" autocomplete=\"one-time-code\" autofocus required maxlength=\"300\"></label></p>\
-                   <p><label>New password <input type=\"password\" name=\"password\" autocomplete=\"new-password\" required \
-                   minlength=\"12\" maxlength=\"1024\"></label></p><p><label>The same again <input type=\"password\" name=\"again\" \
-                   autocomplete=\"new-password\" required minlength=\"12\" maxlength=\"1024\"></label></p><button>Set it</button></form>";
-    page(StatusCode::OK, Mood::Plain, "Set your password", content)
+/// Renders the form for setting a password with a reset code.
+pub(super) fn reset_password_page() -> Response {
+    let content = "<form action=\"/auth/password/reset\" method=\"post\"><p><label>Reset code <input type=\"password\" \
+         name=\"code\" autocomplete=\"one-time-code\" autofocus required \
+         maxlength=\"300\"></label></p><p><label>New password <input type=\"password\" name=\"password\" \
+         autocomplete=\"new-password\" required minlength=\"12\" maxlength=\"1024\"></label></p><p><label>Confirm \
+         password <input type=\"password\" name=\"again\" autocomplete=\"new-password\" required minlength=\"12\" \
+         maxlength=\"1024\"></label></p><button>Set password</button></form>";
+    page(StatusCode::OK, Outcome::Neutral, "Set your password", content)
 }
 
-/// The new password counts.
-pub(super) fn password_set(user: &str) -> Response {
+/// Confirms that the password was changed.
+pub(super) fn password_set_page(user: &str) -> Response {
     let content = format!(
-        "<p>You are <b>{}</b>. Your new password counts from now on, and you are logged out everywhere.</p>\
-         <p><a class=\"button\" href=\"/login\">Log in</a></p>",
+        "<p>You are <b>{}</b>. Your new password is active, and all your sessions have been logged out.</p><p><a \
+         class=\"button\" href=\"/login\">Log in</a></p>",
         escape(user)
     );
-    page(StatusCode::OK, Mood::Good, "Your password is set", &content)
+    page(StatusCode::OK, Outcome::Success, "Your password is set", &content)
 }
 
-/// Leads on by itself, to where a form may not lead.
-pub(super) fn onward(to: &str) -> Response {
+/// Renders a page that redirects with a meta refresh, for targets that `form-action` does not allow.
+pub(super) fn meta_refresh(to: &str) -> Response {
     let to = escape(to);
     let content = format!(
-        "<meta http-equiv=\"refresh\" content=\"0;url={to}\"><p><a class=\"button\" href=\"{to}\">Go on</a></p>"
+        "<meta http-equiv=\"refresh\" content=\"0;url={to}\"><p><a class=\"button\" href=\"{to}\">Continue</a></p>"
     );
-    page(StatusCode::OK, Mood::Good, "You are logged in", &content)
+    page(StatusCode::OK, Outcome::Success, "You are logged in", &content)
 }
 
-/// Where the short code of a device is typed.
-pub(super) fn device() -> Response {
-    let content = "<form action=\"/login\" method=\"get\"><label for=\"code\">Code that the device shows</label>\
-                   <input class=\"code\" id=\"code\" name=\"device\" autocomplete=\"off\" autocapitalize=\"characters\" \
-                   spellcheck=\"false\" autofocus required maxlength=\"24\" aria-describedby=\"form\">\
-                   <p class=\"soft\" id=\"form\">Ten letters, such as BCDFG-HJKLM.</p><button>Go on</button></form>";
-    page(StatusCode::OK, Mood::Plain, "Let a device in", content)
+/// Renders the form for entering a device's user code.
+pub(super) fn device_code_page() -> Response {
+    let content = "<form action=\"/login\" method=\"get\"><label for=\"code\">Code that the device shows</label><input \
+         class=\"code\" id=\"code\" name=\"device\" autocomplete=\"off\" autocapitalize=\"characters\" \
+         spellcheck=\"false\" autofocus required maxlength=\"24\" aria-describedby=\"form\"><p class=\"soft\" \
+         id=\"form\">Ten letters, such as BCDFG-HJKLM.</p><button>Continue</button></form>";
+    page(StatusCode::OK, Outcome::Neutral, "Authorize a device", content)
 }
 
-/// Asks a person who has logged in whether a device may be he.
-pub(super) fn question(user: &str, code: &str, sealed: &str) -> Response {
+/// Asks a logged-in user to approve a device.
+pub(super) fn confirm_device_page(user: &str, code: &str, sealed: &str) -> Response {
     let (user, code, sealed) = (escape(user), escape(code), escape(sealed));
     let content = format!(
-        "<p>You are <b>{user}</b>. A device wants to log in as you. It must show this code:</p><code class=\"code\">{code}</code>\
-         <p>If you did not begin this yourself, on a device in front of you, close this page: somebody else would be you.</p>\
-         <form action=\"/auth/device/confirm\" method=\"post\"><input type=\"hidden\" name=\"question\" value=\"{sealed}\">\
-         <button>Yes, let it in</button></form>"
+        "<p>You are <b>{user}</b>. A device wants to log in as you. It must show this code:</p><code \
+         class=\"code\">{code}</code><p>If you did not start this login yourself, on a device in front of you, \
+         close this page. Approving it would give another person access to your account.</p><form \
+         action=\"/auth/device/confirm\" method=\"post\"><input type=\"hidden\" name=\"question\" \
+         value=\"{sealed}\"><button>Authorize</button></form>"
     );
-    page(StatusCode::OK, Mood::Plain, "Let a device in?", &content)
+    page(StatusCode::OK, Outcome::Neutral, "Authorize this device?", &content)
 }
 
-/// A code to be pasted.
-pub(super) fn paste(user: &str, code: &str) -> Response {
+/// Shows a code to paste into the CLI.
+pub(super) fn paste_code_page(user: &str, code: &str) -> Response {
     let (user, code) = (escape(user), escape(code));
     let content = format!(
-        "<p>You are <b>{user}</b>. Paste this into the program that waits for it:</p><code>{code}</code>\
-         <p class=\"soft\">Only if you started that program yourself: whoever else asked for the code would be you.</p>"
+        "<p>You are <b>{user}</b>. Paste this code into the program that is waiting for \
+         it:</p><code>{code}</code><p class=\"soft\">Do this only if you started that program yourself. The code \
+         gives access to your account.</p>"
     );
-    page(StatusCode::OK, Mood::Plain, "Your code", &content)
+    page(StatusCode::OK, Outcome::Neutral, "Your code", &content)
 }
 
-/// All is done.
-pub(super) fn done(user: Option<&str>) -> Response {
-    let who = user
+/// Confirms a completed login.
+pub(super) fn login_complete_page(user: Option<&str>) -> Response {
+    let greeting = user
         .map(|user| format!("<p>You are <b>{}</b>.</p>", escape(user)))
         .unwrap_or_default();
-    let content = format!("{who}<p>You can close this page and go on where you came from.</p>");
-    page(StatusCode::OK, Mood::Good, "You are logged in", &content)
+    let content = format!("{greeting}<p>You can close this page and return to where you started.</p>");
+    page(StatusCode::OK, Outcome::Success, "You are logged in", &content)
 }
 
-/// What came of the test of a provider: which user the person would be, or why he would not come in, and what is known of him.
-pub(super) fn tried(provider: &str, user: &Result<String, String>, facts: &[(&str, String)]) -> Response {
+/// Renders the result of a test login: the user that it would log in as, or the reason for rejection, and the claims
+/// that were received.
+pub(super) fn test_result_page(provider: &str, user: &Result<String, String>, details: &[(&str, String)]) -> Response {
     let provider = escape(provider);
-    let (mood, title, outcome) = match user {
+    let (tone, title, outcome) = match user {
         Ok(user) => {
-            let text = format!("By {provider} you would log in as <b>{}</b>.", escape(user));
-            (Mood::Good, "The login works", text)
+            let text = format!("With {provider} you would log in as <b>{}</b>.", escape(user));
+            (Outcome::Success, "The login works", text)
         }
-        Err(why) => (Mood::Bad, "You would not get in", escape(why)),
+        Err(reason) => (Outcome::Failure, "The login would be rejected", escape(reason)),
     };
     let mut content = format!("<p class=\"why\">{outcome}</p><dl>");
-    for (name, value) in facts {
+    for (name, value) in details {
         write!(content, "<dt>{}</dt><dd>{}</dd>", escape(name), escape(value)).ok();
     }
-    content.push_str("</dl><p class=\"soft\">This was a test: nobody was logged in, and nothing was changed.</p>");
-    page(StatusCode::OK, mood, title, &content)
+    content.push_str("</dl><p class=\"soft\">This was a test: no user was logged in, and nothing was changed.</p>");
+    page(StatusCode::OK, tone, title, &content)
 }
 
-/// What a provider shows in a frame of its own page, at `origin`, when somebody logs out there.
-pub(super) fn logged_out(origin: &str) -> Response {
-    let content = "<p>What you logged in to here has ended.</p>";
-    framed(StatusCode::OK, Mood::Good, "You are logged out", content, origin)
+/// Renders the front-channel logout page, which the provider at `origin` embeds in a frame.
+pub(super) fn logged_out_page(origin: &str) -> Response {
+    let content = "<p>Your Hanse session has ended.</p>";
+    render_embeddable(StatusCode::OK, Outcome::Success, "You are logged out", content, origin)
 }
 
 #[cfg(test)]
@@ -255,22 +258,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_from_outside_becomes_html() {
+    fn untrusted_text_is_escaped() {
         assert_eq!(escape("<a href='x'>\"&"), "&lt;a href=&#39;x&#39;&gt;&quot;&amp;");
         assert_eq!(redirect("https://a/\r\nset-cookie: x").status(), 500);
     }
 
     #[test]
-    fn only_the_end_of_a_login_is_shown_in_a_frame_and_only_to_its_provider() {
+    fn only_the_logout_page_can_be_framed_and_only_by_its_provider() {
         let policy = |page: &Response| page.headers()[CONTENT_SECURITY_POLICY].to_str().unwrap().to_owned();
-        let out = logged_out("https://id.example.com");
+        let out = logged_out_page("https://id.example.com");
         assert!(
             policy(&out).ends_with("frame-ancestors https://id.example.com"),
             "{}",
             policy(&out)
         );
         assert!(!out.headers().contains_key(X_FRAME_OPTIONS));
-        for page in [device(), done(None), failure(StatusCode::FORBIDDEN, "x")] {
+        for page in [
+            device_code_page(),
+            login_complete_page(None),
+            error_page(StatusCode::FORBIDDEN, "x"),
+        ] {
             assert!(policy(&page).ends_with("frame-ancestors 'none'") && page.headers()[X_FRAME_OPTIONS] == "DENY");
             assert!(!policy(&page).contains("unsafe"));
         }

@@ -1,18 +1,18 @@
-//! Logins by password: a form on the page where people choose how to log in, and JSON for programs. What comes after it is what comes
-//! after any other login.
+//! Password login: a form on the login page, and a JSON endpoint for API clients. The post-login actions are the same
+//! as for any other login.
 
 use super::browser::sealing_failed;
-use super::issuer::Proof;
-use super::people::{Fault, Known};
-use super::provider::Refusal;
-use super::sealed::Then;
-use super::terminal::still_good;
-use super::{Desk, pages};
+use super::issuer::AuthenticationDetails;
+use super::people::{AuthenticatedUser, LoginError};
+use super::provider::ProviderError;
+use super::sealed::PostLoginAction;
+use super::terminal::require_valid_user;
+use super::{LoginHandler, pages};
 use crate::answer;
-use crate::apiserver::backend::failed;
+use crate::apiserver::backend::registry_error;
 use crate::apiserver::keys::login_key;
 use crate::body::Response;
-use crate::passwords::{prove, reset};
+use crate::passwords::{reset, verify_password};
 use crate::query::Query;
 use ::http::StatusCode;
 use ::http::header::{CONTENT_TYPE, HeaderMap, LOCATION};
@@ -23,26 +23,26 @@ use serde::Deserialize;
 use serde_json::json;
 use zeroize::Zeroizing;
 
-/// What browsers say about where a request comes from.
+/// Header in which browsers report the origin of a request relative to its target.
 const FETCH_SITE: &str = "sec-fetch-site";
 
-fn refused(text: &str) -> Fault {
-    Fault::Refused(Refusal::Refused(text.into()))
+fn rejected(text: &str) -> LoginError {
+    LoginError::Refused(ProviderError::Refused(text.into()))
 }
 
-/// What somebody shows. A type without a `Debug`.
+/// Fields of a login or reset request. It deliberately does not implement `Debug`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Sent {
+struct PasswordForm {
     username: String,
     password: Secret,
-    /// The same again, of a new one.
+    /// Confirmation of a new password.
     again: Secret,
-    /// The code that allows a new one.
+    /// Reset code that authorizes a new password.
     code: Secret,
 }
 
-/// A text that is wiped when it goes.
+/// A string that is zeroed on drop.
 #[derive(Default, Deserialize)]
 #[serde(from = "String")]
 struct Secret(Zeroizing<String>);
@@ -61,23 +61,24 @@ pub(super) fn is_json(headers: &HeaderMap) -> bool {
     media.trim().starts_with("application/json")
 }
 
-fn read(headers: &HeaderMap, body: &[u8]) -> Result<Sent, Fault> {
-    let bad = |why: &str| Fault::Status(Box::new(Status::new(Reason::BadRequest, why)));
+fn parse_form(headers: &HeaderMap, body: &[u8]) -> Result<PasswordForm, LoginError> {
+    let bad_request = |reason: &str| LoginError::Status(Box::new(Status::new(Reason::BadRequest, reason)));
     if is_json(headers) {
-        // What the parser would say could quote the password.
-        return serde_json::from_slice(body).map_err(|_| bad("the body must be JSON with username and password"));
+        // The parser's error message could quote the password.
+        return serde_json::from_slice(body)
+            .map_err(|_| bad_request("the body must be JSON with username and password"));
     }
-    // A page of somebody else's that sends his own name here would make others work as him.
+    // Prevents login CSRF, in which another site logs the user in to the attacker's account.
     let site = headers.get(FETCH_SITE).and_then(|v| v.to_str().ok());
     if site.is_some_and(|site| !matches!(site, "same-origin" | "none")) {
-        return Err(refused(
-            "this was sent by another site's page; open the page to log in yourself",
+        return Err(rejected(
+            "this form was submitted from another site; open the login page directly",
         ));
     }
     let form = Zeroizing::new(String::from_utf8_lossy(body).into_owned());
-    let form = Query::parse(&form).map_err(|_| bad("the form cannot be read"))?;
+    let form = Query::parse(&form).map_err(|_| bad_request("the form cannot be read"))?;
     let text = |name: &str| form.first(name).unwrap_or_default().to_owned();
-    Ok(Sent {
+    Ok(PasswordForm {
         username: text("username"),
         password: text("password").into(),
         again: text("again").into(),
@@ -85,72 +86,86 @@ fn read(headers: &HeaderMap, body: &[u8]) -> Result<Sent, Fault> {
     })
 }
 
-impl Desk<'_> {
-    /// Lets somebody in who knows a password.
-    pub(super) async fn by_password(&self, headers: &HeaderMap, query: &Query, body: &[u8]) -> Result<Response, Fault> {
-        self.check_passwords()?;
-        let sent = read(headers, body)?;
-        let then = self.wanted(query)?;
-        let wrong = || refused("the name or the password is wrong, or the user has no password");
-        let proof = prove(self.backend, self.source, sent.username.trim(), sent.password.0).await?;
-        let proof = proof.ok_or_else(wrong)?;
-        let known = Known {
+impl LoginHandler<'_> {
+    /// Logs a user in with a password.
+    pub(super) async fn password_login(
+        &self,
+        headers: &HeaderMap,
+        query: &Query,
+        body: &[u8],
+    ) -> Result<Response, LoginError> {
+        self.check_passwords_enabled()?;
+        let submitted = parse_form(headers, body)?;
+        let action = self.requested_action(query)?;
+        let invalid_credentials = || rejected("the name or the password is wrong, or the user has no password");
+        let proof = verify_password(
+            self.backend,
+            self.source,
+            submitted.username.trim(),
+            submitted.password.0,
+        )
+        .await?;
+        let proof = proof.ok_or_else(invalid_credentials)?;
+        let logged_in = AuthenticatedUser {
             user: proof.user,
             uid: proof.uid,
             session: String::new(),
         };
-        // The user may come in, and his password is still that one, when the key is made.
-        let mut ops = still_good(self.backend, &known).await?;
-        ops.push(proof.still);
+        // The transaction requires that the user is still enabled and that the password is unchanged.
+        let mut ops = require_valid_user(self.backend, &logged_in).await?;
+        ops.push(proof.precondition);
         let mut key = None;
-        if is_json(headers) || then == Then::VclusterCli {
-            let (make, made) = login_key(self.backend, (&known.user, ""), "Login by password", self.oidc.session)?;
-            ops.push(make);
-            key = Some(made);
+        if is_json(headers) || action == PostLoginAction::VclusterCli {
+            let (create_key, new_key) = login_key(
+                self.backend,
+                (&logged_in.user, ""),
+                "Login by password",
+                self.oidc.session_ttl,
+            )?;
+            ops.push(create_key);
+            key = Some(new_key);
         }
         match self.backend.objects.commit(ops).await {
             Ok(_) => {}
-            Err(ObjectError::Failed { .. }) => {
-                return Err(refused(
-                    "somebody changed your user or password at this moment; log in again",
+            Err(ObjectError::PreconditionFailed { .. }) => {
+                return Err(rejected(
+                    "your user or password was changed during the login; log in again",
                 ));
             }
-            Err(error) => return Err(failed(&error).into()),
+            Err(error) => return Err(registry_error(&error).into()),
         }
-        tracing::info!(user = known.user, "a login by password");
+        tracing::info!(user = logged_in.user, "user logged in with a password");
         if is_json(headers) {
-            let value = json!({ "user": known.user, "username": known.user, "accessKey": key });
+            let value = json!({ "user": logged_in.user, "username": logged_in.user, "accessKey": key });
             return Ok(answer::json(StatusCode::OK, &value));
         }
-        onward(match then {
-            Then::Client(ask) => {
-                let shown = Proof {
+        redirect_as_page(match action {
+            PostLoginAction::Client(request) => {
+                let auth_details = AuthenticationDetails {
                     auth_time: Some(self.backend.clock.wall()),
-                    ..Proof::default()
+                    ..AuthenticationDetails::default()
                 };
-                self.code_for(*ask, known, shown).await?
+                self.redirect_with_code(*request, logged_in, auth_details).await?
             }
-            then => self.onward(then, known, key)?,
+            action => self.finish_login(action, logged_in, key)?,
         })
     }
 
-    /// Sets a password by a code.
-    pub(super) async fn new_password(&self, headers: &HeaderMap, body: &[u8]) -> Result<Response, Fault> {
-        self.check_passwords()?;
-        let sent = read(headers, body)?;
-        if !is_json(headers) && *sent.password.0 != *sent.again.0 {
-            return Err(refused(
-                "the two passwords are not the same; go back and type them again",
-            ));
+    /// Sets a password with a reset code.
+    pub(super) async fn reset_password(&self, headers: &HeaderMap, body: &[u8]) -> Result<Response, LoginError> {
+        self.check_passwords_enabled()?;
+        let submitted = parse_form(headers, body)?;
+        if !is_json(headers) && *submitted.password.0 != *submitted.again.0 {
+            return Err(rejected("the passwords do not match; go back and enter them again"));
         }
-        let user = reset::by_code(self.backend, &sent.code.0, sent.password.0).await?;
+        let user = reset::reset_with_code(self.backend, &submitted.code.0, submitted.password.0).await?;
         if is_json(headers) {
             return Ok(answer::json(StatusCode::OK, &json!({ "user": user })));
         }
-        Ok(pages::password_set(&user))
+        Ok(pages::password_set_page(&user))
     }
 
-    /// Whether anybody could log in by password. Where nobody has one, people who are known at their provider see no form.
+    /// Returns true if any user has a password. If none has, the login page omits the password form.
     pub(super) async fn has_passwords(&self) -> bool {
         let page = Page {
             limit: 1,
@@ -160,24 +175,25 @@ impl Desk<'_> {
         if !self.oidc.passwords {
             return false;
         }
-        let some = self.backend.objects.list(&PASSWORDS, None, page).await;
-        some.is_ok_and(|list| !list.items.is_empty())
+        let listed = self.backend.objects.list(&PASSWORDS, None, page).await;
+        listed.is_ok_and(|list| !list.items.is_empty())
     }
 
-    pub(super) fn check_passwords(&self) -> Result<(), Fault> {
+    pub(super) fn check_passwords_enabled(&self) -> Result<(), LoginError> {
         if self.oidc.passwords {
             return Ok(());
         }
-        let why = "this installation takes no passwords; log in in another way";
-        Err(Fault::Status(Box::new(Status::new(Reason::NotFound, why))))
+        let reason = "password login is disabled; use another login method";
+        Err(LoginError::Status(Box::new(Status::new(Reason::NotFound, reason))))
     }
 }
 
-/// The policy of our pages lets forms lead to this site only, also by a redirect; so a page leads on.
-fn onward(response: Response) -> Result<Response, Fault> {
+/// Replaces a redirect with a meta refresh page. The Content Security Policy restricts forms to this origin, including
+/// the redirects that follow them.
+fn redirect_as_page(response: Response) -> Result<Response, LoginError> {
     match response.headers().get(LOCATION) {
         None => Ok(response),
-        Some(to) => Ok(pages::onward(to.to_str().map_err(|_| sealing_failed())?)),
+        Some(to) => Ok(pages::meta_refresh(to.to_str().map_err(|_| sealing_failed())?)),
     }
 }
 
@@ -185,30 +201,37 @@ fn onward(response: Response) -> Result<Response, Fault> {
 mod tests {
     use super::*;
 
-    fn headers(of: &[(&'static str, &'static str)]) -> HeaderMap {
-        of.iter()
+    fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
+        pairs
+            .iter()
             .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
             .collect()
     }
 
     #[test]
-    fn forms_come_from_our_own_page_and_faults_quote_nothing() {
+    fn cross_site_forms_are_rejected_and_errors_do_not_quote_passwords() {
         let form = b"username=ann&password=a%26b+c";
         for site in ["same-origin", "none"] {
-            let sent = read(&headers(&[(FETCH_SITE, site)]), form).ok().unwrap();
-            assert_eq!((sent.username.as_str(), sent.password.0.as_str()), ("ann", "a&b c"));
+            let submitted = parse_form(&headers(&[(FETCH_SITE, site)]), form).ok().unwrap();
+            assert_eq!(
+                (submitted.username.as_str(), submitted.password.0.as_str()),
+                ("ann", "a&b c")
+            );
         }
-        assert!(read(&headers(&[]), form).is_ok(), "a program says nothing");
+        assert!(
+            parse_form(&headers(&[]), form).is_ok(),
+            "non-browser clients do not send the header"
+        );
         for site in ["cross-site", "same-site"] {
             assert!(matches!(
-                read(&headers(&[(FETCH_SITE, site)]), form),
-                Err(Fault::Refused(_))
+                parse_form(&headers(&[(FETCH_SITE, site)]), form),
+                Err(LoginError::Refused(_))
             ));
         }
         let json = headers(&[("content-type", "application/json")]);
-        let Err(Fault::Status(told)) = read(&json, br#"{"password": "hunter2"#) else {
-            panic!("it is no JSON");
+        let Err(LoginError::Status(status)) = parse_form(&json, br#"{"password": "hunter2"#) else {
+            panic!("malformed JSON must be rejected");
         };
-        assert!(!told.message.contains("hunter2"), "{told:?}");
+        assert!(!status.message.contains("hunter2"), "{status:?}");
     }
 }

@@ -1,132 +1,139 @@
-//! From somebody at a provider to a user here. Whoever was here before is found by issuer and subject, and by nothing else:
-//! names and addresses may be somebody else's tomorrow.
+//! Maps identity provider accounts to users, and creates users on first login.
+//!
+//! An account is identified only by issuer and subject, because names and email addresses can be reassigned.
 
-use super::person::{Person, identity_name};
-use super::provider::Refusal;
-use super::sessions::{self, Login};
+use super::person::{ExternalUser, identity_name};
+use super::provider::ProviderError;
+use super::sessions::{self, PendingLogin};
 use super::settings::OidcIssuer;
-use crate::apiserver::backend::{Backend, failed};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::keys::{new_meta, stored_json};
 use crate::apiserver::object;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{IDENTITIES, KindName, OIDC_GRANTS, SPENT_LOGINS, USERS};
 use hanse_api::resources::{Identity, IdentitySpec, SpentLogin, SpentLoginSpec, User, UserSpec};
 use hanse_api::status::Status;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, StoredObject};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Tries of a transaction that somebody else's change came before.
-const TRIES: usize = 5;
-/// Used logins that may be forgotten, and are, with each new one; and logins at clients. Two of each, so that there are never
-/// more than have their time.
-const FORGOTTEN: i64 = 2;
+/// Maximum number of attempts of a transaction that conflicts with other writes.
+const MAX_ATTEMPTS: usize = 5;
+/// Number of expired replay records, and of expired OIDC grants, that each login deletes. A login adds at most one of
+/// each, so expired objects cannot accumulate.
+const CLEANUP_BATCH_SIZE: i64 = 2;
 
-/// A user who may log in, as he was read.
+/// A user who has authenticated and may log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Known {
-    /// Name.
+pub(crate) struct AuthenticatedUser {
+    /// Name of the user.
     pub(crate) user: String,
-    /// Uid.
+    /// UID of the user.
     pub(crate) uid: String,
-    /// The login at his provider, by which that ends what comes from it; empty for what is older than such sessions.
+    /// Name of the provider session, whose end revokes the credentials from this login. Empty for password logins and
+    /// for logins that predate sessions.
     pub(crate) session: String,
 }
 
-/// What a login changes beside the user: decided anew for each try, since a user may be new.
-pub(super) type More<'a> = dyn Fn(&Known) -> Result<Vec<Op>, Box<Status>> + Send + Sync + 'a;
+/// Callback that returns additional operations for a login's transaction. It is called on each attempt, because the
+/// user may be newly created.
+pub(super) type ExtraOpsFn<'a> = dyn Fn(&AuthenticatedUser) -> Result<Vec<Op>, Box<Status>> + Send + Sync + 'a;
 
-/// What went wrong.
+/// Error from a login step. Its message is shown to the user.
 #[derive(Debug)]
-pub(super) enum Fault {
-    /// For the person.
-    Refused(Refusal),
-    /// For the person, from the store.
+pub(super) enum LoginError {
+    /// The login was rejected, or the provider is unreachable.
+    Refused(ProviderError),
+    /// An API error, usually from the store.
     Status(Box<Status>),
 }
 
-impl From<Box<Status>> for Fault {
+impl From<Box<Status>> for LoginError {
     fn from(status: Box<Status>) -> Self {
         Self::Status(status)
     }
 }
 
-fn refused(text: impl Into<String>) -> Fault {
-    Fault::Refused(Refusal::Refused(text.into()))
+fn rejected(text: impl Into<String>) -> LoginError {
+    LoginError::Refused(ProviderError::Refused(text.into()))
 }
 
-/// Lets `person` in: finds or makes his user, takes over what his provider says of him, begins a session, uses up the login, and
-/// does what `more` says, all in one transaction.
-pub(super) async fn admit(
+/// Completes a login in one transaction: finds or creates the user, updates it from the provider's claims, starts a
+/// session, marks the login as used, and applies `extra_ops`.
+pub(super) async fn complete_login(
     backend: &Backend,
     settings: &OidcIssuer,
-    person: &Person,
-    (login, expires): (Login<'_>, Timestamp),
-    more: &More<'_>,
-) -> Result<Known, Fault> {
-    let spent = Spent { id: login.id, expires };
-    for _ in 0..TRIES {
-        let (mut known, mut ops) = ops_for(backend, settings, person).await?;
-        known.session.clone_from(&person.session);
-        if known.session.is_empty() {
-            // The provider tells no sessions: each login is one.
-            known.session = format!("l-{}", login.id);
+    external_user: &ExternalUser,
+    (login, expires): (PendingLogin<'_>, Timestamp),
+    extra_ops: &ExtraOpsFn<'_>,
+) -> Result<AuthenticatedUser, LoginError> {
+    let token = OneTimeToken { id: login.id, expires };
+    for _ in 0..MAX_ATTEMPTS {
+        let (mut logged_in, mut ops) = resolve_user(backend, settings, external_user).await?;
+        logged_in.session.clone_from(&external_user.session);
+        if logged_in.session.is_empty() {
+            // The provider sends no session ID, so each login is its own session.
+            logged_in.session = format!("l-{}", login.id);
         }
-        let identity = identity_name(&person.issuer, &person.subject);
-        ops.extend(sessions::begin(backend, login, &identity, &known).await?);
-        ops.extend(more(&known)?);
-        if commit(backend, ops, &spent).await? {
-            return Ok(known);
+        let identity = identity_name(&external_user.issuer, &external_user.subject);
+        ops.extend(sessions::start_session_ops(backend, login, &identity, &logged_in).await?);
+        ops.extend(extra_ops(&logged_in)?);
+        if commit_once(backend, ops, &token).await? {
+            return Ok(logged_in);
         }
     }
-    Err(refused("too much changed at once; log in again"))
+    Err(rejected("the login conflicted with concurrent changes; log in again"))
 }
 
-/// Commits `ops` and uses up `spent` in the same transaction. False when something changed in between.
-pub(super) async fn commit(backend: &Backend, ops: Vec<Op>, spent: &Spent<'_>) -> Result<bool, Fault> {
-    // Another server may forget the same old logins at this moment: that is no reason to fail, so the second try leaves
-    // them alone.
-    for forgets in [true, false] {
+/// Commits `ops` and marks `token` as used in the same transaction. Returns false on a conflict.
+pub(super) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTimeToken<'_>) -> Result<bool, LoginError> {
+    // Another server may be deleting the same expired records. That must not fail the login, so the second attempt
+    // skips the cleanup.
+    for with_cleanup in [true, false] {
         let mut all = ops.clone();
-        all.push(spent.op(backend)?);
-        if forgets {
-            all.extend(forgotten(backend, &SPENT_LOGINS).await?);
-            all.extend(forgotten(backend, &OIDC_GRANTS).await?);
+        all.push(token.consume_op(backend)?);
+        if with_cleanup {
+            all.extend(cleanup_ops(backend, &SPENT_LOGINS).await?);
+            all.extend(cleanup_ops(backend, &OIDC_GRANTS).await?);
         }
         match backend.objects.commit(all).await {
             Ok(_) => return Ok(true),
-            Err(ObjectError::Failed { .. }) => {
-                let used = backend.objects.get(&spent.key()).await.map_err(|e| failed(&e))?;
+            Err(ObjectError::PreconditionFailed { .. }) => {
+                let used = backend
+                    .objects
+                    .get(&token.key())
+                    .await
+                    .map_err(|e| registry_error(&e))?;
                 if used.is_some() {
-                    return Err(refused("this login was used already; begin again"));
+                    return Err(rejected("this login was already used; start again"));
                 }
             }
-            Err(error) => return Err(failed(&error).into()),
+            Err(error) => return Err(registry_error(&error).into()),
         }
     }
     Ok(false)
 }
 
-/// A name among things that end: the oldest come first.
-pub(super) fn ending_name(expires: Timestamp, id: &str) -> String {
+/// Returns an object name that sorts by expiry time.
+pub(super) fn expiry_ordered_name(expires: Timestamp, id: &str) -> String {
     format!("{:016x}-{id}", expires.as_millis().max(0))
 }
 
-/// Something that may be used once.
-pub(super) struct Spent<'a> {
-    /// Its id.
+/// A value that may be used only once.
+pub(super) struct OneTimeToken<'a> {
+    /// Unique ID of the value.
     pub(super) id: &'a str,
-    /// When it ends by itself.
+    /// Time at which the value expires.
     pub(super) expires: Timestamp,
 }
 
-impl Spent<'_> {
-    /// The oldest come first in the order of names.
+impl OneTimeToken<'_> {
+    /// Returns the key of the replay record. Records sort by expiry time.
     pub(super) fn key(&self) -> ObjectKey {
-        ObjectKey::new(&SPENT_LOGINS, "", ending_name(self.expires, self.id))
+        ObjectKey::new(&SPENT_LOGINS, "", expiry_ordered_name(self.expires, self.id))
     }
 
-    pub(super) fn op(&self, backend: &Backend) -> Result<Op, Box<Status>> {
+    pub(super) fn consume_op(&self, backend: &Backend) -> Result<Op, Box<Status>> {
         let key = self.key();
         let object = SpentLogin {
             api_version: SPENT_LOGINS.api_version(),
@@ -142,94 +149,110 @@ impl Spent<'_> {
     }
 }
 
-/// As much as has to be known of an object to forget it.
+/// The part of a stored object that gives its expiry time.
 #[derive(Deserialize)]
-struct Ends {
+struct Expiring {
     spec: SpentLoginSpec,
 }
 
-/// What ends the memory of things of `kind` that are over: their names begin with the time of their end.
-async fn forgotten(backend: &Backend, kind: &KindName) -> Result<Vec<Op>, Box<Status>> {
+/// Returns operations that delete the oldest expired objects of `kind`, whose names must sort by expiry time.
+async fn cleanup_ops(backend: &Backend, kind: &KindName) -> Result<Vec<Op>, Box<Status>> {
     let page = Page {
-        limit: FORGOTTEN,
+        limit: CLEANUP_BATCH_SIZE,
         ..Page::default()
     };
-    let list = backend.objects.list(kind, None, page).await.map_err(|e| failed(&e))?;
+    let list = backend
+        .objects
+        .list(kind, None, page)
+        .await
+        .map_err(|e| registry_error(&e))?;
     let now = backend.clock.wall();
-    let over =
-        |stored: &&Stored| serde_json::from_slice::<Ends>(&stored.value).is_ok_and(|ends| ends.spec.expires < now);
-    let delete = |stored: &Stored| Op::Delete {
+    let is_expired = |stored: &&StoredObject| {
+        serde_json::from_slice::<Expiring>(&stored.value).is_ok_and(|object| object.spec.expires < now)
+    };
+    let delete = |stored: &StoredObject| Op::Delete {
         key: ObjectKey::new(kind, "", &stored.name),
         expected: stored.revision,
     };
-    Ok(list.items.iter().filter(over).map(delete).collect())
+    Ok(list.items.iter().filter(is_expired).map(delete).collect())
 }
 
-/// Which user `person` would be, if he logged in now. Nothing is changed.
-pub(super) async fn would_be(backend: &Backend, settings: &OidcIssuer, person: &Person) -> Result<String, Fault> {
-    let (known, _) = ops_for(backend, settings, person).await?;
-    Ok(known.user)
+/// Returns the name of the user that `external_user` would log in as, without changing anything.
+pub(super) async fn preview_user(
+    backend: &Backend,
+    settings: &OidcIssuer,
+    external_user: &ExternalUser,
+) -> Result<String, LoginError> {
+    let (logged_in, _) = resolve_user(backend, settings, external_user).await?;
+    Ok(logged_in.user)
 }
 
-/// The user of `person`, and what has to change for him to come in.
-async fn ops_for(backend: &Backend, settings: &OidcIssuer, person: &Person) -> Result<(Known, Vec<Op>), Fault> {
-    let name = identity_name(&person.issuer, &person.subject);
-    let bound = get(backend, &IDENTITIES, &name).await?;
-    if let Some(bound) = &bound {
-        let identity: Identity = serde_json::from_value(Backend::parse(bound)?)
-            .map_err(|_| refused("what is stored about you cannot be read; an administrator has to look at it"))?;
-        if let Some(user) = get(backend, &USERS, &identity.spec.user).await?
-            && let Some(known) = meant(&identity.spec, &user)?
+/// Returns the user for `external_user`, and the operations that create or update it.
+async fn resolve_user(
+    backend: &Backend,
+    settings: &OidcIssuer,
+    external_user: &ExternalUser,
+) -> Result<(AuthenticatedUser, Vec<Op>), LoginError> {
+    let name = identity_name(&external_user.issuer, &external_user.subject);
+    let link = get_stored(backend, &IDENTITIES, &name).await?;
+    if let Some(link) = &link {
+        let identity: Identity = serde_json::from_value(Backend::parse(link)?)
+            .map_err(|_| rejected("your stored identity is corrupt; contact an administrator"))?;
+        if let Some(user) = get_stored(backend, &USERS, &identity.spec.user).await?
+            && let Some(logged_in) = linked_user(&identity.spec, &user)?
         {
-            return Ok((known, vec![renewed(person, &user)?]));
+            return Ok((logged_in, vec![update_user_op(external_user, &user)?]));
         }
     }
     if !settings.create_users {
-        return Err(refused(format!(
-            "nobody here is {} of {}: an administrator has to bind the identity {name} to a user",
-            person.subject,
+        return Err(rejected(format!(
+            "no user is linked to {} at {}: an administrator must bind the identity {name} to a user",
+            external_user.subject,
             settings.title()
         )));
     }
-    newcomer(backend, settings, person, &name, bound.as_ref()).await
+    provision_user(backend, settings, external_user, &name, link.as_ref()).await
 }
 
-/// The user that an identity means, unless it means an earlier one of that name; a fault when he may not come in.
-fn meant(identity: &IdentitySpec, stored: &Stored) -> Result<Option<Known>, Fault> {
+/// Returns the user that an identity links to, or `None` if it links to an earlier user with the same name. Fails if
+/// the user is disabled.
+fn linked_user(identity: &IdentitySpec, stored: &StoredObject) -> Result<Option<AuthenticatedUser>, LoginError> {
     let user: User = serde_json::from_slice(&stored.value)
-        .map_err(|_| refused("what is stored about you cannot be read; an administrator has to look at it"))?;
+        .map_err(|_| rejected("your stored user is corrupt; contact an administrator"))?;
     if !identity.user_uid.is_empty() && identity.user_uid != user.metadata.uid {
         return Ok(None);
     }
     if user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
-        return Err(refused(format!(
-            "the user {:?} is disabled; an administrator can enable him",
+        return Err(rejected(format!(
+            "the user {:?} is disabled; contact an administrator",
             stored.name
         )));
     }
-    Ok(Some(Known {
+    Ok(Some(AuthenticatedUser {
         user: stored.name.clone(),
         uid: user.metadata.uid,
         session: String::new(),
     }))
 }
 
-/// The user as the provider knows him now: his name, his address if it was verified, and the groups that it puts him into. Groups
-/// of other providers stay, and so does what it does not tell.
-fn renewed(person: &Person, stored: &Stored) -> Result<Op, Fault> {
+/// Returns the operation that updates a user from the provider's claims: display name, verified email address and
+/// groups. Groups from other providers and fields without a claim are kept.
+fn update_user_op(external_user: &ExternalUser, stored: &StoredObject) -> Result<Op, LoginError> {
     let key = ObjectKey::new(&USERS, "", &stored.name);
     let mut user: Value = serde_json::from_slice(&stored.value)
-        .map_err(|_| refused("what is stored about you cannot be read; an administrator has to look at it"))?;
-    let had: UserSpec = serde_json::from_value(user["spec"].clone()).unwrap_or_default();
-    let groups = person.sso_groups(&had.sso_groups);
-    let told = [
-        ("displayName", &person.display_name, &had.display_name),
-        ("email", &person.email, &had.email),
+        .map_err(|_| rejected("your stored user is corrupt; contact an administrator"))?;
+    let previous: UserSpec = serde_json::from_value(user["spec"].clone()).unwrap_or_default();
+    let groups = external_user.sso_groups(&previous.sso_groups);
+    let fields = [
+        ("displayName", &external_user.display_name, &previous.display_name),
+        ("email", &external_user.email, &previous.email),
     ];
-    let news = told.into_iter().filter(|(_, now, had)| !now.is_empty() && now != had);
-    let news: Vec<(&str, &String)> = news.map(|(field, now, _)| (field, now)).collect();
-    if groups == had.sso_groups && news.is_empty() {
-        // He must still be what he was when he was let in.
+    let changed = fields
+        .into_iter()
+        .filter(|(_, claimed, previous)| !claimed.is_empty() && claimed != previous);
+    let changed: Vec<(&str, &String)> = changed.map(|(field, claimed, _)| (field, claimed)).collect();
+    if groups == previous.sso_groups && changed.is_empty() {
+        // The user must not change between the check and the commit.
         return Ok(Op::Require {
             key,
             revision: stored.revision,
@@ -237,8 +260,8 @@ fn renewed(person: &Person, stored: &Stored) -> Result<Op, Fault> {
     }
     let spec = object::member_mut(&mut user, "spec");
     spec.insert("ssoGroups".into(), groups.into());
-    for (field, now) in news {
-        spec.insert(field.into(), now.as_str().into());
+    for (field, claimed) in changed {
+        spec.insert(field.into(), claimed.as_str().into());
     }
     let generation = user["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
     object::meta_mut(&mut user).insert("generation".into(), generation.into());
@@ -249,35 +272,36 @@ fn renewed(person: &Person, stored: &Stored) -> Result<Op, Fault> {
     })
 }
 
-async fn newcomer(
+async fn provision_user(
     backend: &Backend,
     settings: &OidcIssuer,
-    person: &Person,
+    external_user: &ExternalUser,
     name: &str,
-    bound: Option<&Stored>,
-) -> Result<(Known, Vec<Op>), Fault> {
-    if get(backend, &USERS, &person.user).await?.is_some() {
-        return Err(refused(format!(
-            "there is a user {:?} already, who is not known to be you: an administrator can bind the identity {name} to him \
-             (issuer {:?}, subject {:?}), or give the provider a `username_prefix` in [[oidc]]",
-            person.user, person.issuer, person.subject
+    link: Option<&StoredObject>,
+) -> Result<(AuthenticatedUser, Vec<Op>), LoginError> {
+    if get_stored(backend, &USERS, &external_user.user).await?.is_some() {
+        return Err(rejected(format!(
+            "a user named {:?} already exists and is not linked to your account: an administrator can bind the \
+             identity {name} to that user (issuer {:?}, subject {:?}), or give the provider a `username_prefix` in \
+             [[oidc]]",
+            external_user.user, external_user.issuer, external_user.subject
         )));
     }
     let user = User {
         api_version: USERS.api_version(),
         kind: USERS.kind.into(),
-        metadata: new_meta(backend, &person.user),
+        metadata: new_meta(backend, &external_user.user),
         spec: UserSpec {
-            username: person.user.clone(),
-            display_name: person.display_name.clone(),
-            email: person.email.clone(),
-            sso_groups: person.sso_groups(&[]),
+            username: external_user.user.clone(),
+            display_name: external_user.display_name.clone(),
+            email: external_user.email.clone(),
+            sso_groups: external_user.sso_groups(&[]),
             ..UserSpec::default()
         },
         status: (),
     };
-    let known = Known {
-        user: person.user.clone(),
+    let logged_in = AuthenticatedUser {
+        user: external_user.user.clone(),
         uid: user.metadata.uid.clone(),
         session: String::new(),
     };
@@ -286,15 +310,15 @@ async fn newcomer(
         kind: IDENTITIES.kind.into(),
         metadata: new_meta(backend, name),
         spec: IdentitySpec {
-            issuer: person.issuer.clone(),
-            subject: person.subject.clone(),
-            user: known.user.clone(),
-            user_uid: known.uid.clone(),
+            issuer: external_user.issuer.clone(),
+            subject: external_user.subject.clone(),
+            user: logged_in.user.clone(),
+            user_uid: logged_in.uid.clone(),
         },
         status: (),
     };
     let (key, value) = (ObjectKey::new(&IDENTITIES, "", name), stored_json(&identity)?);
-    let bind = match bound {
+    let link_identity = match link {
         None => Op::Create { key, value },
         Some(old) => Op::Update {
             key,
@@ -302,15 +326,19 @@ async fn newcomer(
             expected: old.revision,
         },
     };
-    let make = Op::Create {
-        key: ObjectKey::new(&USERS, "", &person.user),
+    let create_user = Op::Create {
+        key: ObjectKey::new(&USERS, "", &external_user.user),
         value: stored_json(&user)?,
     };
-    tracing::info!(provider = settings.id, user = known.user, "somebody new logs in");
-    Ok((known, vec![make, bind]))
+    tracing::info!(
+        provider = settings.id,
+        user = logged_in.user,
+        "creating a user on first login"
+    );
+    Ok((logged_in, vec![create_user, link_identity]))
 }
 
-async fn get(backend: &Backend, kind: &KindName, name: &str) -> Result<Option<Stored>, Box<Status>> {
+async fn get_stored(backend: &Backend, kind: &KindName, name: &str) -> Result<Option<StoredObject>, Box<Status>> {
     let key = ObjectKey::new(kind, "", name);
-    backend.objects.get(&key).await.map_err(|e| failed(&e))
+    backend.objects.get(&key).await.map_err(|e| registry_error(&e))
 }

@@ -1,9 +1,9 @@
-//! One identity provider: what it says about itself, kept for a while; the exchange of a code; the check of its tokens.
+//! Client for one identity provider: cached discovery metadata, authorization code exchange, and token verification.
 
-use super::http::{Http, HttpError};
-use super::logout_token::{LogoutToken, Said, is_logout};
-use super::person::{Person, person};
-use super::sealed::{Attempt, Then};
+use super::http::{HttpError, ProviderHttpClient};
+use super::logout_token::{LogoutClaims, LogoutToken, is_logout};
+use super::person::{ExternalUser, map_claims};
+use super::sealed::{LoginAttempt, PostLoginAction};
 use super::sessions::session_name;
 use super::settings::OidcIssuer;
 use crate::error::GatewayError;
@@ -29,15 +29,15 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// What the provider says about itself is asked for again after this time.
-const FRESH: Duration = Duration::from_secs(3600);
-/// While it does not answer, what it said last is used for so long: its keys may have been withdrawn since.
-const STALE: Duration = Duration::from_secs(24 * 3600);
-/// Time between two tries of that, whatever asks for it: tokens with made-up keys must not become a load on the provider.
-const AGAIN: Duration = Duration::from_secs(5);
-/// How far a provider's clock may be ahead.
-const SKEW: Duration = Duration::from_secs(60);
-/// Signatures that are taken. None with a shared secret, and none at all is none of them.
+/// Age after which the cached metadata is refreshed.
+const METADATA_TTL: Duration = Duration::from_secs(3600);
+/// Maximum age of cached metadata while the provider is unreachable. Its keys may have been revoked since.
+const METADATA_MAX_STALE: Duration = Duration::from_secs(24 * 3600);
+/// Minimum interval between discovery requests, so that tokens with unknown key IDs cannot overload the provider.
+const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time by which a provider's clock may be ahead.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+/// Accepted signature algorithms. Symmetric algorithms and `none` are excluded.
 pub(super) const ALGORITHMS: [CoreJwsSigningAlgorithm; 9] = [
     CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha256,
     CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha384,
@@ -50,17 +50,18 @@ pub(super) const ALGORITHMS: [CoreJwsSigningAlgorithm; 9] = [
     CoreJwsSigningAlgorithm::EdDsa,
 ];
 
-/// All claims that have no field of their own.
+/// All claims other than the standard ones.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Claims(Map<String, Value>);
+pub(super) struct ExtraClaims(Map<String, Value>);
 
-impl AdditionalClaims for Claims {}
+impl AdditionalClaims for ExtraClaims {}
 
-type Token = IdToken<Claims, CoreGenderClaim, CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm>;
-type Answer = StandardTokenResponse<
+type ProviderIdToken =
+    IdToken<ExtraClaims, CoreGenderClaim, CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm>;
+type ProviderTokenResponse = StandardTokenResponse<
     IdTokenFields<
-        Claims,
+        ExtraClaims,
         EmptyExtraTokenFields,
         CoreGenderClaim,
         CoreJweContentEncryptionAlgorithm,
@@ -69,14 +70,14 @@ type Answer = StandardTokenResponse<
     CoreTokenType,
 >;
 pub(super) type OidcClient = Client<
-    Claims,
+    ExtraClaims,
     CoreAuthDisplay,
     CoreGenderClaim,
     CoreJweContentEncryptionAlgorithm,
     CoreJsonWebKey,
     CoreAuthPrompt,
     StandardErrorResponse<CoreErrorResponseType>,
-    Answer,
+    ProviderTokenResponse,
     CoreTokenIntrospectionResponse,
     CoreRevocableToken,
     CoreRevocationErrorResponse,
@@ -88,32 +89,32 @@ pub(super) type OidcClient = Client<
     EndpointMaybeSet,
 >;
 
-/// Why somebody does not get in.
+/// Reason why a login or token was not accepted.
 #[derive(Debug)]
-pub(crate) enum Refusal {
-    /// The provider cannot be asked now.
+pub(crate) enum ProviderError {
+    /// The provider is unreachable.
     Unreachable(String),
-    /// What came from it, or from the browser, is not good.
+    /// The provider's response or the browser's request is invalid.
     Refused(String),
 }
 
-/// One provider.
+/// Client for one identity provider.
 pub(crate) struct Provider {
     pub(crate) settings: OidcIssuer,
     secret: Option<ClientSecret>,
     pub(super) issuer: IssuerUrl,
     pub(super) redirect: RedirectUrl,
-    pub(super) http: Http,
+    pub(super) http: ProviderHttpClient,
     pub(super) clock: SharedClock,
-    kept: RwLock<Option<Arc<Kept>>>,
-    /// Held while it is asked, with the time of the last try.
-    asking: tokio::sync::Mutex<Option<Duration>>,
+    cached: RwLock<Option<Arc<CachedMetadata>>>,
+    /// Time of the last discovery attempt. The lock is held during discovery.
+    last_discovery: tokio::sync::Mutex<Option<Duration>>,
 }
 
-/// What it said about itself, and when.
-pub(super) struct Kept {
+/// Discovery metadata and the monotonic time at which it was fetched.
+pub(super) struct CachedMetadata {
     pub(super) metadata: CoreProviderMetadata,
-    pub(super) at: Duration,
+    pub(super) fetched_at: Duration,
 }
 
 impl Provider {
@@ -124,26 +125,26 @@ impl Provider {
         external_url: &str,
         clock: SharedClock,
     ) -> Result<Self, GatewayError> {
-        let fault = |fault: String| GatewayError::IdentityProvider {
+        let invalid = |invalid: String| GatewayError::IdentityProvider {
             id: settings.id.clone(),
-            fault,
+            reason: invalid,
         };
         let callback = format!("{external_url}/auth/{}/callback", settings.id);
         Ok(Self {
-            issuer: IssuerUrl::new(settings.issuer.clone()).map_err(|e| fault(format!("issuer: {e}")))?,
-            redirect: RedirectUrl::new(callback).map_err(|e| fault(format!("external_url: {e}")))?,
-            http: Http::new(&settings.id, ca, Arc::clone(&clock))?,
+            issuer: IssuerUrl::new(settings.issuer.clone()).map_err(|e| invalid(format!("issuer: {e}")))?,
+            redirect: RedirectUrl::new(callback).map_err(|e| invalid(format!("external_url: {e}")))?,
+            http: ProviderHttpClient::new(&settings.id, ca, Arc::clone(&clock))?,
             secret: secret.map(ClientSecret::new),
             clock,
-            kept: RwLock::default(),
-            asking: tokio::sync::Mutex::default(),
+            cached: RwLock::default(),
+            last_discovery: tokio::sync::Mutex::default(),
             settings,
         })
     }
 
-    /// Where the browser goes to log in.
-    pub(super) async fn address(&self, attempt: &Attempt) -> Result<Url, Refusal> {
-        let client = self.client(&*self.known().await?);
+    /// Returns the authorization URL to redirect the browser to.
+    pub(super) async fn authorization_url(&self, attempt: &LoginAttempt) -> Result<Url, ProviderError> {
+        let client = self.client(&*self.metadata().await?);
         let verifier = PkceCodeVerifier::new(attempt.verifier.clone());
         let (state, nonce) = (attempt.state.clone(), attempt.nonce.clone());
         let mut request = client
@@ -154,12 +155,12 @@ impl Provider {
             )
             .add_scopes(self.settings.scopes.iter().cloned().map(Scope::new))
             .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
-        if let Then::Client(ask) = &attempt.then {
-            if ask.fresh {
+        if let PostLoginAction::Client(authorization) = &attempt.then {
+            if authorization.fresh {
                 request = request.add_prompt(CoreAuthPrompt::Login);
             }
-            // With it a provider has to say when the person logged in.
-            let age = ask.max_age.or(ask.fresh.then_some(0));
+            // With `max_age`, the provider must include `auth_time` in the ID token.
+            let age = authorization.max_age.or(authorization.fresh.then_some(0));
             if let Some(age) = age {
                 request = request.set_max_age(Duration::from_secs(age));
             }
@@ -167,40 +168,47 @@ impl Provider {
         Ok(request.url().0)
     }
 
-    /// Who came back with `code`.
-    pub(super) async fn finish(&self, attempt: &Attempt, code: &str) -> Result<Person, Refusal> {
-        let client = self.client(&*self.known().await?);
+    /// Exchanges an authorization code and returns the verified user.
+    pub(super) async fn exchange_code(
+        &self,
+        attempt: &LoginAttempt,
+        code: &str,
+    ) -> Result<ExternalUser, ProviderError> {
+        let client = self.client(&*self.metadata().await?);
         let request = client
             .exchange_code(AuthorizationCode::new(code.to_owned()))
-            .map_err(|_| self.refused("names no token endpoint"))?
+            .map_err(|_| self.rejection("has no token endpoint"))?
             .set_pkce_verifier(PkceCodeVerifier::new(attempt.verifier.clone()));
-        let answer = request
+        let response = request
             .request_async(&self.http)
             .await
-            .map_err(|e| self.not_exchanged(e))?;
-        let token = answer.id_token().ok_or_else(|| self.refused("sent no ID token"))?;
+            .map_err(|e| self.exchange_error(e))?;
+        let token = response.id_token().ok_or_else(|| self.rejection("sent no ID token"))?;
         let signed = self
-            .verified(token, &self.settings.client_id, Some(&attempt.nonce))
+            .verify_id_token(token, &self.settings.client_id, Some(&attempt.nonce))
             .await?;
-        let mut claims = flat(&signed)?;
+        let mut claims = flatten_claims(&signed)?;
         if let Some(party) = claims.get("azp").and_then(Value::as_str)
             && party != self.settings.client_id
         {
-            return Err(self.refused(&format!("gave a token for {party:?} (azp), not for this installation")));
+            return Err(self.rejection(&format!(
+                "issued a token for {party:?} (azp), not for this installation"
+            )));
         }
-        self.add_user_info(&client, answer.access_token(), &mut claims).await?;
-        self.person(&signed, &claims)
+        self.add_user_info(&client, response.access_token(), &mut claims)
+            .await?;
+        self.external_user(&signed, &claims)
     }
 
-    /// Whom `claims` are about. When and in which session he logged in is said by the signed token alone.
-    fn person(
+    /// Maps claims to a user. The session ID and times are taken only from the signed token.
+    fn external_user(
         &self,
-        signed: &IdTokenClaims<Claims, CoreGenderClaim>,
+        signed: &IdTokenClaims<ExtraClaims, CoreGenderClaim>,
         claims: &Map<String, Value>,
-    ) -> Result<Person, Refusal> {
+    ) -> Result<ExternalUser, ProviderError> {
         let sid = signed.additional_claims().0.get("sid").and_then(Value::as_str);
         let sid = sid.filter(|sid| !sid.is_empty());
-        Ok(Person {
+        Ok(ExternalUser {
             session: sid
                 .map(|sid| session_name(&self.settings.issuer, sid))
                 .unwrap_or_default(),
@@ -208,52 +216,56 @@ impl Provider {
             auth_time: signed
                 .auth_time()
                 .map(|at| Timestamp::from_millis(at.timestamp_millis())),
-            ..person(&self.settings, claims).map_err(Refusal::Refused)?
+            ..map_claims(&self.settings, claims).map_err(ProviderError::Refused)?
         })
     }
 
-    /// What a logout token says that this provider signed.
-    pub(super) async fn logged_out(&self, token: &str) -> Result<Said, Refusal> {
-        let refused = |why: &str| {
-            tracing::warn!(provider = self.settings.id, why, "a logout token is not good");
-            Refusal::Refused(format!("the logout token is not good: {why}"))
+    /// Verifies a logout token from this provider and returns its claims.
+    pub(super) async fn verify_logout_token(&self, token: &str) -> Result<LogoutClaims, ProviderError> {
+        let invalid = |reason: &str| {
+            tracing::warn!(provider = self.settings.id, reason, "invalid logout token");
+            ProviderError::Refused(format!("the logout token is invalid: {reason}"))
         };
-        let token = LogoutToken::parse(token).map_err(refused)?;
+        let token = LogoutToken::parse(token).map_err(invalid)?;
         let now = self.clock.wall();
-        // Before its signature: whatever is not for us makes no work.
-        let said = token.said(&self.settings.issuer, &self.settings.client_id, now);
-        let said = said.map_err(refused)?;
-        let known = self.known().await?;
-        let signed = token.is_signed_by(known.metadata.jwks())
-            || token.is_signed_by(self.newer(known.at).await?.metadata.jwks());
+        // Check the claims before the signature, so that irrelevant tokens cause no key refresh.
+        let claims = token.validate(&self.settings.issuer, &self.settings.client_id, now);
+        let claims = claims.map_err(invalid)?;
+        let discovered = self.metadata().await?;
+        let signed = token.is_signed_by(discovered.metadata.jwks())
+            || token.is_signed_by(self.refresh_metadata(discovered.fetched_at).await?.metadata.jwks());
         if signed {
-            Ok(said)
+            Ok(claims)
         } else {
-            Err(refused("its signature is none of the provider's"))
+            Err(invalid("it is not signed by any of the provider's keys"))
         }
     }
 
-    /// Where its pages are.
+    /// Returns the origin of the provider's pages.
     pub(super) fn origin(&self) -> String {
         self.issuer.url().origin().ascii_serialization()
     }
 
-    /// Many providers tell the groups only here. What the ID token says counts more.
+    /// Merges in the claims from the UserInfo endpoint, which is where many providers report groups. ID token claims
+    /// take precedence.
     async fn add_user_info(
         &self,
         client: &OidcClient,
         token: &AccessToken,
         claims: &mut Map<String, Value>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ProviderError> {
         let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
         let subject = openidconnect::SubjectIdentifier::new(subject.to_owned());
         let Ok(request) = client.user_info(token.clone(), Some(subject)) else {
             return Ok(());
         };
-        let info: UserInfoClaims<Claims, CoreGenderClaim> = request
-            .request_async(&self.http)
-            .await
-            .map_err(|e| self.refused(&format!("gave no user info: {}", hanse_runtime::supervisor::chain(&e))))?;
+        let info: UserInfoClaims<ExtraClaims, CoreGenderClaim> =
+            request.request_async(&self.http).await.map_err(|e| {
+                self.rejection(&format!(
+                    "returned no user info: {}",
+                    hanse_runtime::supervisor::error_chain(&e)
+                ))
+            })?;
         if let Ok(Value::Object(info)) = serde_json::to_value(&info) {
             for (name, value) in info {
                 claims.entry(name).or_insert(value);
@@ -262,53 +274,54 @@ impl Provider {
         Ok(())
     }
 
-    /// Who an ID token is about that somebody shows as his credentials, and when it ends.
-    pub(crate) async fn bearer(&self, token: &str) -> Result<(Person, Timestamp), Refusal> {
-        let token = Token::from_str(token).map_err(|_| Refusal::Refused("no ID token".into()))?;
-        let mut last = Refusal::Refused("no audience is configured".into());
+    /// Verifies an ID token presented as API credentials. Returns its user and expiry time.
+    pub(crate) async fn verify_bearer(&self, token: &str) -> Result<(ExternalUser, Timestamp), ProviderError> {
+        let token = ProviderIdToken::from_str(token).map_err(|_| ProviderError::Refused("not an ID token".into()))?;
+        let mut last_error = ProviderError::Refused("no audience is configured".into());
         for audience in &self.settings.api_audiences {
-            match self.verified(&token, audience, None).await {
+            match self.verify_id_token(&token, audience, None).await {
                 Ok(claims) => {
-                    let end = Timestamp::from_millis(claims.expiration().timestamp_millis());
-                    return Ok((self.person(&claims, &flat(&claims)?)?, end));
+                    let expires = Timestamp::from_millis(claims.expiration().timestamp_millis());
+                    return Ok((self.external_user(&claims, &flatten_claims(&claims)?)?, expires));
                 }
-                Err(refusal) => last = refusal,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    /// Checks signature, issuer, audience, times and, when there is one, the nonce.
-    async fn verified(
+    /// Verifies the signature, issuer, audience and times of an ID token, and its nonce if one is expected.
+    async fn verify_id_token(
         &self,
-        token: &Token,
+        token: &ProviderIdToken,
         audience: &str,
         nonce: Option<&str>,
-    ) -> Result<IdTokenClaims<Claims, CoreGenderClaim>, Refusal> {
-        let known = self.known().await?;
-        let check = |known: &Kept| self.check(token, known.metadata.jwks(), audience, nonce);
-        match check(&known) {
+    ) -> Result<IdTokenClaims<ExtraClaims, CoreGenderClaim>, ProviderError> {
+        let discovered = self.metadata().await?;
+        let check =
+            |discovered: &CachedMetadata| self.verify_with_keys(token, discovered.metadata.jwks(), audience, nonce);
+        match check(&discovered) {
             Ok(claims) => Ok(claims),
-            // Its keys were changed since they were read, or somebody made one up.
+            // The provider may have rotated its keys since they were cached. Refresh them and retry once.
             Err(ClaimsVerificationError::SignatureVerification(
                 SignatureVerificationError::NoMatchingKey | SignatureVerificationError::CryptoError(_),
             )) => {
-                let newer = self.newer(known.at).await?;
-                check(&newer).map_err(|e| self.not_good(&e))
+                let refreshed = self.refresh_metadata(discovered.fetched_at).await?;
+                check(&refreshed).map_err(|e| self.invalid_token_error(&e))
             }
-            Err(error) => Err(self.not_good(&error)),
+            Err(error) => Err(self.invalid_token_error(&error)),
         }
     }
 
-    fn check(
+    fn verify_with_keys(
         &self,
-        token: &Token,
+        token: &ProviderIdToken,
         keys: &JsonWebKeySet<CoreJsonWebKey>,
         audience: &str,
         nonce: Option<&str>,
-    ) -> Result<IdTokenClaims<Claims, CoreGenderClaim>, ClaimsVerificationError> {
+    ) -> Result<IdTokenClaims<ExtraClaims, CoreGenderClaim>, ClaimsVerificationError> {
         let now = self.clock.wall();
-        let latest = now.plus(SKEW).as_millis();
+        let latest = now.plus(MAX_CLOCK_SKEW).as_millis();
         let time = UNIX_EPOCH + Duration::from_millis(now.as_millis().unsigned_abs());
         let client = ClientId::new(audience.to_owned());
         let verifier = IdTokenVerifier::new_public_client(client, self.issuer.clone(), keys.clone())
@@ -329,114 +342,125 @@ impl Provider {
         if is_logout(&claims.additional_claims().0) {
             return Err(ClaimsVerificationError::Unsupported("it is a logout token".into()));
         }
-        let begins = claims.additional_claims().0.get("nbf").and_then(Value::as_f64);
+        let not_before = claims.additional_claims().0.get("nbf").and_then(Value::as_f64);
         #[expect(clippy::cast_precision_loss, reason = "milliseconds of this age fit an f64")]
-        let early = begins.is_some_and(|begins| begins * 1000.0 > latest as f64);
+        let early = not_before.is_some_and(|not_before| not_before * 1000.0 > latest as f64);
         if early {
-            return Err(ClaimsVerificationError::Expired("it holds later only".into()));
+            return Err(ClaimsVerificationError::Expired("it is not valid yet (nbf)".into()));
         }
         Ok(claims.clone())
     }
 
-    pub(super) fn client(&self, known: &Kept) -> OidcClient {
+    pub(super) fn client(&self, discovered: &CachedMetadata) -> OidcClient {
         let client = ClientId::new(self.settings.client_id.clone());
-        OidcClient::from_provider_metadata(known.metadata.clone(), client, self.secret.clone())
+        OidcClient::from_provider_metadata(discovered.metadata.clone(), client, self.secret.clone())
             .set_redirect_uri(self.redirect.clone())
     }
 
-    /// What it says about itself, not much older than [`FRESH`].
-    async fn known(&self) -> Result<Arc<Kept>, Refusal> {
-        let kept = self.kept.read().clone();
-        let age = |kept: &Kept| self.clock.mono().saturating_sub(kept.at);
-        match kept {
-            Some(kept) if age(&kept) < FRESH => Ok(kept),
-            Some(kept) => match self.newer(kept.at).await {
-                Err(Refusal::Unreachable(why)) if age(&kept) < STALE => {
+    /// Returns the provider's metadata, refreshing it if it is older than [`METADATA_TTL`].
+    async fn metadata(&self) -> Result<Arc<CachedMetadata>, ProviderError> {
+        let cached = self.cached.read().clone();
+        let age = |cached: &CachedMetadata| self.clock.mono().saturating_sub(cached.fetched_at);
+        match cached {
+            Some(cached) if age(&cached) < METADATA_TTL => Ok(cached),
+            Some(cached) => match self.refresh_metadata(cached.fetched_at).await {
+                Err(ProviderError::Unreachable(reason)) if age(&cached) < METADATA_MAX_STALE => {
                     tracing::warn!(
                         provider = self.settings.id,
-                        why,
-                        "its keys are not renewed; those of before are used"
+                        reason,
+                        "failed to refresh the provider's keys; using the cached ones"
                     );
-                    Ok(kept)
+                    Ok(cached)
                 }
                 other => other,
             },
-            None => self.newer(Duration::ZERO).await,
+            None => self.refresh_metadata(Duration::ZERO).await,
         }
     }
 
-    /// What it says about itself now; what was asked after `than` is good enough.
-    async fn newer(&self, than: Duration) -> Result<Arc<Kept>, Refusal> {
-        let mut last = self.asking.lock().await;
-        if let Some(kept) = self.kept.read().clone().filter(|kept| kept.at > than) {
-            return Ok(kept);
+    /// Fetches the provider's metadata, unless the cached copy was fetched after `newer_than`.
+    async fn refresh_metadata(&self, newer_than: Duration) -> Result<Arc<CachedMetadata>, ProviderError> {
+        let mut last_attempt = self.last_discovery.lock().await;
+        if let Some(cached) = self
+            .cached
+            .read()
+            .clone()
+            .filter(|cached| cached.fetched_at > newer_than)
+        {
+            return Ok(cached);
         }
         let now = self.clock.mono();
-        if last.is_some_and(|last| now.saturating_sub(last) < AGAIN) {
-            let kept = self.kept.read().clone();
-            return kept
-                .filter(|kept| now.saturating_sub(kept.at) < STALE)
-                .ok_or_else(|| self.unreachable());
+        if last_attempt.is_some_and(|last_attempt| now.saturating_sub(last_attempt) < MIN_DISCOVERY_INTERVAL) {
+            let cached = self.cached.read().clone();
+            return cached
+                .filter(|cached| now.saturating_sub(cached.fetched_at) < METADATA_MAX_STALE)
+                .ok_or_else(|| self.unreachable_error());
         }
-        *last = Some(now);
+        *last_attempt = Some(now);
         let metadata = CoreProviderMetadata::discover_async(self.issuer.clone(), &self.http)
             .await
             .map_err(|e| {
-                let why = hanse_runtime::supervisor::chain(&e);
+                let reason = hanse_runtime::supervisor::error_chain(&e);
                 tracing::warn!(
                     provider = self.settings.id,
-                    why,
-                    "the identity provider does not say who it is"
+                    reason,
+                    "identity provider discovery failed"
                 );
-                self.unreachable()
+                self.unreachable_error()
             })?;
-        let kept = Arc::new(Kept { metadata, at: now });
-        *self.kept.write() = Some(Arc::clone(&kept));
-        Ok(kept)
+        let cached = Arc::new(CachedMetadata {
+            metadata,
+            fetched_at: now,
+        });
+        *self.cached.write() = Some(Arc::clone(&cached));
+        Ok(cached)
     }
 
-    fn unreachable(&self) -> Refusal {
-        Refusal::Unreachable(format!(
-            "the identity provider {} cannot be asked now; try again, or log in another way: those who are logged in stay so",
+    fn unreachable_error(&self) -> ProviderError {
+        ProviderError::Unreachable(format!(
+            "the identity provider {} is unreachable; try again or use another login method. Existing sessions are \
+             not affected",
             self.settings.title()
         ))
     }
 
-    fn refused(&self, what: &str) -> Refusal {
-        Refusal::Refused(format!("the identity provider {} {what}", self.settings.title()))
+    fn rejection(&self, what: &str) -> ProviderError {
+        ProviderError::Refused(format!("the identity provider {} {what}", self.settings.title()))
     }
 
-    fn not_exchanged(
+    fn exchange_error(
         &self,
         error: RequestTokenError<HttpError, StandardErrorResponse<CoreErrorResponseType>>,
-    ) -> Refusal {
+    ) -> ProviderError {
         match error {
-            RequestTokenError::ServerResponse(said) => {
-                tracing::warn!(provider = self.settings.id, code = %said.error(), "a code was refused");
-                self.refused("refused the code; it holds once and for a short time: log in again")
+            RequestTokenError::ServerResponse(response) => {
+                tracing::warn!(provider = self.settings.id, code = %response.error(), "the identity provider rejected an authorization code");
+                self.rejection(
+                    "rejected the authorization code, which is short-lived and valid only once: log in again",
+                )
             }
             RequestTokenError::Request(error) => {
-                tracing::warn!(provider = self.settings.id, %error, "a code cannot be exchanged");
-                self.unreachable()
+                tracing::warn!(provider = self.settings.id, %error, "failed to exchange an authorization code");
+                self.unreachable_error()
             }
-            // The answer itself may hold tokens.
+            // Do not include the response in the error, because it may contain tokens.
             RequestTokenError::Parse(..) | RequestTokenError::Other(_) => {
-                self.refused("gave an answer that cannot be read")
+                self.rejection("returned a malformed response")
             }
         }
     }
 
-    fn not_good(&self, error: &ClaimsVerificationError) -> Refusal {
-        let why = hanse_runtime::supervisor::chain(error);
-        tracing::warn!(provider = self.settings.id, why, "an ID token is not good");
-        self.refused(&format!("sent an ID token that is not good: {why}"))
+    fn invalid_token_error(&self, error: &ClaimsVerificationError) -> ProviderError {
+        let reason = hanse_runtime::supervisor::error_chain(error);
+        tracing::warn!(provider = self.settings.id, reason, "invalid ID token");
+        self.rejection(&format!("sent an invalid ID token: {reason}"))
     }
 }
 
-/// All claims beside each other, by their names.
-fn flat(claims: &IdTokenClaims<Claims, CoreGenderClaim>) -> Result<Map<String, Value>, Refusal> {
+/// Flattens all claims into one JSON map.
+fn flatten_claims(claims: &IdTokenClaims<ExtraClaims, CoreGenderClaim>) -> Result<Map<String, Value>, ProviderError> {
     match serde_json::to_value(claims) {
         Ok(Value::Object(claims)) => Ok(claims),
-        Ok(_) | Err(_) => Err(Refusal::Refused("the claims cannot be read".into())),
+        Ok(_) | Err(_) => Err(ProviderError::Refused("the claims cannot be read".into())),
     }
 }

@@ -1,10 +1,10 @@
-//! Which identity providers there are now: those of the servers' files, and those that are objects of the management API, which
-//! every server follows.
+//! Registry of identity providers: those in the server's configuration file, and the IdentityProvider objects, which
+//! every server watches.
 
 use super::Oidc;
 use super::provider::Provider;
 use super::settings::OidcIssuer;
-use crate::apiserver::backend::{Backend, failed};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::error::GatewayError;
 use crate::kinds;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
@@ -13,35 +13,35 @@ use hanse_api::status::{Reason, Status};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, chain};
-use hanse_state::objects::{ObjectEvent, ObjectKey, Page, Stored};
+use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_state::objects::{ObjectEvent, ObjectKey, Page, StoredObject};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Most providers that are objects.
-pub(crate) const MOST: usize = 32;
+/// Maximum number of IdentityProvider objects.
+pub(crate) const MAX_PROVIDERS: usize = 32;
 
-/// Providers as they were read, by the revision of their objects.
-type Read = BTreeMap<String, (i64, Arc<Provider>)>;
+/// Providers built from objects, by name, with the revision of each object.
+type LoadedProviders = BTreeMap<String, (i64, Arc<Provider>)>;
 
-/// All providers that are known now.
-pub(super) struct Registry {
+/// The current set of identity providers.
+pub(super) struct ProviderRegistry {
     external_url: String,
     clock: SharedClock,
-    /// Those of the files.
-    fixed: Vec<Arc<Provider>>,
+    /// Providers from the configuration file.
+    configured: Vec<Arc<Provider>>,
     all: RwLock<Arc<[Arc<Provider>]>>,
 }
 
-impl Registry {
-    pub(super) fn new(fixed: Vec<Arc<Provider>>, external_url: &str, clock: &SharedClock) -> Self {
+impl ProviderRegistry {
+    pub(super) fn new(configured: Vec<Arc<Provider>>, external_url: &str, clock: &SharedClock) -> Self {
         Self {
             external_url: external_url.to_owned(),
             clock: Arc::clone(clock),
-            all: RwLock::new(fixed.clone().into()),
-            fixed,
+            all: RwLock::new(configured.clone().into()),
+            configured,
         }
     }
 
@@ -49,98 +49,105 @@ impl Registry {
         Arc::clone(&self.all.read())
     }
 
-    /// The one of a file that has this id, or this issuer.
-    pub(super) fn of_files(&self, id: &str, issuer: &str) -> Option<&OidcIssuer> {
+    /// Returns the provider from the configuration file that has this ID or issuer.
+    pub(super) fn find_configured(&self, id: &str, issuer: &str) -> Option<&OidcIssuer> {
         let same = |p: &&OidcIssuer| p.id == id || p.issuer == issuer;
-        self.fixed.iter().map(|p| &p.settings).find(same)
+        self.configured.iter().map(|p| &p.settings).find(same)
     }
 
-    /// Takes over what the objects say. A file counts more than an object of its id or issuer: an ID token names its issuer
-    /// only, and two answers to who somebody is would be none.
-    fn take(&self, read: &Read) {
-        let mut all = self.fixed.clone();
-        for (_, provider) in read.values().take(MOST) {
+    /// Replaces the providers that come from objects. A configured provider takes precedence over an object with the
+    /// same ID or issuer, because an ID token names only its issuer and must map to exactly one provider.
+    fn replace(&self, loaded: &LoadedProviders) {
+        let mut all = self.configured.clone();
+        for (_, provider) in loaded.values().take(MAX_PROVIDERS) {
             let settings = &provider.settings;
-            let taken = all
+            let conflict = all
                 .iter()
                 .find(|p| p.settings.id == settings.id || p.settings.issuer == settings.issuer);
-            match taken {
+            match conflict {
                 None => all.push(Arc::clone(provider)),
                 Some(other) => tracing::warn!(
                     provider = settings.id,
                     other = other.settings.id,
-                    "an identity provider is left out: another has its name or issuer"
+                    "ignoring an identity provider: another one has the same name or issuer"
                 ),
             }
         }
         *self.all.write() = all.into();
     }
 
-    /// The provider that an object describes.
-    fn made(&self, backend: &Backend, stored: &Stored) -> Result<Provider, Box<Status>> {
-        let unusable = |why: String| {
-            let message = format!("the identity provider {:?} cannot be used: {why}", stored.name);
+    /// Builds the provider that a stored object describes.
+    fn build_provider(&self, backend: &Backend, stored: &StoredObject) -> Result<Provider, Box<Status>> {
+        let unusable = |reason: String| {
+            let message = format!("the identity provider {:?} cannot be used: {reason}", stored.name);
             Box::new(Status::new(Reason::InternalError, message))
         };
         let names = IDENTITY_PROVIDERS;
         let kind = kinds::find(names.group, names.version, names.plural);
-        let kind = kind.ok_or_else(|| unusable("it is of no kind".into()))?;
+        let kind = kind.ok_or_else(|| unusable("its kind is not registered".into()))?;
         let object = backend.present(kind, Backend::parse(stored)?)?;
         let object: IdentityProvider = serde_json::from_value(object).map_err(|error| unusable(error.to_string()))?;
-        let given = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
-        let (secret, ca) = (given(&object.spec.client_secret), given(&object.spec.ca_certificates));
+        let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
+        let (secret, ca) = (
+            non_empty(&object.spec.client_secret),
+            non_empty(&object.spec.ca_certificates),
+        );
         let clock = Arc::clone(&self.clock);
         let provider = Provider::new((&object).into(), secret, ca.as_deref(), &self.external_url, clock);
-        provider.map_err(|error: GatewayError| unusable(chain(&error)))
+        provider.map_err(|error: GatewayError| unusable(error_chain(&error)))
     }
 
-    /// The provider of that name as it stands in the store now, and nothing that was known of it before.
-    pub(super) async fn fresh(&self, backend: &Backend, name: &str) -> Result<Option<Arc<Provider>>, Box<Status>> {
-        if let Some(provider) = self.fixed.iter().find(|p| p.settings.id == name) {
+    /// Returns the named provider. For an object, it is built from the latest stored version, without cached metadata.
+    pub(super) async fn get_uncached(
+        &self,
+        backend: &Backend,
+        name: &str,
+    ) -> Result<Option<Arc<Provider>>, Box<Status>> {
+        if let Some(provider) = self.configured.iter().find(|p| p.settings.id == name) {
             return Ok(Some(Arc::clone(provider)));
         }
         let key = ObjectKey::new(&IDENTITY_PROVIDERS, "", name);
-        let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
-        let made = stored.map(|stored| self.made(backend, &stored)).transpose()?;
-        Ok(made.map(Arc::new))
+        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let built = stored.map(|stored| self.build_provider(backend, &stored)).transpose()?;
+        Ok(built.map(Arc::new))
     }
 
-    /// Reads all objects anew. Those that did not change keep what was learnt of their providers.
-    async fn load(&self, backend: &Backend, known: &Read) -> Result<Read, Box<Status>> {
+    /// Reloads all objects. Providers whose objects are unchanged keep their cached metadata.
+    async fn load(&self, backend: &Backend, current: &LoadedProviders) -> Result<LoadedProviders, Box<Status>> {
         let page = Page {
-            limit: i64::try_from(MOST).unwrap_or(i64::MAX),
+            limit: i64::try_from(MAX_PROVIDERS).unwrap_or(i64::MAX),
             local: true,
             ..Page::default()
         };
         let list = backend.objects.list(&IDENTITY_PROVIDERS, None, page).await;
-        let mut read = Read::new();
-        for stored in list.map_err(|e| failed(&e))?.items {
-            let same = known
+        let mut loaded = LoadedProviders::new();
+        for stored in list.map_err(|e| registry_error(&e))?.items {
+            let same = current
                 .get(&stored.name)
                 .filter(|(revision, _)| *revision == stored.revision);
             let provider = match same {
                 Some((_, provider)) => Arc::clone(provider),
-                None => match self.made(backend, &stored) {
+                None => match self.build_provider(backend, &stored) {
                     Ok(provider) => Arc::new(provider),
                     Err(status) => {
-                        tracing::error!(why = status.message, "an identity provider is left out");
+                        tracing::error!(why = status.message, "ignoring an unusable identity provider");
                         continue;
                     }
                 },
             };
-            read.insert(stored.name.clone(), (stored.revision, provider));
+            loaded.insert(stored.name.clone(), (stored.revision, provider));
         }
-        Ok(read)
+        Ok(loaded)
     }
 }
 
-/// Follows the providers that are objects in the background.
-pub(crate) fn follow(oidc: &Arc<Oidc>, backend: &Backend, supervisor: &Supervisor) {
-    let end = supervisor.shutdown_token().phase(Phase::Drain);
+/// Spawns the background watch on IdentityProvider objects.
+pub(crate) fn watch_providers(oidc: &Arc<Oidc>, backend: &Backend, supervisor: &Supervisor) {
+    let shutdown = supervisor.shutdown_token().phase(Phase::Drain);
     let task = run(Arc::clone(oidc), backend.clone());
     supervisor.spawn(TaskKind::BestEffort, "identity providers", async move {
         tokio::select! {
-            () = end.cancelled() => {}
+            () = shutdown.cancelled() => {}
             () = task => {}
         }
         Ok(())
@@ -150,19 +157,19 @@ pub(crate) fn follow(oidc: &Arc<Oidc>, backend: &Backend, supervisor: &Superviso
 async fn run(oidc: Arc<Oidc>, backend: Backend) {
     let registry = &oidc.registry;
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
-    let mut known = Read::new();
+    let mut current = LoadedProviders::new();
     loop {
         match backend.objects.watch(&IDENTITY_PROVIDERS, None, 0).await {
             Ok(mut changes) => loop {
-                // First of all what was there before, or came between two watches.
-                match registry.load(&backend, &known).await {
-                    Ok(read) => {
-                        registry.take(&read);
-                        known = read;
+                // Load first, to cover objects that existed before the watch or changed between two watches.
+                match registry.load(&backend, &current).await {
+                    Ok(loaded) => {
+                        registry.replace(&loaded);
+                        current = loaded;
                         backoff.reset();
                     }
                     Err(status) => {
-                        tracing::warn!(why = status.message, "the identity providers cannot be read");
+                        tracing::warn!(why = status.message, "failed to load the identity providers");
                         break;
                     }
                 }
@@ -177,7 +184,7 @@ async fn run(oidc: Arc<Oidc>, backend: Backend) {
                     break;
                 }
             },
-            Err(error) => tracing::debug!(%error, "identity providers cannot be watched"),
+            Err(error) => tracing::debug!(%error, "failed to watch the identity providers"),
         }
         backend.clock.sleep(backoff.next(backend.rng.as_ref())).await;
     }

@@ -1,5 +1,7 @@
-//! What a login hands to the browser and the client and wants back: sealed, so that nobody reads or makes it, with an end.
-//! So any server of any region goes on with what another one began, and beginning costs no place anywhere.
+//! Sealed login state that browsers and clients carry between steps.
+//!
+//! Each value is encrypted, authenticated and expires. Any server in any region can therefore continue a login that
+//! another one started, and starting a login stores nothing.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,148 +12,149 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Longest text that is opened.
-const MAX_TEXT: usize = 4096;
+/// Maximum length of a sealed value that is accepted.
+const MAX_SEALED_LEN: usize = 4096;
 
-/// Something that is handed out sealed. What is sealed as one kind is never taken as another.
+/// A value that is handed out sealed. A value sealed as one type never opens as another.
 pub(crate) trait Sealed: Serialize + DeserializeOwned {
-    /// Names the kind.
+    /// Associated data that binds the sealed value to its type.
     const PURPOSE: &'static [u8];
-    /// How long it holds.
-    const LIFE: Duration;
+    /// Lifetime of a new value.
+    const TTL: Duration;
 
-    /// When it ends.
+    /// Returns the expiry time.
     fn expires(&self) -> Timestamp;
 }
 
-/// A login that was begun. It stays with the browser, as a cookie.
+/// A login in progress. The browser stores it in a cookie.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Attempt {
-    /// Its own id: it is used up once.
+pub(super) struct LoginAttempt {
+    /// Unique ID, used to prevent replay.
     pub(super) id: String,
-    /// The provider that was chosen; a callback of another is refused.
+    /// ID of the chosen provider. A callback from any other provider is rejected.
     pub(super) provider: String,
-    /// `state` of the request.
+    /// OAuth `state` of the authorization request.
     pub(super) state: String,
-    /// `nonce` of the request.
+    /// OIDC `nonce` of the authorization request.
     pub(super) nonce: String,
-    /// Verifier of PKCE.
+    /// PKCE code verifier.
     pub(super) verifier: String,
-    /// What comes after it.
-    pub(super) then: Then,
-    /// Revision that the registry had when it began: a logout that came later counts.
+    /// Action to perform after the login.
+    pub(super) then: PostLoginAction,
+    /// Store revision at the start of the login. A later logout invalidates the attempt.
     pub(super) began: i64,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-/// What comes after a login in the browser.
+/// Action to perform after a browser login.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Then {
-    /// Nothing: the person sees who he is.
+pub(super) enum PostLoginAction {
+    /// Show a confirmation page.
     Nothing,
-    /// The `vcluster` CLI waits on its port for an access key.
+    /// Send an access key to the local port of the `vcluster` CLI.
     VclusterCli,
-    /// A client waits for a code, on a port of the person's machine or on his keyboard; it alone can make a key of it.
+    /// Give a code to a CLI, through a loopback port or by copy and paste. Only that client can exchange it for an
+    /// access key.
     Code {
-        /// SHA-256 of the client's verifier, in base64url.
+        /// PKCE challenge: SHA-256 of the client's verifier, in base64url.
         challenge: String,
         /// The client's port on the loopback address.
         port: Option<u16>,
-        /// What the client recognises its own request by.
+        /// Value by which the client recognizes its own request.
         state: String,
     },
-    /// A device waits for the person's word.
+    /// Ask the user to approve a device.
     Device {
-        /// The short code that it shows.
+        /// User code that the device shows.
         code: String,
     },
-    /// A client of ours waits to be told who the person is.
-    Client(Box<Ask>),
-    /// An administrator sees whether the provider works; nobody is logged in.
+    /// Redirect to an OIDC client with an authorization code.
+    Client(Box<AuthorizationRequest>),
+    /// Show the result of a test login, without logging in.
     Trial,
 }
 
-/// The right to try a provider, also one that nobody can log in by yet.
+/// Permission to run a test login with a provider, even a disabled one.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Ticket {
-    /// Its id.
+pub(super) struct TestLoginTicket {
+    /// ID of the provider.
     pub(super) provider: String,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-impl Sealed for Ticket {
+impl Sealed for TestLoginTicket {
     const PURPOSE: &'static [u8] = b"hanse oidc trial";
-    const LIFE: Duration = Duration::from_secs(3600);
+    const TTL: Duration = Duration::from_secs(3600);
 
     fn expires(&self) -> Timestamp {
         self.expires
     }
 }
 
-/// What a client of ours asked for, checked.
+/// A validated authorization request from an OIDC client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ask {
-    /// Its id.
+pub(super) struct AuthorizationRequest {
+    /// Client ID.
     pub(super) client: String,
-    /// Its uid: another of the same id has not asked.
+    /// UID of the client, so that a later client with the same ID cannot complete the request.
     #[serde(default)]
     pub(super) client_uid: String,
-    /// Where the person is led back to.
+    /// Redirect URI.
     pub(super) redirect: String,
-    /// What the client may know.
+    /// Requested scopes.
     pub(super) scopes: Vec<String>,
-    /// What it recognises its own request by.
+    /// OAuth `state`, returned to the client unchanged.
     pub(super) state: String,
-    /// What goes into its ID token.
+    /// Nonce to include in the ID token.
     pub(super) nonce: String,
-    /// SHA-256 of its verifier, in base64url.
+    /// PKCE challenge: SHA-256 of the client's verifier, in base64url.
     pub(super) challenge: String,
-    /// Whether the person must log in anew, whatever session he has at his provider.
+    /// True if the user must authenticate again, even with an active provider session (`prompt=login`).
     pub(super) fresh: bool,
-    /// How many seconds ago he may have done so at most.
+    /// Maximum time since the user last authenticated, in seconds.
     #[serde(default)]
     pub(super) max_age: Option<u64>,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-impl Sealed for Ask {
+impl Sealed for AuthorizationRequest {
     const PURPOSE: &'static [u8] = b"hanse oidc client ask";
-    const LIFE: Duration = Duration::from_secs(600);
+    const TTL: Duration = Duration::from_secs(600);
 
     fn expires(&self) -> Timestamp {
         self.expires
     }
 }
 
-/// The code that a client exchanges for tokens.
+/// An authorization code, which an OIDC client exchanges for tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Code {
-    /// Its own id: it is used up once.
+pub(super) struct AuthorizationCode {
+    /// Unique ID, used to prevent replay.
     pub(super) id: String,
-    /// What was asked for; only who asked may use it.
-    pub(super) ask: Ask,
+    /// The authorization request. Only its client may use the code.
+    pub(super) ask: AuthorizationRequest,
     /// Name of the user.
     pub(super) user: String,
-    /// Uid of the user.
+    /// UID of the user.
     pub(super) uid: String,
-    /// The login at his provider.
+    /// Name of the provider session.
     #[serde(default)]
     pub(super) session: String,
-    /// The address that his provider has verified.
+    /// Email address that the provider has verified.
     #[serde(default)]
     pub(super) verified_email: String,
-    /// When he logged in at his provider, if it tells.
+    /// Time at which the user authenticated at the provider, if reported.
     pub(super) auth_time: Option<Timestamp>,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-impl Sealed for Code {
+impl Sealed for AuthorizationCode {
     const PURPOSE: &'static [u8] = b"hanse oidc code";
-    const LIFE: Duration = Duration::from_secs(60);
+    const TTL: Duration = Duration::from_secs(60);
 
     fn expires(&self) -> Timestamp {
         self.expires
@@ -160,127 +163,127 @@ impl Sealed for Code {
 
 /// A refresh token.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Renewal {
-    /// Name of the login that it renews.
+pub(super) struct RefreshToken {
+    /// Name of the OidcGrant that the token refreshes.
     pub(super) grant: String,
-    /// It is good only until the next one is given.
+    /// Refresh count of the grant when the token was issued. The next refresh supersedes the token.
     pub(super) turn: u64,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-impl Sealed for Renewal {
+impl Sealed for RefreshToken {
     const PURPOSE: &'static [u8] = b"hanse oidc refresh token";
-    /// The login itself says how long.
-    const LIFE: Duration = Duration::ZERO;
+    /// Unused: the grant determines the lifetime.
+    const TTL: Duration = Duration::ZERO;
 
     fn expires(&self) -> Timestamp {
         self.expires
     }
 }
 
-/// An access token: good for the user info of one login, and for nothing else.
+/// An access token. It is valid only at the UserInfo endpoint, for one grant.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Pass {
-    /// Name of the login.
+pub(super) struct AccessToken {
+    /// Name of the OidcGrant.
     pub(super) grant: String,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-impl Sealed for Pass {
+impl Sealed for AccessToken {
     const PURPOSE: &'static [u8] = b"hanse oidc access token";
-    const LIFE: Duration = Duration::from_secs(600);
+    const TTL: Duration = Duration::from_secs(600);
 
     fn expires(&self) -> Timestamp {
         self.expires
     }
 }
 
-impl Sealed for Attempt {
+impl Sealed for LoginAttempt {
     const PURPOSE: &'static [u8] = b"hanse oidc attempt";
-    const LIFE: Duration = Duration::from_secs(600);
+    const TTL: Duration = Duration::from_secs(600);
 
     fn expires(&self) -> Timestamp {
         self.expires
     }
 }
 
-/// The right to make one key for a user, for the client with the verifier.
+/// A one-time code that the CLI with the matching PKCE verifier exchanges for an access key.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Grant {
-    /// Its own id: it is used up once.
+pub(super) struct CliLoginCode {
+    /// Unique ID, used to prevent replay.
     pub(super) id: String,
     /// Name of the user.
     pub(super) user: String,
-    /// Uid of the user.
+    /// UID of the user.
     pub(super) uid: String,
-    /// The login at his provider.
+    /// Name of the provider session.
     #[serde(default)]
     pub(super) session: String,
-    /// SHA-256 of the client's verifier, in base64url.
+    /// PKCE challenge: SHA-256 of the client's verifier, in base64url.
     pub(super) challenge: String,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-impl Sealed for Grant {
+impl Sealed for CliLoginCode {
     const PURPOSE: &'static [u8] = b"hanse login grant";
-    const LIFE: Duration = Duration::from_secs(300);
+    const TTL: Duration = Duration::from_secs(300);
 
     fn expires(&self) -> Timestamp {
         self.expires
     }
 }
 
-/// A device that waits. Only it has this, so only it gets the key.
+/// Device code of a pending device login. Only the device has it, so only the device can collect the access key.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Device {
-    /// The short code that it shows.
+pub(super) struct DeviceCode {
+    /// User code that the device shows.
     pub(super) code: String,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-impl Sealed for Device {
+impl Sealed for DeviceCode {
     const PURPOSE: &'static [u8] = b"hanse login device";
-    const LIFE: Duration = Duration::from_secs(600);
+    const TTL: Duration = Duration::from_secs(600);
 
     fn expires(&self) -> Timestamp {
         self.expires
     }
 }
 
-/// A person who was asked whether the device with this code may log in as him.
+/// A pending prompt for a logged-in user to approve a device.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Question {
-    /// Its own id: it is answered once.
+pub(super) struct DeviceConfirmation {
+    /// Unique ID, used to prevent replay.
     pub(super) id: String,
     /// Name of the user.
     pub(super) user: String,
-    /// Uid of the user.
+    /// UID of the user.
     pub(super) uid: String,
-    /// The login at his provider.
+    /// Name of the provider session.
     #[serde(default)]
     pub(super) session: String,
-    /// The short code that the device shows.
+    /// User code that the device shows.
     pub(super) code: String,
-    /// When it ends.
+    /// Expiry time.
     pub(super) expires: Timestamp,
 }
 
-impl Sealed for Question {
+impl Sealed for DeviceConfirmation {
     const PURPOSE: &'static [u8] = b"hanse login question";
-    const LIFE: Duration = Duration::from_secs(300);
+    const TTL: Duration = Duration::from_secs(300);
 
     fn expires(&self) -> Timestamp {
         self.expires
     }
 }
 
-/// Opens a sealed text; nothing for one that is not ours, not of this kind, or over.
+/// Opens a sealed value. Returns `None` if it is forged, of another type or expired.
 pub(crate) fn open<T: Sealed>(sealer: &Sealer, now: Timestamp, text: &str) -> Option<T> {
-    if text.len() > MAX_TEXT {
+    if text.len() > MAX_SEALED_LEN {
         return None;
     }
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
@@ -289,7 +292,7 @@ pub(crate) fn open<T: Sealed>(sealer: &Sealer, now: Timestamp, text: &str) -> Op
     (now < value.expires()).then_some(value)
 }
 
-/// Seals a value; nothing when the cipher fails.
+/// Seals a value. Returns `None` if serialization or encryption fails.
 pub(crate) fn seal<T: Sealed>(sealer: &Sealer, rng: &dyn Rng, value: &T) -> Option<String> {
     let plain = zeroize::Zeroizing::new(serde_json::to_vec(value).ok()?);
     let sealed = sealer.seal(rng, &plain, T::PURPOSE).ok()?;
@@ -308,7 +311,7 @@ mod tests {
 
     impl Sealed for Other {
         const PURPOSE: &'static [u8] = b"other";
-        const LIFE: Duration = Duration::from_secs(1);
+        const TTL: Duration = Duration::from_secs(1);
 
         fn expires(&self) -> Timestamp {
             self.expires
@@ -316,37 +319,43 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_in_time_as_what_it_is_and_unchanged() {
+    fn sealed_value_opens_only_unexpired_unmodified_and_as_its_own_type() {
         let rng = SeededRng::new(7);
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
         let (now, end) = (Timestamp::from_millis(1_000), Timestamp::from_millis(2_000));
-        let attempt = Attempt {
+        let attempt = LoginAttempt {
             id: "1".into(),
             provider: "corp".into(),
             state: "s".into(),
             nonce: "n".into(),
             verifier: "v".into(),
-            then: Then::VclusterCli,
+            then: PostLoginAction::VclusterCli,
             began: 1,
             expires: end,
         };
         let text = seal(&sealer, &rng, &attempt).unwrap();
-        let opened: Attempt = open(&sealer, now, &text).unwrap();
-        assert_eq!((opened.id.as_str(), opened.then), ("1", Then::VclusterCli));
-        assert!(open::<Attempt>(&sealer, end, &text).is_none(), "it is over");
-        assert!(open::<Other>(&sealer, now, &text).is_none(), "it is something else");
+        let opened: LoginAttempt = open(&sealer, now, &text).unwrap();
+        assert_eq!((opened.id.as_str(), opened.then), ("1", PostLoginAction::VclusterCli));
+        assert!(
+            open::<LoginAttempt>(&sealer, end, &text).is_none(),
+            "the value has expired"
+        );
+        assert!(
+            open::<Other>(&sealer, now, &text).is_none(),
+            "the value has another type"
+        );
         let other = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
-        assert!(open::<Attempt>(&other, now, &text).is_none());
+        assert!(open::<LoginAttempt>(&other, now, &text).is_none());
         for i in 0..text.len() {
             let mut changed = text.clone().into_bytes();
             changed[i] = if changed[i] == b'A' { b'B' } else { b'A' };
             let changed = String::from_utf8(changed).unwrap();
             let same = URL_SAFE_NO_PAD.decode(&changed).ok() == URL_SAFE_NO_PAD.decode(&text).ok();
             assert!(
-                same || open::<Attempt>(&sealer, now, &changed).is_none(),
+                same || open::<LoginAttempt>(&sealer, now, &changed).is_none(),
                 "character {i}"
             );
         }
-        assert!(open::<Attempt>(&sealer, now, &"A".repeat(MAX_TEXT + 1)).is_none());
+        assert!(open::<LoginAttempt>(&sealer, now, &"A".repeat(MAX_SEALED_LEN + 1)).is_none());
     }
 }

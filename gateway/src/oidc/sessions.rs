@@ -1,72 +1,80 @@
-//! Logins as their providers know them. Whatever comes from a login names its session, and is made only while that goes on; so a
-//! provider that ends one ends all of it, whichever server it speaks to, and nothing that was under way slips through.
+//! Identity provider sessions.
+//!
+//! Every credential from a login refers to its session, and can be created only while the session is active. When a
+//! provider ends a session at any server, all its credentials are revoked, including those of logins in flight.
 
-use super::people::{Fault, Known};
-use super::provider::Refusal;
-use crate::apiserver::backend::{Backend, failed};
+use super::people::{AuthenticatedUser, LoginError};
+use super::provider::ProviderError;
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::keys::{new_meta, stored_json};
 use hanse_api::Timestamp;
 use hanse_api::kinds::{ACCESS_KEYS, KindName, LOGIN_SESSIONS, OIDC_GRANTS};
 use hanse_api::resources::{LoginSession, LoginSessionSpec};
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long it is known that a session was ended, or somebody logged out everywhere: logins that began before, and ID tokens
-/// that are credentials, are over by then.
-const REMEMBERED: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Codes of a login may become a key so much later, which then holds as long as any other.
-const PENDING: Duration = Duration::from_secs(3600);
-/// Tries of a transaction that somebody else's change came before.
-const TRIES: usize = 5;
-/// Objects taken away by one transaction.
-const AT_ONCE: usize = 32;
-/// Hex digits of a hash in a name: 160 bits.
-const DIGITS: usize = 40;
+/// Time for which an ended session or a global logout is recorded. Earlier logins and ID tokens have expired by then.
+const ENDED_SESSION_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Extra session lifetime that covers codes which are exchanged for a key some time after the login.
+const PENDING_CODE_ALLOWANCE: Duration = Duration::from_secs(3600);
+/// Maximum number of attempts of a transaction that conflicts with other writes.
+const MAX_ATTEMPTS: usize = 5;
+/// Maximum number of objects deleted per transaction.
+const DELETE_BATCH_SIZE: usize = 32;
+/// Number of hex digits of the hash in a session name (160 bits).
+const NAME_DIGITS: usize = 40;
 
-/// Name of the session that an issuer calls `sid`. Whoever knows that can end it, so it is not kept itself.
+/// Returns the object name for an issuer's session ID. The ID is hashed, because knowing it is enough to end the
+/// session.
 pub(crate) fn session_name(issuer: &str, sid: &str) -> String {
     let hash = sha256_hex(format!("{issuer}\0{sid}").as_bytes());
-    format!("s-{}", &hash[..DIGITS])
+    format!("s-{}", &hash[..NAME_DIGITS])
 }
 
-/// A login that is about to count.
+/// A login that is about to be committed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Login<'a> {
-    /// Its own id.
+pub(super) struct PendingLogin<'a> {
+    /// Unique ID of the login.
     pub(super) id: &'a str,
-    /// Revision that the registry had when it began.
-    pub(super) began: i64,
-    /// How long its keys hold.
-    pub(super) life: Duration,
+    /// Store revision at the start of the login.
+    pub(super) start_revision: i64,
+    /// Lifetime of the keys that it creates.
+    pub(super) key_ttl: Duration,
 }
 
-/// What a provider ends: a session, or without one all those of a person.
+/// Target of a logout: one session, or all sessions of an identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ended {
-    /// Name of the identity; empty when it is not told.
+pub(super) struct LogoutTarget {
+    /// Name of the identity. Empty if the provider did not send a subject.
     pub(super) identity: String,
-    /// Name of the session; empty when all are meant.
+    /// Name of the session. Empty means all sessions of the identity.
     pub(super) session: String,
 }
 
-fn key(name: &str) -> ObjectKey {
+fn session_key(name: &str) -> ObjectKey {
     ObjectKey::new(&LOGIN_SESSIONS, "", name)
 }
 
-fn over() -> Fault {
-    let why = "the identity provider has ended this login meanwhile; log in again";
-    Fault::Refused(Refusal::Refused(why.into()))
+fn session_ended_error() -> LoginError {
+    let reason = "the identity provider has ended this session; log in again";
+    LoginError::Refused(ProviderError::Refused(reason.into()))
 }
 
-fn busy() -> Box<Status> {
-    Box::new(Status::new(Reason::ServiceUnavailable, "too much changed at once; try again").retry_after(1))
+fn conflict_error() -> Box<Status> {
+    Box::new(
+        Status::new(
+            Reason::ServiceUnavailable,
+            "the request conflicted with concurrent changes; try again",
+        )
+        .retry_after(1),
+    )
 }
 
-fn read(stored: &Stored) -> Result<LoginSessionSpec, Box<Status>> {
+fn decode(stored: &StoredObject) -> Result<LoginSessionSpec, Box<Status>> {
     let session: Result<LoginSession, _> = serde_json::from_slice(&stored.value);
     session.map(|session| session.spec).map_err(|_| {
         let message = format!("the stored login session {:?} cannot be read", stored.name);
@@ -74,7 +82,12 @@ fn read(stored: &Stored) -> Result<LoginSessionSpec, Box<Status>> {
     })
 }
 
-fn write(backend: &Backend, name: &str, spec: LoginSessionSpec, old: Option<&Stored>) -> Result<Op, Box<Status>> {
+fn upsert_op(
+    backend: &Backend,
+    name: &str,
+    spec: LoginSessionSpec,
+    old: Option<&StoredObject>,
+) -> Result<Op, Box<Status>> {
     let session = LoginSession {
         api_version: LOGIN_SESSIONS.api_version(),
         kind: LOGIN_SESSIONS.kind.into(),
@@ -82,7 +95,7 @@ fn write(backend: &Backend, name: &str, spec: LoginSessionSpec, old: Option<&Sto
         spec,
         status: (),
     };
-    let (key, value) = (key(name), stored_json(&session)?);
+    let (key, value) = (session_key(name), stored_json(&session)?);
     Ok(match old {
         None => Op::Create { key, value },
         Some(old) => Op::Update {
@@ -93,51 +106,54 @@ fn write(backend: &Backend, name: &str, spec: LoginSessionSpec, old: Option<&Sto
     })
 }
 
-/// What begins a session, or goes on with it, in the transaction of its login; a fault when the provider has ended it, or logged
-/// the person out since the login began.
-pub(super) async fn begin(
+/// Returns the operations that start or extend a session in the login's transaction. Fails if the provider has ended
+/// the session, or has logged the user out since the login started.
+pub(super) async fn start_session_ops(
     backend: &Backend,
-    login: Login<'_>,
+    login: PendingLogin<'_>,
     identity: &str,
-    known: &Known,
-) -> Result<Vec<Op>, Fault> {
-    // A logout everywhere stands under the name of the identity, and its revision says when it was.
-    let marker = key(identity);
-    let everywhere = backend.objects.get(&marker).await.map_err(|e| failed(&e))?;
-    let revision = everywhere.map_or(0, |stored| stored.revision);
-    if revision > login.began {
-        return Err(over());
+    logged_in: &AuthenticatedUser,
+) -> Result<Vec<Op>, LoginError> {
+    // A global logout is stored under the identity's name, and its revision orders it relative to the login.
+    let marker = session_key(identity);
+    let global_logout = backend.objects.get(&marker).await.map_err(|e| registry_error(&e))?;
+    let revision = global_logout.map_or(0, |stored| stored.revision);
+    if revision > login.start_revision {
+        return Err(session_ended_error());
     }
-    let none_since = Op::Require { key: marker, revision };
-    let stored = backend.objects.get(&key(&known.session)).await;
-    let stored = stored.map_err(|e| failed(&e))?;
+    let require_no_logout = Op::Require { key: marker, revision };
+    let stored = backend.objects.get(&session_key(&logged_in.session)).await;
+    let stored = stored.map_err(|e| registry_error(&e))?;
     let now = backend.clock.wall();
     let mut spec = LoginSessionSpec {
         identity: identity.to_owned(),
-        user: known.user.clone(),
+        user: logged_in.user.clone(),
         ended: None,
-        expires: now.plus(login.life).plus(PENDING),
+        expires: now.plus(login.key_ttl).plus(PENDING_CODE_ALLOWANCE),
     };
-    if let Some(old) = stored.as_ref().map(read).transpose()? {
+    if let Some(old) = stored.as_ref().map(decode).transpose()? {
         if old.ended.is_some() || old.identity != identity {
-            return Err(over());
+            return Err(session_ended_error());
         }
         spec.expires = spec.expires.max(old.expires);
     }
-    Ok(vec![none_since, write(backend, &known.session, spec, stored.as_ref())?])
+    Ok(vec![
+        require_no_logout,
+        upsert_op(backend, &logged_in.session, spec, stored.as_ref())?,
+    ])
 }
 
-/// Requires that a session goes on. What is older than sessions has none.
-pub(super) async fn goes_on(backend: &Backend, name: &str) -> Result<Option<Op>, Fault> {
+/// Returns an operation that requires the session to be active, or `None` if the login has no session.
+pub(super) async fn require_active_session(backend: &Backend, name: &str) -> Result<Option<Op>, LoginError> {
     if name.is_empty() {
         return Ok(None);
     }
-    let key = key(name);
-    let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
-    let stored = stored.ok_or_else(over)?;
-    let session = read(&stored)?;
+    let key = session_key(name);
+    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = stored.ok_or_else(session_ended_error)?;
+    let session = decode(&stored)?;
     if session.ended.is_some() || session.expires <= backend.clock.wall() {
-        return Err(over());
+        return Err(session_ended_error());
     }
     Ok(Some(Op::Require {
         key,
@@ -145,124 +161,145 @@ pub(super) async fn goes_on(backend: &Backend, name: &str) -> Result<Option<Op>,
     }))
 }
 
-/// Whether a session is one of ours that goes on, as this server knows it: strangers who ask must not be a load on the leader.
-pub(super) async fn is_known(backend: &Backend, name: &str) -> Result<bool, Box<Status>> {
-    let stored = backend.objects.get_local(&key(name)).await.map_err(|e| failed(&e))?;
-    let session = stored.as_ref().map(read).transpose()?;
+/// Returns true if the session exists and has not ended. It reads local state, so that unauthenticated requests cannot
+/// load the leader.
+pub(super) async fn is_active_session(backend: &Backend, name: &str) -> Result<bool, Box<Status>> {
+    let stored = backend
+        .objects
+        .get_local(&session_key(name))
+        .await
+        .map_err(|e| registry_error(&e))?;
+    let session = stored.as_ref().map(decode).transpose()?;
     Ok(session.is_some_and(|session| session.ended.is_none()))
 }
 
-/// Ends logins, and takes away what came from them: access keys, and logins at clients of ours. Says how much.
-pub(super) async fn end(backend: &Backend, what: &Ended) -> Result<usize, Box<Status>> {
+/// Ends sessions and deletes the access keys and OIDC grants that derive from them. Returns the number of deleted
+/// objects.
+pub(super) async fn end_sessions(backend: &Backend, target: &LogoutTarget) -> Result<usize, Box<Status>> {
     let mut ended = BTreeSet::new();
-    if what.session.is_empty() {
-        // First, so that no login that is under way begins a session which is not found below.
-        mark(backend, &what.identity, &what.identity).await?;
-        for name in sessions_of(backend, &what.identity).await? {
-            mark(backend, &name, &what.identity).await?;
+    if target.session.is_empty() {
+        // Mark the identity first, so that a login in flight cannot start a session that the scan below misses.
+        mark_ended(backend, &target.identity, &target.identity).await?;
+        for name in active_sessions(backend, &target.identity).await? {
+            mark_ended(backend, &name, &target.identity).await?;
             ended.insert(name);
         }
     } else {
-        mark(backend, &what.session, &what.identity).await?;
-        ended.insert(what.session.clone());
+        mark_ended(backend, &target.session, &target.identity).await?;
+        ended.insert(target.session.clone());
     }
-    let keys = take_away(backend, &ACCESS_KEYS, &ended).await?;
-    Ok(keys + take_away(backend, &OIDC_GRANTS, &ended).await?)
+    let keys = delete_derived(backend, &ACCESS_KEYS, &ended).await?;
+    Ok(keys + delete_derived(backend, &OIDC_GRANTS, &ended).await?)
 }
 
-/// Notes that a session has ended, whether it was known or not.
-async fn mark(backend: &Backend, name: &str, identity: &str) -> Result<(), Box<Status>> {
-    for _ in 0..TRIES {
-        let stored = backend.objects.get(&key(name)).await.map_err(|e| failed(&e))?;
+/// Records that a session has ended, whether or not it was known.
+async fn mark_ended(backend: &Backend, name: &str, identity: &str) -> Result<(), Box<Status>> {
+    for _ in 0..MAX_ATTEMPTS {
+        let stored = backend
+            .objects
+            .get(&session_key(name))
+            .await
+            .map_err(|e| registry_error(&e))?;
         let now = backend.clock.wall();
-        let mut spec = stored.as_ref().map(read).transpose()?.unwrap_or_default();
+        let mut spec = stored.as_ref().map(decode).transpose()?.unwrap_or_default();
         if spec.identity.is_empty() {
             identity.clone_into(&mut spec.identity);
         }
         spec.ended = Some(now);
-        spec.expires = spec.expires.max(now.plus(REMEMBERED));
+        spec.expires = spec.expires.max(now.plus(ENDED_SESSION_RETENTION));
         match backend
             .objects
-            .commit(vec![write(backend, name, spec, stored.as_ref())?])
+            .commit(vec![upsert_op(backend, name, spec, stored.as_ref())?])
             .await
         {
             Ok(_) => return Ok(()),
-            Err(ObjectError::Failed { .. }) => {}
-            Err(error) => return Err(failed(&error)),
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(registry_error(&error)),
         }
     }
-    Err(busy())
+    Err(conflict_error())
 }
 
-/// Every object of a kind, page by page.
-async fn each(backend: &Backend, kind: &KindName, mut look: impl FnMut(&Stored) + Send) -> Result<(), Box<Status>> {
-    let mut pages = backend.objects.walk(kind, None);
-    while let Some(list) = pages.next().await.map_err(|e| failed(&e))? {
-        list.items.iter().for_each(&mut look);
+/// Calls `visit` for every object of a kind, page by page.
+async fn for_each_object(
+    backend: &Backend,
+    kind: &KindName,
+    mut visit: impl FnMut(&StoredObject) + Send,
+) -> Result<(), Box<Status>> {
+    let mut pages = backend.objects.pager(kind, None);
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        list.items.iter().for_each(&mut visit);
     }
     Ok(())
 }
 
-/// The sessions of a person that go on.
-async fn sessions_of(backend: &Backend, identity: &str) -> Result<Vec<String>, Box<Status>> {
-    let mut found = Vec::new();
-    let look = |stored: &Stored| {
-        if read(stored).is_ok_and(|session| session.identity == identity && session.ended.is_none()) {
-            found.push(stored.name.clone());
+/// Returns the names of an identity's active sessions.
+async fn active_sessions(backend: &Backend, identity: &str) -> Result<Vec<String>, Box<Status>> {
+    let mut names = Vec::new();
+    let visit = |stored: &StoredObject| {
+        if decode(stored).is_ok_and(|session| session.identity == identity && session.ended.is_none()) {
+            names.push(stored.name.clone());
         }
     };
-    each(backend, &LOGIN_SESSIONS, look).await?;
-    Ok(found)
+    for_each_object(backend, &LOGIN_SESSIONS, visit).await?;
+    Ok(names)
 }
 
-/// As much as has to be known of an object that may come from a login.
+/// The part of a stored object that names its session.
 #[derive(Deserialize)]
-struct Comes {
-    spec: Origin,
+struct SessionBound {
+    spec: SessionBoundSpec,
 }
 
 #[derive(Deserialize)]
-struct Origin {
+struct SessionBoundSpec {
     #[serde(default)]
     session: String,
 }
 
-/// Takes away the objects of a kind that came from `ended`. None is added meanwhile: whoever makes one requires that its session
-/// goes on.
-async fn take_away(backend: &Backend, kind: &KindName, ended: &BTreeSet<String>) -> Result<usize, Box<Status>> {
-    let mut gone = 0;
-    for _ in 0..TRIES {
+/// Deletes the objects of a kind that derive from the `ended` sessions. No new ones can appear, because creating one
+/// requires an active session.
+async fn delete_derived(backend: &Backend, kind: &KindName, ended: &BTreeSet<String>) -> Result<usize, Box<Status>> {
+    let mut deleted = 0;
+    for _ in 0..MAX_ATTEMPTS {
         let mut ops = Vec::new();
-        let look = |stored: &Stored| {
-            let comes = serde_json::from_slice::<Comes>(&stored.value);
-            if comes.is_ok_and(|object| ended.contains(&object.spec.session)) {
+        let visit = |stored: &StoredObject| {
+            let parsed = serde_json::from_slice::<SessionBound>(&stored.value);
+            if parsed.is_ok_and(|object| ended.contains(&object.spec.session)) {
                 ops.push(Op::Delete {
                     key: ObjectKey::new(kind, "", &stored.name),
                     expected: stored.revision,
                 });
             }
         };
-        each(backend, kind, look).await?;
-        let mut whole = true;
-        for ops in ops.chunks(AT_ONCE) {
+        for_each_object(backend, kind, visit).await?;
+        let mut complete = true;
+        for ops in ops.chunks(DELETE_BATCH_SIZE) {
             match backend.objects.commit(ops.to_vec()).await {
-                Ok(_) => gone += ops.len(),
-                // One of them was changed, or is gone: the others are found again.
-                Err(ObjectError::Failed { .. }) => whole = false,
-                Err(error) => return Err(failed(&error)),
+                Ok(_) => deleted += ops.len(),
+                // One of the objects was changed or deleted. The next scan finds the rest.
+                Err(ObjectError::PreconditionFailed { .. }) => complete = false,
+                Err(error) => return Err(registry_error(&error)),
             }
         }
-        if whole {
-            return Ok(gone);
+        if complete {
+            return Ok(deleted);
         }
     }
-    Err(busy())
+    Err(conflict_error())
 }
 
-/// When a session, or everything of an identity, was ended, as this server knows it.
+/// Returns when a session, or all sessions of an identity, ended according to local state.
 pub(crate) async fn ended_at(objects: &Objects, name: &str) -> Result<Option<Timestamp>, Box<Status>> {
-    let stored = objects.get_local(&key(name)).await.map_err(|e| failed(&e))?;
-    Ok(stored.as_ref().map(read).transpose()?.and_then(|session| session.ended))
+    let stored = objects
+        .get_local(&session_key(name))
+        .await
+        .map_err(|e| registry_error(&e))?;
+    Ok(stored
+        .as_ref()
+        .map(decode)
+        .transpose()?
+        .and_then(|session| session.ended))
 }
 
 #[cfg(test)]
@@ -270,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_has_another_name_at_each_issuer_and_none_tells_its_id() {
+    fn session_name_depends_on_issuer_and_hides_the_id() {
         let name = session_name("https://a", "canary");
         assert!(name != session_name("https://b", "canary") && name != session_name("https://a", "other"));
         assert!(!name.contains("canary") && hanse_api::name::check_label(&name).is_ok());

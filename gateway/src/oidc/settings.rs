@@ -1,4 +1,4 @@
-//! What an administrator says about an identity provider.
+//! Configuration of an identity provider.
 
 use hanse_api::name::check_label;
 use hanse_api::resources::IdentityProvider;
@@ -6,65 +6,66 @@ use openidconnect::url::Url;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// Words that stand in the place of a provider's id in paths.
-const RESERVED: [&str; 6] = ["device", "exchange", "info", "oidc", "password", "token"];
+/// Path segments under `/auth/` that cannot be used as provider IDs.
+const RESERVED_IDS: [&str; 6] = ["device", "exchange", "info", "oidc", "password", "token"];
 
-/// An identity provider, as a section `[[oidc]]` of `server.toml` describes it: the same on every server.
+/// An `[[oidc]]` section of `server.toml`, which configures one identity provider. It must be the same on every server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OidcIssuer {
-    /// Name in paths, a DNS label: the redirect URI to register is `<external_url>/auth/<id>/callback`.
+    /// ID of the provider, a DNS label. The redirect URI to register is `<external_url>/auth/<id>/callback`.
     pub id: String,
-    /// Name on the button of the login page.
+    /// Label of the provider's button on the login page.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub display_name: String,
-    /// Issuer: `https://...`, exactly as in its tokens.
+    /// Issuer URL (`https://...`), exactly as it appears in the provider's tokens.
     pub issuer: String,
-    /// Id that the provider gave Hanse.
+    /// Client ID that the provider issued for Hanse.
     pub client_id: String,
-    /// File of mode 0600 with the secret that the provider gave Hanse. None for a public client.
+    /// File with mode 0600 that contains the client secret. Omit it for a public client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_secret_file: Option<PathBuf>,
-    /// File with the certificates of the authority that the provider's certificate comes from; the system's by default.
+    /// File with the CA certificates that verify the provider. Defaults to the system roots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
-    /// Scopes to ask for, beside `openid`.
+    /// Scopes to request in addition to `openid`.
     #[serde(default = "default_scopes")]
     pub scopes: Vec<String>,
-    /// Claim that a new user's name is made of.
+    /// Claim from which the name of a new user is derived.
     #[serde(default = "default_username_claim")]
     pub username_claim: String,
-    /// What the name of a new user begins with.
+    /// Prefix for the names of new users.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub username_prefix: String,
-    /// Claim with the groups.
+    /// Claim that lists the user's groups.
     #[serde(default = "default_groups_claim")]
     pub groups_claim: String,
-    /// Groups that are taken over, `*` standing for any text; the others are passed over.
-    #[serde(default = "everything")]
+    /// Patterns of the provider's groups to import. `*` matches any text.
+    #[serde(default = "match_all")]
     pub groups: Vec<String>,
-    /// What the names of its groups begin with here, so that no provider names those of another. `<id>:` by default.
+    /// Prefix for the names of imported groups, so that one provider cannot assign another's groups. Defaults to
+    /// `<id>:`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups_prefix: Option<String>,
-    /// Whether somebody who was never here becomes a user by logging in.
-    #[serde(default = "yes")]
+    /// If true, a first login creates a user.
+    #[serde(default = "default_true")]
     pub create_users: bool,
-    /// Only members of these groups of the provider may log in, `*` standing for any text. Everybody by default.
-    #[serde(default = "everything")]
+    /// Patterns of the provider's groups whose members may log in. `*` matches any text and is the default.
+    #[serde(default = "match_all")]
     pub allowed_groups: Vec<String>,
-    /// Only those with a verified address in one of these domains may log in. Everybody by default.
+    /// If set, only users with a verified email address in one of these domains may log in.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_domains: Vec<String>,
-    /// Audiences whose ID tokens the API takes as credentials. None by default.
+    /// Audiences whose ID tokens the API accepts as credentials. Defaults to none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub api_audiences: Vec<String>,
-    /// Whether nobody can log in by it but for a test.
+    /// If true, the provider can be used only for test logins.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
 }
 
 impl From<&IdentityProvider> for OidcIssuer {
-    /// What an object says, whose defaults were filled in when it was written.
+    /// Converts an IdentityProvider object. Its defaults were applied when it was written.
     fn from(provider: &IdentityProvider) -> Self {
         let spec = provider.spec.clone();
         Self {
@@ -89,8 +90,8 @@ impl From<&IdentityProvider> for OidcIssuer {
     }
 }
 
-/// Where an object of the API has what a section of a file calls `key`.
-pub(crate) fn field_of(key: &str) -> &'static str {
+/// Returns the IdentityProvider field that corresponds to a key of the configuration file.
+pub(crate) fn api_field_for(key: &str) -> &'static str {
     match key {
         "id" => "metadata.name",
         "issuer" => "spec.issuerUrl",
@@ -113,44 +114,41 @@ pub(crate) fn default_groups_claim() -> String {
     "groups".into()
 }
 
-pub(crate) fn everything() -> Vec<String> {
+pub(crate) fn match_all() -> Vec<String> {
     vec!["*".into()]
 }
 
-const fn yes() -> bool {
+const fn default_true() -> bool {
     true
 }
 
 impl OidcIssuer {
-    /// Every fault: key and text.
-    pub fn faults(&self) -> Vec<(&'static str, String)> {
-        let mut faults = Vec::new();
-        if let Err(why) = check_label(&self.id) {
-            faults.push(("id", format!("{:?}: {why}", self.id)));
-        } else if RESERVED.contains(&self.id.as_str()) {
-            faults.push((
-                "id",
-                format!("{:?} has another meaning in paths: choose another", self.id),
-            ));
+    /// Validates the settings and returns the key and message of each error.
+    pub fn validate(&self) -> Vec<(&'static str, String)> {
+        let mut errors = Vec::new();
+        if let Err(reason) = check_label(&self.id) {
+            errors.push(("id", format!("{:?}: {reason}", self.id)));
+        } else if RESERVED_IDS.contains(&self.id.as_str()) {
+            errors.push(("id", format!("{:?} is reserved: choose another ID", self.id)));
         }
         match Url::parse(&self.issuer) {
             Ok(url) if url.scheme() == "https" && url.query().is_none() && url.fragment().is_none() => {}
-            Ok(_) => faults.push(("issuer", "must begin with https:// and have no query".into())),
-            Err(error) => faults.push(("issuer", format!("{:?} is no URL: {error}", self.issuer))),
+            Ok(_) => errors.push(("issuer", "must begin with https:// and have no query".into())),
+            Err(error) => errors.push(("issuer", format!("{:?} is not a valid URL: {error}", self.issuer))),
         }
         if self.client_id.is_empty() {
-            faults.push(("client_id", "must be the id that the provider gave".into()));
+            errors.push(("client_id", "must be the client ID that the provider issued".into()));
         }
         if self.api_audiences.iter().any(String::is_empty) {
-            faults.push(("api_audiences", "an audience is empty".into()));
+            errors.push(("api_audiences", "an audience is empty".into()));
         }
         if self.groups_prefix().starts_with("system:") {
-            faults.push(("groups_prefix", "must not begin with system:".into()));
+            errors.push(("groups_prefix", "must not begin with system:".into()));
         }
-        faults
+        errors
     }
 
-    /// What people know it by.
+    /// Returns the display name, or the ID if there is none.
     pub(crate) fn title(&self) -> &str {
         if self.display_name.is_empty() {
             &self.id
@@ -159,18 +157,18 @@ impl OidcIssuer {
         }
     }
 
-    /// What the names of its groups begin with here.
+    /// Returns the prefix for the names of imported groups.
     pub(crate) fn groups_prefix(&self) -> String {
         self.groups_prefix.clone().unwrap_or_else(|| format!("{}:", self.id))
     }
 }
 
-/// Whether one of `patterns` fits `text`. Only `*` is special: it stands for any text, also none.
-pub(crate) fn fits(patterns: &[String], text: &str) -> bool {
-    patterns.iter().any(|pattern| fits_one(pattern, text))
+/// Returns true if `text` matches any of `patterns`. The only wildcard is `*`, which matches any text, including none.
+pub(crate) fn matches_any_pattern(patterns: &[String], text: &str) -> bool {
+    patterns.iter().any(|pattern| matches_pattern(pattern, text))
 }
 
-fn fits_one(pattern: &str, text: &str) -> bool {
+fn matches_pattern(pattern: &str, text: &str) -> bool {
     let Some((head, rest)) = pattern.split_once('*') else {
         return pattern == text;
     };
@@ -180,7 +178,7 @@ fn fits_one(pattern: &str, text: &str) -> bool {
     let mut parts: Vec<&str> = rest.split('*').collect();
     let tail = parts.pop().unwrap_or_default();
     for part in parts {
-        // The first place is as good as any: what comes before it is covered by the star.
+        // The first occurrence is always safe to use, because the `*` absorbs everything before it.
         match text.find(part) {
             Some(at) => text = &text[at + part.len()..],
             None => return false,
@@ -193,7 +191,7 @@ fn fits_one(pattern: &str, text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn good() -> OidcIssuer {
+    fn valid_issuer() -> OidcIssuer {
         serde_json::from_value(serde_json::json!({
             "id": "corp", "issuer": "https://id.example.com", "client_id": "hanse",
         }))
@@ -201,64 +199,64 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_their_keys() {
-        assert_eq!(good().faults(), []);
-        let keys = |issuer: OidcIssuer| issuer.faults().into_iter().map(|(key, _)| key).collect::<Vec<_>>();
+    fn errors_name_their_keys() {
+        assert_eq!(valid_issuer().validate(), []);
+        let keys = |issuer: OidcIssuer| issuer.validate().into_iter().map(|(key, _)| key).collect::<Vec<_>>();
         for (key, bad) in [
             (
                 "id",
                 OidcIssuer {
                     id: "A".into(),
-                    ..good()
+                    ..valid_issuer()
                 },
             ),
             (
                 "id",
                 OidcIssuer {
                     id: "device".into(),
-                    ..good()
+                    ..valid_issuer()
                 },
             ),
             (
                 "issuer",
                 OidcIssuer {
                     issuer: "http://id.example.com".into(),
-                    ..good()
+                    ..valid_issuer()
                 },
             ),
             (
                 "issuer",
                 OidcIssuer {
                     issuer: "https://id.example.com/?a=b".into(),
-                    ..good()
+                    ..valid_issuer()
                 },
             ),
             (
                 "issuer",
                 OidcIssuer {
                     issuer: "id".into(),
-                    ..good()
+                    ..valid_issuer()
                 },
             ),
             (
                 "client_id",
                 OidcIssuer {
                     client_id: String::new(),
-                    ..good()
+                    ..valid_issuer()
                 },
             ),
             (
                 "api_audiences",
                 OidcIssuer {
                     api_audiences: vec![String::new()],
-                    ..good()
+                    ..valid_issuer()
                 },
             ),
             (
                 "groups_prefix",
                 OidcIssuer {
                     groups_prefix: Some("system:hanse:".into()),
-                    ..good()
+                    ..valid_issuer()
                 },
             ),
         ] {
@@ -267,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_text() {
+    fn star_matches_any_text() {
         for (pattern, text, want) in [
             ("*", "", true),
             ("*", "any", true),
@@ -282,7 +280,11 @@ mod tests {
             ("ab*ba", "aba", false),
             ("", "x", false),
         ] {
-            assert_eq!(fits(&[pattern.to_owned()], text), want, "{pattern} {text}");
+            assert_eq!(
+                matches_any_pattern(&[pattern.to_owned()], text),
+                want,
+                "{pattern} {text}"
+            );
         }
     }
 }

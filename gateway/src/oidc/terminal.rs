@@ -1,14 +1,16 @@
-//! How a program without a browser of its own gets a key: for a code that only it can use, or by polling while a person
-//! lets it in elsewhere (after RFC 8628). Beginning costs the server nothing: what it hands out is sealed.
+//! Logins for clients without a browser. A client gets an access key either by exchanging a PKCE-bound code, or by
+//! polling while the user approves it elsewhere (modelled on RFC 8628).
+//!
+//! Starting a login stores nothing on the server, because all state is sealed.
 
 use super::browser::sealing_failed;
-use super::people::{Fault, Known, Spent, commit};
-use super::provider::Refusal;
-use super::sealed::{Device, Grant, Question, Sealed, open, seal};
-use super::sessions::goes_on;
-use super::{Desk, Place, pages};
+use super::people::{AuthenticatedUser, LoginError, OneTimeToken, commit_once};
+use super::provider::ProviderError;
+use super::sealed::{CliLoginCode, DeviceCode, DeviceConfirmation, Sealed, open, seal};
+use super::sessions::require_active_session;
+use super::{LoginHandler, LoginRoute, pages};
 use crate::answer;
-use crate::apiserver::backend::{Backend, failed};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::keys::{login_key, new_meta, stored_json};
 use crate::body::Response;
 use crate::query::Query;
@@ -26,127 +28,142 @@ use hanse_state::objects::{ObjectKey, Op, Page};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Letters of short codes: no vowels, so no words; none that look alike (RFC 8628, 6.1).
-const LETTERS: &[u8; 20] = b"BCDFGHJKLMNPQRSTVWXZ";
-/// Letters of a short code, 43 bits. Nothing is kept of a code until somebody says yes to it, so there is nobody to count
-/// wrong ones: the code has to be long enough that none is met by chance.
-const CODE: usize = 10;
-/// Time that a device leaves between two questions.
-const INTERVAL: Duration = Duration::from_secs(2);
-/// Tries of a transaction that somebody else's change came before.
-const TRIES: usize = 5;
-/// Words given for devices that may wait at once. More are refused until those are used or over.
-const MAX_GRANTS: usize = 1000;
+/// Alphabet of user codes. It has no vowels, so codes form no words, and no look-alike letters (RFC 8628, section 6.1).
+const USER_CODE_ALPHABET: &[u8; 20] = b"BCDFGHJKLMNPQRSTVWXZ";
+/// Length of a user code (43 bits). Nothing is stored until a user approves a code, so wrong guesses cannot be counted.
+/// The code must therefore be too long to hit by chance.
+const USER_CODE_LEN: usize = 10;
+/// Interval at which a device polls.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of attempts of a transaction that conflicts with other writes.
+const MAX_ATTEMPTS: usize = 5;
+/// Maximum number of pending device approvals. Further ones are rejected until some are used or expire.
+const MAX_PENDING_APPROVALS: usize = 1000;
 
-fn refused(text: impl Into<String>) -> Fault {
-    Fault::Refused(Refusal::Refused(text.into()))
+fn rejected(text: impl Into<String>) -> LoginError {
+    LoginError::Refused(ProviderError::Refused(text.into()))
 }
 
-/// Whether a text is short and needs no escape anywhere.
-pub(super) fn is_plain(text: &str) -> bool {
+/// Returns true if `text` is short and needs no escaping in a URL or in HTML.
+pub(super) fn is_url_safe(text: &str) -> bool {
     text.len() <= 128 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }
 
-/// A SHA-256 in base64url.
+/// Checks that a PKCE challenge is a SHA-256 hash in base64url.
 pub(super) fn check_challenge(challenge: &str) -> Result<(), String> {
-    if challenge.len() == 43 && is_plain(challenge) {
+    if challenge.len() == 43 && is_url_safe(challenge) {
         Ok(())
     } else {
         Err("challenge: must be a SHA-256 in base64url".into())
     }
 }
 
-/// A short code as somebody typed it.
-pub(super) fn read_code(typed: &str) -> Option<String> {
+/// Parses a user code as it was typed, and returns its canonical form.
+pub(super) fn parse_user_code(typed: &str) -> Option<String> {
     let letters: Vec<u8> = typed
         .bytes()
         .filter(|b| !b" -".contains(b))
         .map(|b| b.to_ascii_uppercase())
-        .take(CODE + 1)
+        .take(USER_CODE_LEN + 1)
         .collect();
-    let good = letters.len() == CODE && letters.iter().all(|b| LETTERS.contains(b));
-    let text = String::from_utf8(letters).ok().filter(|_| good)?;
-    let (head, tail) = text.split_at(CODE / 2);
+    let is_valid = letters.len() == USER_CODE_LEN && letters.iter().all(|b| USER_CODE_ALPHABET.contains(b));
+    let text = String::from_utf8(letters).ok().filter(|_| is_valid)?;
+    let (head, tail) = text.split_at(USER_CODE_LEN / 2);
     Some(format!("{head}-{tail}"))
 }
 
-fn new_code(rng: &dyn Rng) -> String {
+fn generate_user_code(rng: &dyn Rng) -> String {
     let mut letters = String::new();
-    while letters.len() < CODE {
+    while letters.len() < USER_CODE_LEN {
         let mut byte = [0];
         rng.fill(&mut byte);
-        // 240 is the largest multiple of 20 in a byte: no letter is likelier than another.
+        // 240 is the largest multiple of 20 that fits in a byte, so all letters are equally likely.
         if byte[0] < 240 {
-            letters.push(char::from(LETTERS[usize::from(byte[0]) % LETTERS.len()]));
+            letters.push(char::from(
+                USER_CODE_ALPHABET[usize::from(byte[0]) % USER_CODE_ALPHABET.len()],
+            ));
         }
     }
-    letters.insert(CODE / 2, '-');
+    letters.insert(USER_CODE_LEN / 2, '-');
     letters
 }
 
-fn text(body: &[u8], field: &str) -> Result<String, Fault> {
-    let bad = || {
-        Fault::Status(Box::new(Status::new(
+fn json_string_field(body: &[u8], field: &str) -> Result<String, LoginError> {
+    let invalid = || {
+        LoginError::Status(Box::new(Status::new(
             Reason::BadRequest,
-            format!("the body must be JSON with the text {field:?}"),
+            format!("the body must be JSON with the string field {field:?}"),
         )))
     };
-    let value: Value = serde_json::from_slice(body).map_err(|_| bad())?;
-    value[field].as_str().map(str::to_owned).ok_or_else(bad)
+    let value: Value = serde_json::from_slice(body).map_err(|_| invalid())?;
+    value[field].as_str().map(str::to_owned).ok_or_else(invalid)
 }
 
-impl Desk<'_> {
-    /// Answers a POST.
-    pub(super) async fn post(&self, place: &Place, body: &[u8]) -> Result<Response, Fault> {
-        match place {
-            Place::Exchange => self.exchange(&text(body, "code")?, &text(body, "verifier")?).await,
-            Place::DevicePoll => self.poll(&text(body, "deviceCode")?).await,
-            Place::DeviceConfirm => self.confirm(&String::from_utf8_lossy(body)).await,
-            Place::BackLogout(id) => Ok(self.back_channel(&*self.provider(id)?, body).await),
-            _ => self.start(),
+impl LoginHandler<'_> {
+    /// Handles a POST request.
+    pub(super) async fn handle_post(&self, route: &LoginRoute, body: &[u8]) -> Result<Response, LoginError> {
+        match route {
+            LoginRoute::Exchange => {
+                self.exchange(&json_string_field(body, "code")?, &json_string_field(body, "verifier")?)
+                    .await
+            }
+            LoginRoute::DevicePoll => self.poll_device(&json_string_field(body, "deviceCode")?).await,
+            LoginRoute::DeviceConfirm => self.confirm_device(&String::from_utf8_lossy(body)).await,
+            LoginRoute::BackChannelLogout(id) => Ok(self.back_channel_logout(&*self.provider(id)?, body).await),
+            _ => self.start_device_login(),
         }
     }
 
-    /// A key for a code, for the client that asked for it alone.
-    async fn exchange(&self, code: &str, verifier: &str) -> Result<Response, Fault> {
+    /// Exchanges a code for an access key. Only the client with the matching verifier can do so.
+    async fn exchange(&self, code: &str, verifier: &str) -> Result<Response, LoginError> {
         let now = self.backend.clock.wall();
-        let bad = || refused("the code is not good, or over: it holds for five minutes, once, where it was asked for");
-        let grant: Grant = open(&self.oidc.sealer, now, code).ok_or_else(bad)?;
+        let invalid = || {
+            rejected(
+                "the code is invalid or expired: it is valid once, for five minutes, and only for the client that \
+             requested it",
+            )
+        };
+        let grant: CliLoginCode = open(&self.oidc.sealer, now, code).ok_or_else(invalid)?;
         let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
-        verify_slices_are_equal(challenge.as_bytes(), grant.challenge.as_bytes()).map_err(|_| bad())?;
-        let spent = Spent {
+        verify_slices_are_equal(challenge.as_bytes(), grant.challenge.as_bytes()).map_err(|_| invalid())?;
+        let token = OneTimeToken {
             id: &grant.id,
             expires: grant.expires,
         };
-        let known = Known {
+        let logged_in = AuthenticatedUser {
             user: grant.user.clone(),
             uid: grant.uid.clone(),
             session: grant.session.clone(),
         };
-        self.key(&known, &[], &spent).await
+        self.issue_key(&logged_in, &[], &token).await
     }
 
-    /// Makes a key for `known` if he may still come in.
-    async fn key(&self, known: &Known, more: &[Op], spent: &Spent<'_>) -> Result<Response, Fault> {
-        let whose = (known.user.as_str(), known.session.as_str());
-        let (make, key) = login_key(self.backend, whose, "Login by hanse", self.oidc.session)?;
-        for _ in 0..TRIES {
-            let mut ops = still_good(self.backend, known).await?;
-            ops.push(make.clone());
-            ops.extend_from_slice(more);
-            if commit(self.backend, ops, spent).await? {
-                let value = json!({ "accessKey": key, "user": known.user });
+    /// Creates an access key for a user who may still log in.
+    async fn issue_key(
+        &self,
+        logged_in: &AuthenticatedUser,
+        extra_ops: &[Op],
+        token: &OneTimeToken<'_>,
+    ) -> Result<Response, LoginError> {
+        let owner = (logged_in.user.as_str(), logged_in.session.as_str());
+        let (create_key, key) = login_key(self.backend, owner, "Login by hanse", self.oidc.session_ttl)?;
+        for _ in 0..MAX_ATTEMPTS {
+            let mut ops = require_valid_user(self.backend, logged_in).await?;
+            ops.push(create_key.clone());
+            ops.extend_from_slice(extra_ops);
+            if commit_once(self.backend, ops, token).await? {
+                let value = json!({ "accessKey": key, "user": logged_in.user });
                 return Ok(answer::json(StatusCode::OK, &value));
             }
         }
-        Err(refused("too much changed at once; log in again"))
+        Err(rejected("the login conflicted with concurrent changes; log in again"))
     }
 
-    fn start(&self) -> Result<Response, Fault> {
+    fn start_device_login(&self) -> Result<Response, LoginError> {
         let rng = self.backend.rng.as_ref();
-        let device = Device {
-            code: new_code(rng),
-            expires: self.backend.clock.wall().plus(Device::LIFE),
+        let device = DeviceCode {
+            code: generate_user_code(rng),
+            expires: self.backend.clock.wall().plus(DeviceCode::TTL),
         };
         let sealed = seal(&self.oidc.sealer, rng, &device).ok_or_else(sealing_failed)?;
         let base = &self.oidc.external_url;
@@ -155,92 +172,98 @@ impl Desk<'_> {
             "userCode": device.code,
             "verificationUri": format!("{base}/login/device"),
             "verificationUriComplete": format!("{base}/login?device={}", device.code),
-            "expiresIn": Device::LIFE.as_secs(),
-            "interval": INTERVAL.as_secs(),
+            "expiresIn": DeviceCode::TTL.as_secs(),
+            "interval": POLL_INTERVAL.as_secs(),
         });
         Ok(answer::json(StatusCode::OK, &value))
     }
 
-    /// The key, once the person said yes; until then 202.
-    async fn poll(&self, device: &str) -> Result<Response, Fault> {
+    /// Returns the access key once the user has approved the device, and 202 until then.
+    async fn poll_device(&self, device: &str) -> Result<Response, LoginError> {
         let now = self.backend.clock.wall();
-        let over = || refused("the code of this device is over; begin again");
-        let device: Device = open(&self.oidc.sealer, now, device).ok_or_else(over)?;
-        let place = grant_key(&device.code);
-        // As this server knows it: somebody who polls must not be a load on the leader.
-        let Some(stored) = self.backend.objects.get_local(&place).await.map_err(|e| failed(&e))? else {
-            let value = json!({ "status": "pending", "interval": INTERVAL.as_secs() });
+        let expired = || rejected("the device code has expired; start again");
+        let device: DeviceCode = open(&self.oidc.sealer, now, device).ok_or_else(expired)?;
+        let approval_key = grant_key(&device.code);
+        // Read local state, so that polling does not load the leader.
+        let Some(stored) = self
+            .backend
+            .objects
+            .get_local(&approval_key)
+            .await
+            .map_err(|e| registry_error(&e))?
+        else {
+            let value = json!({ "status": "pending", "interval": POLL_INTERVAL.as_secs() });
             return Ok(answer::json(StatusCode::ACCEPTED, &value));
         };
-        let grant: LoginGrant = serde_json::from_slice(&stored.value).map_err(|_| over())?;
+        let grant: LoginGrant = serde_json::from_slice(&stored.value).map_err(|_| expired())?;
         if grant.spec.expires <= now {
-            return Err(over());
+            return Err(expired());
         }
-        let known = Known {
+        let logged_in = AuthenticatedUser {
             user: grant.spec.user,
             uid: grant.spec.user_uid,
             session: grant.spec.session,
         };
-        let id = format!("device-{}", place.name);
-        let spent = Spent {
+        let id = format!("device-{}", approval_key.name);
+        let token = OneTimeToken {
             id: &id,
             expires: grant.spec.expires,
         };
-        let end = Op::Delete {
-            key: place,
+        let delete_approval = Op::Delete {
+            key: approval_key,
             expected: stored.revision,
         };
-        self.key(&known, &[end], &spent).await
+        self.issue_key(&logged_in, &[delete_approval], &token).await
     }
 
-    /// The person's yes.
-    async fn confirm(&self, form: &str) -> Result<Response, Fault> {
+    /// Records the user's approval of a device.
+    async fn confirm_device(&self, form: &str) -> Result<Response, LoginError> {
         let now = self.backend.clock.wall();
         let query = Query::parse(form).unwrap_or_default();
-        let question: Question = query
-            .text("question")
+        let confirmation: DeviceConfirmation = query
+            .non_empty("question")
             .and_then(|sealed| open(&self.oidc.sealer, now, sealed))
-            .ok_or_else(|| refused("this question is over; log in again"))?;
-        let known = Known {
-            user: question.user.clone(),
-            uid: question.uid.clone(),
-            session: question.session.clone(),
+            .ok_or_else(|| rejected("this confirmation has expired; log in again"))?;
+        let logged_in = AuthenticatedUser {
+            user: confirmation.user.clone(),
+            uid: confirmation.uid.clone(),
+            session: confirmation.session.clone(),
         };
-        let key = grant_key(&question.code);
+        let key = grant_key(&confirmation.code);
         let grant = LoginGrant {
             api_version: LOGIN_GRANTS.api_version(),
             kind: LOGIN_GRANTS.kind.into(),
             metadata: new_meta(self.backend, &key.name),
             spec: LoginGrantSpec {
-                user: question.user,
-                user_uid: question.uid,
-                session: question.session,
-                expires: question.expires,
+                user: confirmation.user,
+                user_uid: confirmation.uid,
+                session: confirmation.session,
+                expires: confirmation.expires,
             },
             status: (),
         };
-        let mut ops = self.over().await?;
-        ops.extend(still_good(self.backend, &known).await?);
+        let mut ops = self.expired_approval_ops().await?;
+        ops.extend(require_valid_user(self.backend, &logged_in).await?);
         ops.push(Op::Create {
             key,
             value: stored_json(&grant)?,
         });
-        let spent = Spent {
-            id: &question.id,
-            expires: question.expires,
+        let token = OneTimeToken {
+            id: &confirmation.id,
+            expires: confirmation.expires,
         };
-        if commit(self.backend, ops, &spent).await? {
-            return Ok(pages::done(Some(&known.user)));
+        if commit_once(self.backend, ops, &token).await? {
+            return Ok(pages::login_complete_page(Some(&logged_in.user)));
         }
-        Err(refused(
-            "somebody let this device in already, or changed your user at this moment; begin again at the device",
+        Err(rejected(
+            "this device was already authorized, or your user was just changed; start again on the device",
         ))
     }
 
-    /// What ends words for devices that never came back.
-    async fn over(&self) -> Result<Vec<Op>, Fault> {
+    /// Returns operations that delete expired device approvals. Fails if too many approvals are pending.
+    async fn expired_approval_ops(&self) -> Result<Vec<Op>, LoginError> {
         let page = Page {
-            limit: i64::try_from(MAX_GRANTS).unwrap_or(i64::MAX),
+            limit: i64::try_from(MAX_PENDING_APPROVALS).unwrap_or(i64::MAX),
             ..Page::default()
         };
         let list = self
@@ -248,7 +271,7 @@ impl Desk<'_> {
             .objects
             .list(&LOGIN_GRANTS, None, page)
             .await
-            .map_err(|e| failed(&e))?;
+            .map_err(|e| registry_error(&e))?;
         let now = self.backend.clock.wall();
         let mut ops = Vec::new();
         for stored in &list.items {
@@ -260,37 +283,40 @@ impl Desk<'_> {
                 });
             }
         }
-        if list.items.len() >= MAX_GRANTS && ops.is_empty() {
-            let why = "too many devices wait at once; try again in some minutes";
-            return Err(Box::new(Status::new(Reason::TooManyRequests, why).retry_after(60)).into());
+        if list.items.len() >= MAX_PENDING_APPROVALS && ops.is_empty() {
+            let reason = "too many device logins are pending; try again in a few minutes";
+            return Err(Box::new(Status::new(Reason::TooManyRequests, reason).retry_after(60)).into());
         }
-        // A transaction has its bounds too; the others go with the next ones.
+        // Keep the transaction small. Later approvals delete the rest.
         ops.truncate(16);
         Ok(ops)
     }
 }
 
-/// The code itself is not kept: nobody who reads the store may answer for a device.
+/// Returns the key of a device approval. The user code is hashed, so that read access to the store does not reveal it.
 fn grant_key(code: &str) -> ObjectKey {
     let hash = sha256_hex(code.as_bytes());
     ObjectKey::new(&LOGIN_GRANTS, "", &hash[..40])
 }
 
-/// Requires that the user is still who he was, and may come in, and that his provider has not ended his login.
-pub(super) async fn still_good(backend: &Backend, known: &Known) -> Result<Vec<Op>, Fault> {
-    let key = ObjectKey::new(&USERS, "", &known.user);
-    let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
-    let gone = || refused(format!("the user {:?} is gone or disabled", known.user));
-    let stored = stored.ok_or_else(gone)?;
-    let user: User = serde_json::from_slice(&stored.value).map_err(|_| gone())?;
-    if user.metadata.uid != known.uid || user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
-        return Err(gone());
+/// Returns operations that require the user to be unchanged and enabled, and the provider session to be active.
+pub(super) async fn require_valid_user(
+    backend: &Backend,
+    logged_in: &AuthenticatedUser,
+) -> Result<Vec<Op>, LoginError> {
+    let key = ObjectKey::new(&USERS, "", &logged_in.user);
+    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let missing = || rejected(format!("the user {:?} was deleted or disabled", logged_in.user));
+    let stored = stored.ok_or_else(missing)?;
+    let user: User = serde_json::from_slice(&stored.value).map_err(|_| missing())?;
+    if user.metadata.uid != logged_in.uid || user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
+        return Err(missing());
     }
     let user = Op::Require {
         key,
         revision: stored.revision,
     };
-    let session = goes_on(backend, &known.session).await?;
+    let session = require_active_session(backend, &logged_in.session).await?;
     Ok(session.into_iter().chain([user]).collect())
 }
 
@@ -300,18 +326,18 @@ mod tests {
     use hanse_runtime::rng::SeededRng;
 
     #[test]
-    fn codes_are_read_as_people_type_them() {
-        let code = new_code(&SeededRng::new(5));
+    fn user_code_parsing_ignores_case_and_separators() {
+        let code = generate_user_code(&SeededRng::new(5));
         for typed in [
             code.clone(),
             code.to_lowercase(),
             code.replace('-', ""),
             code.replace('-', " "),
         ] {
-            assert_eq!(read_code(&typed).as_ref(), Some(&code), "{typed}");
+            assert_eq!(parse_user_code(&typed).as_ref(), Some(&code), "{typed}");
         }
-        for bad in ["", "BCDFG", "BCDFG-HJKLA", "BCDFG-HJKLMN", "<b>"] {
-            assert_eq!(read_code(bad), None, "{bad}");
+        for invalid in ["", "BCDFG", "BCDFG-HJKLA", "BCDFG-HJKLMN", "<b>"] {
+            assert_eq!(parse_user_code(invalid), None, "{invalid}");
         }
     }
 }

@@ -1,14 +1,14 @@
-//! Whether an identity provider works, told before people are locked out: what can be found out by asking it, and then a login of the
-//! administrator's own that logs nobody in.
+//! Tests an identity provider's configuration before users depend on it: automatic checks, followed by a test login by
+//! the administrator that creates no session.
 
 use super::browser::sealing_failed;
-use super::people::{Fault, would_be};
-use super::person::Person;
-use super::provider::{ALGORITHMS, Kept, Provider, Refusal};
-use super::sealed::{Attempt, Sealed as _, Then, Ticket, open, seal};
-use super::{Desk, pages};
+use super::people::{LoginError, preview_user};
+use super::person::ExternalUser;
+use super::provider::{ALGORITHMS, CachedMetadata, Provider, ProviderError};
+use super::sealed::{LoginAttempt, PostLoginAction, Sealed as _, TestLoginTicket, open, seal};
+use super::{LoginHandler, pages};
 use crate::apiserver::backend::Backend;
-use crate::authz::Asker;
+use crate::authz::AuthzContext;
 use crate::body::Response;
 use crate::proxy::path::RequestInfo;
 use ::http::header::LOCATION;
@@ -16,56 +16,57 @@ use ::http::{Method, Request};
 use hanse_api::access::Principal;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
 use hanse_api::status::{Reason, Status};
-use hanse_runtime::supervisor::chain;
+use hanse_runtime::supervisor::error_chain;
 use openidconnect::core::{CoreErrorResponseType, CoreProviderMetadata};
 use openidconnect::{AsyncHttpClient as _, AuthorizationCode, HttpResponse, PkceCodeVerifier, RequestTokenError};
 use serde_json::{Value, json};
 
-/// Whether a request is answered here.
-pub(crate) fn is_trial(info: &RequestInfo) -> bool {
+/// Returns true for a request to the `test` subresource of an identity provider.
+pub(crate) fn is_provider_test(info: &RequestInfo) -> bool {
     let kind = &IDENTITY_PROVIDERS;
     (info.group.as_str(), info.version.as_str()) == (kind.group, kind.version)
         && (info.resource.as_str(), info.subresource.as_str()) == (kind.plural, "test")
         && !info.name.is_empty()
 }
 
-/// What came of one question.
+/// Result of one check.
 #[derive(Debug)]
 struct Check {
-    about: &'static str,
+    subject: &'static str,
     result: &'static str,
     message: String,
 }
 
-fn good(about: &'static str, message: impl Into<String>) -> Check {
+fn passed(subject: &'static str, message: impl Into<String>) -> Check {
     Check {
-        about,
+        subject,
         result: "Good",
         message: message.into(),
     }
 }
 
-fn doubtful(about: &'static str, message: impl Into<String>) -> Check {
+fn warning(subject: &'static str, message: impl Into<String>) -> Check {
     Check {
-        about,
+        subject,
         result: "Warning",
         message: message.into(),
     }
 }
 
-fn bad(about: &'static str, message: impl Into<String>) -> Check {
+fn failure(subject: &'static str, message: impl Into<String>) -> Check {
     Check {
-        about,
+        subject,
         result: "Failed",
         message: message.into(),
     }
 }
 
-/// Tries the provider of that name, which may be of a file or an object. For administrators: who says who somebody is, is anybody.
-pub(crate) async fn test(backend: &Backend, principal: &Principal, name: &str) -> Result<Value, Box<Status>> {
-    if !(Asker { backend, principal }).is_admin() {
+/// Tests the named provider, which may come from the configuration file or from an object. It is restricted to
+/// administrators, because control of a provider allows logging in as any user.
+pub(crate) async fn test_provider(backend: &Backend, principal: &Principal, name: &str) -> Result<Value, Box<Status>> {
+    if !(AuthzContext { backend, principal }).is_admin() {
         let message = format!(
-            "only administrators try identity providers, which user {:?} is not",
+            "only administrators can test identity providers, and user {:?} is not one",
             principal.user
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
@@ -73,46 +74,46 @@ pub(crate) async fn test(backend: &Backend, principal: &Principal, name: &str) -
     let kind = &IDENTITY_PROVIDERS;
     let missing = || Box::new(Status::not_found(kind.group, kind.plural, name));
     let oidc = backend.oidc.as_ref().ok_or_else(missing)?;
-    let provider = oidc.registry.fresh(backend, name).await?.ok_or_else(missing)?;
+    let provider = oidc.registry.get_uncached(backend, name).await?.ok_or_else(missing)?;
     let now = backend.clock.wall();
-    let ticket = Ticket {
+    let ticket = TestLoginTicket {
         provider: name.to_owned(),
-        expires: now.plus(Ticket::LIFE),
+        expires: now.plus(TestLoginTicket::TTL),
     };
     let sealed = seal(&oidc.sealer, backend.rng.as_ref(), &ticket).ok_or_else(sealing_failed)?;
-    let checks = provider.checks(backend).await;
+    let checks = provider.run_checks(backend).await;
     let works = checks.iter().all(|check| check.result != "Failed");
-    let shown = |check: &Check| json!({ "about": check.about, "result": check.result, "message": check.message });
-    let place = format!("{}/auth/{name}", oidc.external_url);
+    let to_json = |check: &Check| json!({ "about": check.subject, "result": check.result, "message": check.message });
+    let base_url = format!("{}/auth/{name}", oidc.external_url);
     Ok(json!({
         "kind": "IdentityProviderTest",
         "apiVersion": kind.api_version(),
         "metadata": { "name": name },
         "status": {
             "works": works,
-            "checks": checks.iter().map(shown).collect::<Vec<_>>(),
-            "loginURL": format!("{place}/login?trial={sealed}"),
-            "redirectURI": format!("{place}/callback"),
-            "backchannelLogoutURI": format!("{place}/backchannel-logout"),
-            "frontchannelLogoutURI": format!("{place}/frontchannel-logout"),
+            "checks": checks.iter().map(to_json).collect::<Vec<_>>(),
+            "loginURL": format!("{base_url}/login?trial={sealed}"),
+            "redirectURI": format!("{base_url}/callback"),
+            "backchannelLogoutURI": format!("{base_url}/backchannel-logout"),
+            "frontchannelLogoutURI": format!("{base_url}/frontchannel-logout"),
         },
     }))
 }
 
 impl Provider {
-    async fn asked(&self, method: Method, url: &str) -> Result<HttpResponse, String> {
+    async fn send_request(&self, method: Method, url: &str) -> Result<HttpResponse, String> {
         let request = Request::builder().method(method).uri(url).body(Vec::new());
         let request = request.map_err(|error| error.to_string())?;
         self.http.call(request).await.map_err(|error| error.to_string())
     }
 
-    /// All that can be found out without a person.
-    async fn checks(&self, backend: &Backend) -> Vec<Check> {
+    /// Runs all checks that need no user.
+    async fn run_checks(&self, backend: &Backend) -> Vec<Check> {
         let mut checks = Vec::new();
-        let said = match self.discovered(&mut checks).await {
-            Ok(said) => said,
-            Err(fault) => {
-                checks.push(fault);
+        let document = match self.check_discovery(&mut checks).await {
+            Ok(document) => document,
+            Err(error) => {
+                checks.push(error);
                 return checks;
             }
         };
@@ -120,194 +121,221 @@ impl Provider {
         let metadata = match metadata {
             Ok(metadata) => metadata,
             Err(error) => {
-                let why = format!("its metadata or keys cannot be used: {}", chain(&error));
-                checks.push(bad("metadata", why));
+                let reason = format!("the provider's metadata or keys are unusable: {}", error_chain(&error));
+                checks.push(failure("metadata", reason));
                 return checks;
             }
         };
-        let known = Kept {
+        let cached = CachedMetadata {
             metadata,
-            at: self.clock.mono(),
+            fetched_at: self.clock.mono(),
         };
-        checks.push(signatures(&known.metadata));
-        checks.extend(self.scopes(&said));
-        checks.push(self.client_known(&known).await);
-        checks.push(self.redirect_known(backend).await);
-        checks.push(match &said["backchannel_logout_supported"] {
-            Value::Bool(true) => good(
+        checks.push(check_signatures(&cached.metadata));
+        checks.extend(self.check_scopes(&document));
+        checks.push(self.check_client(&cached).await);
+        checks.push(self.check_redirect_uri(backend).await);
+        checks.push(match &document["backchannel_logout_supported"] {
+            Value::Bool(true) => passed(
                 "logout",
-                "it tells of logouts, if backchannelLogoutURI is registered there",
+                "the provider supports back-channel logout; register backchannelLogoutURI there to use it",
             ),
-            _ => doubtful(
+            _ => warning(
                 "logout",
-                "it does not say that it tells of logouts: logins here hold until they end",
+                "the provider does not advertise back-channel logout: sessions stay valid until they expire",
             ),
         });
         checks
     }
 
-    /// What it says about itself, as it comes.
-    async fn discovered(&self, checks: &mut Vec<Check>) -> Result<Value, Check> {
+    /// Fetches the raw discovery document and checks its issuer.
+    async fn check_discovery(&self, checks: &mut Vec<Check>) -> Result<Value, Check> {
         let issuer = &self.settings.issuer;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let answer = self.asked(Method::GET, &url).await;
-        let answer = answer.map_err(|why| bad("connection", format!("it cannot be reached: {why}")))?;
-        if answer.status() != 200 {
-            let why = format!("{url} is answered {}: is the issuer right?", answer.status());
-            return Err(bad("connection", why));
+        let response = self.send_request(Method::GET, &url).await;
+        let response =
+            response.map_err(|reason| failure("connection", format!("the provider cannot be reached: {reason}")))?;
+        if response.status() != 200 {
+            let reason = format!("{url} responded with {}: check the issuer URL", response.status());
+            return Err(failure("connection", reason));
         }
-        checks.push(good("connection", format!("{url} is answered")));
-        let said: Result<Value, _> = serde_json::from_slice(answer.body());
-        let said = said.map_err(|error| bad("issuer", format!("{url} is no JSON: {error}")))?;
-        match said["issuer"].as_str() {
-            Some(own) if own == issuer => checks.push(good("issuer", "it calls itself as it is called here")),
-            Some(own) => {
-                let why = format!(
-                    "it calls itself {own:?}, and here it is {issuer:?}: both must be the same, letter by letter"
-                );
-                return Err(bad("issuer", why));
+        checks.push(passed("connection", format!("{url} is reachable")));
+        let document: Result<Value, _> = serde_json::from_slice(response.body());
+        let document = document.map_err(|error| failure("issuer", format!("{url} did not return JSON: {error}")))?;
+        match document["issuer"].as_str() {
+            Some(reported) if reported == issuer => {
+                checks.push(passed("issuer", "the reported issuer matches the configured one"))
             }
-            None => return Err(bad("issuer", format!("{url} does not say who it is (issuer)"))),
+            Some(reported) => {
+                let reason = format!(
+                    "the provider reports the issuer {reported:?}, but {issuer:?} is configured: they must match \
+                     exactly"
+                );
+                return Err(failure("issuer", reason));
+            }
+            None => return Err(failure("issuer", format!("{url} has no issuer field"))),
         }
-        Ok(said)
+        Ok(document)
     }
 
-    fn scopes(&self, said: &Value) -> Option<Check> {
-        let known = said["scopes_supported"].as_array()?;
+    fn check_scopes(&self, document: &Value) -> Option<Check> {
+        let supported = document["scopes_supported"].as_array()?;
         let missing = self
             .settings
             .scopes
             .iter()
-            .filter(|scope| !known.iter().any(|k| k == scope.as_str()));
+            .filter(|scope| !supported.iter().any(|k| k == scope.as_str()));
         let missing: Vec<&str> = missing.map(String::as_str).collect();
         Some(if missing.is_empty() {
-            good("scopes", "it knows all that are asked for")
+            passed("scopes", "the provider supports all requested scopes")
         } else {
-            let why = format!(
-                "it does not list {}: groups or names may be missing",
+            let reason = format!(
+                "the provider does not list {}: groups or names may be missing",
                 missing.join(", ")
             );
-            doubtful("scopes", why)
+            warning("scopes", reason)
         })
     }
 
-    /// A code that it never gave is refused; how, tells whether id and secret were right.
-    async fn client_known(&self, known: &Kept) -> Check {
-        let about = "client";
-        let client = self.client(known);
+    /// Checks the client credentials by exchanging an invalid code. The kind of error shows whether they were accepted.
+    async fn check_client(&self, cached: &CachedMetadata) -> Check {
+        let subject = "client";
+        let client = self.client(cached);
         let Ok(request) = client.exchange_code(AuthorizationCode::new("hanse-test".into())) else {
-            return bad(about, "it names no token endpoint");
+            return failure(subject, "the provider has no token endpoint");
         };
         let request = request.set_pkce_verifier(PkceCodeVerifier::new("t".repeat(43)));
         match request.request_async(&self.http).await {
-            Ok(_) => bad(about, "it takes a code that it never gave: nobody can be known by it"),
-            Err(RequestTokenError::ServerResponse(said)) => match said.error() {
+            Ok(_) => failure(
+                subject,
+                "the provider accepted a code that it never issued, so its logins cannot be trusted",
+            ),
+            Err(RequestTokenError::ServerResponse(rejection)) => match rejection.error() {
                 CoreErrorResponseType::InvalidClient | CoreErrorResponseType::UnauthorizedClient => {
-                    let why =
-                        "it does not take the client's id with this secret: compare both with what is registered there";
-                    bad(about, why)
+                    let reason =
+                        "the provider rejected the client ID and secret: compare both with the client's registration";
+                    failure(subject, reason)
                 }
-                CoreErrorResponseType::InvalidGrant => good(about, "it takes the client's id and secret"),
-                other => doubtful(
-                    about,
-                    format!("whether it takes the client's secret is not clear: {other}"),
+                CoreErrorResponseType::InvalidGrant => passed(subject, "the provider accepts the client ID and secret"),
+                other => warning(
+                    subject,
+                    format!("cannot determine whether the provider accepts the client secret: {other}"),
                 ),
             },
-            Err(error) => doubtful(
-                about,
-                format!("its token endpoint gives no clear answer: {}", chain(&error)),
+            Err(error) => warning(
+                subject,
+                format!(
+                    "the token endpoint returned an unexpected response: {}",
+                    error_chain(&error)
+                ),
             ),
         }
     }
 
-    /// Without showing a page it has to lead back to us, and does so only to an address that is registered.
-    async fn redirect_known(&self, backend: &Backend) -> Check {
-        let (about, rng) = ("redirect URI", backend.rng.as_ref());
-        let attempt = Attempt {
+    /// Checks that the redirect URI is registered. With `prompt=none`, the provider must redirect without showing a
+    /// page, and does so only to a registered URI.
+    async fn check_redirect_uri(&self, backend: &Backend) -> Check {
+        let (subject, rng) = ("redirect URI", backend.rng.as_ref());
+        let attempt = LoginAttempt {
             id: rng.uuid(),
             provider: self.settings.id.clone(),
             state: rng.token(),
             nonce: rng.token(),
             verifier: rng.token(),
-            then: Then::Nothing,
+            then: PostLoginAction::Nothing,
             began: 0,
             expires: backend.clock.wall(),
         };
         let callback = self.redirect.as_str();
-        let address = match self.address(&attempt).await {
-            Ok(address) => address,
-            Err(Refusal::Refused(why) | Refusal::Unreachable(why)) => return doubtful(about, why),
-        };
-        let answer = match self.asked(Method::GET, &format!("{address}&prompt=none")).await {
-            Ok(answer) => answer,
-            Err(why) => return bad(about, format!("its login page cannot be reached from here: {why}")),
-        };
-        let to = answer.headers().get(LOCATION).and_then(|to| to.to_str().ok());
-        match to {
-            Some(to) if to.starts_with(callback) => good(about, format!("it leads people back to {callback}")),
-            _ if answer.status().is_client_error() => {
-                let why = format!("it does not lead people back here: register {callback} there, letter by letter");
-                bad(about, why)
+        let authorization_url = match self.authorization_url(&attempt).await {
+            Ok(authorization_url) => authorization_url,
+            Err(ProviderError::Refused(reason) | ProviderError::Unreachable(reason)) => {
+                return warning(subject, reason);
             }
-            _ => doubtful(
-                about,
-                format!("only a login can tell whether {callback} is registered there"),
+        };
+        let response = match self
+            .send_request(Method::GET, &format!("{authorization_url}&prompt=none"))
+            .await
+        {
+            Ok(response) => response,
+            Err(reason) => {
+                return failure(
+                    subject,
+                    format!("the provider's login page cannot be reached from this server: {reason}"),
+                );
+            }
+        };
+        let to = response.headers().get(LOCATION).and_then(|to| to.to_str().ok());
+        match to {
+            Some(to) if to.starts_with(callback) => passed(subject, format!("the provider redirects to {callback}")),
+            _ if response.status().is_client_error() => {
+                let reason =
+                    format!("the provider does not redirect back: register exactly {callback} as a redirect URI");
+                failure(subject, reason)
+            }
+            _ => warning(
+                subject,
+                format!("only a test login can show whether {callback} is registered"),
             ),
         }
     }
 }
 
-fn signatures(metadata: &CoreProviderMetadata) -> Check {
-    let about = "signatures";
-    let told = metadata.id_token_signing_alg_values_supported();
+fn check_signatures(metadata: &CoreProviderMetadata) -> Check {
+    let subject = "signatures";
+    let supported = metadata.id_token_signing_alg_values_supported();
     if metadata.jwks().keys().is_empty() {
-        bad(about, "it tells no keys")
-    } else if told.iter().any(|algorithm| ALGORITHMS.contains(algorithm)) {
-        good(about, "it signs in a way that is taken")
+        failure(subject, "the provider publishes no keys")
+    } else if supported.iter().any(|algorithm| ALGORITHMS.contains(algorithm)) {
+        passed(subject, "the provider uses a supported signature algorithm")
     } else {
-        bad(
-            about,
-            "it signs in no way that is taken: RS, PS and ES 256 and 384, RS and PS 512, EdDSA",
+        failure(
+            subject,
+            "the provider uses none of the supported signature algorithms: RS256, RS384, RS512, PS256, PS384, \
+             PS512, ES256, ES384, EdDSA",
         )
     }
 }
 
-impl Desk<'_> {
-    /// Begins a trial, for whoever has the ticket.
-    pub(super) fn trial(&self, provider: &Provider, ticket: &str) -> Result<Then, Fault> {
-        let ticket: Option<Ticket> = open(&self.oidc.sealer, self.backend.clock.wall(), ticket);
-        let mine = ticket.is_some_and(|ticket| ticket.provider == provider.settings.id);
-        let over = || Fault::Refused(Refusal::Refused("this test is over; begin another one".into()));
-        mine.then_some(Then::Trial).ok_or_else(over)
+impl LoginHandler<'_> {
+    /// Validates a test login ticket and returns the post-login action for it.
+    pub(super) fn start_test_login(&self, provider: &Provider, ticket: &str) -> Result<PostLoginAction, LoginError> {
+        let ticket: Option<TestLoginTicket> = open(&self.oidc.sealer, self.backend.clock.wall(), ticket);
+        let is_valid = ticket.is_some_and(|ticket| ticket.provider == provider.settings.id);
+        let expired = || LoginError::Refused(ProviderError::Refused("this test has expired; start a new one".into()));
+        is_valid.then_some(PostLoginAction::Trial).ok_or_else(expired)
     }
 
-    /// What would have come of a login.
-    pub(super) async fn tried(&self, provider: &Provider, person: &Person) -> Result<Response, Fault> {
-        let who = would_be(self.backend, &provider.settings, person).await;
-        let user = match who {
+    /// Renders what the outcome of a real login would have been.
+    pub(super) async fn finish_test_login(
+        &self,
+        provider: &Provider,
+        external_user: &ExternalUser,
+    ) -> Result<Response, LoginError> {
+        let preview = preview_user(self.backend, &provider.settings, external_user).await;
+        let user = match preview {
             Ok(user) => Ok(user),
-            Err(Fault::Refused(Refusal::Refused(why))) => Err(why),
-            Err(fault) => return Err(fault),
+            Err(LoginError::Refused(ProviderError::Refused(reason))) => Err(reason),
+            Err(error) => return Err(error),
         };
-        let or = |text: &str, other: &str| {
+        let or_default = |text: &str, other: &str| {
             if text.is_empty() {
                 other.to_owned()
             } else {
                 text.to_owned()
             }
         };
-        let sessions = if person.session.is_empty() {
-            "not told: a logout there ends all logins of the person"
+        let sessions = if external_user.session.is_empty() {
+            "not reported: a logout at the provider ends all of the user's sessions"
         } else {
-            "told: a logout there ends what came from that login"
+            "reported: a logout at the provider ends only the matching session"
         };
-        let facts = [
-            ("Subject", person.subject.clone()),
-            ("Name", or(&person.display_name, "not told")),
-            ("Verified address", or(&person.email, "none")),
-            ("Groups here", or(&person.groups.join(", "), "none")),
+        let details = [
+            ("Subject", external_user.subject.clone()),
+            ("Name", or_default(&external_user.display_name, "not reported")),
+            ("Verified email", or_default(&external_user.email, "none")),
+            ("Imported groups", or_default(&external_user.groups.join(", "), "none")),
             ("Sessions", sessions.to_owned()),
         ];
-        Ok(pages::tried(provider.settings.title(), &user, &facts))
+        Ok(pages::test_result_page(provider.settings.title(), &user, &details))
     }
 }

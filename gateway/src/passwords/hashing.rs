@@ -1,4 +1,5 @@
-//! The work: argon2id (RFC 9106), on threads of its own and few at once, since each takes 19 MiB and a core for a while.
+//! Password hashing with Argon2id (RFC 9106). Each hash takes 19 MiB and a CPU core, so hashes run on blocking threads
+//! with a concurrency limit.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -11,18 +12,18 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
-/// Memory, passes and lanes of new hashes: the least that OWASP's Password Storage Cheat Sheet recommends.
+/// Cost parameters for new hashes: the minimum that the OWASP Password Storage Cheat Sheet recommends.
 const COST: Cost = Cost {
     memory_kib: 19 * 1024,
     passes: 2,
     lanes: 1,
 };
-const SALT: usize = 16;
-const HASH: usize = 32;
-/// Passwords that are hashed at once.
-const AT_ONCE: usize = 2;
-/// Those that may wait for it. More are told to come again.
-const WAITING: usize = 32;
+const SALT_LEN: usize = 16;
+const HASH_LEN: usize = 32;
+/// Maximum number of concurrent hashes.
+const MAX_CONCURRENT: usize = 2;
+/// Maximum number of queued hashes. Further requests are rejected with 429.
+const MAX_QUEUED: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -32,54 +33,51 @@ struct Cost {
     lanes: u32,
 }
 
-/// A hash, and what it was made with: cost and salt may be others tomorrow.
+/// A password hash with its salt and cost parameters, so that the parameters can change later.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Hashed {
+pub(super) struct PasswordHash {
     #[serde(flatten)]
     cost: Cost,
     salt: String,
     hash: String,
 }
 
-impl Hashed {
-    /// No password's. To compare with it takes as long as with any other.
-    pub(super) fn nobodys() -> Self {
+impl PasswordHash {
+    /// Returns a hash that matches no password but takes as long to verify as a real one.
+    pub(super) fn dummy() -> Self {
         Self {
             cost: COST,
-            salt: STANDARD.encode([0; SALT]),
+            salt: STANDARD.encode([0; SALT_LEN]),
             hash: String::new(),
         }
     }
 }
 
-/// Hashes a few at once.
+/// Password hasher with a concurrency limit.
 #[derive(Clone, Debug)]
-pub(super) struct Hashing {
-    places: Arc<Semaphore>,
-    waiting: Arc<Semaphore>,
+pub(super) struct PasswordHasher {
+    running: Arc<Semaphore>,
+    admitted: Arc<Semaphore>,
 }
 
-impl Default for Hashing {
+impl Default for PasswordHasher {
     fn default() -> Self {
         Self {
-            places: Arc::new(Semaphore::new(AT_ONCE)),
-            waiting: Arc::new(Semaphore::new(AT_ONCE + WAITING)),
+            running: Arc::new(Semaphore::new(MAX_CONCURRENT)),
+            admitted: Arc::new(Semaphore::new(MAX_CONCURRENT + MAX_QUEUED)),
         }
     }
 }
 
-fn broken(error: &dyn std::fmt::Display) -> Box<Status> {
+fn internal_error(error: &dyn std::fmt::Display) -> Box<Status> {
     tracing::error!(%error, "a password could not be hashed");
-    Box::new(Status::new(
-        Reason::InternalError,
-        "the password could not be looked at",
-    ))
+    Box::new(Status::new(Reason::InternalError, "the password could not be verified"))
 }
 
-fn derive(password: &str, salt: &[u8], cost: Cost) -> Result<[u8; HASH], argon2::Error> {
-    let params = Params::new(cost.memory_kib, cost.passes, cost.lanes, Some(HASH))?;
-    let mut hash = [0; HASH];
+fn derive(password: &str, salt: &[u8], cost: Cost) -> Result<[u8; HASH_LEN], argon2::Error> {
+    let params = Params::new(cost.memory_kib, cost.passes, cost.lanes, Some(HASH_LEN))?;
+    let mut hash = [0; HASH_LEN];
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(
         password.as_bytes(),
         salt,
@@ -88,40 +86,45 @@ fn derive(password: &str, salt: &[u8], cost: Cost) -> Result<[u8; HASH], argon2:
     Ok(hash)
 }
 
-impl Hashing {
-    pub(super) async fn hash(&self, rng: &dyn Rng, password: Zeroizing<String>) -> Result<Hashed, Box<Status>> {
-        let mut salt = [0; SALT];
+impl PasswordHasher {
+    pub(super) async fn hash(&self, rng: &dyn Rng, password: Zeroizing<String>) -> Result<PasswordHash, Box<Status>> {
+        let mut salt = [0; SALT_LEN];
         rng.fill(&mut salt);
-        let hash = self.work(password, salt.to_vec(), COST).await?;
-        Ok(Hashed {
+        let hash = self.compute(password, salt.to_vec(), COST).await?;
+        Ok(PasswordHash {
             cost: COST,
             salt: STANDARD.encode(salt),
             hash: STANDARD.encode(hash),
         })
     }
 
-    /// Whether it is the hash of `password`.
-    pub(super) async fn fits(&self, hashed: &Hashed, password: Zeroizing<String>) -> Result<bool, Box<Status>> {
-        let salt = STANDARD.decode(&hashed.salt).map_err(|error| broken(&error))?;
-        let hash = self.work(password, salt, hashed.cost).await?;
-        let stored = STANDARD.decode(&hashed.hash).map_err(|error| broken(&error))?;
+    /// Returns true if `hashed` is the hash of `password`.
+    pub(super) async fn verify(&self, hashed: &PasswordHash, password: Zeroizing<String>) -> Result<bool, Box<Status>> {
+        let salt = STANDARD.decode(&hashed.salt).map_err(|error| internal_error(&error))?;
+        let hash = self.compute(password, salt, hashed.cost).await?;
+        let stored = STANDARD.decode(&hashed.hash).map_err(|error| internal_error(&error))?;
         Ok(verify_slices_are_equal(&hash, &stored).is_ok())
     }
 
-    async fn work(&self, password: Zeroizing<String>, salt: Vec<u8>, cost: Cost) -> Result<[u8; HASH], Box<Status>> {
+    async fn compute(
+        &self,
+        password: Zeroizing<String>,
+        salt: Vec<u8>,
+        cost: Cost,
+    ) -> Result<[u8; HASH_LEN], Box<Status>> {
         let busy =
             || Box::new(Status::new(Reason::TooManyRequests, "too many logins at once; try again").retry_after(2));
-        let waiting = Arc::clone(&self.waiting).try_acquire_owned().map_err(|_| busy())?;
-        let place = Arc::clone(&self.places).acquire_owned().await.map_err(|_| busy())?;
-        let work = tokio::task::spawn_blocking(move || {
-            // Held until it is done, also when nobody waits for it any more.
-            let _places = (place, waiting);
+        let admitted = Arc::clone(&self.admitted).try_acquire_owned().map_err(|_| busy())?;
+        let permit = Arc::clone(&self.running).acquire_owned().await.map_err(|_| busy())?;
+        let task = tokio::task::spawn_blocking(move || {
+            // Hold the permits until the hash is done, even if the caller has stopped waiting.
+            let _permits = (permit, admitted);
             derive(&password, &salt, cost)
         });
-        match work.await {
+        match task.await {
             Ok(Ok(hash)) => Ok(hash),
-            Ok(Err(error)) => Err(broken(&error)),
-            Err(error) => Err(broken(&error)),
+            Ok(Err(error)) => Err(internal_error(&error)),
+            Err(error) => Err(internal_error(&error)),
         }
     }
 }
@@ -135,9 +138,9 @@ mod tests {
         Zeroizing::new(text.to_owned())
     }
 
-    /// A vector that the reference implementation gives (`echo -n password | argon2 somesalt -id -t 2 -m 16 -p 1`).
+    /// Test vector from the reference implementation (`echo -n password | argon2 somesalt -id -t 2 -m 16 -p 1`).
     #[test]
-    fn it_is_the_argon2id_that_others_have() {
+    fn matches_argon2id_reference_vector() {
         let cost = Cost {
             memory_kib: 1 << 16,
             passes: 2,
@@ -152,24 +155,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_same_password_fits_and_nobodys_fits_none() {
-        let (hashing, rng) = (Hashing::default(), SeededRng::new(7));
-        let hashed = hashing.hash(&rng, secret("correct horse")).await.unwrap();
-        assert!(hashing.fits(&hashed, secret("correct horse")).await.unwrap());
-        assert!(!hashing.fits(&hashed, secret("Correct horse")).await.unwrap());
-        let again = hashing.hash(&rng, secret("correct horse")).await.unwrap();
+    async fn only_the_same_password_verifies_and_dummy_matches_none() {
+        let (hasher, rng) = (PasswordHasher::default(), SeededRng::new(7));
+        let hashed = hasher.hash(&rng, secret("correct horse")).await.unwrap();
+        assert!(hasher.verify(&hashed, secret("correct horse")).await.unwrap());
+        assert!(!hasher.verify(&hashed, secret("Correct horse")).await.unwrap());
+        let again = hasher.hash(&rng, secret("correct horse")).await.unwrap();
         assert!(again != hashed, "each has a salt of its own");
-        assert!(!hashing.fits(&Hashed::nobodys(), secret("")).await.unwrap());
+        assert!(!hasher.verify(&PasswordHash::dummy(), secret("")).await.unwrap());
     }
 
     #[tokio::test]
-    async fn too_many_at_once_are_told_to_come_again() {
-        let hashing = Hashing::default();
-        let all = u32::try_from(AT_ONCE + WAITING).unwrap();
-        let held = Arc::clone(&hashing.waiting).try_acquire_many_owned(all).unwrap();
-        let refused = hashing.fits(&Hashed::nobodys(), secret("x")).await.unwrap_err();
-        assert_eq!(refused.code, 429);
+    async fn full_queue_is_rejected_with_429() {
+        let hasher = PasswordHasher::default();
+        let all = u32::try_from(MAX_CONCURRENT + MAX_QUEUED).unwrap();
+        let held = Arc::clone(&hasher.admitted).try_acquire_many_owned(all).unwrap();
+        let error = hasher.verify(&PasswordHash::dummy(), secret("x")).await.unwrap_err();
+        assert_eq!(error.code, 429);
         drop(held);
-        assert!(!hashing.fits(&Hashed::nobodys(), secret("x")).await.unwrap());
+        assert!(!hasher.verify(&PasswordHash::dummy(), secret("x")).await.unwrap());
     }
 }

@@ -1,17 +1,18 @@
-//! Passwords of users. Nobody has one before he or an administrator sets it; there is no default.
+//! User passwords. There is no default password: a user has none until the user or an administrator sets it.
 //!
-//! - [`hashing`]: argon2id. What is stored of a password is its hash, sealed, bound to one user by his uid.
-//! - [`reset`]: a code of an administrator's sets one, once.
+//! - [`hashing`]: Argon2id. The stored hash is sealed and bound to the user's UID.
+//! - [`reset`]: changing a password, or setting one with a one-time code.
 //!
-//! Tries are counted before they are looked at ([`crate::throttle::Guesses`]); a user who is none, or has no password, costs as much.
+//! Attempts are counted before they are verified ([`crate::throttle::PasswordThrottle`]). Verification takes the same
+//! time for an unknown user or one without a password.
 
 mod hashing;
 pub(crate) mod reset;
 
-use crate::apiserver::backend::{Backend, failed};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::keys::{new_meta, stored_json};
-use crate::meters::Meters;
-use crate::throttle::{Guesses, LoginLimits, TooMany};
+use crate::meters::GatewayMetrics;
+use crate::throttle::{LoginLimits, PasswordThrottle, Throttled};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::{PASSWORDS, SERVERS, USERS};
@@ -19,195 +20,215 @@ use hanse_api::name::check_subdomain;
 use hanse_api::resources::{Password, PasswordSpec, User};
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectKey, Op, Page, Stored};
-use hashing::{Hashed, Hashing};
+use hanse_state::objects::{ObjectKey, Op, Page, StoredObject};
+use hashing::{PasswordHash, PasswordHasher};
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-/// Fewest characters of a password that is set: guesses are slow, but go on (NIST SP 800-63B).
-pub(crate) const LEAST: usize = 12;
-/// Most bytes of a password.
-const MOST: usize = 1024;
+/// Minimum length of a new password in characters. Throttling slows guessing but does not stop it (NIST SP 800-63B).
+pub(crate) const MIN_PASSWORD_CHARS: usize = 12;
+/// Maximum length of a password in bytes.
+const MAX_PASSWORD_BYTES: usize = 1024;
 
-/// Looks at the index of addresses before it counts as not there, and the pause between two.
-const LOOKS: usize = 20;
-const LOOK: Duration = Duration::from_millis(25);
+/// Number of times that the email index is polled before it counts as unavailable.
+const MAX_INDEX_POLLS: usize = 20;
+/// Interval between two polls of the email index.
+const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// What all checks of passwords share. Cheap to clone.
+/// Shared state for password verification. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Passwords {
-    hashing: Hashing,
-    guesses: Arc<Mutex<Guesses>>,
-    meters: Meters,
+    hasher: PasswordHasher,
+    guesses: Arc<Mutex<PasswordThrottle>>,
+    metrics: GatewayMetrics,
 }
 
-/// Somebody who has shown the password of a user.
-pub(crate) struct Proof {
+/// A successful password verification.
+pub(crate) struct VerifiedPassword {
     pub(crate) user: String,
     pub(crate) uid: String,
-    /// What a transaction requires for the password to be still that one.
-    pub(crate) still: Op,
+    /// Transaction precondition that the password has not changed since.
+    pub(crate) precondition: Op,
 }
 
 impl Passwords {
-    pub(crate) fn new(limits: LoginLimits, meters: Meters) -> Self {
+    pub(crate) fn new(limits: LoginLimits, metrics: GatewayMetrics) -> Self {
         Self {
-            hashing: Hashing::default(),
-            guesses: Arc::new(Mutex::new(Guesses::new(limits))),
-            meters,
+            hasher: PasswordHasher::default(),
+            guesses: Arc::new(Mutex::new(PasswordThrottle::new(limits))),
+            metrics,
         }
     }
 
-    fn refused(&self, too_many: TooMany) -> Box<Status> {
-        self.meters.throttled(too_many.of);
-        too_many.told("too many passwords were wrong; wait, or log in another way")
+    fn throttled_error(&self, too_many: Throttled) -> Box<Status> {
+        self.metrics.login_throttled(too_many.limit);
+        too_many.into_status("too many wrong passwords; wait, or use another login method")
     }
 }
 
-/// Where the password of a user is.
-fn place(user: &str) -> ObjectKey {
+/// Returns the key of a user's Password object.
+fn password_key(user: &str) -> ObjectKey {
     ObjectKey::new(&PASSWORDS, "", user)
 }
 
-/// What a sealed hash is bound to.
-fn purpose(uid: &str) -> Vec<u8> {
+/// Returns the associated data that binds a sealed hash to a user.
+fn seal_purpose(uid: &str) -> Vec<u8> {
     format!("hanse password {uid}").into_bytes()
 }
 
-fn opened(backend: &Backend, stored: &Stored, uid: &str) -> Option<Hashed> {
+fn unseal_hash(backend: &Backend, stored: &StoredObject, uid: &str) -> Option<PasswordHash> {
     let password: Password = serde_json::from_slice(&stored.value).ok()?;
     if password.spec.user_uid != uid {
         return None;
     }
     let sealed = STANDARD.decode(&password.spec.sealed).ok()?;
-    let plain = backend.sealer.open(&sealed, &purpose(uid)).ok()?;
+    let plain = backend.sealer.open(&sealed, &seal_purpose(uid)).ok()?;
     serde_json::from_slice(&plain).ok()
 }
 
-/// Whom somebody means, and as which account his tries are counted.
-struct Meant {
-    /// Name of the user; empty if there can be none.
+/// The account that a login name refers to.
+struct LoginAccount {
+    /// Name of the user. Empty if the login name matches no user.
     user: String,
-    counted: String,
+    /// Key under which attempts are throttled.
+    throttle_key: String,
 }
 
-/// Reads what somebody typed as his name: it, or his address, if no other user has it. Tries by an address are counted as such,
-/// whoever has it: otherwise the count would tell.
-async fn meant(backend: &Backend, typed: &str) -> Result<Meant, Box<Status>> {
-    if !typed.contains('@') {
-        // What can be no name is counted as one, so that strangers cannot have texts of theirs remembered.
-        let user = if check_subdomain(typed).is_ok() { typed } else { "" };
-        return Ok(Meant {
+/// Resolves a login name, which is a user name or an email address that only one user has.
+///
+/// Attempts by email address are throttled by the address and not by its user. Otherwise the throttle would reveal
+/// which user has it.
+async fn resolve_account(backend: &Backend, login_name: &str) -> Result<LoginAccount, Box<Status>> {
+    if !login_name.contains('@') {
+        // All invalid names share one throttle key, so that attackers cannot make the server store arbitrary strings.
+        let user = if check_subdomain(login_name).is_ok() {
+            login_name
+        } else {
+            ""
+        };
+        return Ok(LoginAccount {
             user: user.to_owned(),
-            counted: user.to_owned(),
+            throttle_key: user.to_owned(),
         });
     }
-    let counted = format!("@{}", sha256_hex(typed.to_lowercase().as_bytes()));
-    for _ in 0..LOOKS {
-        if let Some(users) = backend.named.users_at(typed) {
+    let throttle_key = format!("@{}", sha256_hex(login_name.to_lowercase().as_bytes()));
+    for _ in 0..MAX_INDEX_POLLS {
+        if let Some(users) = backend.subject_index.users_with_email(login_name) {
             let user = match users.as_slice() {
                 [one] => one.clone(),
                 _ => String::new(),
             };
-            return Ok(Meant { user, counted });
+            return Ok(LoginAccount { user, throttle_key });
         }
-        backend.clock.sleep(LOOK).await;
+        backend.clock.sleep(INDEX_POLL_INTERVAL).await;
     }
-    let message = "this server does not know all addresses yet; try again, or log in by your name";
+    let message = "this server has not loaded all email addresses yet; try again, or log in with your user name";
     Err(Box::new(
         Status::new(Reason::ServiceUnavailable, message).retry_after(1),
     ))
 }
 
-/// Whether `password` is that of the user whose name or address is `typed`; 429 when too many were wrong.
-pub(crate) async fn prove(
+/// Verifies `password` for the user name or email address `login_name`. Returns `None` if it is wrong, and fails with
+/// 429 after too many wrong attempts.
+pub(crate) async fn verify_password(
     backend: &Backend,
-    from: IpAddr,
-    typed: &str,
+    source: IpAddr,
+    login_name: &str,
     password: Zeroizing<String>,
-) -> Result<Option<Proof>, Box<Status>> {
-    let meant = meant(backend, typed).await?;
-    let (account, counted) = (meant.user.as_str(), meant.counted.as_str());
+) -> Result<Option<VerifiedPassword>, Box<Status>> {
+    let resolved = resolve_account(backend, login_name).await?;
+    let (account, throttle_key) = (resolved.user.as_str(), resolved.throttle_key.as_str());
     let (passwords, clock) = (&backend.passwords, &backend.clock);
-    let here = Page {
+    let local_page = Page {
         local: true,
         ..Page::default()
     };
-    let servers = backend.objects.list(&SERVERS, None, here).await;
-    let servers = servers.map_err(|e| failed(&e))?.items.len();
-    let begun = {
+    let servers = backend.objects.list(&SERVERS, None, local_page).await;
+    let servers = servers.map_err(|e| registry_error(&e))?.items.len();
+    let admitted = {
         let mut guesses = passwords.guesses.lock();
-        guesses.share(servers);
-        guesses.begin(from, counted, clock.mono())
+        guesses.set_servers(servers);
+        guesses.begin_attempt(source, throttle_key, clock.mono())
     };
-    begun.map_err(|too_many| passwords.refused(too_many))?;
-    let mut known: Option<(User, Stored, Hashed)> = None;
+    admitted.map_err(|too_many| passwords.throttled_error(too_many))?;
+    let mut candidate: Option<(User, StoredObject, PasswordHash)> = None;
     if !account.is_empty()
         && let Some(found) = backend
             .objects
             .get(&ObjectKey::new(&USERS, "", account))
             .await
-            .map_err(|e| failed(&e))?
-        && let Some(stored) = backend.objects.get(&place(account)).await.map_err(|e| failed(&e))?
+            .map_err(|e| registry_error(&e))?
+        && let Some(stored) = backend
+            .objects
+            .get(&password_key(account))
+            .await
+            .map_err(|e| registry_error(&e))?
         && let Ok(found) = serde_json::from_slice::<User>(&found.value)
-        && let Some(hashed) = opened(backend, &stored, &found.metadata.uid)
+        && let Some(hashed) = unseal_hash(backend, &stored, &found.metadata.uid)
     {
-        known = Some((found, stored, hashed));
+        candidate = Some((found, stored, hashed));
     }
-    let hashed = known
+    let hashed = candidate
         .as_ref()
-        .map_or_else(Hashed::nobodys, |(_, _, hashed)| hashed.clone());
-    let right = password.len() <= MOST && passwords.hashing.fits(&hashed, password).await?;
-    let Some((user, stored, _)) = known.filter(|_| right) else {
+        .map_or_else(PasswordHash::dummy, |(_, _, hashed)| hashed.clone());
+    let is_correct = password.len() <= MAX_PASSWORD_BYTES && passwords.hasher.verify(&hashed, password).await?;
+    let Some((user, stored, _)) = candidate.filter(|_| is_correct) else {
         return Ok(None);
     };
-    passwords.guesses.lock().right(from, counted, clock.mono());
-    Ok(Some(Proof {
+    passwords
+        .guesses
+        .lock()
+        .record_success(source, throttle_key, clock.mono());
+    Ok(Some(VerifiedPassword {
         user: account.to_owned(),
         uid: user.metadata.uid,
-        still: Op::Require {
-            key: place(account),
+        precondition: Op::Require {
+            key: password_key(account),
             revision: stored.revision,
         },
     }))
 }
 
-/// Whether a user has a password.
-pub(crate) async fn has(backend: &Backend, user: &User) -> Result<bool, Box<Status>> {
+/// Returns true if the user has a password.
+pub(crate) async fn has_password(backend: &Backend, user: &User) -> Result<bool, Box<Status>> {
     let stored = backend
         .objects
-        .get(&place(&user.metadata.name))
+        .get(&password_key(&user.metadata.name))
         .await
-        .map_err(|e| failed(&e))?;
-    Ok(stored.is_some_and(|stored| opened(backend, &stored, &user.metadata.uid).is_some()))
+        .map_err(|e| registry_error(&e))?;
+    Ok(stored.is_some_and(|stored| unseal_hash(backend, &stored, &user.metadata.uid).is_some()))
 }
 
-/// What is wrong with a new password of `user`, if anything. It is never quoted.
-pub(crate) fn fault(user: &str, password: &str) -> Option<String> {
-    let few: std::collections::BTreeSet<char> = password.chars().collect();
-    let same =
-        password.to_lowercase().contains(&user.to_lowercase()) && password.chars().count() < user.len() + LEAST / 2;
-    if password.chars().count() < LEAST {
-        Some(format!("must have {LEAST} characters or more"))
-    } else if password.len() > MOST {
-        Some(format!("must have at most {MOST} bytes"))
-    } else if few.len() < 5 || same {
-        Some("is too easy to guess: a few random words are good".into())
+/// Validates a new password and returns the reason if it is unacceptable. The reason never quotes the password.
+pub(crate) fn validate_password(user: &str, password: &str) -> Option<String> {
+    let distinct_chars: std::collections::BTreeSet<char> = password.chars().collect();
+    let is_like_user_name = password.to_lowercase().contains(&user.to_lowercase())
+        && password.chars().count() < user.len() + MIN_PASSWORD_CHARS / 2;
+    if password.chars().count() < MIN_PASSWORD_CHARS {
+        Some(format!("must have {MIN_PASSWORD_CHARS} characters or more"))
+    } else if password.len() > MAX_PASSWORD_BYTES {
+        Some(format!("must have at most {MAX_PASSWORD_BYTES} bytes"))
+    } else if distinct_chars.len() < 5 || is_like_user_name {
+        Some("is too easy to guess: try a few random words".into())
     } else {
         None
     }
 }
 
-/// What gives `user` the password, which [`fault`] found nothing wrong with.
-pub(crate) async fn change(backend: &Backend, user: &User, password: Zeroizing<String>) -> Result<Op, Box<Status>> {
+/// Returns the operation that sets the user's password, which must have passed [`validate_password`].
+pub(crate) async fn set_password_op(
+    backend: &Backend,
+    user: &User,
+    password: Zeroizing<String>,
+) -> Result<Op, Box<Status>> {
     let (name, uid) = (&user.metadata.name, &user.metadata.uid);
-    let hashed = backend.passwords.hashing.hash(backend.rng.as_ref(), password).await?;
+    let hashed = backend.passwords.hasher.hash(backend.rng.as_ref(), password).await?;
     let sealed = serde_json::to_vec(&hashed).map(|plain| {
         let plain = Zeroizing::new(plain);
-        backend.sealer.seal(backend.rng.as_ref(), &plain, &purpose(uid))
+        backend.sealer.seal(backend.rng.as_ref(), &plain, &seal_purpose(uid))
     });
     let Ok(Ok(sealed)) = sealed else {
         let message = "the password could not be sealed";
@@ -224,8 +245,8 @@ pub(crate) async fn change(backend: &Backend, user: &User, password: Zeroizing<S
         },
         status: (),
     };
-    let (key, value) = (place(name), stored_json(&object)?);
-    let old = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
+    let (key, value) = (password_key(name), stored_json(&object)?);
+    let old = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     Ok(match old {
         None => Op::Create { key, value },
         Some(old) => Op::Update {
@@ -241,9 +262,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_that_are_guessed_first_are_refused_without_being_quoted() {
+    fn weak_passwords_are_rejected_without_being_quoted() {
         for good in ["correct horse battery", "p4ssphrase!!x", "vier wörter reichen"] {
-            assert_eq!(fault("ann", good), None, "{good}");
+            assert_eq!(validate_password("ann", good), None, "{good}");
         }
         let long = "abcdefgh".repeat(200);
         for bad in [
@@ -254,8 +275,8 @@ mod tests {
             "administrator",
             long.as_str(),
         ] {
-            let why = fault("administrator", bad).unwrap();
-            assert!(bad.is_empty() || !why.contains(bad), "{why}");
+            let reason = validate_password("administrator", bad).unwrap();
+            assert!(bad.is_empty() || !reason.contains(bad), "{reason}");
         }
     }
 }

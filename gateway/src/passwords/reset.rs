@@ -1,40 +1,40 @@
-//! New passwords: by a code that an administrator gave, once; or by the user, who shows the old one.
+//! Sets passwords, either with a one-time reset code from an administrator or through the user's profile.
 
-use super::{change, fault, has, place, prove};
-use crate::apiserver::backend::{Backend, failed};
-use crate::authn::{RESET, good_until, read_key, sessions};
+use super::{has_password, password_key, set_password_op, validate_password, verify_password};
+use crate::apiserver::backend::{Backend, registry_error};
+use crate::authn::{RESET_KEY_TYPE, parse_access_key, secret_validity, sessions};
 use hanse_api::kinds::{ACCESS_KEYS, USERS};
 use hanse_api::resources::{AccessKey, User};
 use hanse_api::status::{Cause, Reason, Status};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use std::net::IpAddr;
 use zeroize::Zeroizing;
 
-fn refused(why: &str) -> Box<Status> {
-    Box::new(Status::new(Reason::Forbidden, why))
+fn forbidden(reason: &str) -> Box<Status> {
+    Box::new(Status::new(Reason::Forbidden, reason))
 }
 
-fn unfit(user: &str, field: &str, why: &str) -> Box<Status> {
+fn invalid_password(user: &str, field: &str, reason: &str) -> Box<Status> {
     let cause = Cause {
         reason: "FieldValueInvalid".into(),
-        message: format!("Invalid value: {why}"),
+        message: format!("Invalid value: {reason}"),
         field: field.into(),
     };
     Box::new(Status::invalid(USERS.group, "UserProfile", user, vec![cause]))
 }
 
-/// The user as he is at the leader, if he may come in.
-async fn user_at(backend: &Backend, name: &str) -> Result<Option<(Stored, User)>, Box<Status>> {
+/// Reads a user with a linearizable read. Returns `None` if the user is missing or disabled.
+async fn get_enabled_user(backend: &Backend, name: &str) -> Result<Option<(StoredObject, User)>, Box<Status>> {
     let stored = backend
         .objects
         .get(&ObjectKey::new(&USERS, "", name))
         .await
-        .map_err(|e| failed(&e))?;
+        .map_err(|e| registry_error(&e))?;
     let found = stored.and_then(|stored| {
         let user: User = serde_json::from_slice(&stored.value).ok()?;
-        let good = !user.spec.disabled && user.metadata.deletion_timestamp.is_none();
-        good.then_some((stored, user))
+        let is_valid = !user.spec.disabled && user.metadata.deletion_timestamp.is_none();
+        is_valid.then_some((stored, user))
     });
     Ok(found)
 }
@@ -42,39 +42,49 @@ async fn user_at(backend: &Backend, name: &str) -> Result<Option<(Stored, User)>
 async fn commit(backend: &Backend, ops: Vec<Op>) -> Result<(), Box<Status>> {
     match backend.objects.commit(ops).await {
         Ok(_) => Ok(()),
-        Err(ObjectError::Failed { .. }) => {
-            let message = "somebody changed the user, his password or the code at this moment; look, and try again";
+        Err(ObjectError::PreconditionFailed { .. }) => {
+            let message = "the user, password or reset code was changed concurrently; check and try again";
             Err(Box::new(Status::new(Reason::Conflict, message)))
         }
-        Err(error) => Err(failed(&error)),
+        Err(error) => Err(registry_error(&error)),
     }
 }
 
-/// Sets the password of the user whom `code` is for, which it uses up, and ends all his logins. Answers who he is.
-pub(crate) async fn by_code(backend: &Backend, code: &str, password: Zeroizing<String>) -> Result<String, Box<Status>> {
-    let over = || refused("the code is not good, or over: it holds once, and for a short time; ask for another one");
-    let shown = read_key(code.trim()).ok_or_else(over)?;
-    let key = ObjectKey::new(&ACCESS_KEYS, "", &shown.id);
+/// Consumes a reset code, sets the password of its user, and signs the user out of all sessions. Returns the user's
+/// name.
+pub(crate) async fn reset_with_code(
+    backend: &Backend,
+    code: &str,
+    password: Zeroizing<String>,
+) -> Result<String, Box<Status>> {
+    let invalid_code =
+        || forbidden("the reset code is invalid or expired: it is short-lived and valid only once; ask for a new one");
+    let presented = parse_access_key(code.trim()).ok_or_else(invalid_code)?;
+    let key = ObjectKey::new(&ACCESS_KEYS, "", &presented.id);
     let stored = backend
         .objects
         .get(&key)
         .await
-        .map_err(|e| failed(&e))?
-        .ok_or_else(over)?;
-    let found: AccessKey = serde_json::from_slice(&stored.value).map_err(|_| over())?;
+        .map_err(|e| registry_error(&e))?
+        .ok_or_else(invalid_code)?;
+    let found: AccessKey = serde_json::from_slice(&stored.value).map_err(|_| invalid_code())?;
     let (spec, now) = (found.spec, backend.clock.wall());
-    let good = good_until(&sha256_hex(shown.secret.as_bytes()), &spec, now).is_some();
-    if !good || spec.kind != RESET || spec.disabled || spec.expires.is_none_or(|end| end <= now) {
-        return Err(over());
+    let is_valid = secret_validity(&sha256_hex(presented.secret.as_bytes()), &spec, now).is_some();
+    if !is_valid || spec.kind != RESET_KEY_TYPE || spec.disabled || spec.expires.is_none_or(|end| end <= now) {
+        return Err(invalid_code());
     }
-    // Another code that was given before the password was set is over with it.
-    let since = backend.objects.get(&place(&spec.user)).await.map_err(|e| failed(&e))?;
-    if since.is_some_and(|password| password.revision > stored.created) {
-        return Err(over());
+    // Setting a password invalidates all codes that were issued before.
+    let existing = backend
+        .objects
+        .get(&password_key(&spec.user))
+        .await
+        .map_err(|e| registry_error(&e))?;
+    if existing.is_some_and(|password| password.revision > stored.created) {
+        return Err(invalid_code());
     }
-    let (at, user) = user_at(backend, &spec.user).await?.ok_or_else(over)?;
-    if let Some(why) = fault(&spec.user, &password) {
-        return Err(unfit(&spec.user, "password", &why));
+    let (stored_user, user) = get_enabled_user(backend, &spec.user).await?.ok_or_else(invalid_code)?;
+    if let Some(reason) = validate_password(&spec.user, &password) {
+        return Err(invalid_password(&spec.user, "password", &reason));
     }
     let ops = vec![
         Op::Delete {
@@ -83,51 +93,59 @@ pub(crate) async fn by_code(backend: &Backend, code: &str, password: Zeroizing<S
         },
         Op::Require {
             key: ObjectKey::new(&USERS, "", &spec.user),
-            revision: at.revision,
+            revision: stored_user.revision,
         },
-        change(backend, &user, password).await?,
-        sessions::end(backend, &spec.user, "").await?,
+        set_password_op(backend, &user, password).await?,
+        sessions::sign_out_op(backend, &spec.user, "").await?,
     ];
     commit(backend, ops).await?;
-    tracing::info!(user = spec.user, "a password was set by a code");
+    tracing::info!(user = spec.user, "a password was set with a reset code");
     Ok(spec.user)
 }
 
-/// Who wants to set a password, and how he comes.
+/// The caller who sets a password.
 #[derive(Clone, Copy)]
-pub(crate) struct Setter<'a> {
-    pub(crate) from: IpAddr,
-    /// The key that he comes with, which goes on when it is his own.
+pub(crate) struct PasswordSetter<'a> {
+    pub(crate) source: IpAddr,
+    /// The caller's access key. It stays valid if the caller sets their own password.
     pub(crate) key: &'a str,
-    /// Whether it is his own password.
-    pub(crate) himself: bool,
+    /// True if the caller sets their own password.
+    pub(crate) is_self: bool,
 }
 
-/// Sets the password of `name`. For himself he shows the present one, if he has one; whether somebody else may was asked. All his
-/// other logins end.
-pub(crate) async fn by_hand(
+/// Sets the password of `name` and signs the user out of all other sessions.
+///
+/// Users who change their own password must supply the current one, if they have one. Any other caller must already be
+/// authorized.
+pub(crate) async fn change_password(
     backend: &Backend,
-    setter: Setter<'_>,
+    setter: PasswordSetter<'_>,
     name: &str,
     (current, password): (Zeroizing<String>, Zeroizing<String>),
 ) -> Result<(), Box<Status>> {
     let missing = || Box::new(Status::not_found(USERS.group, USERS.plural, name));
-    let (at, user) = user_at(backend, name).await?.ok_or_else(missing)?;
-    if let Some(why) = fault(name, &password) {
-        return Err(unfit(name, "password", &why));
+    let (stored_user, user) = get_enabled_user(backend, name).await?.ok_or_else(missing)?;
+    if let Some(reason) = validate_password(name, &password) {
+        return Err(invalid_password(name, "password", &reason));
     }
     let mut ops = vec![Op::Require {
         key: ObjectKey::new(&USERS, "", name),
-        revision: at.revision,
+        revision: stored_user.revision,
     }];
-    if setter.himself && has(backend, &user).await? {
-        match prove(backend, setter.from, name, current).await? {
-            Some(proof) => ops.push(proof.still),
-            None => return Err(unfit(name, "currentPassword", "it is not the present password")),
+    if setter.is_self && has_password(backend, &user).await? {
+        match verify_password(backend, setter.source, name, current).await? {
+            Some(verified) => ops.push(verified.precondition),
+            None => {
+                return Err(invalid_password(
+                    name,
+                    "currentPassword",
+                    "does not match the current password",
+                ));
+            }
         }
     }
-    ops.push(change(backend, &user, password).await?);
-    let keeps = if setter.himself { setter.key } else { "" };
-    ops.push(sessions::end(backend, name, keeps).await?);
+    ops.push(set_password_op(backend, &user, password).await?);
+    let exempt_key = if setter.is_self { setter.key } else { "" };
+    ops.push(sessions::sign_out_op(backend, name, exempt_key).await?);
     commit(backend, ops).await
 }

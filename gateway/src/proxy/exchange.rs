@@ -1,13 +1,13 @@
-//! Ordinary proxied requests: send, perhaps again, and stream the answer.
+//! Proxies ordinary (non-upgrade) requests: sends them, retries where it is safe, and streams the response.
 
 use super::Route;
-use super::headers::returned;
+use super::headers::response_headers;
 use super::path::RequestInfo;
-use super::retry::{Failure, Next, next};
-use super::stream::{End, Guarded, Repeatable};
+use super::retry::{Failure, RetryDecision, decide};
+use super::stream::{GuardedBody, RetryableBody, StreamEnd};
 use crate::Inner;
 use crate::body::{Body, Response};
-use crate::rights::{Place, Right};
+use crate::rights::{Grant, StreamPermit};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_api::status::{Reason, Status};
@@ -19,75 +19,92 @@ use http_body_util::BodyExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest pause before a request is sent again.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Maximum delay before a retry.
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) async fn serve(inner: Arc<Inner>, mut route: Route, body: Body) -> Result<Response, Box<Status>> {
-    let long = route.info.long_running();
-    let place = if long { Some(inner.place()?) } else { None };
-    if long {
+    let is_long_running = route.info.long_running();
+    let stream_permit = if is_long_running {
+        Some(inner.acquire_stream_permit()?)
+    } else {
+        None
+    };
+    if is_long_running {
         route.permit = None;
     }
-    // The length that the body is held to here, never the caller's header. Many applications take no chunks.
+    // Use the length that the server enforces on the body, never the caller's header. Many applications do not accept
+    // chunked bodies.
     let length = http_body::Body::size_hint(&body).exact();
     if let Some(length) = length.filter(|_| !matches!(route.head.method, Method::GET | Method::HEAD)) {
         route.head.headers.insert(CONTENT_LENGTH, length.into());
     }
-    let body = Repeatable::new(body);
+    let body = RetryableBody::new(body);
     let sent = std::pin::pin!(send(&inner, &route, &body));
-    let answer = if long {
+    let response = if is_long_running {
         sent.await?
     } else {
-        let limit = inner.parts.limits.proxy_head;
-        match timeout(inner.parts.clock.as_ref(), limit, sent).await {
+        let limit = inner.deps.limits.proxy_head;
+        match timeout(inner.deps.clock.as_ref(), limit, sent).await {
             Ok(sent) => sent?,
-            Err(_) => return Err(late(&route, limit)),
+            Err(_) => return Err(timed_out(&route, limit)),
         }
     };
-    let (head, answer_body) = answer.into_parts();
-    refuse_answer(&route, head.status, &head.headers)?;
-    let end = long.then(|| stream_end(&inner, &route.right, &route.info));
-    Ok(answered(head.status, head.headers, answer_body, end, place))
+    let (head, response_body) = response.into_parts();
+    check_response(&route, head.status, &head.headers)?;
+    let end = is_long_running.then(|| stream_end(&inner, &route.right, &route.info));
+    Ok(build_response(
+        head.status,
+        head.headers,
+        response_body,
+        end,
+        stream_permit,
+    ))
 }
 
-/// Sends the request until it was taken or must not be sent again.
+/// Sends the request, and retries until it is accepted or a retry is no longer allowed.
 async fn send(
     inner: &Inner,
     route: &Route,
-    body: &Repeatable,
+    body: &RetryableBody,
 ) -> Result<http::Response<hanse_tunnel::Body>, Box<Status>> {
-    let started = inner.parts.clock.mono();
+    let started = inner.deps.clock.mono();
     let safe = matches!(route.head.method, Method::GET | Method::HEAD);
     let mut attempts = 0;
     loop {
         attempts += 1;
         let error = match inner
-            .parts
+            .deps
             .hub
             .request(&route.cluster, route.head.clone(), body.attempt())
             .await
         {
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        let spent = inner.parts.clock.mono().saturating_sub(started);
+        let elapsed = inner.deps.clock.mono().saturating_sub(started);
         tracing::debug!(%error, audit_id = route.head.request_id, attempts, "a proxied request failed");
-        match next(class(&error)?, safe, body.intact(), attempts, spent) {
-            Next::Again => inner.parts.clock.sleep(PAUSE.mul_f64(inner.parts.rng.unit())).await,
-            Next::Unavailable => return Err(unavailable(route, &error)),
-            Next::Unknown => return Err(unknown(route)),
+        match decide(classify(&error)?, safe, body.intact(), attempts, elapsed) {
+            RetryDecision::Retry => {
+                inner
+                    .deps
+                    .clock
+                    .sleep(MAX_RETRY_DELAY.mul_f64(inner.deps.rng.unit()))
+                    .await
+            }
+            RetryDecision::Unavailable => return Err(unavailable(route, &error)),
+            RetryDecision::OutcomeUnknown => return Err(outcome_unknown(route)),
         }
     }
 }
 
-/// Sorts a failure. Some are answers in themselves.
-pub(super) fn class(error: &TunnelError) -> Result<Failure, Box<Status>> {
+/// Classifies a tunnel error for the retry policy. Errors that are final are returned as a `Status`.
+pub(super) fn classify(error: &TunnelError) -> Result<Failure, Box<Status>> {
     match error {
         TunnelError::PolicyDenied { .. } => Err(Box::new(Status::new(
             Reason::Forbidden,
             format!("the agent refused the request: {error}"),
         ))),
-        // The caller's own body broke off; he is most likely gone.
+        // The caller's own request body failed, most likely because it disconnected.
         TunnelError::Body(_) => Err(Box::new(Status::new(
             Reason::BadRequest,
             "the body of the request could not be read to its end",
@@ -97,86 +114,99 @@ pub(super) fn class(error: &TunnelError) -> Result<Failure, Box<Status>> {
     }
 }
 
-/// 503 with `Retry-After`: the request certainly did not arrive.
+/// Returns 503 with `Retry-After`, for a request that was certainly not delivered.
 pub(super) fn unavailable(route: &Route, error: &TunnelError) -> Box<Status> {
-    let message = format!("{} cannot be reached through this server now: {error}", route.what);
+    let message = format!(
+        "{} cannot be reached through this server now: {error}",
+        route.upstream_name
+    );
     Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
 }
 
-/// 504 without: nobody knows.
-pub(super) fn unknown(route: &Route) -> Box<Status> {
+/// Returns 504 without `Retry-After`, for a request whose outcome is unknown.
+pub(super) fn outcome_unknown(route: &Route) -> Box<Status> {
     let message = format!(
-        "the connection to {} broke before the answer; whether the request was carried out is unknown: look before you try again",
-        route.what
+        "the connection to {} was lost before the response arrived; the request may have been applied, so check \
+         before retrying",
+        route.upstream_name
     );
     Box::new(Status::new(Reason::Timeout, message))
 }
 
-pub(super) fn late(route: &Route, limit: Duration) -> Box<Status> {
-    let message = format!("{} did not answer within {} s", route.what, limit.as_secs());
+pub(super) fn timed_out(route: &Route, limit: Duration) -> Box<Status> {
+    let message = format!("{} did not respond within {} s", route.upstream_name, limit.as_secs());
     Box::new(Status::new(Reason::Timeout, message))
 }
 
-/// Answers that must not reach the caller.
-pub(super) fn refuse_answer(route: &Route, status: StatusCode, headers: &HeaderMap) -> Result<(), Box<Status>> {
-    let refuse = |message: String| {
+/// Rejects upstream responses that must not reach the caller, with a 502.
+pub(super) fn check_response(route: &Route, status: StatusCode, headers: &HeaderMap) -> Result<(), Box<Status>> {
+    let reject = |message: String| {
         tracing::warn!(
             audit_id = route.head.request_id,
             code = status.as_u16(),
-            "an upstream answer was refused"
+            "rejected an upstream response"
         );
         Err(Box::new(Status::new(Reason::BadGateway, message)))
     };
     if status.is_redirection() && headers.contains_key(LOCATION) {
-        return refuse(format!(
-            "{} answered with a redirect, which is not followed",
-            route.what
+        return reject(format!(
+            "{} responded with a redirect, which is not followed",
+            route.upstream_name
         ));
     }
     if status.is_informational() {
-        return refuse(format!("{} answered {status} to an ordinary request", route.what));
+        return reject(format!(
+            "{} responded with {status} to a request that is not an upgrade",
+            route.upstream_name
+        ));
     }
-    // The caller's credentials were good: these are the agent's, and nothing that he could renew.
+    // The caller's credentials were valid. This 401 is about the agent's, which the caller cannot renew.
     if status == StatusCode::UNAUTHORIZED && !route.info.is_app_proxy() {
-        return refuse(format!("{} does not accept its agent's credentials", route.what));
+        return reject(format!(
+            "{} does not accept its agent's credentials",
+            route.upstream_name
+        ));
     }
     Ok(())
 }
 
-/// Completes when a stream must end: rights that are gone break it off, a drain ends watches at once and others after a grace.
-pub(super) fn stream_end(inner: &Arc<Inner>, right: &Right, info: &RequestInfo) -> BoxFuture<'static, End> {
+/// Returns a future that resolves when a long-running response must end.
+///
+/// Loss of authorization aborts the stream. A drain ends watches cleanly at once, and aborts other streams after a
+/// grace period.
+pub(super) fn stream_end(inner: &Arc<Inner>, right: &Grant, info: &RequestInfo) -> BoxFuture<'static, StreamEnd> {
     let (inner, right) = (Arc::clone(inner), right.clone());
     let watch = info.verb == "watch";
     async move {
         tokio::select! {
-            _ending = right.ended(Arc::clone(&inner)) => End::Broken,
+            _ending = right.revoked(Arc::clone(&inner)) => StreamEnd::Abort,
             () = inner.drain() => {
                 if watch {
-                    return End::Clean;
+                    return StreamEnd::Clean;
                 }
-                inner.parts.clock.sleep(inner.parts.limits.drain).await;
-                End::Broken
+                inner.deps.clock.sleep(inner.deps.limits.drain).await;
+                StreamEnd::Abort
             }
         }
     }
     .boxed()
 }
 
-fn answered(
+fn build_response(
     status: StatusCode,
     headers: HeaderMap,
     body: hanse_tunnel::Body,
-    end: Option<BoxFuture<'static, End>>,
-    place: Option<Place>,
+    end: Option<BoxFuture<'static, StreamEnd>>,
+    stream_permit: Option<StreamPermit>,
 ) -> Response {
-    let body = Guarded {
+    let body = GuardedBody {
         body,
         end,
-        place,
-        over: false,
+        stream_permit,
+        ended: false,
     };
     let mut response = Response::new(body.boxed_unsync());
     *response.status_mut() = status;
-    *response.headers_mut() = returned(headers);
+    *response.headers_mut() = response_headers(headers);
     response
 }

@@ -1,17 +1,19 @@
-//! Headers of a proxied exchange. The outgoing set is built from a list of what is allowed, never by editing the incoming
-//! one: no header that a caller sends can stand where the gateway's or the agent's own words belong.
+//! Header filtering for proxied requests and responses.
+//!
+//! Outgoing headers are built from an allowlist, never by editing the incoming set. A caller therefore cannot inject a
+//! header that the gateway or the agent is supposed to set.
 
 use super::upgrade::Protocol;
 use hanse_tunnel::retain_headers;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use std::net::IpAddr;
 
-/// Longest `User-Agent` that is passed on.
+/// Maximum length of the forwarded `User-Agent`. Longer values are truncated.
 const MAX_USER_AGENT: usize = 256;
 /// Name prefix of the WebSocket subprotocol in which browsers carry a bearer token.
 const BEARER_SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Header of the audit id, which an API server takes over and echoes.
+/// Header that carries the audit ID. An API server adopts the ID and echoes it.
 pub(crate) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
@@ -35,8 +37,8 @@ const ALLOWED: [&str; 14] = [
 const WEBSOCKET: [&str; 3] = ["sec-websocket-key", "sec-websocket-version", "sec-websocket-extensions"];
 const SPDY: [&str; 1] = ["x-stream-protocol-version"];
 
-/// Never passed on to an application behind the API server either, where everything else is.
-const REFUSED_FOR_APPS: [&str; 20] = [
+/// Headers that are never forwarded to an application behind the API server. Applications receive all others.
+const DENIED_FOR_APPS: [&str; 20] = [
     "authorization",
     "cookie",
     "x-forwarded-for",
@@ -58,7 +60,7 @@ const REFUSED_FOR_APPS: [&str; 20] = [
     "host",
     "user-agent",
 ];
-const REFUSED_PREFIXES: [&str; 6] = [
+const DENIED_PREFIXES: [&str; 6] = [
     "impersonate-",
     "x-remote-",
     "proxy-",
@@ -67,88 +69,90 @@ const REFUSED_PREFIXES: [&str; 6] = [
     "sec-websocket-",
 ];
 
-/// What the gateway adds to a request by its own knowledge.
+/// Request properties that the gateway determines itself.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Facts<'a> {
-    /// Fresh id of this request.
+pub(crate) struct ForwardingContext<'a> {
+    /// Newly generated ID of this request.
     pub(crate) audit_id: &'a str,
-    /// Address of the peer of the TCP connection.
+    /// IP address of the TCP peer.
     pub(crate) client: IpAddr,
-    /// Upgrade that is asked for.
+    /// The requested protocol upgrade, if any.
     pub(crate) upgrade: Option<Protocol>,
-    /// Whether an application behind the API server is the target.
+    /// True if the target is an application behind the API server.
     pub(crate) app_proxy: bool,
 }
 
-/// Headers to send upstream.
-pub(crate) fn outgoing(incoming: &HeaderMap, facts: &Facts<'_>) -> HeaderMap {
-    let named = of_the_connection(incoming);
-    let passed = |name: &str| !named.iter().any(|n| n == name);
-    let of_upgrade: &[&str] = match facts.upgrade {
+/// Returns the headers to send upstream.
+pub(crate) fn request_headers(incoming: &HeaderMap, context: &ForwardingContext<'_>) -> HeaderMap {
+    let hop_by_hop = connection_options(incoming);
+    let is_end_to_end = |name: &str| !hop_by_hop.iter().any(|n| n == name);
+    let upgrade_headers: &[&str] = match context.upgrade {
         Some(Protocol::Websocket) => &WEBSOCKET,
         Some(Protocol::Spdy) => &SPDY,
         None => &[],
     };
-    // With room for our own.
+    // Reserve capacity for the gateway's own headers.
     let mut out = HeaderMap::with_capacity(incoming.len() + 2);
     for (name, value) in incoming {
         let text = name.as_str();
-        let allowed = ALLOWED.contains(&text) || of_upgrade.contains(&text) || (facts.app_proxy && fit_for_apps(name));
-        if allowed && passed(text) {
+        let allowed = ALLOWED.contains(&text)
+            || upgrade_headers.contains(&text)
+            || (context.app_proxy && is_allowed_for_apps(name));
+        if allowed && is_end_to_end(text) {
             out.append(name.clone(), value.clone());
         }
     }
-    if let Some(agent) = incoming.get(header::USER_AGENT).filter(|_| passed("user-agent")) {
+    if let Some(agent) = incoming.get(header::USER_AGENT).filter(|_| is_end_to_end("user-agent")) {
         let bytes = &agent.as_bytes()[..agent.len().min(MAX_USER_AGENT)];
         if let Ok(value) = HeaderValue::from_bytes(bytes) {
             out.insert(header::USER_AGENT, value);
         }
     }
-    if facts.upgrade == Some(Protocol::Websocket) && passed("sec-websocket-protocol") {
-        subprotocols(incoming, &mut out);
+    if context.upgrade == Some(Protocol::Websocket) && is_end_to_end("sec-websocket-protocol") {
+        copy_subprotocols(incoming, &mut out);
     }
-    ours(facts, &mut out);
+    add_gateway_headers(context, &mut out);
     out
 }
 
-/// Set last and by `insert`, so that nothing copied above can stand beside it.
-fn ours(facts: &Facts<'_>, out: &mut HeaderMap) {
-    if let Ok(id) = HeaderValue::from_str(facts.audit_id) {
+/// Adds the gateway's own headers. This runs last and uses `insert`, so it replaces any copied value.
+fn add_gateway_headers(context: &ForwardingContext<'_>, out: &mut HeaderMap) {
+    if let Ok(id) = HeaderValue::from_str(context.audit_id) {
         out.insert(AUDIT_ID, id);
     }
-    if let Ok(client) = HeaderValue::from_str(&facts.client.to_string()) {
+    if let Ok(client) = HeaderValue::from_str(&context.client.to_string()) {
         out.insert(FORWARDED_FOR, client);
     }
-    if let Some(protocol) = facts.upgrade {
+    if let Some(protocol) = context.upgrade {
         out.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         out.insert(header::UPGRADE, HeaderValue::from_static(protocol.token()));
     }
 }
 
-fn fit_for_apps(name: &HeaderName) -> bool {
+fn is_allowed_for_apps(name: &HeaderName) -> bool {
     let name = name.as_str();
-    !REFUSED_FOR_APPS.contains(&name)
-        && !REFUSED_PREFIXES.iter().any(|p| name.starts_with(p))
-        // Some servers read `X_Auth` and `X-Auth` as one.
+    !DENIED_FOR_APPS.contains(&name)
+        && !DENIED_PREFIXES.iter().any(|p| name.starts_with(p))
+        // Some servers treat `X_Auth` and `X-Auth` as the same header.
         && !name.contains('_')
 }
 
-/// Passes the offered subprotocols without the one that carries a token.
-fn subprotocols(incoming: &HeaderMap, out: &mut HeaderMap) {
+/// Copies the offered WebSocket subprotocols, except the one that carries a bearer token.
+fn copy_subprotocols(incoming: &HeaderMap, out: &mut HeaderMap) {
     let offered = incoming.get_all(header::SEC_WEBSOCKET_PROTOCOL);
-    let kept: Vec<&str> = offered
+    let retained: Vec<&str> = offered
         .iter()
         .filter_map(|v| v.to_str().ok())
         .flat_map(|v| v.split(','))
         .map(str::trim)
         .filter(|p| !p.is_empty() && !p.starts_with(BEARER_SUBPROTOCOL))
         .collect();
-    if let (false, Ok(value)) = (kept.is_empty(), HeaderValue::from_str(&kept.join(", "))) {
+    if let (false, Ok(value)) = (retained.is_empty(), HeaderValue::from_str(&retained.join(", "))) {
         out.insert(header::SEC_WEBSOCKET_PROTOCOL, value);
     }
 }
 
-/// Headers of an answer that belong to one connection.
+/// Hop-by-hop response headers.
 const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
@@ -160,7 +164,7 @@ const HOP_BY_HOP: [&str; 9] = [
     "proxy-authenticate",
     "http2-settings",
 ];
-/// Headers by which a tenant's server could act on the gateway's origin in a browser.
+/// Response headers with which a tenant's server could affect the gateway's origin in a browser.
 const ORIGIN_BOUND: [&str; 6] = [
     "set-cookie",
     "set-cookie2",
@@ -170,24 +174,24 @@ const ORIGIN_BOUND: [&str; 6] = [
     "public-key-pins",
 ];
 
-/// Names in `Connection`: headers that are for the next hop only (RFC 9110, 7.6.1). Read as bytes, so that a strange one
-/// does not hide the others.
-fn of_the_connection(headers: &HeaderMap) -> Vec<String> {
+/// Returns the header names listed in `Connection`, which are hop-by-hop (RFC 9110, section 7.6.1). Values are parsed
+/// as bytes, so a non-ASCII name cannot hide the others.
+fn connection_options(headers: &HeaderMap) -> Vec<String> {
     let values = headers.get_all(header::CONNECTION).iter();
     let names = values.flat_map(|v| v.as_bytes().split(|b| *b == b','));
     let text = |name: &[u8]| String::from_utf8_lossy(name.trim_ascii()).to_ascii_lowercase();
     names.map(text).collect()
 }
 
-/// Headers of an upstream answer that the caller may see. For an upgrade the gateway adds its own afterwards.
-pub(crate) fn returned(upstream: HeaderMap) -> HeaderMap {
-    let named = of_the_connection(&upstream);
+/// Returns the upstream response headers that the caller may see. For an upgrade, the gateway adds its own afterwards.
+pub(crate) fn response_headers(upstream: HeaderMap) -> HeaderMap {
+    let hop_by_hop = connection_options(&upstream);
     retain_headers(upstream, |name| {
         let text = name.as_str();
         !HOP_BY_HOP.contains(&text)
             && !ORIGIN_BOUND.contains(&text)
             && !text.starts_with("access-control-")
-            && !named.iter().any(|n| n == text)
+            && !hop_by_hop.iter().any(|n| n == text)
     })
 }
 
@@ -206,8 +210,8 @@ mod tests {
         map
     }
 
-    fn facts(upgrade: Option<Protocol>, app_proxy: bool) -> Facts<'static> {
-        Facts {
+    fn context(upgrade: Option<Protocol>, app_proxy: bool) -> ForwardingContext<'static> {
+        ForwardingContext {
             audit_id: "id-1",
             client: "10.0.0.9".parse().unwrap(),
             upgrade,
@@ -215,7 +219,7 @@ mod tests {
         }
     }
 
-    fn hostile() -> HeaderMap {
+    fn hostile_headers() -> HeaderMap {
         headers(&[
             ("authorization", "Bearer x"),
             ("cookie", "a=b"),
@@ -245,9 +249,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_hostile_goes_upstream() {
+    fn hostile_headers_are_not_forwarded() {
         for app in [false, true] {
-            let out = outgoing(&hostile(), &facts(None, app));
+            let out = request_headers(&hostile_headers(), &context(None, app));
             let names: Vec<&str> = out.keys().map(HeaderName::as_str).collect();
             assert_eq!(names, ["audit-id", "x-forwarded-for"], "app: {app}");
             assert_eq!(out["audit-id"], "id-1");
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_api_server_needs_goes() {
+    fn allowlisted_headers_are_forwarded() {
         let incoming = headers(&[
             ("accept", "application/json;as=Table;v=v1;g=meta.k8s.io"),
             ("content-type", "application/merge-patch+json"),
@@ -264,20 +268,23 @@ mod tests {
             ("kubectl-command", "kubectl get"),
             ("x-custom", "1"),
         ]);
-        let out = outgoing(&incoming, &facts(None, false));
+        let out = request_headers(&incoming, &context(None, false));
         assert_eq!(out["accept"], incoming["accept"]);
         assert_eq!(out["content-type"], incoming["content-type"]);
         assert_eq!(out["accept-encoding"], "gzip");
         assert!(!out.contains_key("x-custom"));
-        assert_eq!(outgoing(&incoming, &facts(None, true))["x-custom"], "1");
+        assert_eq!(request_headers(&incoming, &context(None, true))["x-custom"], "1");
         assert_eq!(
-            outgoing(&incoming, &facts(None, true)).get_all("accept").iter().count(),
+            request_headers(&incoming, &context(None, true))
+                .get_all("accept")
+                .iter()
+                .count(),
             1
         );
     }
 
     #[test]
-    fn what_the_caller_says_is_for_this_hop_stays_here() {
+    fn headers_named_in_connection_are_dropped() {
         let mut incoming = headers(&[
             ("connection", "close, X-Secret"),
             ("x-secret", "1"),
@@ -285,24 +292,24 @@ mod tests {
             ("range", "bytes=0-1"),
         ]);
         incoming.append("connection", HeaderValue::from_bytes(b"range,\xff").unwrap());
-        let out = outgoing(&incoming, &facts(None, true));
+        let out = request_headers(&incoming, &context(None, true));
         assert!(out.contains_key("x-custom") && !out.contains_key("x-secret") && !out.contains_key("range"));
-        let out = returned(incoming);
+        let out = response_headers(incoming);
         assert!(out.contains_key("x-custom") && !out.contains_key("x-secret") && !out.contains_key("range"));
     }
 
     #[test]
-    fn a_long_user_agent_is_cut() {
+    fn long_user_agent_is_truncated() {
         let mut incoming = HeaderMap::new();
         incoming.insert("user-agent", HeaderValue::from_str(&"a".repeat(1000)).unwrap());
         assert_eq!(
-            outgoing(&incoming, &facts(None, true))["user-agent"].len(),
+            request_headers(&incoming, &context(None, true))["user-agent"].len(),
             MAX_USER_AGENT
         );
     }
 
     #[test]
-    fn upgrade_headers_only_with_an_upgrade() {
+    fn upgrade_headers_are_forwarded_only_for_upgrades() {
         let incoming = headers(&[
             ("connection", "Upgrade"),
             ("upgrade", "websocket"),
@@ -314,24 +321,24 @@ mod tests {
             ),
             ("x-stream-protocol-version", "v4.channel.k8s.io"),
         ]);
-        let plain = outgoing(&incoming, &facts(None, true));
+        let plain = request_headers(&incoming, &context(None, true));
         for name in ["connection", "upgrade", "sec-websocket-key", "sec-websocket-protocol"] {
             assert!(!plain.contains_key(name), "{name}");
         }
-        let out = outgoing(&incoming, &facts(Some(Protocol::Websocket), false));
+        let out = request_headers(&incoming, &context(Some(Protocol::Websocket), false));
         assert_eq!(out["upgrade"], "websocket");
         assert_eq!(out["connection"], "Upgrade");
         assert_eq!(out["sec-websocket-key"], "k");
         assert_eq!(out["sec-websocket-protocol"], "v5.channel.k8s.io");
         assert!(!out.contains_key("x-stream-protocol-version"));
-        let out = outgoing(&incoming, &facts(Some(Protocol::Spdy), false));
+        let out = request_headers(&incoming, &context(Some(Protocol::Spdy), false));
         assert_eq!(out["upgrade"], "SPDY/3.1");
         assert_eq!(out["x-stream-protocol-version"], "v4.channel.k8s.io");
         assert!(!out.contains_key("sec-websocket-key"));
     }
 
     #[test]
-    fn answers_lose_what_is_not_theirs() {
+    fn responses_lose_hop_by_hop_and_origin_bound_headers() {
         let upstream = headers(&[
             ("content-type", "application/json"),
             ("audit-id", "x"),
@@ -345,7 +352,7 @@ mod tests {
             ("connection", "close, x-secret"),
             ("x-secret", "1"),
         ]);
-        let out = returned(upstream);
+        let out = response_headers(upstream);
         let mut names: Vec<&str> = out.keys().map(HeaderName::as_str).collect();
         names.sort_unstable();
         assert_eq!(

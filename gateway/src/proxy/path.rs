@@ -1,26 +1,26 @@
-//! What a request for a Kubernetes API asks for, read from its path by strict rules.
+//! Strict parser from a Kubernetes API request path to a [`RequestInfo`].
 //!
-//! An API server splits the *decoded* path, so a gateway that looks at the raw one can be talked past. Here every
-//! segment is decoded first, anything that could be read in two ways is refused, and what goes upstream is written anew
-//! from the decoded segments. Only the part behind `/proxy/` of pods, services and nodes is passed as raw bytes: it
-//! belongs to the application there.
+//! An API server splits the *decoded* path, so a gateway that authorizes the raw path can be bypassed. This parser
+//! decodes every segment first, rejects anything ambiguous, and rebuilds the upstream path from the decoded segments.
+//! Only the part after `/proxy/` of pods, services and nodes is forwarded verbatim, because it belongs to the
+//! application.
 
 use crate::query::{Query, decode};
 use http::Method;
 
-/// Longest path that is looked at.
-const MAX_PATH: usize = 8 * 1024;
+/// Maximum length of a path, in bytes.
+const MAX_PATH_LEN: usize = 8 * 1024;
 
-/// A path that is refused; the text is for the caller.
+/// Error for a rejected path. The message is shown to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BadPath(pub(crate) String);
+pub(crate) struct InvalidPath(pub(crate) String);
 
-/// What a request asks for, in the words of a Kubernetes authorizer.
+/// Attributes of a request, as a Kubernetes authorizer sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RequestInfo {
     /// The path to send upstream.
     pub(crate) path: String,
-    /// Whether it names a resource (and not, say, `/version`).
+    /// True for a resource request, false for a path such as `/version`.
     pub(crate) is_resource: bool,
     /// Kubernetes verb.
     pub(crate) verb: String,
@@ -36,12 +36,12 @@ pub(crate) struct RequestInfo {
     pub(crate) subresource: String,
     /// Object name, or empty.
     pub(crate) name: String,
-    /// Whether segments follow the subresource.
-    pub(crate) deeper: bool,
+    /// True if more segments follow the subresource.
+    pub(crate) has_subpath: bool,
 }
 
 impl RequestInfo {
-    /// Whether the answer may take as long as it likes.
+    /// Returns true if the response has no time limit.
     pub(crate) fn long_running(&self) -> bool {
         self.is_resource
             && (matches!(self.verb.as_str(), "watch" | "proxy")
@@ -51,7 +51,7 @@ impl RequestInfo {
                 ))
     }
 
-    /// Whether the request is handed on to an application behind the API server.
+    /// Returns true if the API server proxies the request to an application.
     pub(crate) fn is_app_proxy(&self) -> bool {
         self.is_resource
             && self.group.is_empty()
@@ -59,7 +59,7 @@ impl RequestInfo {
             && matches!(self.resource.as_str(), "pods" | "services" | "nodes")
     }
 
-    /// Whether a protocol upgrade makes sense here.
+    /// Returns true if the endpoint supports protocol upgrades.
     pub(crate) fn may_upgrade(&self) -> bool {
         let streams = self.group.is_empty()
             && self.resource == "pods"
@@ -67,11 +67,12 @@ impl RequestInfo {
         self.is_resource && (streams || self.is_app_proxy() || self.verb == "watch")
     }
 
-    /// Verbs that the caller must have: a request that runs something counts as `create`, whatever its method.
+    /// Returns the verbs that the caller must be authorized for. A request that can execute something also requires
+    /// `create`, regardless of its method.
     pub(crate) fn verbs(&self) -> Vec<&str> {
-        let runs =
+        let executes =
             matches!(self.subresource.as_str(), "exec" | "attach" | "portforward" | "proxy") || self.verb == "proxy";
-        if self.is_resource && runs && self.verb != "create" {
+        if self.is_resource && executes && self.verb != "create" {
             vec![&self.verb, "create"]
         } else {
             vec![&self.verb]
@@ -79,9 +80,9 @@ impl RequestInfo {
     }
 }
 
-/// Reads the path (as it stands in the request line, without query) of a request for a Kubernetes API.
-pub(crate) fn parse(raw: &str, method: &Method, query: &Query) -> Result<RequestInfo, BadPath> {
-    let (segments, path) = canonical(raw)?;
+/// Parses the path of a Kubernetes API request, as it appears in the request line but without the query.
+pub(crate) fn parse(raw: &str, method: &Method, query: &Query) -> Result<RequestInfo, InvalidPath> {
+    let (segments, path) = canonicalize(raw)?;
     let mut info = RequestInfo {
         path,
         verb: method_verb(method)?.to_owned(),
@@ -99,16 +100,16 @@ pub(crate) fn parse(raw: &str, method: &Method, query: &Query) -> Result<Request
             &rest[2..]
         }
         _ => {
-            // Paths that are no resource keep the method as their verb, as Kubernetes has it.
+            // As in Kubernetes, the verb of a non-resource request is its HTTP method.
             method.as_str().to_ascii_lowercase().clone_into(&mut info.verb);
             return Ok(info);
         }
     };
     info.is_resource = true;
-    resource(&mut info, rest)?;
+    parse_resource(&mut info, rest)?;
     if info.name.is_empty() && info.verb == "get" {
         info.verb = if query.flag("watch") { "watch" } else { "list" }.to_owned();
-        info.name = named_by_selector(query).unwrap_or_default();
+        info.name = name_from_selector(query).unwrap_or_default();
     }
     if info.name.is_empty() && info.verb == "delete" {
         "deletecollection".clone_into(&mut info.verb);
@@ -116,10 +117,13 @@ pub(crate) fn parse(raw: &str, method: &Method, query: &Query) -> Result<Request
     Ok(info)
 }
 
-fn resource(info: &mut RequestInfo, mut rest: &[&str]) -> Result<(), BadPath> {
+fn parse_resource(info: &mut RequestInfo, mut rest: &[&str]) -> Result<(), InvalidPath> {
     if let Some((&special @ ("watch" | "proxy"), after)) = rest.split_first() {
         if after.is_empty() {
-            return Err(BadPath(format!("path {:?} ends behind {special:?}", info.path)));
+            return Err(InvalidPath(format!(
+                "path {:?} has no resource after {special:?}",
+                info.path
+            )));
         }
         special.clone_into(&mut info.verb);
         rest = after;
@@ -137,53 +141,54 @@ fn resource(info: &mut RequestInfo, mut rest: &[&str]) -> Result<(), BadPath> {
     if let Some(subresource) = rest.get(2).filter(|_| info.verb != "proxy") {
         (*subresource).clone_into(&mut info.subresource);
     }
-    info.deeper = rest.len() > 3;
+    info.has_subpath = rest.len() > 3;
     Ok(())
 }
 
-fn named_by_selector(query: &Query) -> Option<String> {
-    let mut terms = query.text("fieldSelector")?.split(',');
+fn name_from_selector(query: &Query) -> Option<String> {
+    let mut terms = query.non_empty("fieldSelector")?.split(',');
     terms.find_map(|t| {
         let (field, value) = t.split_once("==").or_else(|| t.split_once('='))?;
         (field == "metadata.name").then(|| value.to_owned())
     })
 }
 
-fn method_verb(method: &Method) -> Result<&'static str, BadPath> {
+fn method_verb(method: &Method) -> Result<&'static str, InvalidPath> {
     match method.as_str() {
         "GET" | "HEAD" => Ok("get"),
         "POST" => Ok("create"),
         "PUT" => Ok("update"),
         "PATCH" => Ok("patch"),
         "DELETE" => Ok("delete"),
-        // Browsers ask so before a cross-origin call; only applications behind the proxy know an answer.
+        // CORS preflight. Only applications behind the proxy can respond to it.
         "OPTIONS" => Ok("options"),
-        other => Err(BadPath(format!("method {other:?} is not served"))),
+        other => Err(InvalidPath(format!("method {other:?} is not served"))),
     }
 }
 
-/// Decoded segments and the path written anew. A raw tail is part of the path only.
-fn canonical(raw: &str) -> Result<(Vec<String>, String), BadPath> {
-    if raw.len() > MAX_PATH {
-        return Err(BadPath(format!("the path is longer than {MAX_PATH} bytes")));
+/// Returns the decoded segments and the re-encoded path. The raw tail of an application proxy path appears only in the
+/// path.
+fn canonicalize(raw: &str) -> Result<(Vec<String>, String), InvalidPath> {
+    if raw.len() > MAX_PATH_LEN {
+        return Err(InvalidPath(format!("the path is longer than {MAX_PATH_LEN} bytes")));
     }
     let Some(mut rest) = raw.strip_prefix('/') else {
         return if raw.is_empty() {
             Ok((Vec::new(), "/".into()))
         } else {
-            Err(BadPath("the path has no leading /".into()))
+            Err(InvalidPath("the path has no leading /".into()))
         };
     };
     let (mut segments, mut path) = (Vec::new(), String::with_capacity(raw.len()));
     while !rest.is_empty() {
         let (segment, after) = rest.split_once('/').map_or((rest, None), |(s, a)| (s, Some(a)));
-        let decoded = decode(segment, false).map_err(BadPath)?;
-        check_segment(&decoded).map_err(|why| BadPath(format!("path segment {segment:?} {why}")))?;
+        let decoded = decode(segment, false).map_err(InvalidPath)?;
+        check_segment(&decoded).map_err(|reason| InvalidPath(format!("path segment {segment:?} {reason}")))?;
         path.push('/');
         encode_segment(&decoded, &mut path);
         segments.push(decoded);
         match after {
-            Some(tail) if behind_app_proxy(&segments) => {
+            Some(tail) if is_app_proxy_prefix(&segments) => {
                 path.push('/');
                 path.push_str(tail);
                 return Ok((segments, path));
@@ -203,15 +208,13 @@ fn check_segment(decoded: &str) -> Result<(), &'static str> {
     match decoded {
         "" => Err("is empty"),
         "." | ".." => Err("is a dot segment"),
-        text if text.contains(['/', '\\', '%', ';']) => {
-            Err("holds a character that could be read in two ways (/ \\ % ;)")
-        }
-        text if text.chars().any(char::is_control) => Err("holds a control character"),
+        text if text.contains(['/', '\\', '%', ';']) => Err("contains an ambiguous character (/ \\ % ;)"),
+        text if text.chars().any(char::is_control) => Err("contains a control character"),
         _ => Ok(()),
     }
 }
 
-fn behind_app_proxy(segments: &[String]) -> bool {
+fn is_app_proxy_prefix(segments: &[String]) -> bool {
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
     matches!(
         parts[..],
@@ -219,13 +222,13 @@ fn behind_app_proxy(segments: &[String]) -> bool {
     )
 }
 
-fn encode_segment(segment: &str, into: &mut String) {
+fn encode_segment(segment: &str, out: &mut String) {
     for byte in segment.bytes() {
         let plain = byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,=:@".contains(&byte);
         if plain {
-            into.push(char::from(byte));
+            out.push(char::from(byte));
         } else {
-            into.push_str(&format!("%{byte:02X}"));
+            out.push_str(&format!("%{byte:02X}"));
         }
     }
 }
@@ -242,7 +245,7 @@ mod tests {
         parse(path, &method.parse().unwrap(), &Query::parse(query).unwrap()).unwrap()
     }
 
-    /// method, path, verb, group, namespace, resource, subresource, name; `-` is nothing.
+    /// Columns: method, path, verb, group, namespace, resource, subresource, name. `-` means empty.
     const RESOURCES: &str = "
         GET /api/v1/namespaces list - - namespaces - -
         GET /api/v1/namespaces/a get - a namespaces - a
@@ -262,7 +265,7 @@ mod tests {
     ";
 
     #[test]
-    fn reads_what_an_api_server_reads() {
+    fn parses_like_an_api_server() {
         for line in RESOURCES.lines().filter(|l| !l.trim().is_empty()) {
             let columns: Vec<&str> = line.split_whitespace().map(|c| c.trim_matches('-')).collect();
             let [method, path, want @ ..] = columns.as_slice() else {
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_are_no_resource() {
+    fn parses_non_resource_paths() {
         for path in [
             "",
             "/",
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_paths_are_refused() {
+    fn ambiguous_paths_are_rejected() {
         for bad in [
             "/api/v1/namespaces/a%2Fpods",
             "/api/v1/namespaces/a%5cb",
@@ -331,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_behind_an_application_proxy_is_passed_raw() {
+    fn app_proxy_tail_is_forwarded_verbatim() {
         for path in [
             "/api/v1/namespaces/a/services/https:web:443/proxy/x%2Fy/..%2e//z;a",
             "/api/v1/namespaces/a/pods/p/proxy/",
@@ -341,7 +344,7 @@ mod tests {
             assert_eq!(got.path, path);
             assert!(got.is_app_proxy() && got.long_running() && got.may_upgrade(), "{path}");
         }
-        // Only there: the same tail elsewhere is refused.
+        // The same tail is rejected in any other path.
         assert!(
             parse(
                 "/apis/x/v1/namespaces/a/pods/p/proxy/a%2Fb",
@@ -350,7 +353,7 @@ mod tests {
             )
             .is_err()
         );
-        // And what stands before it is as strict as ever.
+        // The part before the tail is still parsed strictly.
         assert!(
             parse(
                 "/api/v1/namespaces/a%2Fb/pods/p/proxy/x",
@@ -362,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn written_anew() {
+    fn path_is_re_encoded() {
         assert_eq!(
             info("GET", "/api/v1/namespaces/%61%20b/pods/system%3Ax").path,
             "/api/v1/namespaces/a%20b/pods/system:x"
@@ -370,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_something_counts_as_create() {
+    fn executing_requests_require_create() {
         assert_eq!(
             info("GET", "/api/v1/namespaces/a/pods/x/exec").verbs(),
             ["get", "create"]
@@ -382,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn upgrades_only_where_they_make_sense() {
+    fn only_streaming_endpoints_may_upgrade() {
         for yes in [
             "/api/v1/namespaces/a/pods/x/exec",
             "/api/v1/namespaces/a/pods?watch=1",

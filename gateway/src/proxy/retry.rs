@@ -1,43 +1,44 @@
-//! When a proxied request may be sent again, and what the caller is told when it may not.
+//! Retry policy for proxied requests.
 //!
-//! client-go repeats *any* verb when it sees `Retry-After` on a 429 or 5xx. So that header means here: the request
-//! certainly did not reach the API server.
+//! client-go retries *any* verb when a 429 or 5xx response has `Retry-After`. The gateway therefore sends that header
+//! only if the request certainly did not reach the API server.
 
 use std::time::Duration;
 
-/// Attempts in all while the request certainly did not arrive.
+/// Maximum number of attempts for a request that was certainly not delivered.
 const MAX_ATTEMPTS: u32 = 3;
-/// Time within which attempts may begin.
-const MAX_SPENT: Duration = Duration::from_secs(2);
+/// Time after which an undelivered request is no longer retried.
+const MAX_ELAPSED: Duration = Duration::from_secs(2);
 
-/// How an attempt failed before there was an answer.
+/// Failure of an attempt before a response arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The agent never took the request.
+    /// The agent never accepted the request.
     NotSent,
-    /// It may have been acted on.
+    /// The request may have been applied.
     MaybeSent,
 }
 
-/// What to do next.
+/// Action to take after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
-    /// Send it again.
-    Again,
-    /// 503 with `Retry-After`: nothing happened.
+pub(crate) enum RetryDecision {
+    /// Send the request again.
+    Retry,
+    /// Respond with 503 and `Retry-After`. The request had no effect.
     Unavailable,
-    /// 504 without: nobody knows.
-    Unknown,
+    /// Respond with 504 and no `Retry-After`. The outcome is unknown.
+    OutcomeUnknown,
 }
 
-/// Decides after a failed attempt. `safe`: the request changes nothing; `intact`: its body was not touched.
-pub(crate) fn next(failure: Failure, safe: bool, intact: bool, attempts: u32, spent: Duration) -> Next {
-    let within = attempts < MAX_ATTEMPTS && spent < MAX_SPENT;
+/// Decides what to do after a failed attempt. `safe` means that the request is read-only, and `intact` that its body
+/// has not been read.
+pub(crate) fn decide(failure: Failure, safe: bool, intact: bool, attempts: u32, elapsed: Duration) -> RetryDecision {
+    let within_budget = attempts < MAX_ATTEMPTS && elapsed < MAX_ELAPSED;
     match failure {
-        Failure::NotSent if within && intact => Next::Again,
-        Failure::NotSent => Next::Unavailable,
-        Failure::MaybeSent if safe && intact && attempts < 2 => Next::Again,
-        Failure::MaybeSent => Next::Unknown,
+        Failure::NotSent if within_budget && intact => RetryDecision::Retry,
+        Failure::NotSent => RetryDecision::Unavailable,
+        Failure::MaybeSent if safe && intact && attempts < 2 => RetryDecision::Retry,
+        Failure::MaybeSent => RetryDecision::OutcomeUnknown,
     }
 }
 
@@ -46,21 +47,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes() {
+    fn retries_only_when_safe_and_within_budget() {
         let (soon, late) = (Duration::from_millis(10), Duration::from_secs(3));
         let table = [
-            (Failure::NotSent, false, true, 1, soon, Next::Again),
-            (Failure::NotSent, false, true, 3, soon, Next::Unavailable),
-            (Failure::NotSent, false, true, 1, late, Next::Unavailable),
-            (Failure::NotSent, true, false, 1, soon, Next::Unavailable),
-            (Failure::MaybeSent, true, true, 1, soon, Next::Again),
-            (Failure::MaybeSent, true, true, 2, soon, Next::Unknown),
-            (Failure::MaybeSent, true, false, 1, soon, Next::Unknown),
-            (Failure::MaybeSent, false, true, 1, soon, Next::Unknown),
+            (Failure::NotSent, false, true, 1, soon, RetryDecision::Retry),
+            (Failure::NotSent, false, true, 3, soon, RetryDecision::Unavailable),
+            (Failure::NotSent, false, true, 1, late, RetryDecision::Unavailable),
+            (Failure::NotSent, true, false, 1, soon, RetryDecision::Unavailable),
+            (Failure::MaybeSent, true, true, 1, soon, RetryDecision::Retry),
+            (Failure::MaybeSent, true, true, 2, soon, RetryDecision::OutcomeUnknown),
+            (Failure::MaybeSent, true, false, 1, soon, RetryDecision::OutcomeUnknown),
+            (Failure::MaybeSent, false, true, 1, soon, RetryDecision::OutcomeUnknown),
         ];
-        for (failure, safe, intact, attempts, spent, want) in table {
+        for (failure, safe, intact, attempts, elapsed, want) in table {
             assert_eq!(
-                next(failure, safe, intact, attempts, spent),
+                decide(failure, safe, intact, attempts, elapsed),
                 want,
                 "{failure:?} {safe} {intact} {attempts}"
             );

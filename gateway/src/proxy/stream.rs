@@ -1,7 +1,8 @@
-//! Bodies of proxied exchanges: one that can be sent again while nobody touched it, and one that ends when it must.
+//! Body wrappers for the proxy: a request body that can be retried while it is unread, and a response body that can be
+//! ended early.
 
 use crate::body::Body;
-use crate::rights::Place;
+use crate::rights::StreamPermit;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::BoxError;
@@ -12,26 +13,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-struct Slot {
+struct SharedBody {
     body: Body,
-    touched: bool,
+    consumed: bool,
     attempt: u32,
 }
 
-/// A request body that goes with several attempts, as long as none has read from it.
+/// Request body that can be used for several attempts, as long as none has read from it.
 #[derive(Clone)]
-pub(super) struct Repeatable(Arc<Mutex<Slot>>);
+pub(super) struct RetryableBody(Arc<Mutex<SharedBody>>);
 
-impl Repeatable {
+impl RetryableBody {
     pub(super) fn new(body: Body) -> Self {
-        Self(Arc::new(Mutex::new(Slot {
+        Self(Arc::new(Mutex::new(SharedBody {
             body,
-            touched: false,
+            consumed: false,
             attempt: 0,
         })))
     }
 
-    /// The body for the next attempt. Those of earlier attempts fail from now on.
+    /// Returns the body for the next attempt. The bodies of earlier attempts fail from now on.
     pub(super) fn attempt(&self) -> hanse_tunnel::Body {
         let mut slot = self.0.lock();
         slot.attempt += 1;
@@ -43,14 +44,14 @@ impl Repeatable {
         http_body_util::BodyExt::boxed_unsync(attempt)
     }
 
-    /// Whether the next attempt would send all of it.
+    /// Returns true if no attempt has read from the body.
     pub(super) fn intact(&self) -> bool {
-        !self.0.lock().touched
+        !self.0.lock().consumed
     }
 }
 
 struct Attempt {
-    slot: Arc<Mutex<Slot>>,
+    slot: Arc<Mutex<SharedBody>>,
     number: u32,
 }
 
@@ -62,12 +63,12 @@ impl http_body::Body for Attempt {
         let mut slot = self.slot.lock();
         if slot.attempt != self.number {
             return Poll::Ready(Some(Err(TunnelError::Body(
-                "the request is being sent another way".into(),
+                "the request body was taken by a later attempt".into(),
             ))));
         }
-        // Looking at the end of an empty body leaves it as it was.
+        // Polling an empty body does not consume anything.
         if !slot.body.is_end_stream() {
-            slot.touched = true;
+            slot.consumed = true;
         }
         Pin::new(&mut slot.body).poll_frame(cx).map_err(TunnelError::Body)
     }
@@ -81,40 +82,40 @@ impl http_body::Body for Attempt {
     }
 }
 
-/// How a stream ends before its time.
+/// The way in which a stream is ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
-    /// As if the source had ended: clients go on with a new request.
+pub(super) enum StreamEnd {
+    /// Ends the stream normally. Clients continue with a new request.
     Clean,
-    /// Broken off, so that nobody takes what came for all there was.
-    Broken,
+    /// Aborts the stream, so that the client does not mistake it for a complete response.
+    Abort,
 }
 
-/// An answer's body that ends when `end` says so, and holds a place among the long-running ones.
-pub(super) struct Guarded {
+/// Response body that ends when the `end` future resolves, and holds a permit for a long-running request until then.
+pub(super) struct GuardedBody {
     pub(super) body: hanse_tunnel::Body,
-    pub(super) end: Option<BoxFuture<'static, End>>,
-    pub(super) place: Option<Place>,
-    pub(super) over: bool,
+    pub(super) end: Option<BoxFuture<'static, StreamEnd>>,
+    pub(super) stream_permit: Option<StreamPermit>,
+    pub(super) ended: bool,
 }
 
-impl http_body::Body for Guarded {
+impl http_body::Body for GuardedBody {
     type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if self.over {
+        if self.ended {
             return Poll::Ready(None);
         }
         if let Some(end) = &mut self.end
             && let Poll::Ready(end) = end.as_mut().poll(cx)
         {
-            self.over = true;
+            self.ended = true;
             self.end = None;
-            self.place = None;
+            self.stream_permit = None;
             return Poll::Ready(match end {
-                End::Clean => None,
-                End::Broken => Some(Err("the gateway ended the stream".into())),
+                StreamEnd::Clean => None,
+                StreamEnd::Abort => Some(Err("the gateway ended the stream".into())),
             });
         }
         Pin::new(&mut self.body)
@@ -123,7 +124,7 @@ impl http_body::Body for Guarded {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.over || self.body.is_end_stream()
+        self.ended || self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -139,8 +140,8 @@ mod tests {
     use http_body_util::BodyExt;
 
     #[tokio::test]
-    async fn an_untouched_body_can_be_sent_again_and_only_once() {
-        let body = Repeatable::new(body::full("hello"));
+    async fn unread_body_can_be_retried_until_it_is_consumed() {
+        let body = RetryableBody::new(body::full("hello"));
         let first = body.attempt();
         assert!(body.intact());
         let second = body.attempt();
@@ -152,29 +153,29 @@ mod tests {
 
     #[tokio::test]
     async fn an_empty_body_stays_intact() {
-        let body = Repeatable::new(body::empty());
+        let body = RetryableBody::new(body::empty());
         assert_eq!(body.attempt().collect().await.unwrap().to_bytes(), "");
         assert!(body.intact());
     }
 
-    fn guarded(end: End) -> Guarded {
+    fn guarded(end: StreamEnd) -> GuardedBody {
         let body = hanse_tunnel::full_body("x");
-        Guarded {
+        GuardedBody {
             body,
             end: Some(futures::future::ready(end).boxed()),
-            place: None,
-            over: false,
+            stream_permit: None,
+            ended: false,
         }
     }
 
     #[tokio::test]
-    async fn streams_end_as_they_are_told() {
-        assert_eq!(guarded(End::Clean).collect().await.unwrap().to_bytes(), "");
-        assert!(guarded(End::Broken).collect().await.is_err());
-        let free = Guarded {
+    async fn guard_ends_or_aborts_the_stream() {
+        assert_eq!(guarded(StreamEnd::Clean).collect().await.unwrap().to_bytes(), "");
+        assert!(guarded(StreamEnd::Abort).collect().await.is_err());
+        let unguarded = GuardedBody {
             end: None,
-            ..guarded(End::Clean)
+            ..guarded(StreamEnd::Clean)
         };
-        assert_eq!(free.collect().await.unwrap().to_bytes(), "x");
+        assert_eq!(unguarded.collect().await.unwrap().to_bytes(), "x");
     }
 }

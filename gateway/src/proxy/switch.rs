@@ -1,19 +1,22 @@
-//! Proxied protocol upgrades: a fresh stream each, spliced only after an exact 101, never used for anything else.
+//! Proxies protocol upgrades.
+//!
+//! Each upgrade gets its own tunnel stream, which is never reused. It is spliced to the client only after a 101
+//! response for exactly the requested protocol.
 
 use super::Route;
-use super::exchange::{class, late, refuse_answer, stream_end, unavailable, unknown};
-use super::headers::returned;
-use super::retry::{Next, next};
-use super::stream::End;
-use super::upgrade::{Protocol, granted};
+use super::exchange::{check_response, classify, outcome_unknown, stream_end, timed_out, unavailable};
+use super::headers::response_headers;
+use super::retry::{RetryDecision, decide};
+use super::stream::StreamEnd;
+use super::upgrade::{Protocol, is_granted};
 use crate::Inner;
 use crate::body::{self, Response};
-use crate::rights::Place;
+use crate::rights::StreamPermit;
 use futures::future::BoxFuture;
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::TaskKind;
-use hanse_tunnel::{TunnelIo, Upgraded, splice};
+use hanse_tunnel::{TunnelIo, UpgradeOutcome, splice};
 use http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{StatusCode, header};
 use http_body_util::{BodyExt, Limited};
@@ -22,10 +25,10 @@ use hyper_util::rt::TokioIo;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Largest body of an answer that is no 101. client-go reads 64 KiB of it.
-const MAX_REFUSAL: usize = 256 * 1024;
-/// Time for such a body.
-const REFUSAL_TIME: Duration = Duration::from_secs(10);
+/// Maximum body size of a non-101 response. client-go reads 64 KiB of it.
+const MAX_REJECTION_BYTES: usize = 256 * 1024;
+/// Timeout for reading the body of a non-101 response.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Headers of a 101 that a client needs.
 const SWITCH_HEADERS: [HeaderName; 4] = [
@@ -41,46 +44,46 @@ pub(super) async fn serve(
     protocol: Protocol,
     client: OnUpgrade,
 ) -> Result<Response, Box<Status>> {
-    let place = inner.place()?;
+    let stream_permit = inner.acquire_stream_permit()?;
     route.permit = None;
-    let limit = inner.parts.limits.proxy_head;
-    let asked = timeout(inner.parts.clock.as_ref(), limit, ask(&inner, &route)).await;
-    match asked.unwrap_or_else(|_| Err(late(&route, limit)))? {
-        Upgraded::Switched { response, io } => {
-            if !granted(response.status(), response.headers(), protocol) {
-                // Dropping the stream ends it: bytes behind such an answer are nobody's.
-                let message = format!("{} switched to something that was not asked for", route.what);
+    let limit = inner.deps.limits.proxy_head;
+    let result = timeout(inner.deps.clock.as_ref(), limit, request_upgrade(&inner, &route)).await;
+    match result.unwrap_or_else(|_| Err(timed_out(&route, limit)))? {
+        UpgradeOutcome::Switched { response, io } => {
+            if !is_granted(response.status(), response.headers(), protocol) {
+                // Dropping the stream closes it, so no bytes that follow such a response are forwarded.
+                let message = format!("{} switched to a protocol that was not requested", route.upstream_name);
                 return Err(Box::new(Status::new(Reason::BadGateway, message)));
             }
             let end = stream_end(&inner, &route.right, &route.info);
-            splice_later(&inner, client, io, end, place);
-            Ok(switched(response.headers(), protocol))
+            spawn_splice(&inner, client, io, end, stream_permit);
+            Ok(switching_protocols(response.headers(), protocol))
         }
-        Upgraded::Answered(answer) => refused(&inner, &route, answer).await,
+        UpgradeOutcome::NotSwitched(upstream) => forward_rejection(&inner, &route, upstream).await,
     }
 }
 
-/// Asks the agent; again only when it certainly was not asked.
-async fn ask(inner: &Inner, route: &Route) -> Result<Upgraded, Box<Status>> {
-    let started = inner.parts.clock.mono();
+/// Sends the upgrade request to the agent. Retries only if it was certainly not delivered.
+async fn request_upgrade(inner: &Inner, route: &Route) -> Result<UpgradeOutcome, Box<Status>> {
+    let started = inner.deps.clock.mono();
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let error = match inner.parts.hub.upgrade(&route.cluster, route.head.clone()).await {
+        let error = match inner.deps.hub.upgrade(&route.cluster, route.head.clone()).await {
             Ok(upgraded) => return Ok(upgraded),
             Err(error) => error,
         };
-        let spent = inner.parts.clock.mono().saturating_sub(started);
-        // A shell may have been started: an upgrade is never safe, whatever its method.
-        match next(class(&error)?, false, true, attempts, spent) {
-            Next::Again => {}
-            Next::Unavailable => return Err(unavailable(route, &error)),
-            Next::Unknown => return Err(unknown(route)),
+        let elapsed = inner.deps.clock.mono().saturating_sub(started);
+        // An upgrade may have started a shell, so it is never safe to repeat, whatever its method.
+        match decide(classify(&error)?, false, true, attempts, elapsed) {
+            RetryDecision::Retry => {}
+            RetryDecision::Unavailable => return Err(unavailable(route, &error)),
+            RetryDecision::OutcomeUnknown => return Err(outcome_unknown(route)),
         }
     }
 }
 
-fn switched(upstream: &HeaderMap, protocol: Protocol) -> Response {
+fn switching_protocols(upstream: &HeaderMap, protocol: Protocol) -> Response {
     let mut response = Response::new(body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
@@ -94,28 +97,28 @@ fn switched(upstream: &HeaderMap, protocol: Protocol) -> Response {
     response
 }
 
-/// Any answer but a 101 is an ordinary answer, whole and short, and the connection ends with it.
-async fn refused(
+/// Forwards a non-101 response with its body buffered and bounded, and closes the client's connection afterwards.
+async fn forward_rejection(
     inner: &Inner,
     route: &Route,
-    answer: http::Response<hanse_tunnel::Body>,
+    upstream: http::Response<hanse_tunnel::Body>,
 ) -> Result<Response, Box<Status>> {
-    let (head, body) = answer.into_parts();
-    refuse_answer(route, head.status, &head.headers)?;
-    let read = Limited::new(body, MAX_REFUSAL).collect();
-    let bytes = match timeout(inner.parts.clock.as_ref(), REFUSAL_TIME, read).await {
-        Ok(Ok(whole)) => whole.to_bytes(),
+    let (head, body) = upstream.into_parts();
+    check_response(route, head.status, &head.headers)?;
+    let read = Limited::new(body, MAX_REJECTION_BYTES).collect();
+    let bytes = match timeout(inner.deps.clock.as_ref(), REJECTION_TIMEOUT, read).await {
+        Ok(Ok(collected)) => collected.to_bytes(),
         Ok(Err(_)) | Err(_) => {
             let message = format!(
-                "{} refused the upgrade with {} and an answer that cannot be read",
-                route.what, head.status
+                "{} rejected the upgrade with {} and an unreadable response body",
+                route.upstream_name, head.status
             );
             return Err(Box::new(Status::new(Reason::BadGateway, message)));
         }
     };
     let mut response = Response::new(body::full(bytes));
     *response.status_mut() = head.status;
-    *response.headers_mut() = returned(head.headers);
+    *response.headers_mut() = response_headers(head.headers);
     response.headers_mut().remove(header::CONTENT_LENGTH);
     response
         .headers_mut()
@@ -123,28 +126,34 @@ async fn refused(
     Ok(response)
 }
 
-fn splice_later(inner: &Arc<Inner>, client: OnUpgrade, io: TunnelIo, end: BoxFuture<'static, End>, place: Place) {
+fn spawn_splice(
+    inner: &Arc<Inner>,
+    client: OnUpgrade,
+    io: TunnelIo,
+    end: BoxFuture<'static, StreamEnd>,
+    stream_permit: StreamPermit,
+) {
     let task_inner = Arc::clone(inner);
     inner
-        .parts
+        .deps
         .supervisor
         .spawn(TaskKind::Request, "upgraded connection", async move {
-            let _place = place;
-            // Comes after the 101 is on its way to the client, and with it the bytes that he sent meanwhile.
+            let _stream_permit = stream_permit;
+            // Resolves after the 101 has been sent. The result includes any bytes that the client sent in the meantime.
             let client = match client.await {
                 Ok(client) => client,
                 Err(error) => {
-                    tracing::debug!(%error, "a client went away while his connection was switched");
+                    tracing::debug!(%error, "the client disconnected during the protocol upgrade");
                     return Ok(());
                 }
             };
             tokio::select! {
-                copied = splice(TunnelIo::new(TokioIo::new(client)), io, task_inner.parts.clock.as_ref()) => {
+                copied = splice(TunnelIo::new(TokioIo::new(client)), io, task_inner.deps.clock.as_ref()) => {
                     if let Err(error) = copied {
-                        tracing::debug!(%error, "an upgraded connection broke off");
+                        tracing::debug!(%error, "an upgraded connection failed");
                     }
                 }
-                why = end => tracing::debug!(?why, "an upgraded connection was ended"),
+                reason = end => tracing::debug!(?reason, "an upgraded connection was ended"),
             }
             Ok(())
         });

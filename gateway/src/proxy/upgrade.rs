@@ -1,17 +1,17 @@
-//! Which requests ask for a protocol upgrade, and whether an upstream really granted it.
+//! Validates protocol upgrade requests and responses.
 //!
-//! Recognising is wide (anything that smells of an upgrade counts), accepting is narrow: exactly one of two protocols, over
-//! HTTP/1.1, by exact tokens. What lies between is refused, because two parsers might read it in two ways.
+//! Detection is broad: any upgrade-related header counts. Acceptance is narrow: exactly one of two protocols, over
+//! HTTP/1.1, with exact tokens. Everything in between is rejected, because two HTTP parsers might disagree about it.
 
 use http::header::{CONNECTION, HeaderMap, UPGRADE};
 use http::{StatusCode, Version};
 
-/// A protocol that the gateway hands on.
+/// A protocol that the gateway can proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     /// RFC 6455.
     Websocket,
-    /// What kubectl spoke before.
+    /// SPDY/3.1, which older versions of kubectl use.
     Spdy,
 }
 
@@ -24,47 +24,48 @@ impl Protocol {
         }
     }
 
-    fn of(token: &str) -> Option<Self> {
+    fn from_token(token: &str) -> Option<Self> {
         [Self::Websocket, Self::Spdy]
             .into_iter()
             .find(|p| p.token().eq_ignore_ascii_case(token))
     }
 }
 
-/// Tokens that a `Connection` header may hold. Any other is an attempt to have a header of the outgoing request removed.
+/// Tokens allowed in a `Connection` header. Any other is treated as an attempt to strip a header from the outgoing
+/// request.
 const CONNECTION_TOKENS: [&str; 5] = ["close", "keep-alive", "upgrade", "te", "http2-settings"];
 
-/// Reads what upgrade a request asks for. `Err` says why the request is refused.
-pub(crate) fn wanted(headers: &HeaderMap, version: Version) -> Result<Option<Protocol>, String> {
+/// Returns the protocol that a request wants to upgrade to, if any, or the reason why the request is rejected.
+pub(crate) fn requested_protocol(headers: &HeaderMap, version: Version) -> Result<Option<Protocol>, String> {
     let connection = tokens(headers, &CONNECTION)?;
-    if let Some(odd) = connection.iter().find(|t| !CONNECTION_TOKENS.contains(&t.as_str())) {
+    if let Some(unexpected) = connection.iter().find(|t| !CONNECTION_TOKENS.contains(&t.as_str())) {
         return Err(format!(
-            "the Connection header names {odd:?}; only {} are accepted",
+            "the Connection header names {unexpected:?}; only {} are accepted",
             CONNECTION_TOKENS.join(", ")
         ));
     }
-    let asked = connection.iter().any(|t| t == "upgrade");
+    let has_upgrade_token = connection.iter().any(|t| t == "upgrade");
     let protocols = tokens(headers, &UPGRADE)?;
-    match (asked, protocols.as_slice()) {
+    match (has_upgrade_token, protocols.as_slice()) {
         (false, []) => Ok(None),
-        (true, [one]) if version == Version::HTTP_11 => Protocol::of(one)
+        (true, [token]) if version == Version::HTTP_11 => Protocol::from_token(token)
             .map(Some)
-            .ok_or_else(|| format!("upgrade to {one:?} is not supported; use websocket or SPDY/3.1")),
+            .ok_or_else(|| format!("upgrade to {token:?} is not supported; use websocket or SPDY/3.1")),
         (true, [_]) => Err("Upgrade request required over HTTP/1.1".to_owned()),
-        (true, []) => Err("Connection asks for an upgrade but there is no Upgrade header".to_owned()),
+        (true, []) => Err("the Connection header requests an upgrade, but there is no Upgrade header".to_owned()),
         (false, _) => Err("an Upgrade header without Connection: Upgrade".to_owned()),
         (true, _) => Err("more than one protocol in the Upgrade header".to_owned()),
     }
 }
 
-/// Whether `status` and `headers` grant exactly `protocol`.
-pub(crate) fn granted(status: StatusCode, headers: &HeaderMap, protocol: Protocol) -> bool {
-    let one_of =
+/// Returns true if `status` and `headers` grant an upgrade to exactly `protocol`.
+pub(crate) fn is_granted(status: StatusCode, headers: &HeaderMap, protocol: Protocol) -> bool {
+    let has_token =
         |name, token: &str| tokens(headers, name).is_ok_and(|t| t.iter().any(|x| x.eq_ignore_ascii_case(token)));
     let protocols = tokens(headers, &UPGRADE).unwrap_or_default();
     status == StatusCode::SWITCHING_PROTOCOLS
-        && one_of(&CONNECTION, "upgrade")
-        && matches!(protocols.as_slice(), [one] if Protocol::of(one) == Some(protocol))
+        && has_token(&CONNECTION, "upgrade")
+        && matches!(protocols.as_slice(), [token] if Protocol::from_token(token) == Some(protocol))
 }
 
 fn tokens(headers: &HeaderMap, name: &http::HeaderName) -> Result<Vec<String>, String> {
@@ -93,20 +94,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked() {
-        let ask = |pairs: &[(&'static str, &'static str)]| wanted(&headers(pairs), Version::HTTP_11);
-        assert_eq!(ask(&[]), Ok(None));
-        assert_eq!(ask(&[("connection", "keep-alive")]), Ok(None));
+    fn only_well_formed_upgrade_requests_are_accepted() {
+        let parse = |pairs: &[(&'static str, &'static str)]| requested_protocol(&headers(pairs), Version::HTTP_11);
+        assert_eq!(parse(&[]), Ok(None));
+        assert_eq!(parse(&[("connection", "keep-alive")]), Ok(None));
         assert_eq!(
-            ask(&[("connection", "Upgrade"), ("upgrade", "websocket")]),
+            parse(&[("connection", "Upgrade"), ("upgrade", "websocket")]),
             Ok(Some(Protocol::Websocket))
         );
         assert_eq!(
-            ask(&[("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")]),
+            parse(&[("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")]),
             Ok(Some(Protocol::Websocket))
         );
         assert_eq!(
-            ask(&[("connection", "upgrade"), ("upgrade", "SPDY/3.1")]),
+            parse(&[("connection", "upgrade"), ("upgrade", "SPDY/3.1")]),
             Ok(Some(Protocol::Spdy))
         );
         for bad in [
@@ -123,9 +124,9 @@ mod tests {
             &[("connection", "close, Impersonate-User")],
             &[("connection", "Authorization")],
         ] {
-            assert!(ask(bad).is_err(), "{bad:?}");
+            assert!(parse(bad).is_err(), "{bad:?}");
         }
-        let h2 = wanted(
+        let h2 = requested_protocol(
             &headers(&[("connection", "Upgrade"), ("upgrade", "websocket")]),
             Version::HTTP_2,
         );
@@ -133,17 +134,17 @@ mod tests {
     }
 
     #[test]
-    fn only_an_exact_101_grants() {
+    fn only_an_exact_101_grants_the_upgrade() {
         let good = headers(&[("connection", "Upgrade"), ("upgrade", "websocket")]);
-        assert!(granted(StatusCode::SWITCHING_PROTOCOLS, &good, Protocol::Websocket));
-        assert!(!granted(StatusCode::SWITCHING_PROTOCOLS, &good, Protocol::Spdy));
-        assert!(!granted(StatusCode::OK, &good, Protocol::Websocket));
-        assert!(!granted(
+        assert!(is_granted(StatusCode::SWITCHING_PROTOCOLS, &good, Protocol::Websocket));
+        assert!(!is_granted(StatusCode::SWITCHING_PROTOCOLS, &good, Protocol::Spdy));
+        assert!(!is_granted(StatusCode::OK, &good, Protocol::Websocket));
+        assert!(!is_granted(
             StatusCode::SWITCHING_PROTOCOLS,
             &headers(&[("upgrade", "websocket")]),
             Protocol::Websocket
         ));
-        assert!(!granted(
+        assert!(!is_granted(
             StatusCode::SWITCHING_PROTOCOLS,
             &HeaderMap::new(),
             Protocol::Websocket

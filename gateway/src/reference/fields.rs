@@ -1,103 +1,106 @@
-//! The table of a kind's fields.
+//! Renders the table of a kind's fields.
 
-use super::{cell, prepared};
+use super::{table_cell, with_defaults};
 use crate::apiserver::schema;
 use crate::kinds::Kind;
 use serde_json::{Value, json};
 
-/// Stand for what differs from request to request.
+/// Placeholders for values that vary by request.
 const NAME: &str = "<name>";
 const CALLER: &str = "<caller>";
-const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
+const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// All fields but those of every object, with what a client must say and what is filled in.
+/// Renders all fields except `apiVersion`, `kind` and `metadata`, with whether they are required and their defaults.
 pub(super) fn table(kind: &dyn Kind) -> String {
-    let mut walk = Walk {
+    let mut builder = TableBuilder {
         kind,
-        filled: prepared(kind, json!({ "metadata": { "name": NAME } }), CALLER),
+        defaults: with_defaults(kind, json!({ "metadata": { "name": NAME } }), CALLER),
         rows: String::new(),
     };
-    let schema = &schema::of(kind).json;
+    let schema = &schema::for_kind(kind).json;
     for (part, schema) in schema["properties"].as_object().into_iter().flatten() {
         match part.as_str() {
             "apiVersion" | "kind" | "metadata" => {}
-            "spec" | "status" => walk.below(part, schema),
-            _ => walk.field(part, schema),
+            "spec" | "status" => builder.add_children(part, schema),
+            _ => builder.add_field(part, schema),
         }
     }
-    if walk.rows.is_empty() {
-        return "\nNo schema: what is in it is as the table of `kubectl get` shows it.\n".to_owned();
+    if builder.rows.is_empty() {
+        return "\nThis kind has no schema. See the columns of `kubectl get` for its contents.\n".to_owned();
     }
-    let head = "\n| field | type | required | default | what it says |\n|---|---|---|---|---|\n";
-    head.to_owned() + &walk.rows
+    let head = "\n| field | type | required | default | description |\n|---|---|---|---|---|\n";
+    head.to_owned() + &builder.rows
 }
 
-struct Walk<'a> {
+struct TableBuilder<'a> {
     kind: &'a dyn Kind,
-    /// What the server makes of an object that says nothing.
-    filled: Value,
+    /// An empty object with the server's defaults applied.
+    defaults: Value,
     rows: String,
 }
 
-impl Walk<'_> {
-    /// What is inside of the field at `path`.
-    fn below(&mut self, path: &str, schema: &Value) {
+impl TableBuilder<'_> {
+    /// Adds rows for the children of the field at `path`.
+    fn add_children(&mut self, path: &str, schema: &Value) {
         if let Some(fields) = schema["properties"].as_object() {
             for (name, field) in fields {
-                self.field(&format!("{path}.{name}"), field);
+                self.add_field(&format!("{path}.{name}"), field);
             }
         } else if let Some(items) = schema.get("items") {
-            self.below(&format!("{path}[]"), items);
+            self.add_children(&format!("{path}[]"), items);
         } else if let Some(values) = schema.get("additionalProperties") {
-            self.field(&format!("{path}.<key>"), values);
+            self.add_field(&format!("{path}.<key>"), values);
         }
     }
 
-    fn field(&mut self, path: &str, schema: &Value) {
+    fn add_field(&mut self, path: &str, schema: &Value) {
         let required = if self.is_required(path) { "yes" } else { "" };
         let default = self.default_of(path, schema);
-        let mut about = schema["description"].as_str().unwrap_or_default().to_owned();
+        let mut description = schema["description"].as_str().unwrap_or_default().to_owned();
         if let Some(allowed) = schema["enum"].as_array() {
             let allowed: Vec<String> = allowed
                 .iter()
                 .filter_map(Value::as_str)
                 .map(|v| format!("`{v}`"))
                 .collect();
-            about = format!("{about} One of {}.", allowed.join(", "));
+            description = format!("{description} One of {}.", allowed.join(", "));
         }
         if let Some(keys) = schema["x-kubernetes-list-map-keys"].as_array() {
             let keys: Vec<&str> = keys.iter().filter_map(Value::as_str).collect();
-            about = format!("{about} Items are told apart by `{}`.", keys.join("`, `"));
+            description = format!("{description} Items are keyed by `{}`.", keys.join("`, `"));
         }
-        let of = type_of(schema);
-        self.rows += &format!("| `{path}` | {of} | {required} | {default} | {} |\n", cell(&about));
-        self.below(path, schema);
+        let type_name = type_of(schema);
+        self.rows += &format!(
+            "| `{path}` | {type_name} | {required} | {default} | {} |\n",
+            table_cell(&description)
+        );
+        self.add_children(path, schema);
     }
 
-    /// Whether the server refuses the example without it.
+    /// Returns true if the example fails validation without this field.
     fn is_required(&self, path: &str) -> bool {
         let mut object = self.kind.example();
-        if !take_out(&mut object, path) {
+        if !remove_field(&mut object, path) {
             return false;
         }
-        !self.kind.validate(&prepared(self.kind, object, CALLER)).is_empty()
+        !self.kind.validate(&with_defaults(self.kind, object, CALLER)).is_empty()
     }
 
     fn default_of(&self, path: &str, schema: &Value) -> String {
         if schema["properties"].is_object() || path.contains('[') {
             return String::new();
         }
-        let value = self.filled.pointer(&format!("/{}", path.replace('.', "/")));
+        let value = self.defaults.pointer(&format!("/{}", path.replace('.', "/")));
         match value {
-            Some(Value::String(text)) => format!("`{}`", cell(text)),
-            Some(value) if !value.is_null() => format!("`{}`", cell(&value.to_string())),
+            Some(Value::String(text)) => format!("`{}`", table_cell(text)),
+            Some(value) if !value.is_null() => format!("`{}`", table_cell(&value.to_string())),
             _ => String::new(),
         }
     }
 }
 
-/// Takes the field at `path` out of an object; false when it is not there. Of a list, out of its first item.
-fn take_out(object: &mut Value, path: &str) -> bool {
+/// Removes the field at `path`, using the first item of each list. Returns false if it is absent.
+fn remove_field(object: &mut Value, path: &str) -> bool {
     let (parent, field) = path.rsplit_once('.').unwrap_or_default();
     if parent.is_empty() {
         return object
@@ -112,7 +115,7 @@ fn take_out(object: &mut Value, path: &str) -> bool {
 }
 
 fn type_of(schema: &Value) -> String {
-    if schema[OPEN] == true {
+    if schema[PRESERVE_UNKNOWN] == true {
         return "any".to_owned();
     }
     match schema["type"].as_str() {
@@ -121,9 +124,9 @@ fn type_of(schema: &Value) -> String {
             Some(values) => format!("map to {}", type_of(values)),
             None => "any".to_owned(),
         },
-        Some(of) => match schema["format"].as_str() {
-            Some(format) => format!("{of} ({format})"),
-            None => of.to_owned(),
+        Some(type_name) => match schema["format"].as_str() {
+            Some(format) => format!("{type_name} ({format})"),
+            None => type_name.to_owned(),
         },
         None => "any".to_owned(),
     }

@@ -1,4 +1,4 @@
-//! Who gets in.
+//! Tests of authentication, authorization and impersonation.
 
 use crate::world::{API, Client, DEMO, NoServers, World, soon, until};
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Every route but the probes answers 401 without credentials, whatever the method, and never redirects.
+/// Without credentials, every route except the health probes returns 401 for every method, and never redirects.
 #[tokio::test]
 async fn every_route_needs_credentials() {
     let world = World::start().await;
-    let nobody = world.client(None);
-    let closed = [
+    let anonymous = world.client(None);
+    let protected = [
         "/",
         "/metrics",
         "/kubernetes",
@@ -34,52 +34,60 @@ async fn every_route_needs_credentials() {
         "/kubernetes/cluster/eu/../x",
         "/debug/pprof",
     ];
-    for path in closed {
+    for path in protected {
         for method in ["GET", "POST", "DELETE", "OPTIONS"] {
-            let answer = nobody.send(nobody.request(method, path, &[], "")).await;
-            let status = answer.fails(401);
+            let response = anonymous.send(anonymous.request(method, path, &[], "")).await;
+            let status = response.fails(401);
             assert_eq!(status["reason"], "Unauthorized", "{method} {path}");
-            assert!(!answer.headers.contains_key("location"));
+            assert!(!response.headers.contains_key("location"));
         }
     }
     for path in ["/healthz", "/livez", "/readyz", "/version"] {
-        assert_eq!(nobody.get(path).await.code, 200, "{path}");
+        assert_eq!(anonymous.get(path).await.code, 200, "{path}");
         assert_eq!(
-            nobody.send(nobody.request("POST", path, &[], "")).await.code,
+            anonymous.send(anonymous.request("POST", path, &[], "")).await.code,
             405,
             "{path}"
         );
     }
-    assert!(nobody.get("/readyz?verbose").await.text.contains("[+]store-leader ok"));
+    assert!(
+        anonymous
+            .get("/readyz?verbose")
+            .await
+            .text
+            .contains("[+]store-leader ok")
+    );
     assert_eq!(world.agent.count(), 0);
 }
 
 #[tokio::test]
-async fn a_server_that_awaits_agents_is_alive_but_not_ready() {
+async fn server_awaiting_agents_is_live_but_not_ready() {
     let servers = Arc::new(NoServers::default());
     servers.awaits_agents.store(true, Ordering::SeqCst);
     let world = World::with(|parts| parts.cluster_status = servers.clone()).await;
-    let nobody = world.client(None);
+    let anonymous = world.client(None);
     for path in ["/healthz", "/livez"] {
-        assert_eq!(nobody.get(path).await.code, 200, "{path}");
+        assert_eq!(anonymous.get(path).await.code, 200, "{path}");
     }
-    let answer = nobody.get("/readyz").await;
-    assert_eq!(answer.code, 503);
+    let response = anonymous.get("/readyz").await;
+    assert_eq!(response.code, 503);
     assert!(
-        answer.text.contains("[-]agents failed: agents that other"),
+        response
+            .text
+            .contains("[-]agents failed: some agents that are connected to other servers"),
         "{}",
-        answer.text
+        response.text
     );
-    assert_eq!(nobody.get("/readyz?exclude=agents").await.text, "ok");
-    let told = nobody.get("/readyz?exclude=agents&verbose").await.text;
-    assert!(told.contains("[+]agents excluded: ok"), "{told}");
-    assert_eq!(nobody.get("/readyz?exclude=ping").await.code, 503);
+    assert_eq!(anonymous.get("/readyz?exclude=agents").await.text, "ok");
+    let verbose = anonymous.get("/readyz?exclude=agents&verbose").await.text;
+    assert!(verbose.contains("[+]agents excluded: ok"), "{verbose}");
+    assert_eq!(anonymous.get("/readyz?exclude=ping").await.code, 503);
     servers.awaits_agents.store(false, Ordering::SeqCst);
-    assert_eq!(nobody.get("/readyz").await.text, "ok");
+    assert_eq!(anonymous.get("/readyz").await.text, "ok");
 }
 
 #[tokio::test]
-async fn only_a_whole_and_right_key_counts() {
+async fn malformed_or_wrong_keys_are_rejected() {
     let world = World::start().await;
     for token in [
         "",
@@ -93,24 +101,24 @@ async fn only_a_whole_and_right_key_counts() {
         let client = world.client(Some(token.to_owned()));
         client.get(&format!("{API}/projects")).await.fails(401);
     }
-    let me = world.admin().post(&format!("{API}/selves"), &json!({})).await.good();
-    assert_eq!(me["status"]["user"]["name"], "admin");
-    assert_eq!(me["status"]["projectNamespacePrefix"], "p-");
-    assert!(!me.to_string().contains("admin-secret"));
+    let review = world.admin().post(&format!("{API}/selves"), &json!({})).await.ok();
+    assert_eq!(review["status"]["user"]["name"], "admin");
+    assert_eq!(review["status"]["projectNamespacePrefix"], "p-");
+    assert!(!review.to_string().contains("admin-secret"));
 }
 
 #[tokio::test]
-async fn keys_and_users_end_at_once() {
+async fn disabling_a_key_or_user_takes_effect_immediately() {
     let world = World::start().await;
     let bob = world.bob();
     let selves = format!("{API}/selves");
-    bob.post(&selves, &json!({})).await.good();
+    bob.post(&selves, &json!({})).await.ok();
     world
         .put(&USERS, "", "bob", json!({ "username": "bob", "disabled": true }))
         .await;
     bob.post(&selves, &json!({})).await.fails(401);
     world.user("bob", &[]).await;
-    bob.post(&selves, &json!({})).await.good();
+    bob.post(&selves, &json!({})).await.ok();
     let hash = hanse_runtime::pki::sha256_hex(b"bob-secret");
     world
         .put(
@@ -134,30 +142,27 @@ async fn keys_and_users_end_at_once() {
     bob.post(&selves, &json!({})).await.fails(401);
 }
 
-/// Bob administers `default` only.
-async fn lists_show_what_is_his(world: &World) {
+/// Checks that lists are filtered for Bob, who administers only the project `default`.
+async fn assert_lists_are_filtered(world: &World) {
     let (bob, admin) = (world.bob(), world.admin());
     for name in ["aaa", "other", "zzz"] {
         let body = json!({ "metadata": { "name": name } });
-        admin.post(&format!("{API}/projects"), &body).await.good();
+        admin.post(&format!("{API}/projects"), &body).await.ok();
         let path = format!("{API}/namespaces/p-{name}/virtualclusterinstances");
-        admin
-            .post(&path, &json!({ "metadata": { "name": "web" } }))
-            .await
-            .good();
+        admin.post(&path, &json!({ "metadata": { "name": "web" } })).await.ok();
     }
     for (kind, want) in [("projects", "default"), ("virtualclusterinstances", "demo")] {
         for query in ["", "?limit=1", "?resourceVersion=0", "?limit=500&resourceVersion=0"] {
-            let list = bob.get(&format!("{API}/{kind}{query}")).await.good();
+            let list = bob.get(&format!("{API}/{kind}{query}")).await.ok();
             let items = list["items"].as_array().unwrap();
             assert_eq!(items.len(), 1, "{kind}{query}: {list}");
             assert_eq!(items[0]["metadata"]["name"], want);
             assert!(list["metadata"].get("remainingItemCount").is_none(), "{list}");
         }
-        let all = admin.get(&format!("{API}/{kind}")).await.good();
+        let all = admin.get(&format!("{API}/{kind}")).await.ok();
         assert_eq!(all["items"].as_array().unwrap().len(), 4);
         bob.delete(&format!("{API}/{kind}")).await;
-        let still = admin.get(&format!("{API}/{kind}")).await.good();
+        let still = admin.get(&format!("{API}/{kind}")).await.ok();
         assert_eq!(still["items"].as_array().unwrap().len(), 4, "{kind}");
     }
     bob.get(&format!("{API}/namespaces/p-other/virtualclusterinstances"))
@@ -166,10 +171,10 @@ async fn lists_show_what_is_his(world: &World) {
 }
 
 #[tokio::test]
-async fn rights_are_those_of_the_projects_one_administers() {
+async fn project_admin_has_access_only_to_own_projects() {
     let world = World::start().await;
     let bob = world.bob();
-    assert_eq!(bob.get(&format!("{API}/projects")).await.good()["items"], json!([]));
+    assert_eq!(bob.get(&format!("{API}/projects")).await.ok()["items"], json!([]));
     bob.get(&format!("{API}/clusters")).await.fails(403);
     bob.get("/metrics").await.fails(403);
     bob.get(&format!("{DEMO}/version")).await.fails(403);
@@ -183,18 +188,18 @@ async fn rights_are_those_of_the_projects_one_administers() {
         message.contains("User \"bob\" cannot list resource \"virtualclusterinstances\""),
         "{message}"
     );
-    assert_eq!(world.agent.count(), 0, "nothing went out");
+    assert_eq!(world.agent.count(), 0, "no request was forwarded");
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
     world
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
     bob.get(&format!("{API}/namespaces/p-default/virtualclusterinstances"))
         .await
-        .good();
-    bob.get(&format!("{API}/projects/default")).await.good();
+        .ok();
+    bob.get(&format!("{API}/projects/default")).await.ok();
     assert_eq!(bob.get(&format!("{DEMO}/version")).await.code, 200);
-    lists_show_what_is_his(&world).await;
-    bob.get(&format!("{API}/users/bob")).await.good();
+    assert_lists_are_filtered(&world).await;
+    bob.get(&format!("{API}/users/bob")).await.ok();
     bob.get(&format!("{API}/users/admin")).await.fails(403);
     assert!(
         world
@@ -207,21 +212,21 @@ async fn rights_are_those_of_the_projects_one_administers() {
 }
 
 #[tokio::test]
-async fn keys_are_made_and_ended_by_their_owners() {
+async fn owners_create_and_delete_their_access_keys() {
     let world = World::start().await;
     let (bob, keys) = (world.bob(), format!("{API}/ownedaccesskeys"));
-    let made = bob
+    let created = bob
         .post(
             &keys,
             &json!({ "metadata": { "name": "laptop" }, "spec": { "displayName": "x", "ttl": 3600 } }),
         )
         .await
-        .good();
-    let key = made["spec"]["key"].as_str().unwrap().to_owned();
+        .ok();
+    let key = created["spec"]["key"].as_str().unwrap().to_owned();
     assert!(key.starts_with("hak1.laptop."));
     let laptop = world.client(Some(key.clone()));
     assert_eq!(
-        laptop.post(&format!("{API}/selves"), &json!({})).await.good()["status"]["accessKey"],
+        laptop.post(&format!("{API}/selves"), &json!({})).await.ok()["status"]["accessKey"],
         "laptop"
     );
     bob.post(&keys, &json!({ "metadata": { "name": "laptop" }, "spec": {} }))
@@ -238,24 +243,24 @@ async fn keys_are_made_and_ended_by_their_owners() {
     ] {
         bob.post(&keys, &json!({ "spec": spec })).await.fails(422);
     }
-    let listed = bob.get(&keys).await.good();
+    let listed = bob.get(&keys).await.ok();
     assert_eq!(listed["items"].as_array().unwrap().len(), 2);
     assert!(!listed.to_string().contains("ecretSha256"), "{listed}");
     world.admin().delete(&format!("{keys}/laptop")).await.fails(404);
-    laptop.delete(&format!("{keys}/laptop")).await.good();
+    laptop.delete(&format!("{keys}/laptop")).await.ok();
     laptop.get(&keys).await.fails(401);
     assert_eq!(access_key("a", "b"), "hak1.a.b");
 }
 
 #[tokio::test]
-async fn administrators_may_be_anybody_and_then_have_his_rights() {
+async fn admin_can_impersonate_and_gets_the_targets_permissions() {
     let world = World::start().await;
     let as_eve = [("impersonate-user", "eve"), ("impersonate-group", "devs")];
     let path = format!("{DEMO}/api/v1/pods");
     let bob = world.bob();
     bob.send(bob.request("GET", &path, &as_eve, "")).await.fails(403);
     let admin = world.admin();
-    // In the management API the wanted identity must have the right itself; inside, the API server decides.
+    // In the management API, the impersonated identity must be authorized. In a cluster, its API server decides.
     admin
         .send(admin.request("GET", &format!("{API}/clusters"), &as_eve, ""))
         .await
@@ -275,9 +280,9 @@ async fn administrators_may_be_anybody_and_then_have_his_rights() {
         .fails(400);
 }
 
-/// As vCluster Platform's role of an impersonator lets people do, and as RBAC does it for `kubectl --as`.
+/// Matches the impersonator role of vCluster Platform, and RBAC for `kubectl --as`.
 #[tokio::test]
-async fn a_role_to_impersonate_somebody_makes_him_whom_he_is() {
+async fn impersonate_role_allows_only_the_named_user() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
     world.user("eve", &[]).await;
@@ -289,20 +294,23 @@ async fn a_role_to_impersonate_somebody_makes_him_whom_he_is() {
     let rules = json!([{ "verbs": ["impersonate"], "apiGroups": ["management.loft.sh"], "resources": ["users"], "resourceNames": ["eve"] }]);
     let role = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
     world.put(&CLUSTER_ROLE_TEMPLATES, "", "support", role).await;
-    let helper = |roles: Value| json!({ "spec": { "clusterRoles": roles } });
+    let with_roles = |roles: Value| json!({ "spec": { "clusterRoles": roles } });
     let project = format!("{API}/projects/default");
-    let ask = async |client: &Client, path: &str, headers: &[(&str, &str)]| {
+    let get = async |client: &Client, path: &str, headers: &[(&str, &str)]| {
         client.send(client.request("GET", path, headers, "")).await
     };
     let as_eve = [("impersonate-user", "eve")];
-    ask(&bob, &project, &as_eve).await.fails(403);
+    get(&bob, &project, &as_eve).await.fails(403);
     admin
-        .merge(&format!("{API}/users/bob"), &helper(json!([{ "name": "support" }])))
+        .merge(&format!("{API}/users/bob"), &with_roles(json!([{ "name": "support" }])))
         .await
-        .good();
-    // By her team, which nobody has to name.
-    until("he is her", async || ask(&bob, &project, &as_eve).await.code == 200).await;
-    ask(&admin, &project, &as_eve).await.good();
+        .ok();
+    // Access comes from Eve's team, which the request does not have to name.
+    until("bob can impersonate eve", async || {
+        get(&bob, &project, &as_eve).await.code == 200
+    })
+    .await;
+    get(&admin, &project, &as_eve).await.ok();
     bob.get(&project).await.fails(403);
     for other in [
         &[("impersonate-user", "admin")][..],
@@ -310,26 +318,26 @@ async fn a_role_to_impersonate_somebody_makes_him_whom_he_is() {
         &[("impersonate-user", "eve"), ("impersonate-group", "loft:team:other")],
         &[("impersonate-user", "eve"), ("impersonate-uid", "x")],
     ] {
-        ask(&bob, &project, other).await.fails(403);
+        get(&bob, &project, other).await.fails(403);
     }
     let mut watch = bob.watch_with(&format!("{API}/projects?watch=true"), &as_eve).await;
     assert_eq!(watch.brief().await, "ADDED default");
     admin
-        .merge(&format!("{API}/users/bob"), &helper(json!([])))
+        .merge(&format!("{API}/users/bob"), &with_roles(json!([])))
         .await
-        .good();
-    assert_eq!(watch.next().await, None, "he may be her no more");
+        .ok();
+    assert_eq!(watch.next().await, None, "bob may no longer impersonate eve");
 }
 
-/// A watch that was opened with a key ends when the key does.
+/// A watch ends when the access key that opened it is deleted.
 #[tokio::test]
-async fn a_watch_ends_with_the_right_to_it() {
+async fn watch_ends_when_its_key_is_deleted() {
     let world = World::start().await;
     world.key("second", "admin").await;
     let client = world.client(Some(access_key("second", "second-secret")));
     let mut watch = client.watch(&format!("{API}/projects?watch=true")).await;
     assert_eq!(watch.brief().await, "ADDED default");
-    // Another key's end changes nothing here.
+    // Deleting another key has no effect.
     world.remove(&ACCESS_KEYS, "", "bob").await;
     world.put(&PROJECTS, "", "more", json!({})).await;
     assert_eq!(watch.brief().await, "ADDED more");
@@ -338,7 +346,7 @@ async fn a_watch_ends_with_the_right_to_it() {
 }
 
 #[tokio::test]
-async fn reviews_of_oneself() {
+async fn self_reviews_describe_the_caller() {
     let world = World::start().await;
     let review = |verb: &str| {
         json!({ "spec": { "resourceAttributes": {
@@ -346,16 +354,16 @@ async fn reviews_of_oneself() {
     };
     let path = "/kubernetes/management/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     assert_eq!(
-        world.admin().post(path, &review("list")).await.good()["status"]["allowed"],
+        world.admin().post(path, &review("list")).await.ok()["status"]["allowed"],
         true
     );
     assert_eq!(
-        world.bob().post(path, &review("list")).await.good()["status"]["allowed"],
+        world.bob().post(path, &review("list")).await.ok()["status"]["allowed"],
         false
     );
     let path = "/kubernetes/management/apis/authentication.k8s.io/v1/selfsubjectreviews";
     assert_eq!(
-        world.bob().post(path, &json!({})).await.good()["status"]["userInfo"]["username"],
+        world.bob().post(path, &json!({})).await.ok()["status"]["userInfo"]["username"],
         "bob"
     );
 }

@@ -1,4 +1,4 @@
-//! Agents are revoked by themselves, and with their clusters.
+//! Tests of agent revocation, both explicit and through the deletion of the cluster.
 
 use crate::world::{API, World};
 use hanse_api::Timestamp;
@@ -7,22 +7,22 @@ use hanse_api::resources::{AgentKey, agent_key};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
-/// Has the agent of a cluster known by a key, as its enrolment does.
+/// Registers the key of a cluster's agent, as enrolment does.
 async fn enrol(world: &World, cluster: &str, hash: &str) {
     let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
-    let known = agent_key(None, cluster, Some(hash.to_owned()), Timestamp::from_millis(0));
-    let value = serde_json::to_vec(&known).unwrap().into();
+    let record = agent_key(None, cluster, Some(hash.to_owned()), Timestamp::from_millis(0));
+    let value = serde_json::to_vec(&record).unwrap().into();
     world.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
 }
 
-async fn known(world: &World, cluster: &str) -> AgentKey {
+async fn stored_agent_key(world: &World, cluster: &str) -> AgentKey {
     let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
     let stored = world.objects.get(&key).await.unwrap().unwrap();
     serde_json::from_slice(&stored.value).unwrap()
 }
 
 #[tokio::test]
-async fn an_agent_is_revoked_by_those_who_may_and_it_is_in_the_trail() {
+async fn agent_revocation_is_authorized_and_audited() {
     let world = World::start().await;
     let admin = world.admin();
     enrol(&world, "eu", "abc").await;
@@ -33,17 +33,22 @@ async fn an_agent_is_revoked_by_those_who_may_and_it_is_in_the_trail() {
         .await
         .fails(404);
     assert_eq!(admin.get(&path).await.code, 405);
-    assert!(!known(&world, "eu").await.spec.is_revoked());
-    let made = admin.post(&path, &json!({})).await.good();
+    assert!(!stored_agent_key(&world, "eu").await.spec.is_revoked());
+    let created = admin.post(&path, &json!({})).await.ok();
     assert_eq!(
-        (&made["kind"], &made["metadata"]["name"]),
+        (&created["kind"], &created["metadata"]["name"]),
         (&json!("AgentRevocation"), &json!("eu"))
     );
-    let spec = known(&world, "eu").await.spec;
+    let spec = stored_agent_key(&world, "eu").await.spec;
     assert!(spec.is_revoked() && spec.revoked == ["abc"], "{spec:?}");
-    let events = admin.get(&format!("{API}/events")).await.good();
-    let seen = |event: &&Value| event["status"]["objectRef"]["resource"] == "agentkeys";
-    let event = events["items"].as_array().unwrap().iter().find(seen).unwrap();
+    let events = admin.get(&format!("{API}/events")).await.ok();
+    let is_agent_key_event = |event: &&Value| event["status"]["objectRef"]["resource"] == "agentkeys";
+    let event = events["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(is_agent_key_event)
+        .unwrap();
     assert_eq!(event["status"]["user"]["username"], "admin");
     assert!(
         event["status"]["requestURI"]
@@ -54,23 +59,23 @@ async fn an_agent_is_revoked_by_those_who_may_and_it_is_in_the_trail() {
 }
 
 #[tokio::test]
-async fn the_agent_of_a_cluster_that_is_deleted_does_not_come_back_with_the_next_one_of_its_name() {
+async fn agent_stays_revoked_when_its_cluster_is_recreated() {
     let world = World::start().await;
     let admin = world.admin();
     let clusters = format!("{API}/clusters");
     let cluster = json!({ "metadata": { "name": "lab" }, "spec": {} });
-    admin.post(&clusters, &cluster).await.good();
+    admin.post(&clusters, &cluster).await.ok();
     enrol(&world, "lab", "abc").await;
-    admin.delete(&format!("{clusters}/lab?dryRun=All")).await.good();
+    admin.delete(&format!("{clusters}/lab?dryRun=All")).await.ok();
     assert!(
-        !known(&world, "lab").await.spec.is_revoked(),
+        !stored_agent_key(&world, "lab").await.spec.is_revoked(),
         "a dry run changes nothing"
     );
-    admin.delete(&format!("{clusters}/lab")).await.good();
-    assert!(known(&world, "lab").await.spec.is_revoked());
-    admin.post(&clusters, &cluster).await.good();
+    admin.delete(&format!("{clusters}/lab")).await.ok();
+    assert!(stored_agent_key(&world, "lab").await.spec.is_revoked());
+    admin.post(&clusters, &cluster).await.ok();
     assert!(
-        known(&world, "lab").await.spec.is_revoked(),
+        stored_agent_key(&world, "lab").await.spec.is_revoked(),
         "another cluster of the same name"
     );
 }

@@ -1,12 +1,13 @@
-//! The faults that other proxies had (table A9 of the notes on proxies), each tried against a real gateway.
+//! Regression tests for vulnerabilities of other proxies (table A9 of the notes on proxies), run against a real
+//! gateway.
 
 use crate::world::{API, CLUSTER, DEMO, TENANT, World, plain};
 use hanse_api::access::GROUP_TENANT_ADMINS;
 use hanse_tunnel::{Target, empty_body, full_body};
 use http::Response;
 
-/// CVE-2021-31999, CVE-2022-23652, CVE-2025-48865: `Connection` names a header that the proxy adds, so that it is removed on
-/// the way. Here such a request does not get in, and identity travels in no header at all.
+/// CVE-2021-31999, CVE-2022-23652, CVE-2025-48865: `Connection` names a header that the proxy adds, so that the header
+/// is stripped in transit. The gateway rejects such requests, and does not carry the identity in a header at all.
 #[tokio::test]
 async fn connection_cannot_name_other_headers() {
     let world = World::start().await;
@@ -35,9 +36,10 @@ async fn connection_cannot_name_other_headers() {
     );
 }
 
-/// CVE-2025-64484, CVE-2026-30851 and all who pass on what they should write: identity comes from credentials alone.
+/// CVE-2025-64484, CVE-2026-30851 and similar: a proxy forwards an identity header that it should set itself. The
+/// gateway derives the identity from credentials only.
 #[tokio::test]
-async fn no_header_of_the_caller_speaks_for_him() {
+async fn caller_headers_cannot_set_the_identity() {
     let world = World::start().await;
     let admin = world.admin();
     let hostile = [
@@ -71,7 +73,7 @@ async fn no_header_of_the_caller_speaks_for_him() {
             (CLUSTER, &Target::Tenant { id: TENANT.into() })
         );
         assert!(claims.principal.is_in(GROUP_TENANT_ADMINS));
-        // GHSA-c7xh-gjv4-4jgv: no group that means more elsewhere.
+        // GHSA-c7xh-gjv4-4jgv: no group that is privileged in another cluster.
         assert!(
             claims
                 .principal
@@ -84,30 +86,30 @@ async fn no_header_of_the_caller_speaks_for_him() {
     }
 }
 
-/// CVE-2020-8559, CVE-2022-3172: an upstream sends the caller, and his credentials, somewhere else.
+/// CVE-2020-8559, CVE-2022-3172: an upstream redirects the caller, with its credentials, to another host.
 #[tokio::test]
-async fn redirects_go_nowhere() {
+async fn upstream_redirects_are_rejected() {
     let world = World::start().await;
     let admin = world.admin();
     for code in [301, 302, 303, 307, 308] {
-        world.agent.answer(move |_, _| {
+        world.agent.respond(move |_, _| {
             Response::builder()
                 .status(code)
                 .header("location", "https://evil.example/")
                 .body(empty_body())
                 .unwrap()
         });
-        let answer = admin.get(&format!("{DEMO}/version")).await;
-        answer.fails(502);
-        assert!(!answer.headers.contains_key("location"));
+        let response = admin.get(&format!("{DEMO}/version")).await;
+        response.fails(502);
+        assert!(!response.headers.contains_key("location"));
     }
-    world.agent.answer(|_, _| plain(304, ""));
+    world.agent.respond(|_, _| plain(304, ""));
     assert_eq!(admin.get(&format!("{DEMO}/version")).await.code, 304);
 }
 
-/// CVE-2022-3162 and its kind: a path that the gateway reads in one way and the API server in another.
+/// CVE-2022-3162 and similar: the gateway and the API server interpret a path differently.
 #[tokio::test]
-async fn ambiguous_paths_go_nowhere() {
+async fn ambiguous_paths_are_rejected() {
     let world = World::start().await;
     let admin = world.admin();
     for path in [
@@ -128,7 +130,7 @@ async fn ambiguous_paths_go_nowhere() {
         admin.get(&format!("/kubernetes/management{path}")).await.fails(400);
     }
     assert_eq!(world.agent.count(), 0);
-    // What goes out is what was read, written anew.
+    // The forwarded path is re-encoded from the parsed segments.
     admin
         .get(&format!("{DEMO}/api/v1/namespaces/%61/pods/x%3Ay?watch=0&a=%20"))
         .await;
@@ -147,15 +149,15 @@ async fn ambiguous_paths_go_nowhere() {
     );
 }
 
-/// CVE-2023-48312: an empty token counts as somebody. CVE-2026-39429: an endpoint beside authentication.
-/// (`access::every_route_needs_credentials` walks the routes.)
+/// CVE-2023-48312: an empty token authenticates. CVE-2026-39429: an endpoint bypasses authentication
+/// (`access::every_route_needs_credentials` covers all routes).
 #[tokio::test]
-async fn an_empty_token_is_nobody() {
+async fn empty_token_is_rejected() {
     let world = World::start().await;
     for value in ["Bearer ", "Bearer", "Bearer  ", "", "Basic Og=="] {
-        let nobody = world.client(None);
-        let request = nobody.request("GET", &format!("{DEMO}/version"), &[("authorization", value)], "");
-        nobody.send(request).await.fails(401);
+        let anonymous = world.client(None);
+        let request = anonymous.request("GET", &format!("{DEMO}/version"), &[("authorization", value)], "");
+        anonymous.send(request).await.fails(401);
     }
     let admin = world.admin();
     let twice = admin.request(
@@ -168,8 +170,8 @@ async fn an_empty_token_is_nobody() {
     assert_eq!(world.agent.count(), 0);
 }
 
-/// CVE-2024-52280 (watch not authorized like list), CVE-2021-36776 (the object, not only the path), CVE-2022-3294 (no address of
-/// the caller's choice): what is asked for is looked up and authorized by name.
+/// CVE-2024-52280 (watch not authorized like list), CVE-2021-36776 (path checked, but not the object), CVE-2022-3294
+/// (address chosen by the caller): the target is looked up and authorized by name.
 #[tokio::test]
 async fn targets_are_authorized_and_looked_up() {
     let world = World::start().await;
@@ -185,16 +187,16 @@ async fn targets_are_authorized_and_looked_up() {
     admin.get("/kubernetes/cluster/none/version").await.fails(404);
     admin.get("/kubernetes/cluster/127.0.0.1:6443/version").await.fails(404);
     assert_eq!(world.agent.count(), 0);
-    world.agent.answer(|_, _| plain(200, "cluster"));
+    world.agent.respond(|_, _| plain(200, "cluster"));
     assert_eq!(admin.get("/kubernetes/cluster/eu/version").await.text, "cluster");
     assert_eq!(world.agent.last().verified.claims.target, Target::Cluster);
 }
 
-/// What a tenant's server sends acts on nothing but the answer's meaning.
+/// Response headers from a tenant's server cannot affect the gateway's origin.
 #[tokio::test]
-async fn answers_carry_nothing_for_the_gateways_origin() {
+async fn origin_bound_response_headers_are_dropped() {
     let world = World::start().await;
-    world.agent.answer(|_, _| {
+    world.agent.respond(|_, _| {
         Response::builder()
             .header("set-cookie", "session=evil")
             .header("access-control-allow-origin", "*")
@@ -206,25 +208,28 @@ async fn answers_carry_nothing_for_the_gateways_origin() {
             .body(full_body("{}"))
             .unwrap()
     });
-    let answer = world.admin().get(&format!("{DEMO}/version")).await;
+    let response = world.admin().get(&format!("{DEMO}/version")).await;
     for name in [
         "set-cookie",
         "access-control-allow-origin",
         "alt-svc",
         "strict-transport-security",
     ] {
-        assert!(!answer.headers.contains_key(name), "{name}");
+        assert!(!response.headers.contains_key(name), "{name}");
     }
-    assert_eq!(answer.headers["warning"], "299 - \"old\"");
-    assert_eq!(answer.headers["audit-id"], world.agent.last().head.request_id.as_str());
+    assert_eq!(response.headers["warning"], "299 - \"old\"");
+    assert_eq!(
+        response.headers["audit-id"],
+        world.agent.last().head.request_id.as_str()
+    );
 }
 
-/// A 401 of the API server is about the agent's credentials: the caller must not throw his own away. That of an application
-/// behind the API server is for the caller.
+/// A 401 from the API server is about the agent's credentials, and must not make callers discard theirs. A 401 from an
+/// application behind the API server is forwarded.
 #[tokio::test]
-async fn a_401_of_the_upstream_is_not_the_callers() {
+async fn upstream_401_becomes_502() {
     let world = World::start().await;
-    world.agent.answer(|_, _| plain(401, "Unauthorized"));
+    world.agent.respond(|_, _| plain(401, "Unauthorized"));
     world.admin().get(&format!("{DEMO}/version")).await.fails(502);
     let app = world
         .admin()
@@ -233,9 +238,9 @@ async fn a_401_of_the_upstream_is_not_the_callers() {
     assert_eq!(app.code, 401);
 }
 
-/// Header floods end at the door, big but honest requests do not.
+/// Header floods are rejected, but large legitimate requests are not.
 #[tokio::test]
-async fn many_headers_are_bounded() {
+async fn header_count_is_bounded() {
     let world = World::start().await;
     let admin = world.admin();
     let many = |n: usize| -> Vec<(String, String)> { (0..n).map(|i| (format!("x-h{i}"), "v".to_owned())).collect() };

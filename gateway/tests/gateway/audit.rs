@@ -1,8 +1,7 @@
-//! The audit trail as clients see it: what a change, a denial, a login and a session leave behind, and that nobody can take
-//! it away unseen.
+//! Tests of the audit log through the API: events for changes, denials, logins and sessions, and tamper detection.
 
 use crate::world::{API, CLUSTER, Client, DEMO, World, plain, soon};
-use hanse_api::audit::{ANCHOR, Fault, HEAD, Head, Verifier};
+use hanse_api::audit::{ANCHOR, ChainError, HEAD, Head, Verifier};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::sha256_hex;
@@ -19,66 +18,66 @@ fn named(name: &str) -> Value {
 }
 
 async fn events(client: &Client) -> Vec<Value> {
-    let list = client.get(EVENTS).await.good();
+    let list = client.get(EVENTS).await.ok();
     list["items"].as_array().unwrap().clone()
 }
 
-/// The first event that is like this, once there is one.
-async fn event(client: &Client, is: impl Fn(&Value) -> bool) -> Value {
+/// Waits for the first event that matches `predicate`.
+async fn wait_for_event(client: &Client, predicate: impl Fn(&Value) -> bool) -> Value {
     let clock = SystemClock::new();
-    let look = async {
+    let poll = async {
         loop {
             let all = events(client).await;
-            if let Some(found) = all.iter().find(|object| is(&object["status"])) {
+            if let Some(found) = all.iter().find(|object| predicate(&object["status"])) {
                 return found["status"].clone();
             }
             clock.sleep(Duration::from_millis(50)).await;
         }
     };
-    soon(look).await
+    soon(poll).await
 }
 
-async fn place(client: &Client, name: &str) -> Option<Head> {
-    let answer = client.get(&format!("{CHAINS}/{name}")).await;
-    (answer.code == StatusCode::OK).then(|| serde_json::from_value(answer.json()["spec"].clone()).unwrap())
+async fn chain_head(client: &Client, name: &str) -> Option<Head> {
+    let response = client.get(&format!("{CHAINS}/{name}")).await;
+    (response.code == StatusCode::OK).then(|| serde_json::from_value(response.json()["spec"].clone()).unwrap())
 }
 
-async fn verify(client: &Client) -> Result<u64, Fault> {
-    let anchor = place(client, ANCHOR).await.unwrap_or_else(|| Head::start(0));
+async fn verify(client: &Client) -> Result<u64, ChainError> {
+    let anchor = chain_head(client, ANCHOR).await.unwrap_or_else(|| Head::start(0));
     let mut verifier = Verifier::new(Some(anchor), sha256_hex);
     for object in events(client).await {
-        verifier.object(&object)?;
+        verifier.verify_object(&object)?;
     }
-    let head = place(client, HEAD).await.unwrap_or_else(|| Head::start(0));
+    let head = chain_head(client, HEAD).await.unwrap_or_else(|| Head::start(0));
     verifier.finish(&head).map(|()| verifier.count())
 }
 
 #[tokio::test]
-async fn each_change_leaves_an_event_of_its_own_revision() {
+async fn each_change_is_audited_at_its_own_revision() {
     let world = World::start().await;
     let admin = world.admin();
     let path = format!("{API}/projects");
-    let made = admin.post(&path, &named("a")).await;
-    let id = made.headers["audit-id"].to_str().unwrap().to_owned();
-    let made = made.good();
+    let created = admin.post(&path, &named("a")).await;
+    let id = created.headers["audit-id"].to_str().unwrap().to_owned();
+    let created = created.ok();
     let changed = admin
         .merge(
             &format!("{path}/a?fieldManager=me"),
             &json!({ "spec": { "displayName": "A" } }),
         )
         .await
-        .good();
-    admin.delete(&format!("{path}/a")).await.good();
-    // What changes nothing leaves nothing: refused, without effect, or only tried.
+        .ok();
+    admin.delete(&format!("{path}/a")).await.ok();
+    // Rejected requests, no-op changes and dry runs record no event.
     admin.post(&path, &named("default")).await.fails(409);
-    admin.merge(&format!("{path}/default"), &json!({})).await.good();
-    admin.post(&format!("{path}?dryRun=All"), &named("b")).await.good();
+    admin.merge(&format!("{path}/default"), &json!({})).await.ok();
+    admin.post(&format!("{path}?dryRun=All"), &named("b")).await.ok();
     let all = events(&admin).await;
     let verbs: Vec<&str> = all.iter().map(|e| e["status"]["verb"].as_str().unwrap()).collect();
     assert_eq!(verbs, ["create", "patch", "delete"], "{all:#?}");
     assert_eq!(
         all[0]["metadata"]["resourceVersion"],
-        made["metadata"]["resourceVersion"]
+        created["metadata"]["resourceVersion"]
     );
     assert_eq!(
         all[1]["metadata"]["resourceVersion"],
@@ -100,7 +99,7 @@ async fn each_change_leaves_an_event_of_its_own_revision() {
     assert_eq!(first["responseStatus"]["code"], 201);
     assert_eq!(
         first["objectRef"],
-        json!({ "apiGroup": "management.loft.sh", "apiVersion": "v1", "resource": "projects", "name": "a", "uid": made["metadata"]["uid"] })
+        json!({ "apiGroup": "management.loft.sh", "apiVersion": "v1", "resource": "projects", "name": "a", "uid": created["metadata"]["uid"] })
     );
     assert!(
         all[1]["status"]["requestURI"]
@@ -112,21 +111,21 @@ async fn each_change_leaves_an_event_of_its_own_revision() {
 }
 
 #[tokio::test]
-async fn keys_leave_an_event_and_no_secret() {
+async fn key_creation_is_audited_without_the_secret() {
     let world = World::start().await;
     let admin = world.admin();
-    let made = admin
+    let created = admin
         .post(
             &format!("{API}/ownedaccesskeys"),
             &json!({ "spec": { "displayName": "d" } }),
         )
         .await
-        .good();
-    let key = made["spec"]["key"].as_str().unwrap().to_owned();
+        .ok();
+    let key = created["spec"]["key"].as_str().unwrap().to_owned();
     let token = admin
         .post(&format!("{API}/clusters/{CLUSTER}/enrolmenttoken"), &json!({}))
         .await
-        .good();
+        .ok();
     let secret = |key: &str| key.split('.').nth(2).unwrap().to_owned();
     let secrets = [secret(&key), secret(token["status"]["token"].as_str().unwrap())];
     let all = events(&admin).await;
@@ -140,11 +139,11 @@ async fn keys_leave_an_event_and_no_secret() {
 }
 
 #[tokio::test]
-async fn denials_and_wrong_keys_are_there_and_a_flood_of_them_is_counted() {
+async fn denials_and_failed_authentications_are_audited_and_aggregated() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
     bob.post(&format!("{API}/projects"), &named("mine")).await.fails(403);
-    let denied = event(&admin, |e| e["user"]["username"] == "bob").await;
+    let denied = wait_for_event(&admin, |e| e["user"]["username"] == "bob").await;
     assert_eq!(denied["annotations"]["authorization.k8s.io/decision"], "forbid");
     assert_eq!(
         (&denied["verb"], &denied["responseStatus"]["code"]),
@@ -156,7 +155,7 @@ async fn denials_and_wrong_keys_are_there_and_a_flood_of_them_is_counted() {
         stranger.get(&format!("{API}/projects/{n}")).await.fails(401);
     }
     world.client(None).get(&format!("{API}/projects")).await.fails(401);
-    // However they were cut into writes, all five are counted, and who showed nothing is not among them.
+    // All five are counted, however they were batched. The request without credentials is not counted.
     let times = |e: &Value| {
         e["annotations"]["hanse.dev/times"]
             .as_str()
@@ -184,7 +183,7 @@ async fn denials_and_wrong_keys_are_there_and_a_flood_of_them_is_counted() {
 }
 
 #[tokio::test]
-async fn both_names_of_an_impersonation_are_there() {
+async fn impersonation_records_both_users() {
     let world = World::start().await;
     let admin = world.admin();
     let path = format!("{API}/projects");
@@ -193,15 +192,15 @@ async fn both_names_of_an_impersonation_are_there() {
         .send(admin.request("POST", &path, &as_bob, named("x").to_string()))
         .await
         .fails(403);
-    let denied = event(&admin, |e| e["impersonatedUser"]["username"] == "bob").await;
+    let denied = wait_for_event(&admin, |e| e["impersonatedUser"]["username"] == "bob").await;
     assert_eq!(denied["user"]["username"], "admin");
     let bob = world.bob();
     bob.send(bob.request("POST", &path, &[("impersonate-user", "admin")], "{}"))
         .await
         .fails(403);
-    let tried = event(&admin, |e| e["user"]["username"] == "bob").await;
+    let attempt = wait_for_event(&admin, |e| e["user"]["username"] == "bob").await;
     assert!(
-        tried["annotations"]["authorization.k8s.io/reason"]
+        attempt["annotations"]["authorization.k8s.io/reason"]
             .as_str()
             .unwrap()
             .contains("impersonate")
@@ -209,21 +208,21 @@ async fn both_names_of_an_impersonation_are_there() {
 }
 
 #[tokio::test]
-async fn sessions_and_secrets_of_tenants_are_there_before_they_begin() {
+async fn exec_and_secret_reads_are_audited_before_forwarding() {
     let world = World::start().await;
     let admin = world.admin();
-    world.agent.answer(|_, _| plain(200, "{}"));
+    world.agent.respond(|_, _| plain(200, "{}"));
     let secrets = format!("{DEMO}/api/v1/namespaces/a/secrets/s");
     assert_eq!(admin.get(&secrets).await.code, 200);
     let exec = format!("{DEMO}/api/v1/namespaces/a/pods/p/exec?command=psql&command=-pc4n4ry&tty=true");
     admin.post(&exec, &json!({})).await;
-    for quiet in ["configmaps/c", "pods/p/log", "pods"] {
+    for unaudited in ["configmaps/c", "pods/p/log", "pods"] {
         assert_eq!(
-            admin.get(&format!("{DEMO}/api/v1/namespaces/a/{quiet}")).await.code,
+            admin.get(&format!("{DEMO}/api/v1/namespaces/a/{unaudited}")).await.code,
             200
         );
     }
-    // No waiting: the answers came after the events.
+    // No need to wait: the events were stored before the responses were sent.
     let all = events(&admin).await;
     assert_eq!(all.len(), 2, "{all:#?}");
     let (read, session) = (&all[0]["status"], &all[1]["status"]);
@@ -241,10 +240,10 @@ async fn sessions_and_secrets_of_tenants_are_there_before_they_begin() {
 }
 
 #[tokio::test]
-async fn only_administrators_see_the_trail_and_nobody_writes_it() {
+async fn audit_log_is_admin_only_and_read_only() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
-    admin.post(&format!("{API}/projects"), &named("a")).await.good();
+    admin.post(&format!("{API}/projects"), &named("a")).await.ok();
     bob.get(EVENTS).await.fails(403);
     bob.get(&format!("{CHAINS}/{HEAD}")).await.fails(403);
     let first = events(&admin).await.remove(0);
@@ -253,7 +252,7 @@ async fn only_administrators_see_the_trail_and_nobody_writes_it() {
     admin.delete(EVENTS).await.fails(405);
     admin.put(&path, &first).await.fails(405);
     admin.post(EVENTS, &first).await.fails(405);
-    let page = admin.get(&format!("{EVENTS}?limit=1")).await.good();
+    let page = admin.get(&format!("{EVENTS}?limit=1")).await.ok();
     assert_eq!(page["items"][0]["metadata"]["name"], first["metadata"]["name"]);
     let table = admin
         .send(admin.request(
@@ -263,7 +262,7 @@ async fn only_administrators_see_the_trail_and_nobody_writes_it() {
             "",
         ))
         .await
-        .good();
+        .ok();
     let cells = table["rows"][0]["cells"].to_string();
     assert!(
         cells.contains("admin") && cells.contains("projects") && cells.contains("201"),
@@ -272,26 +271,26 @@ async fn only_administrators_see_the_trail_and_nobody_writes_it() {
 }
 
 #[tokio::test]
-async fn a_watch_follows_the_trail() {
+async fn audit_log_can_be_watched() {
     let world = World::start().await;
     let admin = world.admin();
-    let list = admin.get(EVENTS).await.good();
+    let list = admin.get(EVENTS).await.ok();
     let from = list["metadata"]["resourceVersion"].as_str().unwrap();
     let mut lines = admin.watch(&format!("{EVENTS}?watch=1&resourceVersion={from}")).await;
-    admin.post(&format!("{API}/projects"), &named("a")).await.good();
-    let seen = lines.next().await.unwrap();
+    admin.post(&format!("{API}/projects"), &named("a")).await.ok();
+    let event = lines.next().await.unwrap();
     assert_eq!(
-        (&seen["type"], &seen["object"]["status"]["objectRef"]["name"]),
+        (&event["type"], &event["object"]["status"]["objectRef"]["name"]),
         (&json!("ADDED"), &json!("a"))
     );
 }
 
 #[tokio::test]
-async fn whoever_reaches_the_store_itself_is_found_out() {
+async fn tampering_with_the_store_is_detected() {
     let world = World::start().await;
     let admin = world.admin();
     for name in ["a", "b", "c"] {
-        admin.post(&format!("{API}/projects"), &named(name)).await.good();
+        admin.post(&format!("{API}/projects"), &named(name)).await.ok();
     }
     assert_eq!(verify(&admin).await, Ok(3));
     let key = ObjectKey::new(&AUDIT_EVENTS, "", hanse_api::audit::name(2));
@@ -309,10 +308,10 @@ async fn whoever_reaches_the_store_itself_is_found_out() {
         }])
         .await
         .unwrap();
-    assert_eq!(verify(&admin).await, Err(Fault::Changed(2)));
+    assert_eq!(verify(&admin).await, Err(ChainError::Changed(2)));
     let expected = world.objects.get(&key).await.unwrap().unwrap().revision;
     world.objects.commit(vec![Op::Delete { key, expected }]).await.unwrap();
-    assert_eq!(verify(&admin).await, Err(Fault::Missing { from: 2, to: 2 }));
+    assert_eq!(verify(&admin).await, Err(ChainError::Missing { from: 2, to: 2 }));
     let head = ObjectKey::new(&AUDIT_CHAINS, "", HEAD);
     assert!(world.objects.get(&head).await.unwrap().is_some());
 }

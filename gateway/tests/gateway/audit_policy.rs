@@ -1,4 +1,4 @@
-//! Rules that say more or less of requests in the audit trail than what holds without them, through a real gateway.
+//! Tests of audit policy rules that raise or lower the default level of detail.
 
 use crate::world::{API, CLUSTER, Client, DEMO, World, plain};
 use hanse_gateway::AuditSettings;
@@ -8,17 +8,17 @@ const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
 
 async fn world(rules: Value) -> World {
     let settings: AuditSettings = serde_json::from_value(json!({ "rule": rules, "max_body_bytes": 2000 })).unwrap();
-    assert_eq!(settings.faults(), []);
+    assert_eq!(settings.validate(), []);
     World::with(|parts| parts.audit_policy = settings.policy()).await
 }
 
 async fn events(client: &Client) -> Vec<Value> {
-    let list = client.get(EVENTS).await.good();
+    let list = client.get(EVENTS).await.ok();
     let items = list["items"].as_array().unwrap();
     items.iter().map(|object| object["status"].clone()).collect()
 }
 
-fn of(resource: &str) -> Value {
+fn resources(resource: &str) -> Value {
     json!([{ "group": "management.loft.sh", "resources": [resource] }])
 }
 
@@ -27,27 +27,27 @@ fn named(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn no_rule_hides_a_change_and_bodies_are_shown_where_they_are_wanted() {
+async fn changes_are_always_audited_and_bodies_follow_the_rules() {
     let world = world(json!([
-        { "level": "RequestResponse", "resources": of("projects"), "verbs": ["create", "patch", "delete"] },
-        { "level": "Request", "resources": of("subjectaccessreviews") },
+        { "level": "RequestResponse", "resources": resources("projects"), "verbs": ["create", "patch", "delete"] },
+        { "level": "Request", "resources": resources("subjectaccessreviews") },
         { "level": "None" },
     ]))
     .await;
     let admin = world.admin();
     let mut project = named("a");
     project["spec"]["displayName"] = "A".into();
-    let made = admin.post(&format!("{API}/projects"), &project).await.good();
+    let created = admin.post(&format!("{API}/projects"), &project).await.ok();
     admin
         .merge(&format!("{API}/projects/a"), &json!({ "spec": { "displayName": "B" } }))
         .await
-        .good();
+        .ok();
     let mut large = named("large");
     large["spec"]["description"] = "x".repeat(2000).into();
-    admin.post(&format!("{API}/projects"), &large).await.good();
-    admin.post(&format!("{API}/teams"), &named("t")).await.good();
+    admin.post(&format!("{API}/projects"), &large).await.ok();
+    admin.post(&format!("{API}/teams"), &named("t")).await.ok();
     let review = json!({ "spec": { "user": "bob", "resourceAttributes": { "verb": "get", "resource": "pods" } } });
-    admin.post(&format!("{API}/subjectaccessreviews"), &review).await.good();
+    admin.post(&format!("{API}/subjectaccessreviews"), &review).await.ok();
     let all = events(&admin).await;
     let brief = |e: &Value| {
         (
@@ -65,7 +65,7 @@ async fn no_rule_hides_a_change_and_bodies_are_shown_where_they_are_wanted() {
     ];
     assert_eq!(levels, want.map(|(r, l)| (r.to_owned(), json!(l))), "{all:#?}");
     assert_eq!(all[0]["requestObject"], project);
-    assert_eq!(all[0]["responseObject"]["metadata"]["uid"], made["metadata"]["uid"]);
+    assert_eq!(all[0]["responseObject"]["metadata"]["uid"], created["metadata"]["uid"]);
     assert_eq!(all[1]["requestObject"], json!({ "spec": { "displayName": "B" } }));
     assert_eq!(all[1]["responseObject"]["spec"]["displayName"], "B");
     assert_eq!(
@@ -81,10 +81,10 @@ async fn no_rule_hides_a_change_and_bodies_are_shown_where_they_are_wanted() {
 }
 
 #[tokio::test]
-async fn rules_silence_denials_and_reads_and_ask_for_others() {
+async fn rules_select_which_denials_and_reads_are_audited() {
     let world = world(json!([
         { "level": "None", "users": ["bob"], "verbs": ["create"] },
-        { "level": "Metadata", "resources": of("clusters"), "verbs": ["get", "list"], "omitStages": ["RequestReceived"] },
+        { "level": "Metadata", "resources": resources("clusters"), "verbs": ["get", "list"], "omitStages": ["RequestReceived"] },
         { "level": "Metadata", "requestTargets": ["ProjectVCluster"],
           "resources": [{ "group": "", "resources": ["pods", "pods/log"] }] },
         { "level": "None", "requestTargets": ["ProjectVCluster"], "resources": [{ "group": "", "resources": ["secrets"] }] },
@@ -92,7 +92,7 @@ async fn rules_silence_denials_and_reads_and_ask_for_others() {
     ]))
     .await;
     let (admin, bob) = (world.admin(), world.bob());
-    world.agent.answer(|_, _| plain(200, "{}"));
+    world.agent.respond(|_, _| plain(200, "{}"));
     bob.post(&format!("{API}/projects"), &named("mine")).await.fails(403);
     bob.get(&format!("{API}/teams")).await.fails(403);
     for path in [
@@ -108,7 +108,8 @@ async fn rules_silence_denials_and_reads_and_ask_for_others() {
     ] {
         admin.get(&path).await;
     }
-    // What comes after its answer and is written by another task is there once a later one is.
+    // Denials are written asynchronously and in order, so seeing the later one implies that the earlier one was
+    // handled.
     let denied = crate::world::soon(async {
         loop {
             let all = events(&admin).await;
@@ -120,7 +121,7 @@ async fn rules_silence_denials_and_reads_and_ask_for_others() {
     });
     assert_eq!(denied.await["objectRef"]["resource"], "teams");
     let all = events(&admin).await;
-    let asked = all.iter().filter(|e| e["user"]["username"] == "admin");
+    let by_admin = all.iter().filter(|e| e["user"]["username"] == "admin");
     let brief = |e: &Value| {
         let uri = e["requestURI"].as_str().unwrap();
         let last = uri.rsplit('/').next().unwrap().to_owned();
@@ -130,7 +131,7 @@ async fn rules_silence_denials_and_reads_and_ask_for_others() {
             e["responseStatus"]["code"].clone(),
         )
     };
-    let mut seen: Vec<_> = asked.map(brief).collect();
+    let mut seen: Vec<_> = by_admin.map(brief).collect();
     seen.retain(|(last, ..)| last != "events");
     let complete = |last: &str, code: u16| (last.to_owned(), "ResponseComplete".to_owned(), json!(code));
     let want = [
@@ -144,30 +145,33 @@ async fn rules_silence_denials_and_reads_and_ask_for_others() {
 }
 
 #[tokio::test]
-async fn what_is_secret_is_in_no_event_whatever_the_rules() {
+async fn secrets_never_appear_in_events() {
     let world = world(json!([{ "level": "RequestResponse" }])).await;
     let admin = world.admin();
     let mut secret = named("s");
     secret["spec"]["data"] = json!({ "k": "YzRuNHJ5LXNlY3JldA==" });
     let path = format!("{API}/namespaces/p-default/projectsecrets");
-    admin.post(&path, &secret).await.good();
-    admin.get(&format!("{path}/s")).await.good();
-    admin.merge(&format!("{path}/s"), &secret).await.good();
+    admin.post(&path, &secret).await.ok();
+    admin.get(&format!("{path}/s")).await.ok();
+    admin.merge(&format!("{path}/s"), &secret).await.ok();
     let key = admin
         .post(
             &format!("{API}/ownedaccesskeys"),
             &json!({ "spec": { "displayName": "d" } }),
         )
         .await
-        .good();
-    admin.post(&format!("{API}/projects"), &named("seen")).await.good();
+        .ok();
+    admin.post(&format!("{API}/projects"), &named("seen")).await.ok();
     let all = events(&admin).await;
     let text = json!(all).to_string();
     assert!(!text.contains("YzRuNHJ5"), "{text}");
     let key = key["spec"]["key"].as_str().unwrap().split('.').nth(2).unwrap();
     assert!(!text.contains(key) && !text.contains("secretSha256"), "{text}");
-    let about = |resource: &'static str| all.iter().filter(move |e| e["objectRef"]["resource"] == resource);
-    assert!(about("projectsecrets").all(|e| e["level"] == "Metadata"), "{all:#?}");
-    assert!(about("projectsecrets").count() >= 3 && about("accesskeys").all(|e| e["level"] == "Metadata"));
-    assert!(about("projects").any(|e| e["responseObject"]["metadata"]["name"] == "seen"));
+    let events_for = |resource: &'static str| all.iter().filter(move |e| e["objectRef"]["resource"] == resource);
+    assert!(
+        events_for("projectsecrets").all(|e| e["level"] == "Metadata"),
+        "{all:#?}"
+    );
+    assert!(events_for("projectsecrets").count() >= 3 && events_for("accesskeys").all(|e| e["level"] == "Metadata"));
+    assert!(events_for("projects").any(|e| e["responseObject"]["metadata"]["name"] == "seen"));
 }

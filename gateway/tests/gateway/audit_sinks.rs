@@ -1,4 +1,4 @@
-//! Who else is given the audit trail: a webhook with all its faults, files, syslog daemons.
+//! Tests of audit sinks: webhooks (including their failures), files and syslog.
 
 #[path = "../webhook/receiver.rs"]
 mod receiver;
@@ -6,7 +6,7 @@ mod receiver;
 use crate::oidc_world::{authority, leaf};
 use crate::world::{API, Client, World};
 use hanse_api::audit::{Verifier, import};
-use hanse_gateway::{AuditSink, AuditSinkFiles, AuditSinks, Gateway, GatewayParts};
+use hanse_gateway::{AuditSink, AuditSinkFiles, AuditSinks, Gateway, GatewayDeps};
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{load_certs, load_key, sha256_hex};
 use hanse_runtime::supervisor::Supervisor;
@@ -18,8 +18,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::{TcpListener, UdpSocket, UnixDatagram};
 
 const SINKS: &str = "/kubernetes/management/apis/hanse.dev/v1/auditsinks";
-/// Longest wait, on a machine that has much to do.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for each wait, generous enough for a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn sinks(settings: Value, files: &AuditSinkFiles) -> AuditSinks {
     let settings: Vec<AuditSink> = serde_json::from_value(settings).unwrap();
@@ -27,26 +27,26 @@ fn sinks(settings: Value, files: &AuditSinkFiles) -> AuditSinks {
     AuditSinks::new("eu-1", with_files, &SystemClock::shared()).unwrap()
 }
 
-/// Waits until `holds`; the last reason why not is told.
-async fn until(mut holds: impl AsyncFnMut() -> Result<(), String>) {
+/// Polls `condition` until it succeeds. On timeout, panics with its last error.
+async fn until(mut condition: impl AsyncFnMut() -> Result<(), String>) {
     let clock = SystemClock::new();
     loop {
-        match holds().await {
+        match condition().await {
             Ok(()) => return,
-            Err(why) => assert!(clock.mono() < PATIENCE, "{why}"),
+            Err(reason) => assert!(clock.mono() < TIMEOUT, "{reason}"),
         }
         clock.sleep(Duration::from_millis(50)).await;
     }
 }
 
-async fn projects(client: &Client, prefix: &str, number: u64) {
+async fn create_projects(client: &Client, prefix: &str, number: u64) {
     for n in 0..number {
         let project = json!({ "metadata": { "name": format!("{prefix}-{n}") } });
-        client.post(&format!("{API}/projects"), &project).await.good();
+        client.post(&format!("{API}/projects"), &project).await.ok();
     }
 }
 
-/// A metric of the sink, as `/metrics` shows it.
+/// Returns a metric of the sink from `/metrics`.
 async fn metric(client: &Client, name: &str) -> u64 {
     let text = client.get("/metrics").await.text;
     assert!(!text.contains(TOKEN));
@@ -69,8 +69,8 @@ async fn webhook() -> (Receiver, AuditSinks) {
     (receiver, sinks)
 }
 
-/// Waits until the webhook has the first `number` events, all of them in order.
-async fn has(receiver: &Receiver, number: u64) {
+/// Waits until the webhook has received the first `number` events in order.
+async fn wait_for_events(receiver: &Receiver, number: u64) {
     until(async || match receiver.state().in_order().unwrap() {
         all if all == number => Ok(()),
         some => Err(format!("{some} of {number}")),
@@ -79,27 +79,27 @@ async fn has(receiver: &Receiver, number: u64) {
 }
 
 #[tokio::test]
-async fn a_webhook_that_fails_and_goes_away_gets_every_event_in_order() {
+async fn unreliable_webhook_receives_every_event_in_order() {
     let (mut receiver, sinks) = webhook().await;
-    (receiver.state().refuse, receiver.state().swallow) = (1, 1);
+    (receiver.state().reject, receiver.state().drop_ack) = (1, 1);
     let world = World::with(|parts| parts.audit_sinks = sinks).await;
     let admin = world.admin();
-    projects(&admin, "a", 5).await;
-    has(&receiver, 5).await;
-    // Nobody said yet that the first ones were taken: they come again before anything else does.
+    create_projects(&admin, "a", 5).await;
+    wait_for_events(&receiver, 5).await;
+    // The first events were not acknowledged, so they are sent again before any others.
     until(async || {
         match (
             metric(&admin, "failures_total").await,
             metric(&admin, "events_total").await,
         ) {
             (2.., 5) => Ok(()),
-            (failures, taken) => Err(format!("{failures} failures, {taken} taken")),
+            (failures, delivered) => Err(format!("{failures} failures, {delivered} taken")),
         }
     })
     .await;
     receiver.stop().await;
     let failed = metric(&admin, "failures_total").await;
-    projects(&admin, "b", 5).await;
+    create_projects(&admin, "b", 5).await;
     until(async || {
         let (failures, lag) = (
             metric(&admin, "failures_total").await,
@@ -112,14 +112,14 @@ async fn a_webhook_that_fails_and_goes_away_gets_every_event_in_order() {
         }
     })
     .await;
-    receiver.start_again().await;
-    has(&receiver, 10).await;
+    receiver.restart().await;
+    wait_for_events(&receiver, 10).await;
     until(async || match metric(&admin, "lag_events").await {
         0 => Ok(()),
         lag => Err(format!("{lag} behind")),
     })
     .await;
-    let cursor = admin.get(&format!("{SINKS}/siem")).await.good();
+    let cursor = admin.get(&format!("{SINKS}/siem")).await.ok();
     assert_eq!(cursor["spec"]["sequence"], 10);
     assert_eq!(
         (metric(&admin, "events_total").await, metric(&admin, "lost_total").await),
@@ -130,38 +130,38 @@ async fn a_webhook_that_fails_and_goes_away_gets_every_event_in_order() {
 }
 
 #[tokio::test]
-async fn whoever_leads_next_goes_on_and_two_who_believe_to_lead_only_repeat() {
+async fn new_leader_resumes_and_concurrent_leaders_only_cause_duplicates() {
     let (receiver, sinks) = webhook().await;
-    let mut kept = None;
-    // In one process the store's role is always that of a leader: both servers feed the webhook at once.
+    let mut saved_deps = None;
+    // In a single process every gateway sees itself as the leader, so both feed the webhook concurrently.
     let world = World::with(|parts| {
         parts.audit_sinks = sinks;
-        kept = Some(parts.clone());
+        saved_deps = Some(parts.clone());
     })
     .await;
     let other = |supervisor: &Supervisor| {
-        Gateway::new(GatewayParts {
+        Gateway::new(GatewayDeps {
             supervisor: supervisor.clone(),
             metrics: Metrics::default(),
-            ..kept.clone().unwrap()
+            ..saved_deps.clone().unwrap()
         })
     };
     let admin = world.admin();
-    let mut made = 0;
+    let mut created = 0;
     for round in 0..3 {
         let supervisor = Supervisor::default();
         let _server = other(&supervisor);
-        receiver.state().swallow = 1;
-        projects(&admin, &format!("r{round}"), 20).await;
-        made += 20;
-        // It ends in the middle of its work, wherever that is.
-        supervisor.shut_down(PATIENCE).await;
+        receiver.state().drop_ack = 1;
+        create_projects(&admin, &format!("r{round}"), 20).await;
+        created += 20;
+        // Stop the second gateway at an arbitrary point in its work.
+        supervisor.shut_down(TIMEOUT).await;
     }
-    has(&receiver, made).await;
+    wait_for_events(&receiver, created).await;
 }
 
 #[tokio::test]
-async fn a_file_and_syslog_daemons_get_the_trail() {
+async fn file_and_syslog_sinks_receive_events() {
     let dir = tempfile::tempdir().unwrap();
     let unix = UnixDatagram::bind(dir.path().join("log")).unwrap();
     let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -174,7 +174,7 @@ async fn a_file_and_syslog_daemons_get_the_trail() {
         { "name": "tcp", "syslog": { "address": format!("tcp://{}", tcp.local_addr().unwrap()), "facility": 4 } },
     ]);
     let world = World::with(|parts| parts.audit_sinks = sinks(settings, &AuditSinkFiles::default())).await;
-    projects(&world.admin(), "a", 3).await;
+    create_projects(&world.admin(), "a", 3).await;
     let lines = async || std::fs::read_to_string(&file).unwrap_or_default();
     until(async || match lines().await.lines().count() {
         3 => Ok(()),
@@ -184,23 +184,23 @@ async fn a_file_and_syslog_daemons_get_the_trail() {
     let mut verifier = Verifier::new(None, sha256_hex);
     for line in lines().await.lines() {
         let (link, event) = import(serde_json::from_str(line).unwrap()).unwrap();
-        verifier.event(&link, &event).unwrap();
+        verifier.verify_event(&link, &event).unwrap();
     }
     assert_eq!(verifier.last().unwrap().sequence, 3);
     let mut buffer = vec![0; 64 * 1024];
     for n in 1..=3 {
-        let read = tokio::time::timeout(PATIENCE, unix.recv(&mut buffer))
+        let read = tokio::time::timeout(TIMEOUT, unix.recv(&mut buffer))
             .await
             .unwrap()
             .unwrap();
-        is_message(&buffer[..read], 110, n);
+        assert_syslog_message(&buffer[..read], 110, n);
     }
     for n in 1..=3 {
-        let read = tokio::time::timeout(PATIENCE, udp.recv(&mut buffer))
+        let read = tokio::time::timeout(TIMEOUT, udp.recv(&mut buffer))
             .await
             .unwrap()
             .unwrap();
-        is_message(&buffer[..read], 110, n);
+        assert_syslog_message(&buffer[..read], 110, n);
     }
     let frames = async {
         let mut stream = BufReader::new(tcp.accept().await.unwrap().0);
@@ -210,14 +210,14 @@ async fn a_file_and_syslog_daemons_get_the_trail() {
             let length: usize = std::str::from_utf8(&length).unwrap().trim().parse().unwrap();
             let mut message = vec![0; length];
             stream.read_exact(&mut message).await.unwrap();
-            is_message(&message, 38, n);
+            assert_syslog_message(&message, 38, n);
         }
     };
-    tokio::time::timeout(PATIENCE, frames).await.unwrap();
+    tokio::time::timeout(TIMEOUT, frames).await.unwrap();
 }
 
-/// Whether it is event `number` as RFC 5424 has messages.
-fn is_message(bytes: &[u8], priority: u8, number: u64) {
+/// Asserts that `bytes` is an RFC 5424 message for event `number`.
+fn assert_syslog_message(bytes: &[u8], priority: u8, number: u64) {
     let text = std::str::from_utf8(bytes).unwrap();
     let rest = text
         .strip_prefix(&format!("<{priority}>1 "))

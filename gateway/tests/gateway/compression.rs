@@ -1,33 +1,37 @@
-//! Large answers are compressed for who asks for that, just where kube-apiserver does it.
+//! Tests that large responses are compressed on request, in the same cases as by kube-apiserver.
 
 use crate::oracle::{Oracle, PROJECT, definition};
-use crate::world::{Answer, Client, World};
+use crate::world::{Client, TestResponse, World};
 use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 use std::io::Read as _;
 
-/// What an answer says of its compression.
-fn told(answer: &Answer) -> [Option<String>; 2] {
-    ["content-encoding", "vary"].map(|name| Some(answer.headers.get(name)?.to_str().unwrap().to_lowercase()))
+/// Returns the `Content-Encoding` and `Vary` headers of a response.
+fn compression_headers(response: &TestResponse) -> [Option<String>; 2] {
+    ["content-encoding", "vary"].map(|name| Some(response.headers.get(name)?.to_str().unwrap().to_lowercase()))
 }
 
-async fn asked(client: &Client, path: &str, encodings: &str, accept: &str) -> (Answer, Value) {
+async fn fetch(client: &Client, path: &str, encodings: &str, accept: &str) -> (TestResponse, Value) {
     let headers = [("accept-encoding", encodings), ("accept", accept)];
     let request = || client.request("GET", path, &headers, "");
-    let answer = client.send(request()).await;
-    assert_eq!(answer.code, 200, "{path}: {}", answer.text);
-    assert_eq!(told(&client.send_h2(request()).await), told(&answer), "by HTTP/2");
+    let response = client.send(request()).await;
+    assert_eq!(response.code, 200, "{path}: {}", response.text);
+    assert_eq!(
+        compression_headers(&client.send_h2(request()).await),
+        compression_headers(&response),
+        "by HTTP/2"
+    );
     let mut text = Vec::new();
-    match answer.headers.get("content-encoding") {
-        Some(_) => GzDecoder::new(&*answer.bytes).read_to_end(&mut text).unwrap(),
-        None => (&*answer.bytes).read_to_end(&mut text).unwrap(),
+    match response.headers.get("content-encoding") {
+        Some(_) => GzDecoder::new(&*response.bytes).read_to_end(&mut text).unwrap(),
+        None => (&*response.bytes).read_to_end(&mut text).unwrap(),
     };
     let body = serde_json::from_slice(&text).unwrap();
-    (answer, body)
+    (response, body)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_answers_are_compressed_where_kubernetes_does_it() {
+async fn large_responses_are_compressed_like_in_kubernetes() {
     let world = World::start().await;
     let ours = world.admin();
     let theirs = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
@@ -40,11 +44,11 @@ async fn large_answers_are_compressed_where_kubernetes_does_it() {
         for (name, size) in [("a", 60_000), ("b", 60_000), ("c", 140_000)] {
             let metadata = json!({ "name": name, "annotations": { "example.com/text": "text ".repeat(size / 5) } });
             let body = json!({ "apiVersion": PROJECT.api_version(), "kind": PROJECT.kind, "metadata": metadata });
-            client.post(&format!("{prefix}{path}"), &body).await.good();
+            client.post(&format!("{prefix}{path}"), &body).await.ok();
         }
     }
     let (plain, table) = ("application/json", "application/json;as=Table;v=v1;g=meta.k8s.io");
-    for (rest, encodings, accept, is_packed) in [
+    for (rest, encodings, accept, is_compressed) in [
         ("", "gzip", plain, true),
         ("", "deflate, gzip", plain, true),
         ("", "gzip;q=1", plain, false),
@@ -56,21 +60,25 @@ async fn large_answers_are_compressed_where_kubernetes_does_it() {
     ] {
         let mut bodies = Vec::new();
         for (client, prefix) in sides.into_iter().flatten() {
-            let (answer, body) = asked(client, &format!("{prefix}{path}{rest}"), encodings, accept).await;
-            let packed = is_packed.then(|| ["gzip", "accept-encoding"].map(str::to_owned));
-            let packed = packed.map_or([None, None], |told| told.map(Some));
-            assert_eq!(told(&answer), packed, "{prefix} {rest} {encodings}");
-            assert!(!is_packed || answer.bytes.len() < 20_000, "{}", answer.bytes.len());
+            let (response, body) = fetch(client, &format!("{prefix}{path}{rest}"), encodings, accept).await;
+            let expected = is_compressed.then(|| ["gzip", "accept-encoding"].map(str::to_owned));
+            let expected = expected.map_or([None, None], |values| values.map(Some));
+            assert_eq!(compression_headers(&response), expected, "{prefix} {rest} {encodings}");
+            assert!(
+                !is_compressed || response.bytes.len() < 20_000,
+                "{}",
+                response.bytes.len()
+            );
             bodies.push(body);
         }
-        let (_, whole) = asked(
+        let (_, uncompressed) = fetch(
             &ours,
             &format!("/kubernetes/management{path}{rest}"),
             "identity",
             accept,
         )
         .await;
-        // Rows tell their objects' ages, which differ by now.
-        assert!(accept == table || bodies[0] == whole, "{rest}");
+        // Table rows contain object ages, which have changed by now.
+        assert!(accept == table || bodies[0] == uncompressed, "{rest}");
     }
 }

@@ -1,8 +1,8 @@
-//! Credentials that are made when they are asked for: kubeconfigs and keys of tenant clusters, tokens of connected ones; and
-//! who belongs to those.
+//! Tests of credentials that are issued on request (kubeconfigs and keys of tenant clusters, tokens of connected
+//! clusters), and of member lists.
 
 use crate::kubectl::tool;
-use crate::world::{API, CLUSTER, Client, DEMO, PATIENCE, World, plain};
+use crate::world::{API, CLUSTER, Client, DEMO, TIMEOUT, World, plain};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::{
@@ -16,22 +16,22 @@ use tokio::process::Command;
 
 const VCI: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/demo";
 
-async fn belongs_to_bob(world: &World) {
+async fn make_bob_the_owner(world: &World) {
     let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "bob" } });
     world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
 }
 
-/// Events of the trail as `verb resource/subresource`, and all of it as text.
-async fn trail(world: &World) -> (Vec<String>, String) {
-    let list = world.admin().get(&format!("{API}/events")).await.good();
+/// Returns the audit events as `verb resource/subresource`, and the whole list as text.
+async fn audit_events(world: &World) -> (Vec<String>, String) {
+    let list = world.admin().get(&format!("{API}/events")).await.ok();
     let brief = |item: &Value| {
-        let (event, of) = (&item["status"], &item["status"]["objectRef"]);
+        let (event, object_ref) = (&item["status"], &item["status"]["objectRef"]);
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
         format!(
             "{} {}/{}",
             text(&event["verb"]),
-            text(&of["resource"]),
-            text(&of["subresource"])
+            text(&object_ref["resource"]),
+            text(&object_ref["subresource"])
         )
     };
     (
@@ -52,17 +52,17 @@ async fn key_spec(world: &World, key: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_kubeconfig_leads_into_its_tenant_cluster_and_nowhere_else() {
+async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
     let world = World::start().await;
-    belongs_to_bob(&world).await;
+    make_bob_the_owner(&world).await;
     let bob = world.bob();
     let path = format!("{VCI}/kubeconfig");
-    let made = bob
+    let created = bob
         .post(&path, &json!({ "spec": { "certificateTTL": 3600 } }))
         .await
-        .good();
-    assert_eq!(made["kind"], "VirtualClusterInstanceKubeConfig");
-    let text = made["status"]["kubeConfig"]
+        .ok();
+    assert_eq!(created["kind"], "VirtualClusterInstanceKubeConfig");
+    let text = created["status"]["kubeConfig"]
         .as_str()
         .unwrap()
         .replace("https://gateway", &format!("https://{}", world.addr));
@@ -80,7 +80,7 @@ async fn a_kubeconfig_leads_into_its_tenant_cluster_and_nowhere_else() {
     let holder = world.client(Some(token.to_owned()));
     world
         .agent
-        .answer(|_, _| plain(200, r#"{"major":"1","minor":"36","gitVersion":"v1.36.0-canary"}"#));
+        .respond(|_, _| plain(200, r#"{"major":"1","minor":"36","gitVersion":"v1.36.0-canary"}"#));
     assert_eq!(holder.get(&format!("{DEMO}/version")).await.code, 200);
     assert_eq!(world.agent.last().verified.claims.principal.user, "bob");
     for outside in [
@@ -90,17 +90,17 @@ async fn a_kubeconfig_leads_into_its_tenant_cluster_and_nowhere_else() {
     ] {
         holder.get(&outside).await.fails(403);
     }
-    // Not more keys by it, also not of the same kind.
+    // The key cannot create more keys, not even for the same cluster.
     holder.post(&path, &json!({})).await.fails(403);
     holder
         .post(&format!("{API}/ownedaccesskeys"), &json!({}))
         .await
         .fails(403);
-    let (events, all) = trail(&world).await;
+    let (events, all) = audit_events(&world).await;
     for wanted in ["create accesskeys/", "create virtualclusterinstances/kubeconfig"] {
         assert!(events.iter().any(|e| e == wanted), "{wanted}: {events:?}");
     }
-    assert!(!all.contains(secret(token)), "a secret is in the trail");
+    assert!(!all.contains(secret(token)), "the audit log contains a secret");
     if let Some(kubectl) = tool("kubectl") {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("config");
@@ -112,21 +112,21 @@ async fn a_kubeconfig_leads_into_its_tenant_cluster_and_nowhere_else() {
             .env_clear()
             .env("HOME", home.path());
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(PATIENCE * 3, command.output())
+        let output = tokio::time::timeout(TIMEOUT * 3, command.output())
             .await
             .unwrap()
             .unwrap();
-        let told = String::from_utf8_lossy(&output.stdout);
+        let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(
-            told.contains("v1.36.0-canary"),
-            "{told}{}",
+            stdout.contains("v1.36.0-canary"),
+            "{stdout}{}",
             String::from_utf8_lossy(&output.stderr)
         );
     }
 }
 
 #[tokio::test]
-async fn credentials_are_for_those_who_may_use_them() {
+async fn issuing_credentials_requires_authorization() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
     let (config, key) = (format!("{VCI}/kubeconfig"), format!("{VCI}/accesskey"));
@@ -137,20 +137,21 @@ async fn credentials_are_for_those_who_may_use_them() {
         let path = format!("{API}/clusters/none/{part}");
         admin.get(&path).await.fails(404);
     }
-    // Whoever may enter gets a kubeconfig; keys of the tenant cluster's programs are its owner's to give.
+    // Any user with access gets a kubeconfig. Only the owner gets an access key for the tenant cluster's own
+    // components.
     let rules = json!([{ "users": ["bob"], "clusterRole": "view" }]);
     let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "admin" }, "extraAccessRules": rules });
     world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
-    bob.post(&config, &json!({})).await.good();
+    bob.post(&config, &json!({})).await.ok();
     bob.get(&key).await.fails(403);
-    belongs_to_bob(&world).await;
-    let made = bob.get(&key).await.good();
-    assert_eq!(made["kind"], "VirtualClusterAccessKey");
-    let spec = key_spec(&world, made["accessKey"].as_str().unwrap()).await;
+    make_bob_the_owner(&world).await;
+    let created = bob.get(&key).await.ok();
+    assert_eq!(created["kind"], "VirtualClusterAccessKey");
+    let spec = key_spec(&world, created["accessKey"].as_str().unwrap()).await;
     let scope = json!({ "roles": [{ "role": "vcluster" }],
                         "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] });
     assert_eq!(spec["scope"], scope);
-    // What only looks makes nothing.
+    // A HEAD request must not create a key.
     let count = async || {
         world
             .objects
@@ -168,26 +169,26 @@ async fn credentials_are_for_those_who_may_use_them() {
         .post(&config.replace("/demo/", "/none/"), &json!({}))
         .await
         .fails(404);
-    let refused = bob
+    let rejected = bob
         .post(&config, &json!({ "spec": { "clientCert": true } }))
         .await
         .fails(422);
-    assert_eq!(refused["details"]["causes"][0]["field"], "spec.clientCert");
+    assert_eq!(rejected["details"]["causes"][0]["field"], "spec.clientCert");
     assert_eq!(count().await, before);
 }
 
 #[tokio::test]
-async fn a_dry_run_makes_no_credential_and_ends_none() {
+async fn dry_run_neither_creates_nor_deletes_credentials() {
     let world = World::start().await;
     let admin = world.admin();
-    let kept = async || {
+    let stored_credentials = async || {
         let mut all = Vec::new();
         for kind in [&ACCESS_KEYS, &ENROLMENT_TOKENS, &JOIN_TOKENS] {
             all.extend(world.objects.list(kind, None, Page::default()).await.unwrap().items);
         }
         all
     };
-    let before = kept().await;
+    let before = stored_credentials().await;
     let wanted = json!({ "spec": { "user": "admin" } });
     for (path, secret) in [
         (format!("{API}/ownedaccesskeys"), "/spec/key"),
@@ -202,22 +203,25 @@ async fn a_dry_run_makes_no_credential_and_ends_none() {
         ),
         (format!("{VCI}/kubeconfig"), "/status/kubeConfig"),
     ] {
-        let answer = admin.post(&format!("{path}?dryRun=All"), &wanted).await.good();
-        let text = answer.pointer(secret).and_then(Value::as_str).unwrap_or_default();
-        assert!(text.is_empty() || text.contains(r#""token": null"#), "{path}: {answer}");
-        assert_eq!(kept().await, before, "{path}");
+        let response = admin.post(&format!("{path}?dryRun=All"), &wanted).await.ok();
+        let text = response.pointer(secret).and_then(Value::as_str).unwrap_or_default();
+        assert!(
+            text.is_empty() || text.contains(r#""token": null"#),
+            "{path}: {response}"
+        );
+        assert_eq!(stored_credentials().await, before, "{path}");
         admin.post(&format!("{path}?dryRun=Some"), &wanted).await.fails(422);
     }
     let own = format!("{API}/ownedaccesskeys/admin");
-    admin.delete(&format!("{own}?dryRun=All")).await.good();
+    admin.delete(&format!("{own}?dryRun=All")).await.ok();
     let json = [("content-type", "application/json")];
     let dry = admin.request("DELETE", &own, &json, r#"{ "dryRun": ["All"] }"#);
-    admin.send(dry).await.good();
-    assert_eq!(kept().await, before);
+    admin.send(dry).await.ok();
+    assert_eq!(stored_credentials().await, before);
 }
 
 #[tokio::test]
-async fn a_patch_reaches_nothing_that_its_author_is_not_shown() {
+async fn patch_cannot_read_or_write_hidden_fields() {
     let world = World::start().await;
     let admin = world.admin();
     let path = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys/bob";
@@ -231,64 +235,64 @@ async fn a_patch_reaches_nothing_that_its_author_is_not_shown() {
     let json_patch = "application/json-patch+json";
     let copied = json!([{ "op": "copy", "from": "/spec/secretSha256", "path": "/spec/displayName" }]);
     patch(json_patch, copied).await.fails(422);
-    // Whether a guess is right is not told either.
-    let tried = json!([{ "op": "test", "path": "/spec/secretSha256", "value": hash }]);
-    patch(json_patch, tried).await.fails(422);
-    // What an update may not write, a patch may not.
-    let taken = json!({ "spec": { "secretSha256": "0000" } });
-    patch("application/merge-patch+json", taken).await.fails(422);
+    // A `test` operation must not reveal whether a guess is correct.
+    let guess = json!([{ "op": "test", "path": "/spec/secretSha256", "value": hash }]);
+    patch(json_patch, guess).await.fails(422);
+    // A patch cannot write fields that an update cannot write.
+    let overwrite = json!({ "spec": { "secretSha256": "0000" } });
+    patch("application/merge-patch+json", overwrite).await.fails(422);
     let named = json!({ "spec": { "displayName": "Bob's" } });
-    let shown = patch("application/merge-patch+json", named).await.good();
+    let shown = patch("application/merge-patch+json", named).await.ok();
     assert_eq!(shown["spec"]["displayName"], "Bob's");
     assert_eq!(key_spec(&world, &access_key("bob", "")).await["secretSha256"], hash);
-    world.bob().get(&format!("{API}/ownedaccesskeys")).await.good();
+    world.bob().get(&format!("{API}/ownedaccesskeys")).await.ok();
 }
 
 #[tokio::test]
-async fn an_agent_joins_by_what_it_is_given() {
+async fn cluster_access_key_contains_what_an_agent_needs_to_enrol() {
     let world = World::start().await;
     let admin = world.admin();
     let path = format!("{API}/clusters/{CLUSTER}/accesskey");
-    let first = admin.get(&path).await.good();
+    let first = admin.get(&path).await.ok();
     assert_eq!(first["loftHost"], "https://gateway");
     assert_eq!(first["insecure"], false);
     let ca = STANDARD.decode(first["caCert"].as_str().unwrap()).unwrap();
     assert_eq!(String::from_utf8(ca).unwrap(), world.ca_pem);
     let token = first["accessKey"].as_str().unwrap();
     assert!(token.starts_with(hanse_gateway::ENROLMENT_TOKEN_PREFIX), "{token}");
-    let second = admin.get(&path).await.good();
+    let second = admin.get(&path).await.ok();
     assert_ne!(first["accessKey"], second["accessKey"], "each is shown once");
     let head = admin.send(admin.request("HEAD", &path, &[], "")).await;
     assert_eq!(head.code, 405);
-    let config = admin.get(&format!("{API}/clusters/{CLUSTER}/agentconfig")).await.good();
+    let config = admin.get(&format!("{API}/clusters/{CLUSTER}/agentconfig")).await.ok();
     assert_eq!(
         (&config["cluster"], &config["loftHost"]),
         (&json!(CLUSTER), &json!("https://gateway"))
     );
     assert_eq!(config["tokenCaCert"], first["caCert"]);
-    let (events, all) = trail(&world).await;
+    let (events, all) = audit_events(&world).await;
     let count = |wanted: &str| events.iter().filter(|e| *e == wanted).count();
-    // Each token was made by a change with its event, and was asked for.
+    // Each token has two events: one for its creation and one for the request.
     assert_eq!(count("get enrolmenttokens/"), 2, "{events:?}");
     assert_eq!(count("get clusters/accesskey"), 2, "{events:?}");
     assert_eq!(count("get clusters/agentconfig"), 0, "{events:?}");
-    assert!(!all.contains(secret(token)), "a secret is in the trail");
+    assert!(!all.contains(secret(token)), "the audit log contains a secret");
 }
 
 #[tokio::test]
-async fn reads_of_ones_own_keys_are_in_the_trail() {
+async fn reading_own_keys_is_audited() {
     let world = World::start().await;
     let bob: Client = world.bob();
     let keys = format!("{API}/ownedaccesskeys");
-    bob.get(&keys).await.good();
-    bob.get(&format!("{keys}/bob")).await.good();
+    bob.get(&keys).await.ok();
+    bob.get(&format!("{keys}/bob")).await.ok();
     bob.get(&format!("{API}/selves")).await;
-    let (events, _) = trail(&world).await;
+    let (events, _) = audit_events(&world).await;
     assert_eq!(events, ["list ownedaccesskeys/", "get ownedaccesskeys/"]);
 }
 
 #[tokio::test]
-async fn members_are_those_of_the_projects_that_may_run_there() {
+async fn cluster_members_come_from_projects_allowed_to_use_it() {
     let world = World::start().await;
     let admin = world.admin();
     world.user("ann", &[]).await;
@@ -311,13 +315,13 @@ async fn members_are_those_of_the_projects_that_may_run_there() {
             .map(|m| m["info"]["name"].as_str().unwrap().to_owned())
             .collect::<Vec<_>>()
     };
-    let of_cluster = admin.get(&format!("{API}/clusters/{CLUSTER}/members")).await.good();
+    let of_cluster = admin.get(&format!("{API}/clusters/{CLUSTER}/members")).await.ok();
     assert_eq!(of_cluster["kind"], "ClusterMembers");
     assert_eq!(names(&of_cluster["users"]), ["ann", "bob", "carl"]);
     assert_eq!(names(&of_cluster["teams"]), ["net", "ops"]);
-    let of_project = admin.get(&format!("{API}/projects/here/members")).await.good();
+    let of_project = admin.get(&format!("{API}/projects/here/members")).await.ok();
     assert_eq!(names(&of_project["users"]), ["ann", "bob"]);
     assert_eq!(names(&of_project["teams"]), ["ops"]);
     let holder = world.client(Some(access_key("bob", "bob-secret")));
-    holder.get(&format!("{API}/projects/here/members")).await.good();
+    holder.get(&format!("{API}/projects/here/members")).await.ok();
 }

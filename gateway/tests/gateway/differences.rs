@@ -1,12 +1,14 @@
-//! What this gateway answers otherwise than kube-apiserver on purpose. Each rule has a name, by which
-//! `docs/design/0018-differences.md` gives the reason, and is as narrow as it can be: it makes one pair of answers equal, and
-//! what is not equal then is a fault.
+//! Intentional differences between the responses of this gateway and those of kube-apiserver.
+//!
+//! Each rule has a name, under which `docs/design/0018-api-differences.md` gives the reason. A rule is as narrow as
+//! possible: it makes one pair of responses equal, and any remaining difference is a bug.
 
 use crate::oracle_kinds::{Request, SEEDED};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Edits the answer of this gateway to what the other one would be if they differed in this alone.
+/// Rewrites the gateway's response (`have`) into kube-apiserver's (`want`), if they differ in the way that the rule
+/// allows.
 type Rule = fn(&Request, have: &mut Value, want: &Value);
 
 const RULES: [(&str, Rule); 11] = [
@@ -23,7 +25,7 @@ const RULES: [(&str, Rule); 11] = [
     ("the status of a kind that has none", no_status),
 ];
 
-/// The same for kinds that Kubernetes has itself, described in `docs/design/0027-core-kinds.md`.
+/// Additional rules for built-in Kubernetes kinds, described in `docs/design/0027-core-kinds.md`.
 const NATIVE_RULES: [(&str, Rule); 5] = [
     ("an unknown media type of a patch", patch_type),
     ("a deleted service account", deleted_account),
@@ -32,36 +34,36 @@ const NATIVE_RULES: [(&str, Rule); 5] = [
     ("a strategic patch with an unknown field", strict_strategic),
 ];
 
-/// What was seen so far.
+/// Compares responses and tracks which rules have matched.
 #[derive(Debug, Default)]
 pub struct Differences {
     used: BTreeSet<&'static str>,
-    /// Whether it is about kinds that Kubernetes has itself.
+    /// True if built-in Kubernetes kinds are compared.
     native: bool,
 }
 
 impl Differences {
-    /// For kinds that Kubernetes has itself.
-    pub fn of_native_kinds() -> Self {
+    /// Creates a comparer for built-in Kubernetes kinds.
+    pub fn for_native_kinds() -> Self {
         Self {
             native: true,
             ..Self::default()
         }
     }
 
-    /// Whether the answers are equal, or differ only as the rules say.
+    /// Returns true if the responses are equal, or differ only as one rule allows.
     pub fn explain(&mut self, request: &Request, have: &Value, want: &Value) -> bool {
         if self.native && want["body"]["items"].is_array() {
-            // There the items of these lists do not say of which kind they are, and hold what says nothing.
-            let bare = |answer: &Value| {
-                let mut answer = answer.clone();
-                let items = answer["body"]["items"].as_array_mut().into_iter().flatten();
+            // kube-apiserver omits `kind` and `apiVersion` from the items of these lists, and includes empty fields.
+            let bare = |response: &Value| {
+                let mut response = response.clone();
+                let items = response["body"]["items"].as_array_mut().into_iter().flatten();
                 for item in items.filter_map(Value::as_object_mut) {
                     item.retain(|part, value| {
                         part != "kind" && part != "apiVersion" && !value.is_null() && value != ""
                     });
                 }
-                answer
+                response
             };
             return bare(have) == bare(want);
         }
@@ -70,9 +72,9 @@ impl Differences {
         }
         let more = if self.native { &NATIVE_RULES[..] } else { &[] };
         for (name, rule) in RULES.iter().chain(more) {
-            let mut evened = have.clone();
-            rule(request, &mut evened, want);
-            if evened == *want {
+            let mut rewritten = have.clone();
+            rule(request, &mut rewritten, want);
+            if rewritten == *want {
                 self.used.insert(name);
                 return true;
             }
@@ -80,29 +82,29 @@ impl Differences {
         false
     }
 
-    /// Rules that explained nothing.
+    /// Returns the rules that never matched.
     pub fn unused(&self) -> Vec<&'static str> {
         let names = RULES.iter().map(|(name, _)| *name);
         names.filter(|name| !self.used.contains(name)).collect()
     }
 }
 
-fn message(answer: &Value) -> &str {
-    answer["body"]["message"].as_str().unwrap_or_default()
+fn message(response: &Value) -> &str {
+    response["body"]["message"].as_str().unwrap_or_default()
 }
 
-/// Here the answer says which operation failed, there only that one did.
+/// The gateway names the operation that failed. kube-apiserver does not.
 fn failed_patch(request: &Request, have: &mut Value, want: &Value) {
     let general = "the server rejected our request due to an error in our request";
-    let says_more = message(have)
+    let has_detail = message(have)
         .strip_prefix(general)
         .is_some_and(|more| more.starts_with(": "));
-    if request.media == "application/json-patch+json" && message(want) == general && says_more {
+    if request.media == "application/json-patch+json" && message(want) == general && has_detail {
         have["body"]["message"] = general.into();
     }
 }
 
-/// Both say that it is no object; why, in the words of their parser.
+/// Both reject the body, each with the message of its own parser.
 fn unreadable(_: &Request, have: &mut Value, want: &Value) {
     let both = "the object provided is unrecognized (must be of type ";
     if message(have).starts_with(both) && message(want).starts_with(both) {
@@ -110,7 +112,7 @@ fn unreadable(_: &Request, have: &mut Value, want: &Value) {
     }
 }
 
-/// Here the answer says what it got as well.
+/// The gateway also names the media type that it received.
 fn media_type(request: &Request, have: &mut Value, _: &Value) {
     if have["code"] == 415 {
         let shorter = message(have).replacen(&format!(" ({})", request.media), "", 1);
@@ -118,8 +120,8 @@ fn media_type(request: &Request, have: &mut Value, _: &Value) {
     }
 }
 
-/// Two words for one fault: here `ours`, there `theirs`.
-fn in_other_words(have: &mut Value, want: &Value, ours: &[&str], theirs: &str) {
+/// Accepts two wordings of one error: `ours` from the gateway and `theirs` from kube-apiserver.
+fn accept_wording(have: &mut Value, want: &Value, ours: &[&str], theirs: &str) {
     let is_ours = ours.iter().any(|words| message(have).starts_with(words));
     if is_ours && message(want).starts_with(theirs) {
         have["body"]["message"] = message(want).into();
@@ -128,11 +130,11 @@ fn in_other_words(have: &mut Value, want: &Value, ours: &[&str], theirs: &str) {
 
 fn list_revision(_: &Request, have: &mut Value, want: &Value) {
     let theirs = "invalid resource version: resourceVersion: Invalid value: ";
-    in_other_words(have, want, &["invalid resource version "], theirs);
+    accept_wording(have, want, &["invalid resource version "], theirs);
 }
 
 fn limit(_: &Request, have: &mut Value, want: &Value) {
-    in_other_words(have, want, &["invalid limit "], "strconv.ParseInt: parsing ");
+    accept_wording(have, want, &["invalid limit "], "strconv.ParseInt: parsing ");
 }
 
 fn selector(_: &Request, have: &mut Value, want: &Value) {
@@ -141,10 +143,10 @@ fn selector(_: &Request, have: &mut Value, want: &Value) {
         "invalid label value ",
         "invalid label key ",
     ];
-    in_other_words(have, want, &ours, "unable to parse requirement: ");
+    accept_wording(have, want, &ours, "unable to parse requirement: ");
 }
 
-/// There the words are those of the storage, with its keys.
+/// kube-apiserver passes on the storage layer's message, including its keys.
 fn other_uid(request: &Request, have: &mut Value, want: &Value) {
     let is_other = message(want).contains("Precondition failed: UID in precondition: other, UID in object meta: ");
     if request.method == "PUT" && is_other && message(have).contains("the object has been modified") {
@@ -152,16 +154,17 @@ fn other_uid(request: &Request, have: &mut Value, want: &Value) {
     }
 }
 
-/// Here the URL says the kind, as for kinds that are built in; typed clients of vCluster Platform send none.
+/// The gateway infers the kind from the URL, as Kubernetes does for built-in kinds. Typed clients of vCluster Platform
+/// do not send a kind.
 fn no_kind(request: &Request, have: &mut Value, want: &Value) {
-    let goes_on = have["code"] == 201 || message(have).ends_with(" already exists");
+    let is_accepted = have["code"] == 201 || message(have).ends_with(" already exists");
     let is_dry = request.method == "POST" && request.rest.contains("dryRun=All");
-    if is_dry && goes_on && message(want).contains(": Object 'Kind' is missing in ") {
+    if is_dry && is_accepted && message(want).contains(": Object 'Kind' is missing in ") {
         *have = want.clone();
     }
 }
 
-/// There it is told as a fault of the server.
+/// kube-apiserver reports this as an internal error.
 fn new_with_revision(_: &Request, have: &mut Value, want: &Value) {
     let same = "resourceVersion should not be set on objects to be created";
     let codes = (&have["code"], &want["code"]) == (&json!(400), &json!(500));
@@ -170,37 +173,37 @@ fn new_with_revision(_: &Request, have: &mut Value, want: &Value) {
     }
 }
 
-/// Names of some kinds become parts of longer names, so they may hold no dots.
+/// Names of some kinds become part of longer names, so they must not contain dots.
 fn label_name(_: &Request, have: &mut Value, want: &Value) {
-    let fault = |answer: &Value| {
-        let causes = answer["body"]["details"]["causes"].as_array()?;
+    let name_error = |response: &Value| {
+        let causes = response["body"]["details"]["causes"].as_array()?;
         let message = causes[0]["message"].as_str().unwrap_or_default();
         let words = ["RFC 1123 label must", "RFC 1123 subdomain must"];
         (causes.len() == 1 && causes[0]["field"] == "metadata.name").then(|| words.map(|words| message.contains(words)))
     };
-    if have["code"] == 422 && (fault(have), fault(want)) == (Some([true, false]), Some([false, true])) {
+    if have["code"] == 422 && (name_error(have), name_error(want)) == (Some([true, false]), Some([false, true])) {
         *have = want.clone();
     }
 }
 
-/// There the endpoint is there, and the answer names the object.
+/// kube-apiserver routes the request anyway, and its 404 names the object.
 fn no_status(request: &Request, have: &mut Value, want: &Value) {
     let named = want["body"]["details"]["name"].as_str().unwrap_or("?");
-    let is_of = request.rest.starts_with(&format!("/{named}/status?"));
+    let is_status_request = request.rest.starts_with(&format!("/{named}/status?"));
     let unserved = message(have) == "the server could not find the requested resource";
-    if is_of && unserved && have["code"] == 404 && want["code"] == 404 {
+    if is_status_request && unserved && have["code"] == 404 && want["code"] == 404 {
         *have = want.clone();
     }
 }
 
-/// There the answer does not say what is taken.
+/// kube-apiserver does not list the accepted media types.
 fn patch_type(request: &Request, have: &mut Value, want: &Value) {
     if request.method == "PATCH" && have["code"] == 415 && want["code"] == 415 {
         *have = want.clone();
     }
 }
 
-/// There it is shown once more, here it is said that it is gone.
+/// kube-apiserver returns the deleted object. The gateway returns a success status.
 fn deleted_account(request: &Request, have: &mut Value, want: &Value) {
     let is_gone = have["body"]["status"] == "Success" && want["body"]["kind"] == "ServiceAccount";
     let same = have["body"]["details"]["name"] == want["body"]["metadata"]["name"] && have["code"] == want["code"];
@@ -209,10 +212,10 @@ fn deleted_account(request: &Request, have: &mut Value, want: &Value) {
     }
 }
 
-/// There metadata is checked by several parties, each of which says what it finds.
+/// kube-apiserver validates metadata in several places, and each reports the same error.
 fn named_twice(_: &Request, have: &mut Value, want: &Value) {
-    let causes = |answer: &Value| -> BTreeSet<String> {
-        let causes = answer["body"]["details"]["causes"].as_array();
+    let causes = |response: &Value| -> BTreeSet<String> {
+        let causes = response["body"]["details"]["causes"].as_array();
         causes.into_iter().flatten().map(Value::to_string).collect()
     };
     let same = !causes(have).is_empty() && causes(have) == causes(want);
@@ -221,7 +224,7 @@ fn named_twice(_: &Request, have: &mut Value, want: &Value) {
     }
 }
 
-/// There it cannot even be read, and the answer names the Go package that knows no such type.
+/// kube-apiserver fails to decode the object, and names the Go package in which the type is not registered.
 fn other_type(_: &Request, have: &mut Value, want: &Value) {
     let unknown = message(want).contains("no kind ") && message(want).contains(" is registered for ");
     if want["code"] == 400 && unknown && (have["code"] == 400 || have["code"] == 422) {
@@ -229,40 +232,46 @@ fn other_type(_: &Request, have: &mut Value, want: &Value) {
     }
 }
 
-/// There the patch is quoted as Go prints its maps.
+/// kube-apiserver quotes the patch in Go's map syntax.
 fn strict_strategic(request: &Request, have: &mut Value, want: &Value) {
-    let why = |answer: &Value| {
-        message(answer)
+    let decoding_error = |response: &Value| {
+        message(response)
             .split_once("strict decoding error: ")
-            .map(|(_, why)| why.to_owned())
+            .map(|(_, decoding_error)| decoding_error.to_owned())
     };
     let is_strategic = request.media.contains("strategic") && message(want).contains("map[");
-    if is_strategic && why(have).is_some() && why(have) == why(want) && have["code"] == want["code"] {
+    if is_strategic
+        && decoding_error(have).is_some()
+        && decoding_error(have) == decoding_error(want)
+        && have["code"] == want["code"]
+    {
         *have = want.clone();
     }
 }
 
-/// Both sides without what says the same in two ways.
-pub fn as_clients_write(answer: &mut Value) {
-    // kube-apiserver checks metadata twice in an update, and says what it finds twice.
-    let causes = answer.pointer_mut("/body/details/causes").and_then(Value::as_array_mut);
+/// Removes insignificant variations from a response of either server.
+pub fn normalize_response(response: &mut Value) {
+    // kube-apiserver validates metadata twice in an update, and reports each error twice.
+    let causes = response
+        .pointer_mut("/body/details/causes")
+        .and_then(Value::as_array_mut);
     if let Some(causes) = causes {
         causes.dedup();
-        // Conflicts come in any order there.
+        // kube-apiserver lists conflicts in arbitrary order.
         if causes.iter().all(|cause| cause["reason"] == "FieldManagerConflict") {
             causes.sort_by_key(Value::to_string);
         }
     }
-    // Revisions that are quoted differ.
-    if let Some((before, _)) = message(answer).split_once("in record (") {
-        answer["body"]["message"] = before.into();
+    // Quoted revisions differ between the servers.
+    if let Some((before, _)) = message(response).split_once("in record (") {
+        response["body"]["message"] = before.into();
     }
 }
 
-/// Takes out what this gateway makes up or fills in by itself.
-pub fn even_out(value: &mut Value) {
+/// Removes the objects and fields that only this gateway seeds or defaults.
+pub fn strip_defaults(value: &mut Value) {
     if let Some(items) = value.get_mut("items").and_then(Value::as_array_mut) {
-        items.iter_mut().for_each(even_out);
+        items.iter_mut().for_each(strip_defaults);
     }
     let Some(map) = value.as_object_mut() else { return };
     let name = map.get("metadata").and_then(|m| m["name"].as_str()).unwrap_or_default();
@@ -274,7 +283,7 @@ pub fn even_out(value: &mut Value) {
     let kind = map.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
     let status = map.get_mut("status").and_then(Value::as_object_mut);
     if kind == "Event" {
-        // What says nothing is there as null or an empty text.
+        // kube-apiserver includes unset fields as null or as an empty string.
         map.retain(|_, value| !value.is_null() && value != "");
     } else if kind == "User" {
         map.remove("status");

@@ -1,4 +1,4 @@
-//! One caller's flood and everybody else.
+//! Tests that one caller's flood of requests does not affect other callers.
 
 use crate::world::{API, DEMO, World, plain, soon};
 use hanse_api::kinds::PROJECTS;
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_by_one_caller_is_refused_and_others_are_served() {
+async fn flooding_caller_is_throttled_and_others_are_served() {
     let limits = Limits {
         requests: 16,
         ..Limits::default()
@@ -19,7 +19,7 @@ async fn a_flood_by_one_caller_is_refused_and_others_are_served() {
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
     let (admin, bob) = (world.admin(), world.bob());
-    // All that one caller may have is under way, and is not answered.
+    // Fill the caller's concurrency limit with requests that never complete.
     world.agent.stalls.store(true, Ordering::SeqCst);
     let path = format!("{DEMO}/version");
     let flood: Vec<_> = (0..4)
@@ -34,14 +34,14 @@ async fn a_flood_by_one_caller_is_refused_and_others_are_served() {
         }
     })
     .await;
-    let refused = admin.get(&path).await;
-    refused.fails(429);
-    assert_eq!(refused.headers["retry-after"], "1");
+    let rejected = admin.get(&path).await;
+    rejected.fails(429);
+    assert_eq!(rejected.headers["retry-after"], "1");
     world.agent.stalls.store(false, Ordering::SeqCst);
-    world.agent.answer(|_, _| plain(200, "ok"));
-    assert_eq!(bob.get(&path).await.code, 200, "somebody else is served");
-    // The management API has places of its own for him.
-    admin.get(&format!("{API}/projects")).await.good();
+    world.agent.respond(|_, _| plain(200, "ok"));
+    assert_eq!(bob.get(&path).await.code, 200, "another caller is served");
+    // The management API has a separate limit.
+    admin.get(&format!("{API}/projects")).await.ok();
     flood.into_iter().for_each(|request| request.abort());
     soon(async {
         while admin.get(&path).await.code != 200 {

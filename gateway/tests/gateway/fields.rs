@@ -1,18 +1,18 @@
-//! Fields that are unknown or given twice, deletion of many objects, and dry runs.
+//! Tests of field validation (unknown and duplicate fields), `deletecollection`, and dry runs.
 
-use crate::world::{API, Answer, Client, World, until};
+use crate::world::{API, Client, TestResponse, World, until};
 use serde_json::{Value, json};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-async fn send(client: &Client, method: &str, path: &str, media: (&str, &str), body: &str) -> Answer {
+async fn send(client: &Client, method: &str, path: &str, media: (&str, &str), body: &str) -> TestResponse {
     client
         .send(client.request(method, path, &[media], body.to_owned()))
         .await
 }
 
-fn warnings(answer: &Answer) -> Vec<&str> {
-    answer
+fn warnings(response: &TestResponse) -> Vec<&str> {
+    response
         .headers
         .get_all("warning")
         .iter()
@@ -20,15 +20,15 @@ fn warnings(answer: &Answer) -> Vec<&str> {
         .collect()
 }
 
-const ODD: &str =
+const BAD_FIELDS: &str =
     r#"{"metadata":{"name":"odd","nmae":"x"},"spec":{"displayName":"a","displayName":"b","descriptn":"x"}}"#;
 
 #[tokio::test]
-async fn fields_that_nobody_knows_are_refused_named_or_ignored() {
+async fn unknown_fields_are_rejected_warned_about_or_ignored() {
     let world = World::start().await;
     let admin = world.admin();
     let create = |rule: &str| format!("{API}/projects?dryRun=All{rule}");
-    let strict = send(&admin, "POST", &create("&fieldValidation=Strict"), JSON, ODD).await;
+    let strict = send(&admin, "POST", &create("&fieldValidation=Strict"), JSON, BAD_FIELDS).await;
     assert_eq!(
         strict.fails(400)["message"],
         "Project in version \"v1\" cannot be handled as a Project: strict decoding error: duplicate field \
@@ -40,14 +40,14 @@ async fn fields_that_nobody_knows_are_refused_named_or_ignored() {
         "299 - \"unknown field \\\"spec.descriptn\\\"\"",
     ];
     for rule in ["", "&fieldValidation=Warn"] {
-        let warned = send(&admin, "POST", &create(rule), JSON, ODD).await;
-        assert_eq!(warned.good()["spec"]["displayName"], "b");
+        let warned = send(&admin, "POST", &create(rule), JSON, BAD_FIELDS).await;
+        assert_eq!(warned.ok()["spec"]["displayName"], "b");
         assert_eq!(warnings(&warned), want);
     }
-    let ignored = send(&admin, "POST", &create("&fieldValidation=Ignore"), JSON, ODD).await;
+    let ignored = send(&admin, "POST", &create("&fieldValidation=Ignore"), JSON, BAD_FIELDS).await;
     assert_eq!(ignored.code, 201);
     assert!(warnings(&ignored).is_empty());
-    send(&admin, "POST", &create("&fieldValidation=Maybe"), JSON, ODD)
+    send(&admin, "POST", &create("&fieldValidation=Maybe"), JSON, BAD_FIELDS)
         .await
         .fails(422);
     let put = format!("{API}/projects/default?fieldValidation=Strict");
@@ -62,18 +62,18 @@ async fn fields_that_nobody_knows_are_refused_named_or_ignored() {
     .fails(400);
 }
 
-/// An object may hold fields of a later version; a patch answers only for those that it brings in.
+/// An object may contain fields from a later version. A patch is validated only for the fields that it adds.
 #[tokio::test]
-async fn a_patch_answers_for_what_it_brings_in() {
+async fn patch_is_validated_only_for_the_fields_it_adds() {
     let world = World::start().await;
     let admin = world.admin();
-    let of_later = json!({ "metadata": { "name": "later" }, "spec": { "fromLater": true } });
-    let made = admin.post(&format!("{API}/projects"), &of_later).await;
-    assert_eq!(made.good()["spec"]["fromLater"], true, "kept");
-    assert_eq!(warnings(&made).len(), 1);
+    let with_future_field = json!({ "metadata": { "name": "later" }, "spec": { "fromLater": true } });
+    let created = admin.post(&format!("{API}/projects"), &with_future_field).await;
+    assert_eq!(created.ok()["spec"]["fromLater"], true, "kept");
+    assert_eq!(warnings(&created).len(), 1);
     let path = format!("{API}/projects/later?fieldValidation=Strict");
     let fine = admin.merge(&path, &json!({ "spec": { "displayName": "x" } })).await;
-    assert_eq!(fine.good()["spec"]["fromLater"], true);
+    assert_eq!(fine.ok()["spec"]["fromLater"], true);
     let merge = ("content-type", "application/merge-patch+json");
     let status = send(
         &admin,
@@ -102,19 +102,19 @@ async fn a_patch_answers_for_what_it_brings_in() {
     assert_eq!(warnings(&warned), ["299 - \"unknown field \\\"spec.y\\\"\""]);
 }
 
-/// Whoever sets a quota that nobody keeps to is told so, when he sets it.
+/// Setting a field that has no effect, such as a quota that is not enforced, produces a warning.
 #[tokio::test]
-async fn what_changes_nothing_is_named() {
+async fn ignored_fields_produce_a_warning() {
     let world = World::start().await;
     let admin = world.admin();
     let quotas = json!({ "project": { "pods": "5" } });
     let limited = json!({ "metadata": { "name": "limited" }, "spec": { "quotas": quotas, "requireTemplate": { "disabled": true } } });
     let strict = "?fieldValidation=Strict";
-    let made = admin.post(&format!("{API}/projects{strict}"), &limited).await;
-    assert_eq!(made.good()["spec"]["quotas"], quotas, "kept");
+    let created = admin.post(&format!("{API}/projects{strict}"), &limited).await;
+    assert_eq!(created.ok()["spec"]["quotas"], quotas, "kept");
     assert_eq!(
-        warnings(&made),
-        ["299 - \"spec.quotas is kept, but has no effect in this version\""]
+        warnings(&created),
+        ["299 - \"spec.quotas is stored but has no effect in this version\""]
     );
     let path = format!("{API}/projects/limited{strict}");
     let renamed = admin.merge(&path, &json!({ "spec": { "displayName": "x" } })).await;
@@ -133,11 +133,14 @@ async fn what_changes_nothing_is_named() {
         ),
         (values("telemetry:\n  machineID: x\n"), ""),
     ] {
-        let made = admin.post(&tenants, &tenant(&spec)).await;
-        made.good();
-        let told = warnings(&made);
-        assert_eq!(told.len(), usize::from(!warned.is_empty()), "{spec}: {told:?}");
-        assert!(told.iter().all(|text| text.contains(warned)), "{spec}: {told:?}");
+        let created = admin.post(&tenants, &tenant(&spec)).await;
+        created.ok();
+        let messages = warnings(&created);
+        assert_eq!(messages.len(), usize::from(!warned.is_empty()), "{spec}: {messages:?}");
+        assert!(
+            messages.iter().all(|text| text.contains(warned)),
+            "{spec}: {messages:?}"
+        );
     }
 }
 
@@ -151,33 +154,33 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn many_are_deleted_at_once() {
+async fn delete_collection_honours_selector_and_dry_run() {
     let world = World::start().await;
     let admin = world.admin();
     for (name, color) in [("a", "red"), ("b", "red"), ("c", "blue")] {
         let body = json!({ "metadata": { "name": name, "labels": { "color": color } } });
-        admin.post(&format!("{API}/projects"), &body).await.good();
+        admin.post(&format!("{API}/projects"), &body).await.ok();
     }
     let projects = format!("{API}/projects");
     let red = format!("{projects}?labelSelector=color%3Dred");
     assert_eq!(
-        names(&admin.delete(&format!("{red}&dryRun=All")).await.good()),
+        names(&admin.delete(&format!("{red}&dryRun=All")).await.ok()),
         ["a", "b"]
     );
-    let dry = send(&admin, "DELETE", &red, JSON, r#"{"dryRun":["All"]}"#).await.good();
+    let dry = send(&admin, "DELETE", &red, JSON, r#"{"dryRun":["All"]}"#).await.ok();
     assert_eq!(names(&dry), ["a", "b"]);
     send(&admin, "DELETE", &red, JSON, r#"{"dryRun":["Some"]}"#)
         .await
         .fails(422);
-    assert_eq!(names(&admin.get(&red).await.good()), ["a", "b"], "nothing happened");
-    let gone = admin.delete(&red).await.good();
+    assert_eq!(names(&admin.get(&red).await.ok()), ["a", "b"], "nothing happened");
+    let gone = admin.delete(&red).await.ok();
     assert_eq!((&gone["kind"], names(&gone)), (&json!("ProjectList"), vec!["a", "b"]));
-    assert_eq!(names(&admin.get(&projects).await.good()), ["c", "default"]);
+    assert_eq!(names(&admin.get(&projects).await.ok()), ["c", "default"]);
     world.bob().delete(&red).await.fails(403);
-    // As with a single deletion, what is in a project goes with it.
-    admin.delete(&projects).await.good();
+    // As with a single deletion, the contents of each project are deleted too.
+    admin.delete(&projects).await.ok();
     until("all are gone", async || {
-        names(&admin.get(&projects).await.good()).is_empty()
+        names(&admin.get(&projects).await.ok()).is_empty()
     })
     .await;
 }
@@ -191,32 +194,32 @@ async fn a_dry_run_of_any_write_writes_nothing() {
     let patched = admin
         .merge(&one, &json!({ "spec": { "displayName": "dry" } }))
         .await
-        .good();
+        .ok();
     assert_eq!(patched["spec"]["displayName"], "dry");
-    admin.put(&one, &patched).await.good();
+    admin.put(&one, &patched).await.ok();
     let named = json!({ "metadata": { "name": "dry" } });
-    admin.post(&format!("{API}/projects?dryRun=All"), &named).await.good();
+    admin.post(&format!("{API}/projects?dryRun=All"), &named).await.ok();
     let status = format!("{API}/projects/default/status?dryRun=All");
     admin
         .merge(&status, &json!({ "status": { "conditions": [] } }))
         .await
-        .good();
+        .ok();
     assert_eq!(world.objects.store().revision(), revision);
     admin.get(&format!("{API}/projects/dry")).await.fails(404);
     let vci = format!("{API}/namespaces/p-default/virtualclusterinstances/demo");
-    admin.delete(&format!("{vci}?dryRun=All")).await.good();
-    admin.get(&vci).await.good();
+    admin.delete(&format!("{vci}?dryRun=All")).await.ok();
+    admin.get(&vci).await.ok();
 }
 
 #[tokio::test]
-async fn a_caller_can_ask_for_all_his_rules() {
+async fn self_subject_rules_review_lists_the_callers_rules() {
     let world = World::start().await;
     let review = "/kubernetes/management/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
-    let ask = json!({ "spec": { "namespace": "p-default" } });
-    let all = world.admin().post(review, &ask).await.good();
+    let request = json!({ "spec": { "namespace": "p-default" } });
+    let all = world.admin().post(review, &request).await.ok();
     assert_eq!(all["status"]["resourceRules"][0]["verbs"], json!(["*"]));
-    let some = world.bob().post(review, &ask).await.good();
-    // Single objects may give him more.
+    let some = world.bob().post(review, &request).await.ok();
+    // Access lists on individual objects may grant more.
     assert_eq!(some["status"]["incomplete"], true);
     assert_eq!(all["status"]["incomplete"], false);
     assert!(

@@ -1,8 +1,8 @@
-//! Objects go with their owners: the collector of the running gateway beside that of Kubernetes, and kubectl's cascades.
+//! Tests of owner-reference garbage collection, compared with kube-controller-manager and with kubectl's `--cascade`.
 
 use crate::kubectl::Kubectl;
 use crate::oracle::{Oracle, PROJECT, definition};
-use crate::world::{API, Client, PATIENCE, World};
+use crate::world::{API, Client, TIMEOUT, World};
 use hanse_api::kinds::{KindName, PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use hanse_runtime::rng::{Rng, SeededRng};
@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 const HOLD: &str = "example.com/hold";
 
-/// What remains of an object: its owners, its finalizers, and whether it is on its way out.
-type Rest = BTreeMap<String, (BTreeSet<String>, Vec<String>, bool)>;
+/// The remaining objects by name: owners, finalizers, and whether the object is terminating.
+type Remaining = BTreeMap<String, (BTreeSet<String>, Vec<String>, bool)>;
 
-/// Projects of one API server that belong to the test.
+/// The test's projects on one of the two API servers.
 struct Side {
     client: Client,
     path: String,
@@ -31,11 +31,11 @@ impl Side {
     }
 
     async fn uid(&self, name: &str) -> Value {
-        let found = self.client.get(&format!("{}/{name}", self.path)).await.good();
+        let found = self.client.get(&format!("{}/{name}", self.path)).await.ok();
         found["metadata"]["uid"].clone()
     }
 
-    /// References; a name with `!` blocks, `?` has a uid that nobody has.
+    /// Builds owner references. The suffix `!` sets `blockOwnerDeletion`, and `?` uses a UID that does not exist.
     async fn references(&self, owners: &[&str]) -> Value {
         let mut references = Vec::new();
         for owner in owners {
@@ -53,7 +53,7 @@ impl Side {
         references.into()
     }
 
-    async fn make(&self, name: &str, owners: &[&str], finalizers: &[&str]) {
+    async fn create(&self, name: &str, owners: &[&str], finalizers: &[&str]) {
         let body = json!({
             "apiVersion": "management.loft.sh/v1", "kind": "Project",
             "metadata": {
@@ -62,26 +62,26 @@ impl Side {
             },
             "spec": {},
         });
-        self.client.post(&self.path, &body).await.good();
+        self.client.post(&self.path, &body).await.ok();
     }
 
-    async fn own(&self, name: &str, owners: &[&str]) {
+    async fn set_owners(&self, name: &str, owners: &[&str]) {
         let patch = json!({ "metadata": { "ownerReferences": self.references(owners).await } });
-        self.client.merge(&format!("{}/{name}", self.path), &patch).await.good();
+        self.client.merge(&format!("{}/{name}", self.path), &patch).await.ok();
     }
 
     async fn delete(&self, name: &str, policy: &str) {
         let path = format!("{}/{name}?propagationPolicy={policy}", self.path);
-        self.client.delete(&path).await.good();
+        self.client.delete(&path).await.ok();
     }
 
-    async fn rest(&self) -> Rest {
+    async fn remaining(&self) -> Remaining {
         let list = self
             .client
             .get(&format!("{}?labelSelector=t%3Dgc", self.path))
             .await
-            .good();
-        let mut rest = Rest::new();
+            .ok();
+        let mut rest = Remaining::new();
         for item in list["items"].as_array().unwrap() {
             let meta = &item["metadata"];
             let texts = |list: &Value, key: &str| {
@@ -103,70 +103,70 @@ impl Side {
         rest
     }
 
-    /// Waits until just this remains.
-    async fn settles(&self, want: &Rest, what: &str) {
+    /// Waits until exactly the objects in `want` remain.
+    async fn wait_for(&self, want: &Remaining, what: &str) {
         let started = Instant::now();
         loop {
-            let rest = self.rest().await;
+            let rest = self.remaining().await;
             if rest == *want {
                 return;
             }
-            assert!(started.elapsed() < PATIENCE * 6, "{what}: {rest:#?}\nwanted {want:#?}");
+            assert!(started.elapsed() < TIMEOUT * 6, "{what}: {rest:#?}\nwanted {want:#?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 }
 
-fn rest(items: &[(&str, &[&str], &[&str], bool)]) -> Rest {
+fn expected_remaining(items: &[(&str, &[&str], &[&str], bool)]) -> Remaining {
     let owned = |list: &[&str]| list.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>();
-    let item = |(name, owners, finalizers, dying): &(&str, &[&str], &[&str], bool)| {
+    let item = |(name, owners, finalizers, terminating): &(&str, &[&str], &[&str], bool)| {
         (
             (*name).to_owned(),
-            (owned(owners).into_iter().collect(), owned(finalizers), *dying),
+            (owned(owners).into_iter().collect(), owned(finalizers), *terminating),
         )
     };
     items.iter().map(item).collect()
 }
 
-/// Every rule once; gives what remains.
-async fn cases(side: &Side) -> Rest {
-    // A chain in the background, and one in the foreground.
-    side.make("a", &[], &[]).await;
-    side.make("b", &["a"], &[]).await;
-    side.make("c", &["b!"], &[]).await;
+/// Exercises every rule once, and returns the objects that should remain.
+async fn cases(side: &Side) -> Remaining {
+    // A chain deleted in the background, and one in the foreground.
+    side.create("a", &[], &[]).await;
+    side.create("b", &["a"], &[]).await;
+    side.create("c", &["b!"], &[]).await;
     side.delete("a", "Background").await;
-    side.make("f", &[], &[]).await;
-    side.make("g", &["f!"], &[]).await;
-    side.make("h", &["g!"], &[]).await;
+    side.create("f", &[], &[]).await;
+    side.create("g", &["f!"], &[]).await;
+    side.create("h", &["g!"], &[]).await;
     side.delete("f", "Foreground").await;
-    // Orphans stay and forget.
-    side.make("d", &[], &[]).await;
-    side.make("e", &["d!"], &[]).await;
+    // Orphans remain and lose their owner reference.
+    side.create("d", &[], &[]).await;
+    side.create("e", &["d!"], &[]).await;
     side.delete("d", "Orphan").await;
-    // One of two owners, and one of two that waits.
-    side.make("i", &[], &[]).await;
-    side.make("j", &[], &[]).await;
-    side.make("k", &["i", "j"], &[]).await;
+    // One of two owners is deleted, in the background and in the foreground.
+    side.create("i", &[], &[]).await;
+    side.create("j", &[], &[]).await;
+    side.create("k", &["i", "j"], &[]).await;
     side.delete("i", "Background").await;
-    side.make("u", &[], &[]).await;
-    side.make("w", &["u!", "j"], &[]).await;
+    side.create("u", &[], &[]).await;
+    side.create("w", &["u!", "j"], &[]).await;
     side.delete("u", "Foreground").await;
-    // Owners that never were.
-    side.make("l", &["nobody?"], &[]).await;
-    side.make("m", &["j?"], &[]).await;
-    // A circle.
-    side.make("n", &[], &[]).await;
-    side.make("o", &["n!"], &[]).await;
-    side.own("n", &["o!"]).await;
+    // Owners that never existed.
+    side.create("l", &["nobody?"], &[]).await;
+    side.create("m", &["j?"], &[]).await;
+    // A cycle.
+    side.create("n", &[], &[]).await;
+    side.create("o", &["n!"], &[]).await;
+    side.set_owners("n", &["o!"]).await;
     side.delete("n", "Foreground").await;
-    // A dependent that somebody else holds: waited for, or not.
-    side.make("q", &[], &[]).await;
-    side.make("r", &["q!"], &[HOLD]).await;
+    // A dependent with a foreign finalizer, with and without `blockOwnerDeletion`.
+    side.create("q", &[], &[]).await;
+    side.create("r", &["q!"], &[HOLD]).await;
     side.delete("q", "Foreground").await;
-    side.make("s", &[], &[]).await;
-    side.make("t", &["s"], &[HOLD]).await;
+    side.create("s", &[], &[]).await;
+    side.create("t", &["s"], &[HOLD]).await;
     side.delete("s", "Foreground").await;
-    rest(&[
+    expected_remaining(&[
         ("e", &[], &[], false),
         ("j", &[], &[], false),
         ("k", &["j"], &[], false),
@@ -177,8 +177,8 @@ async fn cases(side: &Side) -> Rest {
     ])
 }
 
-/// What remains of a forest after one deletion, by the rule alone.
-fn model(left: &mut Rest, name: &str, policy: &str) {
+/// Reference model: updates `left` to what remains after one deletion.
+fn model(left: &mut Remaining, name: &str, policy: &str) {
     left.remove(name);
     if policy == "Orphan" {
         left.values_mut().for_each(|(owners, ..)| {
@@ -186,18 +186,20 @@ fn model(left: &mut Rest, name: &str, policy: &str) {
         });
     }
     loop {
-        let there: BTreeSet<String> = left.keys().cloned().collect();
+        let present: BTreeSet<String> = left.keys().cloned().collect();
         let before = left.len();
-        left.retain(|_, (owners, _, dying)| *dying || owners.is_empty() || owners.iter().any(|o| there.contains(o)));
+        left.retain(|_, (owners, _, terminating)| {
+            *terminating || owners.is_empty() || owners.iter().any(|o| present.contains(o))
+        });
         if left.len() == before {
-            let living = left.values_mut().filter(|(.., dying)| !dying);
-            living.for_each(|(owners, ..)| owners.retain(|o| there.contains(o)));
+            let live = left.values_mut().filter(|(.., terminating)| !terminating);
+            live.for_each(|(owners, ..)| owners.retain(|o| present.contains(o)));
             return;
         }
     }
 }
 
-/// Forests by chance, each deletion after the one before has settled.
+/// Builds a random ownership forest and deletes objects from it, waiting for each deletion to settle.
 async fn forests(side: &Side, seed: u64, what: &str) {
     let rng = SeededRng::new(seed);
     let below = |n: usize| {
@@ -205,7 +207,7 @@ async fn forests(side: &Side, seed: u64, what: &str) {
         rng.fill(&mut byte);
         usize::from(byte[0]) % n
     };
-    let mut left = side.rest().await;
+    let mut left = side.remaining().await;
     let names: Vec<String> = (0..12).map(|n| format!("x{seed}-{n}")).collect();
     for (at, name) in names.iter().enumerate() {
         let mut owners = BTreeSet::new();
@@ -217,39 +219,39 @@ async fn forests(side: &Side, seed: u64, what: &str) {
             .map(|o| if below(2) == 0 { format!("{o}!") } else { o.clone() })
             .collect();
         let blocking: Vec<&str> = blocking.iter().map(String::as_str).collect();
-        side.make(name, &blocking, &[]).await;
+        side.create(name, &blocking, &[]).await;
         left.insert(name.clone(), (owners, Vec::new(), false));
     }
     for _ in 0..5 {
-        let mine: Vec<String> = left
+        let candidates: Vec<String> = left
             .keys()
             .filter(|n| n.starts_with(&format!("x{seed}-")))
             .cloned()
             .collect();
-        let Some(name) = mine.get(below(mine.len().max(1))) else {
+        let Some(name) = candidates.get(below(candidates.len().max(1))) else {
             return;
         };
         let policy = ["Background", "Foreground", "Orphan"][below(3)];
         side.delete(name, policy).await;
         model(&mut left, name, policy);
-        side.settles(&left, &format!("{what}: forest {seed}, {policy} of {name}"))
+        side.wait_for(&left, &format!("{what}: forest {seed}, {policy} of {name}"))
             .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn objects_go_with_their_owners_as_in_kubernetes() {
+async fn garbage_collection_matches_kubernetes() {
     let world = World::start().await;
     let ours = Side::ours(&world);
     let want = cases(&ours).await;
-    ours.settles(&want, "ours").await;
+    ours.wait_for(&want, "ours").await;
     for seed in 1..5 {
         forests(&ours, seed, "ours").await;
     }
     let Some(mut oracle) = Oracle::start(vec![definition(&ours.client, &PROJECT).await]).await else {
         return;
     };
-    if oracle.collect().is_none() {
+    if oracle.start_garbage_collector().is_none() {
         eprintln!("left out: there is no kube-controller-manager");
         return;
     }
@@ -259,7 +261,7 @@ async fn objects_go_with_their_owners_as_in_kubernetes() {
     };
     let want = cases(&theirs).await;
     theirs
-        .settles(&want, &format!("kube-controller-manager: {}", oracle.manager_log()))
+        .wait_for(&want, &format!("kube-controller-manager: {}", oracle.manager_log()))
         .await;
     forests(&theirs, 1, "kube-controller-manager").await;
 }
@@ -273,23 +275,21 @@ async fn kubectl_cascades() {
     let ours = Side::ours(&world);
     for (policy, wanted) in [("foreground", "gone"), ("background", "goes"), ("orphan", "stays")] {
         let (owner, dependent) = (format!("{policy}-owner"), format!("{policy}-dependent"));
-        ours.make(&owner, &[], &[]).await;
-        ours.make(&dependent, &[&format!("{owner}!")], &[]).await;
+        ours.create(&owner, &[], &[]).await;
+        ours.create(&dependent, &[&format!("{owner}!")], &[]).await;
         kubectl
-            .good(&["delete", "project", &owner, &format!("--cascade={policy}")])
+            .ok(&["delete", "project", &owner, &format!("--cascade={policy}")])
             .await;
         let dependent = format!("project/{dependent}");
         match wanted {
             // kubectl waited for the owner, which waited for its dependent.
-            "gone" => assert!(kubectl.bad(&["get", &dependent]).await.contains("NotFound")),
+            "gone" => assert!(kubectl.fails(&["get", &dependent]).await.contains("NotFound")),
             "goes" => {
-                kubectl
-                    .good(&["wait", "--for=delete", &dependent, "--timeout=60s"])
-                    .await;
+                kubectl.ok(&["wait", "--for=delete", &dependent, "--timeout=60s"]).await;
             }
             _ => {
                 let owners = kubectl
-                    .good(&["get", &dependent, "-o", "jsonpath={.metadata.ownerReferences}"])
+                    .ok(&["get", &dependent, "-o", "jsonpath={.metadata.ownerReferences}"])
                     .await;
                 assert_eq!(owners, "", "forgotten before the owner went");
             }
@@ -297,24 +297,24 @@ async fn kubectl_cascades() {
     }
 }
 
-/// A tenant cluster with a secret that goes with it, one that is shared with another, and one of another project.
+/// Covers a secret owned only by a tenant cluster, secrets with a second owner, and a secret in another project.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn owners_of_another_kind_are_found_in_the_namespace_of_their_dependent() {
+async fn namespaced_owners_are_resolved_in_the_dependents_namespace() {
     let world = World::start().await;
     let admin = world.admin();
     admin
         .post(&format!("{API}/projects"), &json!({ "metadata": { "name": "other" } }))
         .await
-        .good();
+        .ok();
     let demo = admin
         .get(&format!("{API}/namespaces/p-default/virtualclusterinstances/demo"))
         .await
-        .good();
+        .ok();
     let of_demo = json!({
         "apiVersion": "management.loft.sh/v1", "kind": "VirtualClusterInstance", "name": "demo",
         "uid": demo["metadata"]["uid"],
     });
-    let project = admin.get(&format!("{API}/projects/default")).await.good();
+    let project = admin.get(&format!("{API}/projects/default")).await.ok();
     let of_project = json!({
         "apiVersion": "v1", "kind": "Namespace", "name": "p-default", "uid": project["metadata"]["uid"],
     });
@@ -326,16 +326,16 @@ async fn owners_of_another_kind_are_found_in_the_namespace_of_their_dependent() 
         admin
             .post(&format!("{API}/namespaces/{namespace}/projectsecrets"), &body)
             .await
-            .good();
+            .ok();
     };
     make("p-default", "goes", json!([of_demo])).await;
     make("p-default", "shared", json!([of_demo, of_project])).await;
     make("p-default", "foreign", json!([of_demo, unknown])).await;
     make("p-other", "elsewhere", json!([of_demo])).await;
     let path = format!("{API}/namespaces/p-default/virtualclusterinstances/demo");
-    admin.delete(&path).await.good();
+    admin.delete(&path).await.ok();
     let left = async || {
-        let list = admin.get(&format!("{API}/projectsecrets")).await.good();
+        let list = admin.get(&format!("{API}/projectsecrets")).await.ok();
         let brief = |item: &Value| {
             let owners = item["metadata"]["ownerReferences"].as_array().map_or(0, Vec::len);
             format!(
@@ -349,15 +349,15 @@ async fn owners_of_another_kind_are_found_in_the_namespace_of_their_dependent() 
     let want = [r#"foreign 2 "czNjcjN0""#, r#"shared 1 "czNjcjN0""#];
     let started = Instant::now();
     while left().await != want {
-        assert!(started.elapsed() < PATIENCE * 3, "{:?}", left().await);
+        assert!(started.elapsed() < TIMEOUT * 3, "{:?}", left().await);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// What was written while nobody collected is found when a server begins to lead.
+/// A new leader collects garbage that was created while no collector was running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_finds_what_was_left() {
-    let world = World::over(async |objects| {
+async fn new_leader_collects_existing_garbage() {
+    let world = World::with_objects(async |objects| {
         let object = |kind: &KindName, namespace: &str, owner: Value| {
             let metadata = json!({
                 "name": "left", "namespace": namespace, "uid": format!("uid-{namespace}"), "ownerReferences": [owner],
@@ -381,17 +381,18 @@ async fn a_new_leader_finds_what_was_left() {
     for (kind, namespace) in [(&TEAMS, ""), (&VIRTUAL_CLUSTER_INSTANCES, "p-b")] {
         let key = ObjectKey::new(kind, namespace, "left");
         while world.objects.get(&key).await.unwrap().is_some() {
-            assert!(started.elapsed() < PATIENCE * 3, "{key} is collected");
+            assert!(started.elapsed() < TIMEOUT * 3, "{key} is collected");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
-    let own = ObjectKey::new(&PROJECTS, "", "left");
-    assert!(world.objects.get(&own).await.unwrap().is_some(), "its own owner");
+    let set_owners = ObjectKey::new(&PROJECTS, "", "left");
+    assert!(world.objects.get(&set_owners).await.unwrap().is_some(), "its own owner");
 }
 
-/// Whoever may change an object but not delete it cannot have it collected, nor keep another's object from going.
+/// A user who may update but not delete an object cannot have it garbage-collected, nor block the deletion of another
+/// object.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn references_ask_for_the_rights_that_they_give() {
+async fn setting_owner_references_requires_permission() {
     let world = World::start().await;
     let bob = world.bob();
     let access = json!([{ "verbs": ["get", "update", "patch"], "subresources": [], "users": ["bob"] }]);
@@ -414,22 +415,22 @@ async fn references_ask_for_the_rights_that_they_give() {
         json!({ "metadata": { "ownerReferences": [owner] } })
     };
     let label = json!({ "metadata": { "labels": { "a": "b" } } });
-    bob.merge(&path, &label).await.good();
-    let refused = bob.merge(&path, &reference(false)).await.fails(403);
+    bob.merge(&path, &label).await.ok();
+    let rejected = bob.merge(&path, &reference(false)).await.fails(403);
     assert!(
-        refused["message"].as_str().unwrap().contains("cannot delete"),
-        "{refused}"
+        rejected["message"].as_str().unwrap().contains("cannot delete"),
+        "{rejected}"
     );
     let access = json!([{ "verbs": ["*"], "subresources": [], "users": ["bob"] }]);
     let spec = json!({ "clusterRef": { "cluster": "eu" }, "access": access });
     world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
-    bob.merge(&path, &reference(false)).await.good();
-    let refused = bob.merge(&path, &reference(true)).await.fails(403);
+    bob.merge(&path, &reference(false)).await.ok();
+    let rejected = bob.merge(&path, &reference(true)).await.fails(403);
     assert!(
-        refused["message"]
+        rejected["message"]
             .as_str()
             .unwrap()
             .contains("virtualclusterinstances/finalizers"),
-        "{refused}"
+        "{rejected}"
     );
 }

@@ -1,77 +1,77 @@
-//! What is written on users, teams and projects about who may do what with them, and everything that one user may.
+//! Tests of access lists on users, teams and projects, and of the subresources that report a user's permissions.
 
 use crate::world::{API, Client, World, until};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use serde_json::{Value, json};
 
-async fn person(world: &World, name: &str) -> Client {
+async fn create_user(world: &World, name: &str) -> Client {
     world.user(name, &[]).await;
     world.key(name, name).await;
     world.client(Some(access_key(name, &format!("{name}-secret"))))
 }
 
-fn access(verbs: &[&str], parts: &[&str], users: &[&str]) -> Value {
-    json!([{ "verbs": verbs, "subresources": parts, "users": users }])
+fn access(verbs: &[&str], subresources: &[&str], users: &[&str]) -> Value {
+    json!([{ "verbs": verbs, "subresources": subresources, "users": users }])
 }
 
 #[tokio::test]
-async fn an_access_list_on_a_project_lets_people_do_that_and_makes_them_no_members() {
+async fn project_access_list_grants_verbs_but_not_membership() {
     let world = World::start().await;
-    let (admin, bob, eve) = (world.admin(), world.bob(), person(&world, "eve").await);
+    let (admin, bob, eve) = (world.admin(), world.bob(), create_user(&world, "eve").await);
     let shop = format!("{API}/projects/shop");
     let spec = json!({ "access": access(&["get", "patch"], &["allowedClusters"], &["bob"]) });
     let body = json!({ "metadata": { "name": "shop" }, "spec": spec });
-    admin.post(&format!("{API}/projects"), &body).await.good();
-    bob.get(&shop).await.good();
-    let list = bob.get(&format!("{API}/projects")).await.good();
+    admin.post(&format!("{API}/projects"), &body).await.ok();
+    bob.get(&shop).await.ok();
+    let list = bob.get(&format!("{API}/projects")).await.ok();
     assert_eq!(list["items"].as_array().unwrap().len(), 1, "{list}");
-    assert_eq!(eve.get(&format!("{API}/projects")).await.good()["items"], json!([]));
+    assert_eq!(eve.get(&format!("{API}/projects")).await.ok()["items"], json!([]));
     eve.get(&shop).await.fails(403);
     let named = |name: &str| json!({ "spec": { "displayName": name } });
-    bob.merge(&shop, &named("Shop")).await.good();
+    bob.merge(&shop, &named("Shop")).await.ok();
     bob.delete(&shop).await.fails(403);
-    // `update` on a field is not among what the list names.
+    // The access list does not grant `update` on this field.
     let everywhere = json!({ "spec": { "allowedClusters": [{ "name": "*" }] } });
     bob.merge(&shop, &everywhere).await.fails(403);
     let more = json!({ "spec": { "access": access(&["*"], &["allowedClusters"], &["bob"]) } });
     bob.merge(&shop, &more).await.fails(403);
-    admin.merge(&shop, &more).await.good();
-    until("he may change it", async || {
+    admin.merge(&shop, &more).await.ok();
+    until("bob may change the field", async || {
         bob.merge(&shop, &everywhere).await.code == 200
     })
     .await;
     bob.merge(&shop, &json!({ "spec": { "access": [] } })).await.fails(403);
-    // He is no member.
+    // Bob is still not a member.
     bob.get(&format!("{API}/namespaces/p-shop/virtualclusterinstances"))
         .await
         .fails(403);
-    bob.delete(&shop).await.good();
+    bob.delete(&shop).await.ok();
 }
 
 #[tokio::test]
-async fn access_to_users_and_teams_is_given_by_those_who_could_be_them() {
+async fn granting_access_to_a_user_or_team_requires_impersonate() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
-    let eve = person(&world, "eve").await;
+    let eve = create_user(&world, "eve").await;
     world.put(&TEAMS, "", "ops", json!({ "users": ["admin"] })).await;
     let (user, team) = (format!("{API}/users/eve"), format!("{API}/teams/ops"));
     let named = json!({ "spec": { "displayName": "x" } });
     for path in [&user, &team] {
         bob.get(path).await.fails(403);
         let list = json!({ "spec": { "access": access(&["get", "patch"], &[], &["bob"]) } });
-        admin.merge(path, &list).await.good();
-        until("he sees it", async || bob.get(path).await.code == 200).await;
-        bob.merge(path, &named).await.good();
+        admin.merge(path, &list).await.ok();
+        until("bob can read it", async || bob.get(path).await.code == 200).await;
+        bob.merge(path, &named).await.ok();
         bob.delete(path).await.fails(403);
-        // Not even by his own rights does he give himself more.
+        // This access cannot be used to grant more access.
         let all = json!({ "spec": { "access": access(&["*"], &["*"], &["bob"]) } });
         bob.merge(path, &all).await.fails(403);
         bob.merge(path, &json!({ "spec": { "owner": { "user": "bob" } } }))
             .await
             .fails(403);
     }
-    // A role that may write users gives nobody the right to be one.
+    // A role that may write users does not allow granting impersonation of them.
     let rules = json!([{ "verbs": ["get", "create", "update", "patch"], "apiGroups": ["management.loft.sh"], "resources": ["users", "users/access"] }]);
     let role = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
     world.put(&CLUSTER_ROLE_TEMPLATES, "", "people", role).await;
@@ -83,33 +83,33 @@ async fn access_to_users_and_teams_is_given_by_those_who_could_be_them() {
             json!({ "username": "bob", "clusterRoles": [{ "name": "people" }] }),
         )
         .await;
-    until("he sees the user", async || {
+    until("bob can read the user", async || {
         bob.get(&format!("{API}/users/admin")).await.code == 200
     })
     .await;
-    let mine = json!({ "spec": { "access": access(&["impersonate"], &[], &["bob"]) } });
-    let refused = bob.merge(&user, &mine).await.fails(403);
+    let grant = json!({ "spec": { "access": access(&["impersonate"], &[], &["bob"]) } });
+    let rejected = bob.merge(&user, &grant).await.fails(403);
     assert!(
-        refused["message"].as_str().unwrap().contains("impersonate"),
-        "{refused}"
+        rejected["message"].as_str().unwrap().contains("impersonate"),
+        "{rejected}"
     );
-    let made = json!({ "metadata": { "name": "new" }, "spec": { "owner": { "user": "bob" } } });
-    bob.post(&format!("{API}/users"), &made).await.fails(403);
-    // The owner may everything with it: also be it.
+    let created = json!({ "metadata": { "name": "new" }, "spec": { "owner": { "user": "bob" } } });
+    bob.post(&format!("{API}/users"), &created).await.fails(403);
+    // The owner of a user has every permission on it, including impersonation.
     admin
         .merge(&user, &json!({ "spec": { "owner": { "user": "bob" } } }))
         .await
-        .good();
+        .ok();
     let profile = json!({ "displayName": "Eve" });
-    until("he may change how he is shown", async || {
+    until("bob may change the profile", async || {
         bob.post(&format!("{user}/profile"), &profile).await.code == 201
     })
     .await;
-    eve.get(&user).await.good();
+    eve.get(&user).await.ok();
 }
 
 #[tokio::test]
-async fn nobody_becomes_the_owner_of_something_against_his_will() {
+async fn making_another_user_the_owner_requires_makeowner() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
     for name in ["ann", "eve"] {
@@ -125,22 +125,28 @@ async fn nobody_becomes_the_owner_of_something_against_his_will() {
     world.put(&PROJECTS, "", "default", spec).await;
     let tenants = format!("{API}/namespaces/p-default/virtualclusterinstances");
     let to = |owner: &str| json!({ "spec": { "owner": { "user": owner } } });
-    let mut made = to("ann");
-    made["metadata"] = json!({ "name": "hers" });
-    bob.post(&tenants, &made).await.good();
-    let hers = format!("{tenants}/hers");
-    let refused = bob.merge(&hers, &to("eve")).await.fails(403);
-    assert!(refused["message"].as_str().unwrap().contains("makeowner"), "{refused}");
-    bob.merge(&hers, &to("nobody")).await.fails(403);
-    bob.merge(&hers, &to("bob")).await.good();
-    // Who may is written on her, or in a management role.
-    let leave = json!({ "spec": { "access": access(&["makeowner"], &[], &["bob"]) } });
-    admin.merge(&format!("{API}/users/eve"), &leave).await.good();
-    until("he may", async || bob.merge(&hers, &to("eve")).await.code == 200).await;
+    let mut created = to("ann");
+    created["metadata"] = json!({ "name": "hers" });
+    bob.post(&tenants, &created).await.ok();
+    let tenant = format!("{tenants}/hers");
+    let rejected = bob.merge(&tenant, &to("eve")).await.fails(403);
+    assert!(
+        rejected["message"].as_str().unwrap().contains("makeowner"),
+        "{rejected}"
+    );
+    bob.merge(&tenant, &to("nobody")).await.fails(403);
+    bob.merge(&tenant, &to("bob")).await.ok();
+    // `makeowner` is granted by the target user's access list, or by a management role.
+    let grant = json!({ "spec": { "access": access(&["makeowner"], &[], &["bob"]) } });
+    admin.merge(&format!("{API}/users/eve"), &grant).await.ok();
+    until("bob may make eve the owner", async || {
+        bob.merge(&tenant, &to("eve")).await.code == 200
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn everything_that_a_user_may_is_told_to_him_with_the_reason() {
+async fn permissions_subresource_lists_grants_and_their_source() {
     let world = World::start().await;
     let bob = world.bob();
     let rules = json!([{ "verbs": ["list"], "apiGroups": ["hanse.dev"], "resources": ["regions"] }]);
@@ -174,59 +180,59 @@ async fn everything_that_a_user_may_is_told_to_him_with_the_reason() {
         )
         .await;
     let path = format!("{API}/users/bob/permissions");
-    until("he has the role", async || {
+    until("bob has the role", async || {
         bob.get(&path).await.json()["managementRoles"][0]["name"] == "watcher"
     })
     .await;
-    let told = bob.get(&path).await.good();
+    let permissions = bob.get(&path).await.ok();
     let by_team = json!({ "kind": "Team", "name": "ops", "owner": false });
-    assert_eq!(told["kind"], "UserPermissions");
+    assert_eq!(permissions["kind"], "UserPermissions");
     assert_eq!(
-        told["teamMemberships"],
+        permissions["teamMemberships"],
         json!([{ "name": "ops", "displayName": "Ops" }])
     );
     assert_eq!(
-        told["managementRoles"],
+        permissions["managementRoles"],
         json!([{ "name": "watcher", "assignedVia": by_team }])
     );
-    assert_eq!(told["clusterRoles"][0]["rules"], rules);
+    assert_eq!(permissions["clusterRoles"][0]["rules"], rules);
     let project = json!({
         "name": "shop", "displayName": "Shop", "assignedVia": by_team,
         "role": { "name": "loft-management-project-user", "isAdmin": false },
     });
-    assert_eq!(told["projectMemberships"], json!([project]));
-    assert_eq!(told["namespaceRoles"][0]["namespace"], "p-shop");
+    assert_eq!(permissions["projectMemberships"], json!([project]));
+    assert_eq!(permissions["namespaceRoles"][0]["namespace"], "p-shop");
     let tenant = json!({
         "name": "his", "namespace": "p-shop", "role": "cluster-admin",
         "assignedVia": { "kind": "User", "name": "bob", "owner": true },
     });
-    assert_eq!(told["virtualClusterRoles"], json!([tenant]));
-    let eve = person(&world, "eve").await;
+    assert_eq!(permissions["virtualClusterRoles"], json!([tenant]));
+    let eve = create_user(&world, "eve").await;
     eve.get(&path).await.fails(403);
-    world.admin().get(&path).await.good();
+    world.admin().get(&path).await.ok();
     world
         .admin()
         .get(&format!("{API}/users/none/permissions"))
         .await
         .fails(404);
-    team_permissions(&world, &rules).await;
+    assert_team_permissions(&world, &rules).await;
 }
 
-/// What the team gives him is told of the team as well, to those who are in it.
-async fn team_permissions(world: &World, rules: &Value) {
+/// Checks that the team's permissions are reported to its members as well.
+async fn assert_team_permissions(world: &World, rules: &Value) {
     let (bob, eve) = (world.bob(), world.client(Some(access_key("eve", "eve-secret"))));
     let path = format!("{API}/teams/ops/permissions");
-    let told = bob.get(&path).await.good();
+    let permissions = bob.get(&path).await.ok();
     let by_team = json!({ "kind": "Team", "name": "ops", "owner": false });
-    assert_eq!(told["kind"], "TeamPermissions");
-    assert_eq!(told["members"], json!([{ "name": "bob", "displayName": "" }]));
+    assert_eq!(permissions["kind"], "TeamPermissions");
+    assert_eq!(permissions["members"], json!([{ "name": "bob", "displayName": "" }]));
     assert_eq!(
-        told["managementRoles"],
+        permissions["managementRoles"],
         json!([{ "name": "watcher", "assignedVia": by_team }])
     );
-    assert_eq!(told["clusterRoles"][0]["rules"], *rules);
-    assert_eq!(told["projectMemberships"][0]["name"], "shop");
-    assert_eq!(told["projectMemberships"][0]["assignedVia"], by_team);
+    assert_eq!(permissions["clusterRoles"][0]["rules"], *rules);
+    assert_eq!(permissions["projectMemberships"][0]["name"], "shop");
+    assert_eq!(permissions["projectMemberships"][0]["assignedVia"], by_team);
     eve.get(&path).await.fails(403);
     world
         .admin()
@@ -236,9 +242,9 @@ async fn team_permissions(world: &World, rules: &Value) {
 }
 
 #[tokio::test]
-async fn clusters_and_objects_that_a_user_reaches_are_told_to_him_and_his_team() {
+async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
     let world = World::start().await;
-    let (bob, eve) = (world.bob(), person(&world, "eve").await);
+    let (bob, eve) = (world.bob(), create_user(&world, "eve").await);
     world.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     let access = json!([{ "verbs": ["get"], "teams": ["ops"] }]);
     for (kind, namespace, name, spec) in [
@@ -260,31 +266,34 @@ async fn clusters_and_objects_that_a_user_reaches_are_told_to_him_and_his_team()
         world.put(kind, namespace, name, spec).await;
     }
     let clusters = format!("{API}/users/bob/clusters");
-    until("he may enter one", async || {
+    until("bob has access to a cluster", async || {
         bob.get(&clusters).await.json()["clusters"][0].is_object()
     })
     .await;
-    let told = bob.get(&clusters).await.good();
-    assert_eq!(told["kind"], "UserClusters");
-    assert_eq!(told["clusters"].as_array().unwrap().len(), 1, "{told}");
-    assert_eq!(told["clusters"][0]["accounts"], json!(["bob"]));
-    assert_eq!(told["clusters"][0]["cluster"]["metadata"]["name"], "lab");
-    assert_eq!(told["clusters"][0]["cluster"]["apiVersion"], "storage.loft.sh/v1");
-    let names = |told: &Value| -> Vec<(String, Value)> {
-        let all = told["objectPermissions"].as_array().unwrap().iter();
+    let permissions = bob.get(&clusters).await.ok();
+    assert_eq!(permissions["kind"], "UserClusters");
+    assert_eq!(permissions["clusters"].as_array().unwrap().len(), 1, "{permissions}");
+    assert_eq!(permissions["clusters"][0]["accounts"], json!(["bob"]));
+    assert_eq!(permissions["clusters"][0]["cluster"]["metadata"]["name"], "lab");
+    assert_eq!(
+        permissions["clusters"][0]["cluster"]["apiVersion"],
+        "storage.loft.sh/v1"
+    );
+    let names = |permissions: &Value| -> Vec<(String, Value)> {
+        let all = permissions["objectPermissions"].as_array().unwrap().iter();
         all.map(|one| (one["name"].as_str().unwrap().to_owned(), one["verbs"].clone()))
             .collect()
     };
-    let (his, by_team) = (("lab".to_owned(), json!(["*"])), ("shared".to_owned(), json!(["get"])));
-    let told = bob.get(&format!("{API}/users/bob/object-permissions")).await.good();
-    assert_eq!(names(&told), [his, by_team.clone()]);
-    let told = bob.get(&format!("{API}/teams/ops/object-permissions")).await.good();
+    let (owned, by_team) = (("lab".to_owned(), json!(["*"])), ("shared".to_owned(), json!(["get"])));
+    let permissions = bob.get(&format!("{API}/users/bob/object-permissions")).await.ok();
+    assert_eq!(names(&permissions), [owned, by_team.clone()]);
+    let permissions = bob.get(&format!("{API}/teams/ops/object-permissions")).await.ok();
     assert_eq!(
-        (names(&told), &told["kind"]),
+        (names(&permissions), &permissions["kind"]),
         (vec![by_team], &json!("TeamObjectPermissions"))
     );
     assert_eq!(
-        bob.get(&format!("{API}/teams/ops/clusters")).await.good()["clusters"],
+        bob.get(&format!("{API}/teams/ops/clusters")).await.ok()["clusters"],
         json!([])
     );
     for path in [
@@ -302,29 +311,32 @@ async fn clusters_and_objects_that_a_user_reaches_are_told_to_him_and_his_team()
 }
 
 #[tokio::test]
-async fn keys_of_a_user_and_of_a_team_are_shown_to_them_without_secrets() {
+async fn access_keys_of_users_and_teams_are_listed_without_secrets() {
     let world = World::start().await;
-    let (admin, bob, eve) = (world.admin(), world.bob(), person(&world, "eve").await);
+    let (admin, bob, eve) = (world.admin(), world.bob(), create_user(&world, "eve").await);
     world.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
-    let made = json!({ "metadata": { "name": "ops-ci" }, "spec": { "team": "ops" } });
+    let created = json!({ "metadata": { "name": "ops-ci" }, "spec": { "team": "ops" } });
     let keys = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys";
-    admin.post(keys, &made).await.good();
+    admin.post(keys, &created).await.ok();
     for (path, kind, name) in [
         ("users/bob", "UserAccessKeys", "bob"),
         ("teams/ops", "TeamAccessKeys", "ops-ci"),
     ] {
         let path = format!("{API}/{path}/accesskeys");
-        until("he may look", async || bob.get(&path).await.code == 200).await;
-        let told = bob.get(&path).await.good();
-        assert_eq!(told["kind"], kind);
-        let shown = told["accessKeys"].as_array().unwrap();
-        assert_eq!(shown.len(), 1, "{told}");
+        until("bob may list the keys", async || bob.get(&path).await.code == 200).await;
+        let permissions = bob.get(&path).await.ok();
+        assert_eq!(permissions["kind"], kind);
+        let shown = permissions["accessKeys"].as_array().unwrap();
+        assert_eq!(shown.len(), 1, "{permissions}");
         assert_eq!(shown[0]["metadata"]["name"], name);
         assert_eq!(shown[0]["kind"], "OwnedAccessKey");
-        assert!(!told.to_string().to_lowercase().contains("sha256"), "{told}");
-        assert!(shown[0]["spec"].get("key").is_none(), "{told}");
+        assert!(
+            !permissions.to_string().to_lowercase().contains("sha256"),
+            "{permissions}"
+        );
+        assert!(shown[0]["spec"].get("key").is_none(), "{permissions}");
         eve.get(&path).await.fails(403);
-        admin.get(&path).await.good();
+        admin.get(&path).await.ok();
     }
     admin.get(&format!("{API}/teams/none/accesskeys")).await.fails(404);
 }

@@ -1,4 +1,5 @@
-//! The real helm 4 with a chart of our own kinds, and client-go's informers in protobuf. Left out where they are not built.
+//! Tests with the real Helm 4 and a chart of Hanse's kinds, and with client-go informers over protobuf. Skipped if the
+//! binaries have not been built.
 
 use crate::kubectl::{Kubectl, client};
 use crate::world::{API, Client, World, soon};
@@ -35,13 +36,13 @@ metadata: {name: "{{ .Release.Name }}-notes", namespace: p-default}
 data: {title: {{ .Values.title | quote }}}
 "#;
 
-/// Does what the controller of tenant clusters does: lets one go that is to go.
-async fn take_down(client: Client, path: String) {
+/// Stands in for the tenant cluster controller: removes the finalizers once the cluster is terminating.
+async fn finalize_when_deleted(client: Client, path: String) {
     loop {
-        let there = client.get(&path).await.json();
-        if there["metadata"]["deletionTimestamp"].is_string() {
+        let existing = client.get(&path).await.json();
+        if existing["metadata"]["deletionTimestamp"].is_string() {
             let free = json!({ "metadata": { "finalizers": null } });
-            client.merge(&path, &free).await.good();
+            client.merge(&path, &free).await.ok();
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -49,7 +50,7 @@ async fn take_down(client: Client, path: String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_chart_of_our_kinds_comes_changes_goes_back_and_goes() {
+async fn helm_installs_upgrades_rolls_back_and_uninstalls_a_chart() {
     let world = World::start().await;
     let (Some(program), Some(helm)) = (
         client("helm"),
@@ -69,28 +70,26 @@ async fn a_chart_of_our_kinds_comes_changes_goes_back_and_goes() {
             "teams/shop-devs",
             "namespaces/p-shop/virtualclusterinstances/web",
         ] {
-            titles.push(admin.get(&format!("{API}/{path}")).await.good()["spec"]["displayName"].clone());
+            titles.push(admin.get(&format!("{API}/{path}")).await.ok()["spec"]["displayName"].clone());
         }
         titles
     };
     let bad = ["install", "shop", chart, "--set", "title=A", "--namespace", "p-none"];
-    assert!(helm.bad(&bad).await.contains("not found"));
-    helm.good(&["install", "shop", chart, "--set", "title=One,web=yes"])
-        .await;
+    assert!(helm.fails(&bad).await.contains("not found"));
+    helm.ok(&["install", "shop", chart, "--set", "title=One,web=yes"]).await;
     assert_eq!(title().await, ["One"; 3]);
-    helm.good(&["upgrade", "shop", chart, "--set", "title=Two,web=yes"])
-        .await;
+    helm.ok(&["upgrade", "shop", chart, "--set", "title=Two,web=yes"]).await;
     assert_eq!(title().await, ["Two"; 3]);
-    helm.good(&["rollback", "shop", "1"]).await;
+    helm.ok(&["rollback", "shop", "1"]).await;
     assert_eq!(title().await, ["One"; 3]);
-    let history = helm.good(&["history", "shop", "--output", "json"]).await;
+    let history = helm.ok(&["history", "shop", "--output", "json"]).await;
     assert!(history.contains("Rollback to 1"), "{history}");
-    assert!(helm.good(&["list"]).await.contains("deployed"));
+    assert!(helm.ok(&["list"]).await.contains("deployed"));
     let tenant = format!("{API}/namespaces/p-shop/virtualclusterinstances/web");
-    let down = tokio::spawn(take_down(admin.clone(), tenant.clone()));
-    // Helm takes a project away before what is in it, and waits for all.
-    helm.good(&["uninstall", "shop", "--wait"]).await;
-    soon(down).await.unwrap();
+    let finalizer = tokio::spawn(finalize_when_deleted(admin.clone(), tenant.clone()));
+    // Helm deletes the project before its contents, and waits for all of them.
+    helm.ok(&["uninstall", "shop", "--wait"]).await;
+    soon(finalizer).await.unwrap();
     for path in [
         &tenant,
         &format!("{API}/projects/shop"),
@@ -101,16 +100,16 @@ async fn a_chart_of_our_kinds_comes_changes_goes_back_and_goes() {
     let releases = admin
         .get("/kubernetes/management/api/v1/namespaces/p-default/secrets")
         .await;
-    assert_eq!(releases.good()["items"], json!([]));
+    assert_eq!(releases.ok()["items"], json!([]));
 }
 
-/// The next line that holds all of `words`.
-async fn heard(lines: &mut Lines<BufReader<ChildStdout>>, words: &[&str]) {
-    heard_all(lines, &[words]).await;
+/// Reads until a line contains all of `words`.
+async fn expect_line(lines: &mut Lines<BufReader<ChildStdout>>, words: &[&str]) {
+    expect_lines(lines, &[words]).await;
 }
 
-/// The same of several lines, in whatever order they come.
-async fn heard_all(lines: &mut Lines<BufReader<ChildStdout>>, wanted: &[&[&str]]) {
+/// Reads until each entry of `wanted` has matched a line, in any order.
+async fn expect_lines(lines: &mut Lines<BufReader<ChildStdout>>, wanted: &[&[&str]]) {
     let mut wanted = wanted.to_vec();
     let wait = async {
         while !wanted.is_empty() {
@@ -122,7 +121,7 @@ async fn heard_all(lines: &mut Lines<BufReader<ChildStdout>>, wanted: &[&[&str]]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn informers_that_take_protobuf_only_follow_kubernetes_own_kinds() {
+async fn protobuf_informers_watch_built_in_kinds() {
     let world = World::start().await;
     let key = access_key("admin", "admin-secret");
     let (Some(program), Some(informer)) = (client("informer"), Kubectl::new(&world, &key)) else {
@@ -131,21 +130,21 @@ async fn informers_that_take_protobuf_only_follow_kubernetes_own_kinds() {
     let admin = world.admin();
     let core = "/kubernetes/management/api/v1/namespaces/p-default";
     let map = json!({ "metadata": { "name": "before" }, "data": { "a": "b" } });
-    admin.post(&format!("{core}/configmaps"), &map).await.good();
+    admin.post(&format!("{core}/configmaps"), &map).await.ok();
     let informer = informer.with(program);
     let mut child = informer.command(&["--typed", "p-default"]).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    // A cache may have everything before its handlers were told of it.
-    heard_all(&mut lines, &[&["add", "ConfigMap", "before"], &["synced"]]).await;
+    // The cache may report that it is synced before its handlers have run.
+    expect_lines(&mut lines, &[&["add", "ConfigMap", "before"], &["synced"]]).await;
     let secret = json!({ "metadata": { "name": "later" }, "stringData": { "a": "b" } });
-    admin.post(&format!("{core}/secrets"), &secret).await.good();
-    heard(&mut lines, &["add", "Secret", "later"]).await;
+    admin.post(&format!("{core}/secrets"), &secret).await.ok();
+    expect_line(&mut lines, &["add", "Secret", "later"]).await;
     admin
         .merge(&format!("{core}/configmaps/before"), &json!({ "data": { "a": "c" } }))
         .await
-        .good();
-    heard(&mut lines, &["update", "ConfigMap", "before"]).await;
-    admin.delete(&format!("{core}/configmaps/before")).await.good();
-    heard(&mut lines, &["delete", "ConfigMap", "before"]).await;
+        .ok();
+    expect_line(&mut lines, &["update", "ConfigMap", "before"]).await;
+    admin.delete(&format!("{core}/configmaps/before")).await.ok();
+    expect_line(&mut lines, &["delete", "ConfigMap", "before"]).await;
     child.kill().await.unwrap();
 }

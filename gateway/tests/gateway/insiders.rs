@@ -1,27 +1,27 @@
-//! Who is who inside tenant clusters: `kubectl --as` by those who rule one.
+//! Tests of impersonation inside tenant clusters (`kubectl --as`) by their administrators.
 
 use crate::world::{API, Client, DEMO, World};
 use hanse_api::kinds::{TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use serde_json::json;
 
-async fn person(world: &World, name: &str) -> Client {
+async fn create_user(world: &World, name: &str) -> Client {
     world.user(name, &[]).await;
     world.key(name, name).await;
     world.client(Some(access_key(name, &format!("{name}-secret"))))
 }
 
-/// Somebody else for one request.
+/// Lists pods with the given impersonation headers, and returns the status code.
 async fn pods(client: &Client, headers: &[(&str, &str)]) -> u16 {
     let path = format!("{DEMO}/api/v1/pods");
-    let answer = client.send(client.request("GET", &path, headers, "")).await;
-    answer.code.as_u16()
+    let response = client.send(client.request("GET", &path, headers, "")).await;
+    response.code.as_u16()
 }
 
 #[tokio::test]
-async fn whoever_rules_a_tenant_cluster_may_be_anybody_there() {
+async fn tenant_admin_can_impersonate_only_inside_the_cluster() {
     let world = World::start().await;
-    let (bob, eve) = (world.bob(), person(&world, "eve").await);
+    let (bob, eve) = (world.bob(), create_user(&world, "eve").await);
     world.user("ann", &[]).await;
     world.put(&TEAMS, "", "ops", json!({ "users": ["eve", "ann"] })).await;
     let spec = json!({
@@ -44,15 +44,15 @@ async fn whoever_rules_a_tenant_cluster_may_be_anybody_there() {
     ];
     assert_eq!(seen(), (builder.to_owned(), accounts.map(str::to_owned).to_vec()));
 
-    // Who comes in as well is there with her role; what the others are elsewhere is not told.
+    // A user with access to the cluster gets their role and teams. The teams of other users are not revealed.
     assert_eq!(pods(&bob, &[("impersonate-user", "eve")]).await, 200);
-    let hers = [
+    let eve_groups = [
         "loft:team:ops",
         "system:authenticated",
         "loft:user:eve",
         "hanse:tenant-role:edit",
     ];
-    assert_eq!(seen(), ("eve".to_owned(), hers.map(str::to_owned).to_vec()));
+    assert_eq!(seen(), ("eve".to_owned(), eve_groups.map(str::to_owned).to_vec()));
     assert_eq!(pods(&bob, &[("impersonate-user", "ann")]).await, 200);
     assert_eq!(seen(), ("ann".to_owned(), vec!["system:authenticated".to_owned()]));
 
@@ -61,7 +61,7 @@ async fn whoever_rules_a_tenant_cluster_may_be_anybody_there() {
     for reserved in ["system:masters", "hanse:tenant-admins"] {
         assert_eq!(pods(&bob, &group(reserved)).await, 403, "{reserved}");
     }
-    // She may not everything there, and he nothing of it elsewhere.
+    // Eve is not an administrator of the cluster, and Bob cannot impersonate outside it.
     assert_eq!(pods(&eve, &[("impersonate-user", builder)]).await, 403);
     for path in [
         format!("{API}/projects"),

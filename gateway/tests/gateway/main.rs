@@ -1,4 +1,4 @@
-//! Tests that run a real gateway: TLS and sockets on loopback, the registry in memory, an agent in the same process.
+//! Integration tests of a real gateway, with TLS on loopback, an in-memory store and an in-process agent.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! Kinds that Kubernetes has itself: who may, how much, what becomes of them with their project, and what those of RBAC show.
+//! Tests of built-in Kubernetes kinds: authorization, quotas, lifecycle, and the read-only RBAC views.
 
 use crate::world::{API, World, soon};
 use futures::future::join_all;
@@ -18,76 +18,76 @@ const SECRETS: KindName = KindName {
 };
 
 #[tokio::test]
-async fn secrets_are_sealed_and_what_is_no_field_is_not_kept() {
+async fn secrets_are_sealed_and_unknown_fields_are_dropped() {
     let world = World::start().await;
     let admin = world.admin();
     let path = format!("{CORE}/secrets");
-    // A misspelt field would otherwise be in the log in clear.
+    // If it were stored, a misspelt field would reach the Raft log in plaintext.
     let body = json!({
         "metadata": { "name": "s" }, "stringData": { "token": "canary-91" }, "dta": { "token": "canary-92" }, "type": "x",
     });
-    let made = admin.post(&path, &body).await;
+    let created = admin.post(&path, &body).await;
     assert!(
-        made.headers["warning"]
+        created.headers["warning"]
             .to_str()
             .unwrap()
             .contains("unknown field \\\"dta\\\"")
     );
-    assert_eq!(made.good()["data"], json!({ "token": "Y2FuYXJ5LTkx" }));
+    assert_eq!(created.ok()["data"], json!({ "token": "Y2FuYXJ5LTkx" }));
     let stored = world.objects.get(&ObjectKey::new(&SECRETS, "p-default", "s")).await;
     let text = String::from_utf8(stored.unwrap().unwrap().value.to_vec()).unwrap();
     assert!(!text.contains("canary") && !text.contains("Y2FuYXJ5"), "{text}");
-    let selected = |of: &str| format!("{path}?fieldSelector=type%3D{of}");
+    let selected = |secret_type: &str| format!("{path}?fieldSelector=type%3D{secret_type}");
     assert_eq!(
-        admin.get(&selected("x")).await.good()["items"][0]["data"],
+        admin.get(&selected("x")).await.ok()["items"][0]["data"],
         json!({ "token": "Y2FuYXJ5LTkx" })
     );
-    assert_eq!(admin.get(&selected("y")).await.good()["items"], json!([]));
+    assert_eq!(admin.get(&selected("y")).await.ok()["items"], json!([]));
     let other = admin.get(&format!("{path}?fieldSelector=reason%3Dx")).await.fails(400);
     assert_eq!(other["message"], "field label not supported: reason");
-    // Whoever reads it is in the audit trail, as with secrets of a project.
-    let trail = admin.get(&format!("{API}/events")).await.good().to_string();
+    // Reads are audited, as for project secrets.
+    let audit_log = admin.get(&format!("{API}/events")).await.ok().to_string();
     assert!(
-        trail.contains("\"verb\":\"list\"") && !trail.contains("canary"),
-        "{trail}"
+        audit_log.contains("\"verb\":\"list\"") && !audit_log.contains("canary"),
+        "{audit_log}"
     );
 }
 
 #[tokio::test]
-async fn what_a_namespace_may_hold_is_bounded() {
+async fn namespace_storage_quota_is_enforced() {
     let world = World::start().await;
     let admin = world.admin();
     let path = format!("{CORE}/configmaps");
     let map = |name: &str, size: usize| json!({ "metadata": { "name": name }, "data": { "a": "x".repeat(size) } });
-    let mut made = 0;
-    let refused = loop {
-        let answer = admin.post(&path, &map(&format!("m{made}"), 1_000_000)).await;
-        if !answer.code.is_success() {
-            break answer;
+    let mut created = 0;
+    let rejected = loop {
+        let response = admin.post(&path, &map(&format!("m{created}"), 1_000_000)).await;
+        if !response.code.is_success() {
+            break response;
         }
-        made += 1;
-        assert!(made < 40, "there is no end to it");
+        created += 1;
+        assert!(created < 40, "the quota was not enforced");
     };
     assert!(
-        refused.fails(403)["message"]
+        rejected.fails(403)["message"]
             .as_str()
             .unwrap()
             .contains("exceeded quota")
     );
-    assert!(made > 30, "{made}");
-    admin.post(&path, &map("small", 100)).await.good();
+    assert!(created > 30, "{created}");
+    admin.post(&path, &map("small", 100)).await.ok();
     let grown = json!({ "data": { "b": "x".repeat(900_000) } });
     admin.merge(&format!("{path}/small"), &grown).await.fails(403);
     admin
         .merge(&format!("{path}/m0"), &json!({ "data": { "a": "x" } }))
         .await
-        .good();
-    admin.merge(&format!("{path}/small"), &grown).await.good();
+        .ok();
+    admin.merge(&format!("{path}/small"), &grown).await.ok();
 }
 
-/// However many come at once.
+/// The limit applies however many creations run concurrently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn creations_at_the_same_time_do_not_go_over_the_limit() {
+async fn concurrent_creations_do_not_exceed_the_limit() {
     const LIMIT: usize = 1000;
     let world = World::start().await;
     let admin = world.admin();
@@ -97,7 +97,7 @@ async fn creations_at_the_same_time_do_not_go_over_the_limit() {
         plural: "configmaps",
         ..SECRETS
     };
-    let there: Vec<Op> = (0..LIMIT - 10)
+    let existing: Vec<Op> = (0..LIMIT - 10)
         .map(|n| Op::Create {
             key: ObjectKey::new(&maps, "p-default", format!("there-{n}")),
             value: json!({ "metadata": { "name": format!("there-{n}") } })
@@ -105,7 +105,7 @@ async fn creations_at_the_same_time_do_not_go_over_the_limit() {
                 .into(),
         })
         .collect();
-    for ops in there.chunks(100) {
+    for ops in existing.chunks(100) {
         world.objects.commit(ops.to_vec()).await.unwrap();
     }
     let make = async |n: usize| {
@@ -115,27 +115,27 @@ async fn creations_at_the_same_time_do_not_go_over_the_limit() {
             .code
     };
     let codes = join_all((0..40).map(make)).await;
-    let made = codes.iter().filter(|code| **code == 201).count();
-    assert!((1..=10).contains(&made), "{codes:?}");
+    let created = codes.iter().filter(|code| **code == 201).count();
+    assert!((1..=10).contains(&created), "{codes:?}");
     assert!(
         codes.iter().all(|code| [201, 403, 409].contains(&code.as_u16())),
         "{codes:?}"
     );
-    for n in 100..110 - made {
+    for n in 100..110 - created {
         assert_eq!(make(n).await, 201);
     }
     assert_eq!(make(200).await, 403);
-    let all = admin.get(&path).await.good();
+    let all = admin.get(&path).await.ok();
     assert_eq!(all["items"].as_array().unwrap().len(), LIMIT);
 }
 
 #[tokio::test]
-async fn they_are_for_administrators_of_the_project_and_nobody_else() {
+async fn built_in_kinds_are_limited_to_project_admins() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
     let path = format!("{CORE}/secrets");
     let secret = |name: &str| json!({ "metadata": { "name": name }, "stringData": { "a": "b" } });
-    admin.post(&path, &secret("s")).await.good();
+    admin.post(&path, &secret("s")).await.ok();
     for role in ["viewer", "user"] {
         let member = json!({ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") });
         world
@@ -149,34 +149,31 @@ async fn they_are_for_administrators_of_the_project_and_nobody_else() {
     world
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
-    bob.post(&path, &secret("his")).await.good();
-    assert_eq!(bob.get(&path).await.good()["items"].as_array().unwrap().len(), 2);
+    bob.post(&path, &secret("his")).await.ok();
+    assert_eq!(bob.get(&path).await.ok()["items"].as_array().unwrap().len(), 2);
     let elsewhere = |namespace: &str| format!("{ROOT}/api/v1/namespaces/{namespace}/secrets");
     bob.post(&elsewhere("vcluster-platform"), &secret("x")).await.fails(403);
-    admin.post(&elsewhere("vcluster-platform"), &secret("x")).await.good();
+    admin.post(&elsewhere("vcluster-platform"), &secret("x")).await.ok();
     let missing = admin.post(&elsewhere("kube-system"), &secret("x")).await.fails(404);
     assert_eq!(missing["message"], "namespaces \"kube-system\" not found");
     admin.post(&elsewhere("p-none"), &secret("x")).await.fails(404);
 }
 
-/// What controllers write all the time is not in the trail, and does not push out what is.
+/// Frequent controller writes are not audited, so they do not push other events out of the log.
 #[tokio::test]
 async fn renewals_of_leases_are_not_audited() {
     let world = World::start().await;
     let admin = world.admin();
     let leases = format!("{ROOT}/apis/coordination.k8s.io/v1/namespaces/p-default/leases");
-    admin
-        .post(&leases, &json!({ "metadata": { "name": "l" } }))
-        .await
-        .good();
+    admin.post(&leases, &json!({ "metadata": { "name": "l" } })).await.ok();
     admin
         .merge(&format!("{leases}/l"), &json!({ "spec": { "holderIdentity": "x" } }))
         .await
-        .good();
+        .ok();
     let map = json!({ "metadata": { "name": "m" } });
-    admin.post(&format!("{CORE}/configmaps"), &map).await.good();
-    let trail = admin.get(&format!("{API}/events")).await.good();
-    let resources: Vec<&str> = trail["items"]
+    admin.post(&format!("{CORE}/configmaps"), &map).await.ok();
+    let audit_log = admin.get(&format!("{API}/events")).await.ok();
+    let resources: Vec<&str> = audit_log["items"]
         .as_array()
         .unwrap()
         .iter()
@@ -186,7 +183,7 @@ async fn renewals_of_leases_are_not_audited() {
 }
 
 #[tokio::test]
-async fn kinds_of_rbac_show_who_may_what_and_give_nothing() {
+async fn rbac_kinds_are_read_only_views() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
     let template = json!({
@@ -196,25 +193,19 @@ async fn kinds_of_rbac_show_who_may_what_and_give_nothing() {
             "clusterRoleTemplate": { "rules": [{ "apiGroups": ["*"], "resources": ["*"], "verbs": ["list"] }] },
         },
     });
-    admin
-        .post(&format!("{API}/clusterroletemplates"), &template)
-        .await
-        .good();
+    admin.post(&format!("{API}/clusterroletemplates"), &template).await.ok();
     let team = json!({ "metadata": { "name": "ops" }, "spec": { "clusterRoles": [{ "name": "auditor" }] } });
-    admin.post(&format!("{API}/teams"), &team).await.good();
+    admin.post(&format!("{API}/teams"), &team).await.ok();
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
     world
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
-    let role = admin.get(&format!("{RBAC}/clusterroles/auditor")).await.good();
+    let role = admin.get(&format!("{RBAC}/clusterroles/auditor")).await.ok();
     assert_eq!(role["rules"][0]["verbs"], json!(["list"]));
-    let binding = admin.get(&format!("{RBAC}/clusterrolebindings/auditor")).await.good();
+    let binding = admin.get(&format!("{RBAC}/clusterrolebindings/auditor")).await.ok();
     assert_eq!(binding["subjects"][0]["name"], "loft:team:ops");
-    // He sees who is in his project, and nothing beyond.
-    let mine = bob
-        .get(&format!("{RBAC}/namespaces/p-default/rolebindings"))
-        .await
-        .good();
+    // A project administrator sees that project's bindings, and no others.
+    let mine = bob.get(&format!("{RBAC}/namespaces/p-default/rolebindings")).await.ok();
     assert_eq!(mine["items"][0]["subjects"][0]["name"], "bob");
     bob.get(&format!("{RBAC}/clusterrolebindings")).await.fails(403);
     bob.get(&format!("{RBAC}/rolebindings")).await.fails(403);
@@ -235,11 +226,11 @@ async fn kinds_of_rbac_show_who_may_what_and_give_nothing() {
 }
 
 #[tokio::test]
-async fn definitions_can_be_followed() {
+async fn custom_resource_definitions_can_be_watched() {
     let world = World::start().await;
     let admin = world.admin();
     let path = format!("{ROOT}/apis/apiextensions.k8s.io/v1/customresourcedefinitions");
-    let list = admin.get(&path).await.good();
+    let list = admin.get(&path).await.ok();
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
     let streamed = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut watch = admin.watch(&format!("{path}?{streamed}")).await;
@@ -256,7 +247,7 @@ async fn definitions_can_be_followed() {
         names.push(event["object"]["metadata"]["name"].clone());
     }
     assert_eq!(names.len(), list["items"].as_array().unwrap().len());
-    // From there on nothing comes, and the watch ends when it is told to.
+    // No events follow, and the watch ends at its timeout.
     let mut quiet = admin
         .watch(&format!("{path}?watch=1&resourceVersion={revision}&timeoutSeconds=1"))
         .await;

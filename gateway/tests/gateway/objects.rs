@@ -1,4 +1,4 @@
-//! Objects of the management API: made, read, changed and deleted as Kubernetes does.
+//! Tests that the management API creates, reads, updates and deletes objects as Kubernetes does.
 
 use crate::world::{API, World, soon};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
@@ -14,34 +14,35 @@ fn named(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn the_life_of_an_object() {
+async fn object_lifecycle() {
     let world = World::start().await;
     let admin = world.admin();
-    let made = admin.post(PROJECTS, &json!({ "metadata": { "name": "a", "uid": "forged", "creationTimestamp": null }, "spec": { "displayName": "A", "extra": { "kept": 1 } }, "status": { "forged": true } })).await;
-    assert_eq!(made.code, 201);
-    let made = made.json();
+    let created = admin.post(PROJECTS, &json!({ "metadata": { "name": "a", "uid": "forged", "creationTimestamp": null }, "spec": { "displayName": "A", "extra": { "kept": 1 } }, "status": { "forged": true } })).await;
+    assert_eq!(created.code, 201);
+    let created = created.json();
     assert_eq!(
-        (&made["kind"], &made["apiVersion"]),
+        (&created["kind"], &created["apiVersion"]),
         (&json!("Project"), &json!("management.loft.sh/v1"))
     );
-    assert_eq!(made["metadata"]["generation"], 1);
-    assert_ne!(made["metadata"]["uid"], "forged");
-    assert_eq!(made["spec"]["extra"]["kept"], 1, "fields of others are kept");
-    assert!(made.get("status").is_none());
+    assert_eq!(created["metadata"]["generation"], 1);
+    assert_ne!(created["metadata"]["uid"], "forged");
+    assert_eq!(created["spec"]["extra"]["kept"], 1, "fields of others are kept");
+    assert!(created.get("status").is_none());
     admin.post(PROJECTS, &named("a")).await.fails(409);
-    let got = admin.get(&format!("{PROJECTS}/a")).await.good();
-    assert_eq!(got, made);
+    let got = admin.get(&format!("{PROJECTS}/a")).await.ok();
+    assert_eq!(got, created);
     let mut changed = got.clone();
     changed["spec"]["displayName"] = "B".into();
-    let put = admin.put(&format!("{PROJECTS}/a"), &changed).await.good();
+    let put = admin.put(&format!("{PROJECTS}/a"), &changed).await.ok();
     assert_eq!(put["metadata"]["generation"], 2);
     let conflict = admin.put(&format!("{PROJECTS}/a"), &changed).await.fails(409);
     assert_eq!(conflict["reason"], "Conflict");
-    // Without a revision it could undo what others changed; one that changes nothing writes nothing.
+    // An update without a `resourceVersion` could undo concurrent changes, so it is rejected. A no-op update writes
+    // nothing.
     changed["metadata"].as_object_mut().unwrap().remove("resourceVersion");
     let unbound = admin.put(&format!("{PROJECTS}/a"), &changed).await.fails(422);
     assert_eq!(unbound["details"]["causes"][0]["field"], "metadata.resourceVersion");
-    let same = admin.put(&format!("{PROJECTS}/a"), &put).await.good();
+    let same = admin.put(&format!("{PROJECTS}/a"), &put).await.ok();
     assert_eq!(same["metadata"]["resourceVersion"], put["metadata"]["resourceVersion"]);
     let patched = admin
         .merge(
@@ -49,13 +50,13 @@ async fn the_life_of_an_object() {
             &json!({ "metadata": { "labels": { "x": "1" } }, "spec": { "extra": null } }),
         )
         .await
-        .good();
+        .ok();
     assert_eq!(patched["metadata"]["labels"]["x"], "1");
     assert!(patched["spec"].get("extra").is_none());
-    let deleted = admin.delete(&format!("{PROJECTS}/a")).await.good();
+    let deleted = admin.delete(&format!("{PROJECTS}/a")).await.ok();
     assert_eq!(
         (&deleted["status"], &deleted["details"]["uid"]),
-        (&json!("Success"), &made["metadata"]["uid"])
+        (&json!("Success"), &created["metadata"]["uid"])
     );
     let gone = admin.get(&format!("{PROJECTS}/a")).await.fails(404);
     assert_eq!(gone["message"], "projects.management.loft.sh \"a\" not found");
@@ -72,7 +73,7 @@ async fn status_is_written_through_its_endpoint_only() {
             &json!({ "status": { "phase": "Initialized", "online": true }, "spec": { "displayName": "no" } }),
         )
         .await
-        .good();
+        .ok();
     assert_eq!(status["status"]["phase"], "Initialized");
     assert!(status["spec"].get("displayName").is_none());
     let main = admin
@@ -81,7 +82,7 @@ async fn status_is_written_through_its_endpoint_only() {
             &json!({ "status": { "phase": "Failed" }, "spec": { "displayName": "yes" } }),
         )
         .await
-        .good();
+        .ok();
     assert_eq!(main["status"]["phase"], "Initialized");
     assert_eq!(main["spec"]["displayName"], "yes");
     admin
@@ -91,22 +92,22 @@ async fn status_is_written_through_its_endpoint_only() {
 }
 
 #[tokio::test]
-async fn bad_input_is_named() {
+async fn invalid_input_is_rejected_and_names_the_field() {
     let world = World::start().await;
     let admin = world.admin();
-    let fault = |answer: Value| answer["details"]["causes"][0]["field"].as_str().unwrap().to_owned();
+    let invalid_field = |response: Value| response["details"]["causes"][0]["field"].as_str().unwrap().to_owned();
     assert_eq!(
-        fault(admin.post(PROJECTS, &named("Not_A_Label")).await.fails(422)),
+        invalid_field(admin.post(PROJECTS, &named("Not_A_Label")).await.fails(422)),
         "metadata.name"
     );
     assert_eq!(
-        fault(admin.post(PROJECTS, &json!({})).await.fails(422)),
+        invalid_field(admin.post(PROJECTS, &json!({})).await.fails(422)),
         "metadata.name"
     );
     let nodes = json!({ "metadata": { "name": "x", "annotations": { "hanse.dev/simulated-nodes": "many" } } });
-    assert!(fault(admin.post(VCIS, &nodes).await.fails(422)).contains("simulated-nodes"));
+    assert!(invalid_field(admin.post(VCIS, &nodes).await.fails(422)).contains("simulated-nodes"));
     assert_eq!(
-        fault(
+        invalid_field(
             admin
                 .post(
                     PROJECTS,
@@ -118,7 +119,7 @@ async fn bad_input_is_named() {
         "spec"
     );
     assert_eq!(
-        fault(
+        invalid_field(
             admin
                 .put(
                     &format!("{PROJECTS}/default"),
@@ -169,7 +170,7 @@ async fn bad_input_is_named() {
         .fails(413);
     send("application/yaml", "metadata:\n  name: from-yaml\n".into())
         .await
-        .good();
+        .ok();
     let patch = async |media: &str, body: &str| {
         let path = format!("{PROJECTS}/default");
         admin
@@ -190,7 +191,7 @@ async fn bad_input_is_named() {
         "[{\"op\":\"add\",\"path\":\"/spec/displayName\",\"value\":\"j\"}]",
     )
     .await
-    .good();
+    .ok();
     admin.get(&format!("{PROJECTS}?resourceVersion=abc")).await.fails(400);
     admin.get(&format!("{PROJECTS}?labelSelector=a%20b")).await.fails(400);
     admin
@@ -198,7 +199,10 @@ async fn bad_input_is_named() {
         .await
         .fails(400);
     let some = format!("{PROJECTS}?dryRun=Some");
-    assert_eq!(fault(admin.post(&some, &named("dry")).await.fails(422)), "dryRun");
+    assert_eq!(
+        invalid_field(admin.post(&some, &named("dry")).await.fails(422)),
+        "dryRun"
+    );
     admin
         .get("/kubernetes/management/apis/management.loft.sh/v2/projects")
         .await
@@ -229,73 +233,73 @@ async fn tenants_need_their_project_and_projects_outlive_their_tenants() {
         .post(&VCIS.replace("p-default", "kube-system"), &named("x"))
         .await
         .fails(404);
-    let made = admin.post(VCIS, &named("x")).await.good();
-    assert_eq!(made["metadata"]["finalizers"][0], "hanse.dev/tenant");
-    assert_eq!(made["spec"]["owner"]["user"], "admin");
-    admin.post(VCIS, &named("y")).await.good();
-    // A finalizer keeps a tenant until somebody takes it away.
-    let marked = admin.delete(&format!("{VCIS}/x")).await.good();
+    let created = admin.post(VCIS, &named("x")).await.ok();
+    assert_eq!(created["metadata"]["finalizers"][0], "hanse.dev/tenant");
+    assert_eq!(created["spec"]["owner"]["user"], "admin");
+    admin.post(VCIS, &named("y")).await.ok();
+    // A finalizer keeps the tenant cluster until it is removed.
+    let marked = admin.delete(&format!("{VCIS}/x")).await.ok();
     assert!(marked["metadata"]["deletionTimestamp"].is_string());
-    admin.delete(&format!("{VCIS}/x")).await.good();
+    admin.delete(&format!("{VCIS}/x")).await.ok();
     let more = json!({ "metadata": { "finalizers": ["hanse.dev/tenant", "other.dev/x"] } });
     admin.merge(&format!("{VCIS}/x"), &more).await.fails(422);
     admin
         .merge(&format!("{VCIS}/x"), &json!({ "metadata": { "finalizers": null } }))
         .await
-        .good();
+        .ok();
     admin.get(&format!("{VCIS}/x")).await.fails(404);
     admin
         .merge(&format!("{VCIS}/y"), &json!({ "metadata": { "finalizers": [] } }))
         .await
-        .good();
-    admin.delete(&format!("{VCIS}/y")).await.good();
+        .ok();
+    admin.delete(&format!("{VCIS}/y")).await.ok();
     world.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo").await;
-    admin.delete(&format!("{PROJECTS}/default")).await.good();
+    admin.delete(&format!("{PROJECTS}/default")).await.ok();
     admin.post(VCIS, &named("z")).await.fails(404);
 }
 
-/// However creations of tenants and the deletion of their project interleave: there is never a tenant without a project, and the
-/// project goes.
+/// However a tenant's creation interleaves with its project's deletion, no tenant is left without a project, and the
+/// project is eventually deleted.
 #[tokio::test]
 async fn no_race_leaves_a_tenant_without_its_project() {
     let world = World::start().await;
     for round in 0..15 {
         let (admin, other) = (world.admin(), world.admin());
         let project = format!("race-{round}");
-        admin.post(PROJECTS, &named(&project)).await.good();
+        admin.post(PROJECTS, &named(&project)).await.ok();
         let vcis = VCIS.replace("p-default", &format!("p-{project}"));
         let (path, tenant) = (format!("{PROJECTS}/{project}"), named("t"));
         let (deleted, created) = tokio::join!(admin.delete(&path), other.post(&vcis, &tenant));
-        let waits = deleted.good()["metadata"]["deletionTimestamp"].is_string();
+        let waits = deleted.ok()["metadata"]["deletionTimestamp"].is_string();
         assert!([201, 403, 404].contains(&created.code.as_u16()), "{created:?}");
         assert_eq!(created.code == 201, waits, "{created:?} {deleted:?}");
         if waits {
             let free = json!({ "metadata": { "finalizers": null } });
             let tenant = format!("{vcis}/t");
             soon(async {
-                while !admin.get(&tenant).await.good()["metadata"]["deletionTimestamp"].is_string() {
+                while !admin.get(&tenant).await.ok()["metadata"]["deletionTimestamp"].is_string() {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             })
             .await;
-            admin.merge(&tenant, &free).await.good();
+            admin.merge(&tenant, &free).await.ok();
         }
-        admin.gone(&path).await;
+        admin.wait_deleted(&path).await;
     }
 }
 
 #[tokio::test]
-async fn clusters_and_regions_in_use_stay() {
+async fn clusters_and_regions_in_use_cannot_be_deleted() {
     let world = World::start().await;
     let admin = world.admin();
     let regions = "/kubernetes/management/apis/hanse.dev/v1/regions";
     admin.delete(&format!("{API}/clusters/eu")).await.fails(409);
-    admin.post(regions, &named("north")).await.good();
+    admin.post(regions, &named("north")).await.ok();
     let cluster = json!({ "metadata": { "name": "n1", "annotations": { "hanse.dev/region": "north" } } });
-    admin.post(&format!("{API}/clusters"), &cluster).await.good();
+    admin.post(&format!("{API}/clusters"), &cluster).await.ok();
     admin.delete(&format!("{regions}/north")).await.fails(409);
-    admin.delete(&format!("{API}/clusters/n1")).await.good();
-    admin.delete(&format!("{regions}/north")).await.good();
+    admin.delete(&format!("{API}/clusters/n1")).await.ok();
+    admin.delete(&format!("{regions}/north")).await.ok();
 }
 
 #[tokio::test]
@@ -320,12 +324,12 @@ async fn preconditions_and_dry_runs() {
         .await
         .fails(409);
     world.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo").await;
-    delete("?dryRun=All", json!({})).await.good();
-    delete("", json!({ "dryRun": ["All"] })).await.good();
+    delete("?dryRun=All", json!({})).await.ok();
+    delete("", json!({ "dryRun": ["All"] })).await.ok();
     let dry = admin
         .post(&format!("{PROJECTS}?dryRun=All"), &named("ghost"))
         .await
-        .good();
+        .ok();
     assert!(dry["metadata"]["uid"].is_string());
     admin.get(&format!("{PROJECTS}/ghost")).await.fails(404);
     let dry = admin
@@ -334,19 +338,19 @@ async fn preconditions_and_dry_runs() {
             &json!({ "spec": { "displayName": "ghost" } }),
         )
         .await
-        .good();
+        .ok();
     assert_eq!(dry["spec"]["displayName"], "ghost");
-    assert!(admin.get(&path).await.good()["spec"].get("displayName").is_none());
+    assert!(admin.get(&path).await.ok()["spec"].get("displayName").is_none());
     let generated = admin
         .post(PROJECTS, &json!({ "metadata": { "generateName": "gen-" } }))
         .await
-        .good();
+        .ok();
     assert_eq!(generated["metadata"]["name"].as_str().unwrap().len(), 9);
-    delete("", json!({ "propagationPolicy": "Background" })).await.good();
+    delete("", json!({ "propagationPolicy": "Background" })).await.ok();
 }
 
 #[tokio::test]
-async fn lists_go_page_by_page_at_one_revision() {
+async fn paginated_list_is_consistent_at_one_revision() {
     let world = World::start().await;
     let admin = world.admin();
     for i in 0..7 {
@@ -357,7 +361,7 @@ async fn lists_go_page_by_page_at_one_revision() {
                 &json!({ "metadata": { "name": format!("n{i}"), "labels": labels } }),
             )
             .await
-            .good();
+            .ok();
     }
     let names = |list: &Value| -> Vec<String> {
         list["items"]
@@ -367,35 +371,30 @@ async fn lists_go_page_by_page_at_one_revision() {
             .map(|i| i["metadata"]["name"].as_str().unwrap().to_owned())
             .collect()
     };
-    let first = admin.get(&format!("{PROJECTS}?limit=3")).await.good();
+    let first = admin.get(&format!("{PROJECTS}?limit=3")).await.ok();
     assert_eq!(names(&first), ["default", "n0", "n1"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 5);
-    // What happens between two pages is not seen.
-    admin.delete(&format!("{PROJECTS}/n3")).await.good();
+    // Changes between two pages are not visible.
+    admin.delete(&format!("{PROJECTS}/n3")).await.ok();
     let token = first["metadata"]["continue"].as_str().unwrap();
-    let second = admin.get(&format!("{PROJECTS}?limit=3&continue={token}")).await.good();
+    let second = admin.get(&format!("{PROJECTS}?limit=3&continue={token}")).await.ok();
     assert_eq!(names(&second), ["n2", "n3", "n4"]);
     assert_eq!(
         second["metadata"]["resourceVersion"],
         first["metadata"]["resourceVersion"]
     );
     let token = second["metadata"]["continue"].as_str().unwrap();
-    let third = admin.get(&format!("{PROJECTS}?limit=3&continue={token}")).await.good();
+    let third = admin.get(&format!("{PROJECTS}?limit=3&continue={token}")).await.ok();
     assert_eq!(names(&third), ["n5", "n6"]);
     assert!(third["metadata"].get("continue").is_none());
     assert_eq!(
-        names(
-            &admin
-                .get(&format!("{PROJECTS}?labelSelector=parity%3Dodd"))
-                .await
-                .good()
-        ),
+        names(&admin.get(&format!("{PROJECTS}?labelSelector=parity%3Dodd")).await.ok()),
         ["n1", "n5"]
     );
     let one = admin
         .get(&format!("{PROJECTS}?limit=1&labelSelector=parity%3Dodd"))
         .await
-        .good();
+        .ok();
     assert_eq!(names(&one), ["n1"]);
     let token = one["metadata"]["continue"].as_str().unwrap();
     assert_eq!(
@@ -405,7 +404,7 @@ async fn lists_go_page_by_page_at_one_revision() {
                     "{PROJECTS}?limit=9&labelSelector=parity%3Dodd&continue={token}"
                 ))
                 .await
-                .good()
+                .ok()
         ),
         ["n5"]
     );
@@ -414,19 +413,19 @@ async fn lists_go_page_by_page_at_one_revision() {
             &admin
                 .get(&format!("{PROJECTS}?fieldSelector=metadata.name%3Dn2"))
                 .await
-                .good()
+                .ok()
         ),
         ["n2"]
     );
-    let floor = first["metadata"]["resourceVersion"].as_str().unwrap();
+    let first_revision = first["metadata"]["resourceVersion"].as_str().unwrap();
     assert_eq!(
         names(
             &admin
                 .get(&format!(
-                    "{PROJECTS}?resourceVersion={floor}&resourceVersionMatch=Exact"
+                    "{PROJECTS}?resourceVersion={first_revision}&resourceVersionMatch=Exact"
                 ))
                 .await
-                .good()
+                .ok()
         )
         .len(),
         8
@@ -454,7 +453,7 @@ async fn lists_go_page_by_page_at_one_revision() {
 }
 
 #[tokio::test]
-async fn forms_of_answers() {
+async fn content_negotiation_and_response_formats() {
     let world = World::start().await;
     let admin = world.admin();
     let accept = async |path: &str, form: &str| admin.send(admin.request("GET", path, &[("accept", form)], "")).await;
@@ -463,7 +462,7 @@ async fn forms_of_answers() {
         "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
     )
     .await
-    .good();
+    .ok();
     assert_eq!(table["kind"], "Table");
     assert_eq!(table["rows"][0]["cells"][0], "default");
     let partial = accept(
@@ -471,7 +470,7 @@ async fn forms_of_answers() {
         "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io",
     )
     .await
-    .good();
+    .ok();
     assert_eq!(partial["kind"], "PartialObjectMetadataList");
     accept(PROJECTS, "application/vnd.kubernetes.protobuf").await.fails(406);
     let discovery = accept(
@@ -485,29 +484,29 @@ async fn forms_of_answers() {
             .unwrap()
             .contains("apidiscovery")
     );
-    assert_eq!(discovery.good()["kind"], "APIGroupDiscoveryList");
+    assert_eq!(discovery.ok()["kind"], "APIGroupDiscoveryList");
     assert_eq!(
-        admin.get("/kubernetes/management/apis").await.good()["kind"],
+        admin.get("/kubernetes/management/apis").await.ok()["kind"],
         "APIGroupList"
     );
-    assert_eq!(admin.get("/kubernetes/management/version").await.good()["minor"], "36");
+    assert_eq!(admin.get("/kubernetes/management/version").await.ok()["minor"], "36");
     let namespace = admin
         .get("/kubernetes/management/api/v1/namespaces/p-default")
         .await
-        .good();
+        .ok();
     assert_eq!(namespace["status"]["phase"], "Active");
     assert_eq!(
         admin
             .get("/kubernetes/management/api/v1/namespaces/default/events")
             .await
-            .good()["items"],
+            .ok()["items"],
         json!([])
     );
-    let extended = admin.get(&format!("{VCIS}/demo?extended=true")).await.good();
+    let extended = admin.get(&format!("{VCIS}/demo?extended=true")).await.ok();
     assert_eq!(extended["status"]["canUse"], true);
-    let clusters = admin.get(&format!("{PROJECTS}/default/clusters")).await.good();
+    let clusters = admin.get(&format!("{PROJECTS}/default/clusters")).await.ok();
     assert_eq!(clusters["clusters"][0]["metadata"]["name"], "eu");
-    let h2 = admin.send_h2(admin.request("GET", PROJECTS, &[], "")).await.good();
+    let h2 = admin.send_h2(admin.request("GET", PROJECTS, &[], "")).await.ok();
     assert_eq!(h2["kind"], "ProjectList");
 }
 
@@ -515,11 +514,11 @@ async fn forms_of_answers() {
 async fn enrolment_tokens_are_shown_once_and_stored_hashed() {
     let world = World::start().await;
     let admin = world.admin();
-    let made = admin
+    let created = admin
         .post(&format!("{API}/clusters/eu/enrolmenttoken"), &json!({}))
         .await
-        .good();
-    let token = made["status"]["token"].as_str().unwrap();
+        .ok();
+    let token = created["status"]["token"].as_str().unwrap();
     let parts: Vec<&str> = token.split('.').collect();
     let [prefix, id, secret, pin] = parts[..] else {
         panic!("{token}")
@@ -568,25 +567,25 @@ impl hanse_gateway::ClusterStatus for OneServer {
         vec![server]
     }
 
-    fn awaits_agents(&self) -> bool {
+    fn is_awaiting_agents(&self) -> bool {
         false
     }
 
-    async fn remove(&self, _objects: &Objects, name: &str, id: u64) -> Result<(), hanse_gateway::ChangeFault> {
-        let refusal = format!("{name} has the id {id} and is the last");
-        Err(hanse_gateway::ChangeFault::Refused(refusal))
+    async fn remove(&self, _objects: &Objects, name: &str, id: u64) -> Result<(), hanse_gateway::MembershipError> {
+        let rejection = format!("{name} has the id {id} and is the last");
+        Err(hanse_gateway::MembershipError::Rejected(rejection))
     }
 
-    async fn relocate(&self, id: u64, address: &str) -> Result<(), hanse_gateway::ChangeFault> {
+    async fn update_peer_address(&self, id: u64, address: &str) -> Result<(), hanse_gateway::MembershipError> {
         match (id, address) {
             (9, "new:1") => Ok(()),
-            other => Err(hanse_gateway::ChangeFault::Refused(format!("{other:?} is taken"))),
+            other => Err(hanse_gateway::MembershipError::Rejected(format!("{other:?} is taken"))),
         }
     }
 }
 
 #[tokio::test]
-async fn servers_show_how_they_are_now() {
+async fn servers_report_live_status() {
     let world = World::with(|parts| parts.cluster_status = std::sync::Arc::new(OneServer)).await;
     for name in ["eu-1", "us-1"] {
         world
@@ -594,9 +593,12 @@ async fn servers_show_how_they_are_now() {
             .await;
     }
     let path = "/kubernetes/management/apis/hanse.dev/v1/servers";
-    let list = world.admin().get(path).await.good();
+    let list = world.admin().get(path).await.ok();
     assert_eq!(list["items"][0]["status"]["groups"][0]["role"], "Leader");
-    assert_eq!(list["items"][1]["status"]["online"], false, "it did not answer");
+    assert_eq!(
+        list["items"][1]["status"]["online"], false,
+        "the server did not respond"
+    );
     world
         .admin()
         .merge(&format!("{path}/eu-1"), &json!({ "spec": { "region": "us" } }))
@@ -605,34 +607,40 @@ async fn servers_show_how_they_are_now() {
 }
 
 #[tokio::test]
-async fn a_server_is_deleted_only_by_leaving_the_members() {
+async fn deleting_or_moving_a_server_is_a_membership_change() {
     let world = World::with(|parts| parts.cluster_status = std::sync::Arc::new(OneServer)).await;
     let spec = json!({ "id": 9, "region": "eu" });
     world.put(&hanse_api::kinds::SERVERS, "", "eu-1", spec).await;
     let path = "/kubernetes/management/apis/hanse.dev/v1/servers/eu-1";
     world.bob().delete(path).await.fails(403);
-    let refused = world.admin().delete(path).await;
-    let text = refused.fails(409).to_string();
+    let rejected = world.admin().delete(path).await;
+    let text = rejected.fails(409).to_string();
     assert!(text.contains("eu-1 has the id 9 and is the last"), "{text}");
-    world.admin().get(path).await.good();
-    let place = format!("{path}/move");
+    world.admin().get(path).await.ok();
+    let move_path = format!("{path}/move");
     let to = |address: &str| json!({ "spec": { "raft": address } });
-    world.admin().post(&place, &to("new:1")).await.good();
-    world.admin().post(&place, &to("old:1")).await.fails(409);
-    world.admin().post(&place, &to("new")).await.fails(422);
-    world.bob().post(&place, &to("new:1")).await.fails(403);
-    // Who changes who the servers are is in the trail before anything of it happens, as it may be the end of a server.
-    let all = world.admin().get(&format!("{API}/events")).await.good();
-    let begun = |event: &&Value| {
+    world.admin().post(&move_path, &to("new:1")).await.ok();
+    world.admin().post(&move_path, &to("old:1")).await.fails(409);
+    world.admin().post(&move_path, &to("new")).await.fails(422);
+    world.bob().post(&move_path, &to("new:1")).await.fails(403);
+    // Membership changes are audited before they start, because they may shut down the server that handles them.
+    let all = world.admin().get(&format!("{API}/events")).await.ok();
+    let is_request_received = |event: &&Value| {
         event["status"]["stage"] == "RequestReceived" && event["status"]["user"]["username"] == "admin"
     };
-    let of = |event: &Value| {
+    let summary = |event: &Value| {
         format!(
             "{} {}",
             event["status"]["verb"], event["status"]["objectRef"]["subresource"]
         )
     };
-    let seen: Vec<String> = all["items"].as_array().unwrap().iter().filter(begun).map(of).collect();
+    let seen: Vec<String> = all["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(is_request_received)
+        .map(summary)
+        .collect();
     assert_eq!(seen, [r#""delete" null"#, r#""create" "move""#, r#""create" "move""#]);
 }
 
@@ -642,8 +650,8 @@ async fn join_tokens_are_for_administrators_shown_once_and_stored_hashed() {
     let path = "/kubernetes/management/apis/hanse.dev/v1/regions/mars/jointoken";
     let admin = world.admin();
     let body = json!({ "spec": { "ttlSeconds": 60 } });
-    let answer = admin.post(path, &body).await.good();
-    let token = answer["status"]["token"].as_str().unwrap().to_owned();
+    let response = admin.post(path, &body).await.ok();
+    let token = response["status"]["token"].as_str().unwrap().to_owned();
     let [form, id, secret, pin] = token.split('.').collect::<Vec<_>>()[..] else {
         panic!("{token}")
     };

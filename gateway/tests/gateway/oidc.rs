@@ -1,6 +1,6 @@
-//! Logins by a real provider, in a browser that does what people do.
+//! Tests of logins through a real OIDC provider, driven by a scripted browser.
 
-use crate::oidc_world::{Browser, Front, Page, RealProvider, SECRET, authority, leaf, parameter, settings};
+use crate::oidc_world::{BoundGateway, Browser, Page, RealProvider, SECRET, authority, leaf, parameter, settings};
 use crate::world::{API, Client, World};
 use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, LOGIN_GRANTS, SPENT_LOGINS, TEAMS, USERS};
 use hanse_gateway::{Gateway, tls_config};
@@ -10,8 +10,8 @@ use hanse_state::objects::{ObjectKey, Page as Objects};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-/// Where the `vcluster` CLI waits.
-const CLI: &str = "http://localhost:25843/login";
+/// Local callback URL of the `vcluster` CLI.
+const CLI_CALLBACK: &str = "http://localhost:25843/login";
 
 fn accounts() -> Value {
     json!({
@@ -21,16 +21,17 @@ fn accounts() -> Value {
     })
 }
 
-/// A gateway with a real provider, and a browser that knows both. None where there is no provider to be had.
-pub async fn corp(more: &Value, conform: bool) -> Option<(World, RealProvider, Browser, String)> {
-    let front = Front::bind().await;
+/// Starts a gateway with a real provider, and a browser that trusts both. Returns `None` if the provider is not
+/// available.
+pub async fn start_with_provider(more: &Value, conform: bool) -> Option<(World, RealProvider, Browser, String)> {
+    let front = BoundGateway::bind().await;
     let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
     let provider = RealProvider::start(&redirects, accounts(), conform).await?;
     let issuer = settings("corp", &provider.issuer, more);
     let (world, _) = front.serve(vec![(issuer, &provider.ca)]).await;
     let browser = Browser::default()
-        .knows(&url, &world.ca_pem)
-        .knows(&provider.issuer, &provider.ca);
+        .trust(&url, &world.ca_pem)
+        .trust(&provider.issuer, &provider.ca);
     Some((world, provider, browser, url))
 }
 
@@ -45,28 +46,28 @@ pub async fn spec(world: &World, kind: &hanse_api::kinds::KindName, name: &str) 
 }
 
 pub async fn whoami(client: &Client) -> Value {
-    client.post(&format!("{API}/selves"), &json!({})).await.good()["status"].take()
+    client.post(&format!("{API}/selves"), &json!({})).await.ok()["status"].take()
 }
 
 #[track_caller]
-pub fn key_of(page: &Page) -> String {
-    assert!(page.url.starts_with(CLI), "{page:?}");
+pub fn login_key(page: &Page) -> String {
+    assert!(page.url.starts_with(CLI_CALLBACK), "{page:?}");
     page.parameter("key").unwrap()
 }
 
 #[track_caller]
-pub fn fails(page: &Page, code: u16, why: &str) {
+pub fn assert_login_failed(page: &Page, code: u16, reason: &str) {
     assert_eq!(page.code, code, "{page:?}");
     assert!(
-        page.text.contains("Login failed") && page.text.contains(why),
+        page.text.contains("Login failed") && page.text.contains(reason),
         "{page:?}"
     );
 }
 
 #[tokio::test]
-async fn the_vcluster_clis_browser_flow_gives_a_login_key() {
+async fn vcluster_browser_flow_issues_a_login_key() {
     let more = json!({ "display_name": "Corp & Co", "groups": ["devs", "ops"] });
-    let Some((world, _provider, mut browser, url)) = corp(&more, true).await else {
+    let Some((world, _provider, mut browser, url)) = start_with_provider(&more, true).await else {
         return;
     };
     world
@@ -75,7 +76,7 @@ async fn the_vcluster_clis_browser_flow_gives_a_login_key() {
     let page = browser
         .log_in(&format!("{url}/login?cli=true"), "Corp &amp; Co", "ann-1")
         .await;
-    let key = key_of(&page);
+    let key = login_key(&page);
     let ann = world.client(Some(key));
     let me = whoami(&ann).await;
     assert_eq!(
@@ -88,21 +89,21 @@ async fn the_vcluster_clis_browser_flow_gives_a_login_key() {
         (&user["displayName"], &user["email"]),
         (&json!("Ann Lee"), &json!("ann@corp.example"))
     );
-    long(async {
+    with_long_timeout(async {
         while whoami(&ann).await["user"]["teams"][0]["name"] != "builders" {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     })
     .await;
-    // What the CLI does when it is told to log out.
+    // The CLI logs out by deleting its key.
     let id = me["accessKey"].as_str().unwrap();
-    ann.delete(&format!("{API}/ownedaccesskeys/{id}")).await.good();
+    ann.delete(&format!("{API}/ownedaccesskeys/{id}")).await.ok();
     ann.get(&format!("{API}/projects")).await.fails(401);
-    // The browser is known at the provider by now, and the person here.
+    // The browser now has a session at the provider, and the user exists in Hanse.
     let again = browser
         .log_in(&format!("{url}/login?cli=true"), "Corp &amp; Co", "nobody")
         .await;
-    let again = world.client(Some(key_of(&again)));
+    let again = world.client(Some(login_key(&again)));
     assert_eq!(whoami(&again).await["user"]["name"], "ann");
     let identities = world.objects.list(&IDENTITIES, None, Objects::default()).await.unwrap();
     assert_eq!(identities.items.len(), 1);
@@ -111,30 +112,30 @@ async fn the_vcluster_clis_browser_flow_gives_a_login_key() {
 }
 
 #[tokio::test]
-async fn who_is_disabled_or_new_where_nobody_comes_or_named_like_another_stays_out() {
-    let Some((world, _provider, mut browser, url)) = corp(&json!({}), true).await else {
+async fn disabled_users_and_name_collisions_are_rejected() {
+    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
         return;
     };
     let login = format!("{url}/login?cli=true");
-    // There is a user bob, and eve calls herself so at the provider.
+    // The user `bob` exists, and Eve has that user name at the provider.
     let eve = Browser::default();
-    let mut eve = eve.knows(&url, &world.ca_pem).knows(&_provider.issuer, &_provider.ca);
-    fails(
+    let mut eve = eve.trust(&url, &world.ca_pem).trust(&_provider.issuer, &_provider.ca);
+    assert_login_failed(
         &eve.log_in(&login, "corp", "eve-1").await,
         403,
-        "there is a user &quot;bob&quot; already",
+        "a user named &quot;bob&quot; already exists",
     );
-    key_of(&browser.log_in(&login, "corp", "ann-1").await);
+    login_key(&browser.log_in(&login, "corp", "ann-1").await);
     let patch = json!({ "spec": { "disabled": true } });
-    world.admin().merge(&format!("{API}/users/ann"), &patch).await.good();
-    fails(&browser.log_in(&login, "corp", "ann-1").await, 403, "is disabled");
-    // Somebody else of that name is not she.
-    world.admin().delete(&format!("{API}/users/ann")).await.good();
+    world.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
+    assert_login_failed(&browser.log_in(&login, "corp", "ann-1").await, 403, "is disabled");
+    // A new user with the same name is not linked to the old identity.
+    world.admin().delete(&format!("{API}/users/ann")).await.ok();
     world.user("ann", &[]).await;
-    fails(
+    assert_login_failed(
         &browser.log_in(&login, "corp", "ann-1").await,
         403,
-        "there is a user &quot;ann&quot; already",
+        "a user named &quot;ann&quot; already exists",
     );
     assert!(
         world
@@ -149,29 +150,30 @@ async fn who_is_disabled_or_new_where_nobody_comes_or_named_like_another_stays_o
 }
 
 #[tokio::test]
-async fn where_nobody_comes_by_himself_an_administrator_binds_people() {
-    let Some((world, provider, mut browser, url)) = corp(&json!({ "create_users": false }), true).await else {
+async fn admin_binds_identities_when_user_creation_is_off() {
+    let Some((world, provider, mut browser, url)) = start_with_provider(&json!({ "create_users": false }), true).await
+    else {
         return;
     };
     let login = format!("{url}/login?cli=true");
     let page = browser.log_in(&login, "corp", "ann-1").await;
-    fails(&page, 403, "has to bind the identity id-");
+    assert_login_failed(&page, 403, "must bind the identity id-");
     let name = page.between("bind the identity ", " ");
     let all = "/kubernetes/management/apis/hanse.dev/v1/identities";
     let spec = json!({ "issuer": provider.issuer, "subject": "ann-1", "user": "bob" });
     let named = |name: &str| json!({ "metadata": { "name": name }, "spec": spec });
     let wrong = world.admin().post(all, &named("id-other")).await.fails(422);
     assert!(wrong["message"].as_str().unwrap().contains(&name), "{wrong}");
-    // Whoever may bind somebody to bob could be bob.
+    // Binding an identity to Bob is equivalent to impersonating Bob.
     world.bob().post(all, &named(&name)).await.fails(403);
-    world.admin().post(all, &named(&name)).await.good();
-    let bob = world.client(Some(key_of(&browser.log_in(&login, "corp", "ann-1").await)));
+    world.admin().post(all, &named(&name)).await.ok();
+    let bob = world.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
     assert_eq!(whoami(&bob).await["user"]["name"], "bob");
 }
 
 #[tokio::test]
-async fn two_issuers_at_once_never_mix_people() {
-    let front = Front::bind().await;
+async fn identities_of_two_issuers_are_kept_separate() {
+    let front = BoundGateway::bind().await;
     let url = front.url.clone();
     let redirects = [front.callback("one"), front.callback("two")];
     let Some(one) = RealProvider::start(&redirects, accounts(), true).await else {
@@ -187,40 +189,40 @@ async fn two_issuers_at_once_never_mix_people() {
     ];
     let (world, _) = front.serve(issuers).await;
     let browser = || {
-        let known = Browser::default().knows(&url, &world.ca_pem);
-        known.knows(&one.issuer, &one.ca).knows(&two.issuer, &two.ca)
+        let known = Browser::default().trust(&url, &world.ca_pem);
+        known.trust(&one.issuer, &one.ca).trust(&two.issuer, &two.ca)
     };
     let login = format!("{url}/login?cli=true");
-    let first = key_of(&browser().log_in(&login, "one", "ann-1").await);
-    let second = key_of(&browser().log_in(&login, "two", "ann-1").await);
+    let first = login_key(&browser().log_in(&login, "one", "ann-1").await);
+    let second = login_key(&browser().log_in(&login, "two", "ann-1").await);
     assert_eq!(whoami(&world.client(Some(first))).await["user"]["name"], "ann");
     assert_eq!(whoami(&world.client(Some(second))).await["user"]["name"], "two-ann");
     assert_eq!(spec(&world, &USERS, "two-ann").await["ssoGroups"][0], "two:devs");
-    // The answer of one, led to the callback of the other.
+    // Deliver the response of one provider to the callback of the other.
     let mut mixed = browser();
     let (_, headers, _) = mixed.step("GET", &format!("{url}/auth/one/login?cli=true"), "").await;
     let at_one = headers["location"].to_str().unwrap().to_owned();
     let page = mixed.get(&at_one).await;
-    let answer = stop_before(&mut mixed, page, &url).await;
-    fails(
-        &mixed.get(&answer.replace("/auth/one/", "/auth/two/")).await,
+    let response = stop_before(&mut mixed, page, &url).await;
+    assert_login_failed(
+        &mixed.get(&response.replace("/auth/one/", "/auth/two/")).await,
         403,
-        "another identity provider",
+        "different identity provider",
     );
 }
 
-/// Logs in at the provider and stops before its answer is followed to the gateway.
+/// Logs in at the provider, and returns the callback URL without following it.
 async fn stop_before(browser: &mut Browser, page: Page, url: &str) -> String {
     let authority = browser.forget(url);
-    let answer = browser.at_provider(page, "ann-1").await;
-    *browser = std::mem::take(browser).knows(url, &authority);
-    assert!(answer.url.starts_with(url), "{answer:?}");
-    answer.url
+    let response = browser.at_provider(page, "ann-1").await;
+    *browser = std::mem::take(browser).trust(url, &authority);
+    assert!(response.url.starts_with(url), "{response:?}");
+    response.url
 }
 
 #[tokio::test]
-async fn any_server_goes_on_with_a_login_and_nobody_does_twice() {
-    let front = Front::bind().await;
+async fn any_server_can_complete_a_login_but_only_once() {
+    let front = BoundGateway::bind().await;
     let url = front.url.clone();
     let redirects = [front.callback("corp")];
     let Some(provider) = RealProvider::start(&redirects, accounts(), true).await else {
@@ -228,7 +230,7 @@ async fn any_server_goes_on_with_a_login_and_nobody_does_twice() {
     };
     let issuer = settings("corp", &provider.issuer, &json!({}));
     let (world, parts) = front.serve(vec![(issuer, &provider.ca)]).await;
-    // Another server of the installation: same store, same keys.
+    // A second server of the installation, with the same store and keys.
     let pki = authority();
     let cert = leaf(&pki);
     let tls = tls_config(load_certs(&cert.cert).unwrap(), load_key(&cert.key).unwrap()).unwrap();
@@ -239,26 +241,29 @@ async fn any_server_goes_on_with_a_login_and_nobody_does_twice() {
         Ok(gateway.serve(listener, tls).await?)
     });
     let mut browser = Browser::default()
-        .knows(&url, &world.ca_pem)
-        .knows(&provider.issuer, &provider.ca)
-        .knows(&other, pki.cert_pem());
-    let begun = browser
+        .trust(&url, &world.ca_pem)
+        .trust(&provider.issuer, &provider.ca)
+        .trust(&other, pki.cert_pem());
+    let started = browser
         .step("GET", &format!("{url}/auth/corp/login?cli=true"), "")
         .await;
-    let at_provider = begun.1["location"].to_str().unwrap().to_owned();
+    let at_provider = started.1["location"].to_str().unwrap().to_owned();
     let cookies = browser.cookies(&url);
     let page = browser.get(&at_provider).await;
-    let answer = stop_before(&mut browser, page, &url).await;
+    let response = stop_before(&mut browser, page, &url).await;
     browser.set_cookies(&other, cookies.clone());
-    let page = browser.get(&answer.replace(&url, &other)).await;
-    assert_eq!(whoami(&world.client(Some(key_of(&page)))).await["user"]["name"], "ann");
-    // Without its cookie a browser is any other one; with a copy of it the provider knows that the code was used.
+    let page = browser.get(&response.replace(&url, &other)).await;
+    assert_eq!(
+        whoami(&world.client(Some(login_key(&page)))).await["user"]["name"],
+        "ann"
+    );
+    // Without the cookie, the callback is rejected. With a copy of it, the provider rejects the used code.
     browser.set_cookies(&url, std::collections::BTreeMap::new());
-    fails(&browser.get(&answer).await, 403, "begin again");
+    assert_login_failed(&browser.get(&response).await, 403, "start again");
     browser.set_cookies(&url, cookies.clone());
-    fails(&browser.get(&answer).await, 403, "refused the code");
+    assert_login_failed(&browser.get(&response).await, 403, "rejected the authorization code");
     browser.set_cookies(&url, cookies);
-    fails(&browser.get(&format!("{answer}x")).await, 403, "begin again");
+    assert_login_failed(&browser.get(&format!("{response}x")).await, 403, "start again");
     let spent = world
         .objects
         .list(&SPENT_LOGINS, None, Objects::default())
@@ -268,37 +273,37 @@ async fn any_server_goes_on_with_a_login_and_nobody_does_twice() {
 }
 
 #[tokio::test]
-async fn two_logins_of_one_browser_at_once_both_come_to_their_end() {
-    let Some((world, _provider, mut browser, url)) = corp(&json!({}), true).await else {
+async fn concurrent_logins_in_one_browser_both_complete() {
+    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
         return;
     };
     let (_, challenge) = verifier();
-    let mut ways = Vec::new();
-    for ask in ["cli=true".to_owned(), format!("challenge={challenge}")] {
-        let (_, headers, _) = browser.step("GET", &format!("{url}/auth/corp/login?{ask}"), "").await;
-        ways.push(headers["location"].to_str().unwrap().to_owned());
+    let mut locations = Vec::new();
+    for query in ["cli=true".to_owned(), format!("challenge={challenge}")] {
+        let (_, headers, _) = browser.step("GET", &format!("{url}/auth/corp/login?{query}"), "").await;
+        locations.push(headers["location"].to_str().unwrap().to_owned());
     }
-    let first = browser.get(&ways[0]).await;
-    let first = world.client(Some(key_of(&browser.at_provider(first, "ann-1").await)));
+    let first = browser.get(&locations[0]).await;
+    let first = world.client(Some(login_key(&browser.at_provider(first, "ann-1").await)));
     assert_eq!(whoami(&first).await["user"]["name"], "ann");
-    let second = browser.get(&ways[1]).await;
+    let second = browser.get(&locations[1]).await;
     let second = browser.at_provider(second, "ann-1").await;
     assert!(second.text.contains("Your code"), "{second:?}");
     assert!(browser.cookies(&url).is_empty(), "nothing is left of them");
 }
 
 #[tokio::test]
-async fn teams_follow_the_groups_of_the_provider_and_logins_its_new_keys() {
-    let Some((world, mut provider, mut browser, url)) = corp(&json!({}), true).await else {
+async fn login_picks_up_changed_groups_and_rotated_keys() {
+    let Some((world, mut provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
         return;
     };
     let login = format!("{url}/login?cli=true");
     let (builders, testers) = (json!({ "groups": ["corp:devs"] }), json!({ "groups": ["corp:qa"] }));
     world.put(&TEAMS, "", "builders", builders).await;
     world.put(&TEAMS, "", "testers", testers).await;
-    let ann = world.client(Some(key_of(&browser.log_in(&login, "corp", "ann-1").await)));
+    let ann = world.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
     let in_team = async |team: &str| {
-        long(async {
+        with_long_timeout(async {
             while whoami(&ann).await["user"]["teams"][0]["name"] != team {
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
@@ -307,23 +312,23 @@ async fn teams_follow_the_groups_of_the_provider_and_logins_its_new_keys() {
     };
     in_team("builders").await;
     let moved = json!({ "ann-1": { "preferred_username": "other", "name": "Ann Ray", "groups": ["qa"] } });
-    provider.knows(&moved).await;
+    provider.set_accounts(&moved).await;
     provider.rotate().await;
-    // New keys are asked for soon, not at once for everybody who comes.
-    let again = long(async {
+    // Refreshing the provider's keys is rate limited, so the first attempts may fail.
+    let again = with_long_timeout(async {
         loop {
             let page = browser.log_in(&login, "corp", "ann-1").await;
             if page.code == 200 {
                 return page;
             }
-            assert!(page.text.contains("not good"), "{page:?}");
+            assert!(page.text.contains("invalid ID token"), "{page:?}");
             tokio::time::sleep(std::time::Duration::from_millis(500)).await;
         }
     })
     .await;
-    key_of(&again);
+    login_key(&again);
     in_team("testers").await;
-    // Who she is stays, whatever she is called there now.
+    // The user stays the same when the user name changes at the provider.
     let user = spec(&world, &USERS, "ann").await;
     assert_eq!(
         (&user["displayName"], &user["email"]),
@@ -332,43 +337,44 @@ async fn teams_follow_the_groups_of_the_provider_and_logins_its_new_keys() {
 }
 
 #[tokio::test]
-async fn an_outage_of_the_issuer_ends_no_session() {
-    let Some((world, mut provider, mut browser, url)) = corp(&json!({}), true).await else {
+async fn issuer_outage_does_not_end_sessions() {
+    let Some((world, mut provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
         return;
     };
     let login = format!("{url}/login?cli=true");
-    let key = key_of(&browser.log_in(&login, "corp", "ann-1").await);
+    let key = login_key(&browser.log_in(&login, "corp", "ann-1").await);
     provider.kill().await;
     let (code, headers, _) = browser.step("GET", &format!("{url}/auth/corp/login"), "").await;
-    assert_eq!(code, 303, "the way there is known");
+    assert_eq!(code, 303, "the authorization endpoint is cached");
     let state = parameter(headers["location"].to_str().unwrap(), "state").unwrap();
     let back = browser
         .get(&format!("{url}/auth/corp/callback?code=x&state={state}"))
         .await;
-    fails(&back, 503, "cannot be asked now");
+    assert_login_failed(&back, 503, "is unreachable");
     assert_eq!(whoami(&world.client(Some(key))).await["user"]["name"], "ann");
 }
 
 #[tokio::test]
 async fn id_tokens_of_configured_audiences_are_credentials_and_keys_rotate() {
-    let Some((world, mut provider, mut browser, url)) = corp(&json!({ "api_audiences": ["kubectl"] }), false).await
+    let Some((world, mut provider, mut browser, url)) =
+        start_with_provider(&json!({ "api_audiences": ["kubectl"] }), false).await
     else {
         return;
     };
     let token = id_token(&mut browser, &provider, "ann-1").await;
     let projects = format!("{API}/projects");
-    // Good, but nobody here yet.
+    // The token is valid, but no user is linked to it yet.
     world.client(Some(token.clone())).get(&projects).await.fails(401);
-    key_of(&browser.log_in(&format!("{url}/login?cli=true"), "corp", "ann-1").await);
+    login_key(&browser.log_in(&format!("{url}/login?cli=true"), "corp", "ann-1").await);
     let ann = world.client(Some(token));
     let me = whoami(&ann).await;
     assert_eq!((&me["user"]["name"], &me["accessKey"]), (&json!("ann"), &json!("")));
     provider.rotate().await;
-    let mut fresh = Browser::default().knows(&provider.issuer, &provider.ca);
+    let mut fresh = Browser::default().trust(&provider.issuer, &provider.ca);
     let token = id_token(&mut fresh, &provider, "ann-1").await;
     let renewed = world.client(Some(token));
-    // New keys are asked for soon, not at once for everybody who asks.
-    long(async {
+    // Refreshing the provider's keys is rate limited, so the first attempts may fail.
+    with_long_timeout(async {
         while renewed.get(&projects).await.code != 200 {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
@@ -377,13 +383,13 @@ async fn id_tokens_of_configured_audiences_are_credentials_and_keys_rotate() {
     provider.kill().await;
     assert_eq!(whoami(&renewed).await["user"]["name"], "ann", "its keys are known");
     let patch = json!({ "spec": { "disabled": true } });
-    world.admin().merge(&format!("{API}/users/ann"), &patch).await.good();
-    // The tries above were failures, so that she may be told to wait.
+    world.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
+    // The failed attempts above may have triggered throttling.
     let code = renewed.get(&projects).await.code.as_u16();
     assert!(matches!(code, 401 | 429), "{code}");
 }
 
-/// An ID token for `kubectl`, as a plugin of it gets one.
+/// Obtains an ID token for the client `kubectl`, as a kubectl login plugin does.
 pub async fn id_token(browser: &mut Browser, provider: &RealProvider, login: &str) -> String {
     let (verifier, challenge) = verifier();
     let begin = format!(
@@ -398,15 +404,15 @@ pub async fn id_token(browser: &mut Browser, provider: &RealProvider, login: &st
         "grant_type=authorization_code&client_id=kubectl&code={code}&redirect_uri=http://127.0.0.1/done\
          &code_verifier={verifier}"
     );
-    let answer = browser.post(&format!("{}/token", provider.issuer), &form).await;
-    let answer: Value = serde_json::from_str(&answer.text).unwrap();
-    answer["id_token"]
+    let response = browser.post(&format!("{}/token", provider.issuer), &form).await;
+    let response: Value = serde_json::from_str(&response.text).unwrap();
+    response["id_token"]
         .as_str()
-        .unwrap_or_else(|| panic!("{answer}"))
+        .unwrap_or_else(|| panic!("{response}"))
         .to_owned()
 }
 
-/// What a client of the command line keeps, and what it says of it.
+/// Returns a PKCE verifier and its challenge.
 pub fn verifier() -> (String, String) {
     use base64::Engine as _;
     let verifier = "w".repeat(43);
@@ -416,32 +422,32 @@ pub fn verifier() -> (String, String) {
 }
 
 #[tokio::test]
-async fn a_code_is_a_key_once_and_for_its_client_alone() {
-    let Some((world, _provider, mut browser, url)) = corp(&json!({}), true).await else {
+async fn login_code_is_single_use_and_bound_to_its_verifier() {
+    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
         return;
     };
     let (verifier, challenge) = verifier();
-    let nobody = world.client(None);
+    let anonymous = world.client(None);
     let exchange = async |code: &str, verifier: &str| {
         let body = json!({ "code": code, "verifier": verifier });
-        nobody.post("/auth/exchange", &body).await
+        anonymous.post("/auth/exchange", &body).await
     };
-    // To be pasted.
+    // The code is shown for the user to paste.
     let page = browser
         .log_in(&format!("{url}/login?challenge={challenge}"), "corp", "ann-1")
         .await;
     assert!(page.text.contains("You are <b>ann</b>"), "{page:?}");
     let code = page.between("<code>", "</code>");
     exchange(&code, "guessed").await.fails(403);
-    let made = exchange(&code, &verifier).await.good();
-    let ann = world.client(Some(made["accessKey"].as_str().unwrap().to_owned()));
+    let created = exchange(&code, &verifier).await.ok();
+    let ann = world.client(Some(created["accessKey"].as_str().unwrap().to_owned()));
     assert_eq!(
-        (&whoami(&ann).await["user"]["name"], &made["user"]),
+        (&whoami(&ann).await["user"]["name"], &created["user"]),
         (&json!("ann"), &json!("ann"))
     );
     let used = exchange(&code, &verifier).await.fails(403);
-    assert!(used["message"].as_str().unwrap().contains("used already"), "{used}");
-    // To a port of the person's machine.
+    assert!(used["message"].as_str().unwrap().contains("already used"), "{used}");
+    // The code is sent to a port on the user's machine.
     let login = format!("{url}/login?challenge={challenge}&port=41234&state=mine");
     let page = browser.log_in(&login, "corp", "ann-1").await;
     assert!(
@@ -451,42 +457,46 @@ async fn a_code_is_a_key_once_and_for_its_client_alone() {
     assert_eq!(page.parameter("state").unwrap(), "mine");
     let code = page.parameter("code").unwrap();
     let patch = json!({ "spec": { "disabled": true } });
-    world.admin().merge(&format!("{API}/users/ann"), &patch).await.good();
+    world.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
     let gone = exchange(&code, &verifier).await.fails(403);
     assert!(gone["message"].as_str().unwrap().contains("disabled"), "{gone}");
 }
 
 #[tokio::test]
-async fn a_device_gets_its_key_when_a_person_lets_it_in() {
-    let Some((world, _provider, mut browser, url)) = corp(&json!({}), true).await else {
+async fn device_flow_issues_a_key_after_approval() {
+    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
         return;
     };
-    let nobody = world.client(None);
-    let begun = nobody.post("/auth/device/start", &json!({})).await.good();
+    let anonymous = world.client(None);
+    let started = anonymous.post("/auth/device/start", &json!({})).await.ok();
     let (code, device) = (
-        begun["userCode"].as_str().unwrap(),
-        begun["deviceCode"].as_str().unwrap(),
+        started["userCode"].as_str().unwrap(),
+        started["deviceCode"].as_str().unwrap(),
     );
-    let poll = async |device: &str| nobody.post("/auth/device/poll", &json!({ "deviceCode": device })).await;
+    let poll = async |device: &str| {
+        anonymous
+            .post("/auth/device/poll", &json!({ "deviceCode": device }))
+            .await
+    };
     assert_eq!(poll(device).await.code, 202);
-    let whole = begun["verificationUriComplete"].as_str().unwrap();
-    assert_eq!(begun["verificationUri"], format!("{url}/login/device"));
-    let page = browser.log_in(whole, "corp", "ann-1").await;
+    let complete_uri = started["verificationUriComplete"].as_str().unwrap();
+    assert_eq!(started["verificationUri"], format!("{url}/login/device"));
+    let page = browser.log_in(complete_uri, "corp", "ann-1").await;
     assert!(
-        page.text.contains("Let a device in?") && page.text.contains(code),
+        page.text.contains("Authorize this device?") && page.text.contains(code),
         "{page:?}"
     );
-    assert_eq!(poll(device).await.code, 202, "a login is no yes");
+    assert_eq!(poll(device).await.code, 202, "logging in is not an approval");
     let question = format!("question={}", page.between("name=\"question\" value=\"", "\""));
     let confirm = format!("{url}/auth/device/confirm");
     let page = browser.post(&confirm, &question).await;
     assert!(page.code == 200 && page.text.contains("You are logged in"), "{page:?}");
-    fails(&browser.post(&confirm, &question).await, 403, "used already");
-    // Another device with another code gets nothing by it.
-    let other = nobody.post("/auth/device/start", &json!({})).await.good();
+    assert_login_failed(&browser.post(&confirm, &question).await, 403, "already used");
+    // The approval does not apply to another device with another code.
+    let other = anonymous.post("/auth/device/start", &json!({})).await.ok();
     assert_eq!(poll(other["deviceCode"].as_str().unwrap()).await.code, 202);
-    let made = poll(device).await.good();
-    let ann = world.client(Some(made["accessKey"].as_str().unwrap().to_owned()));
+    let created = poll(device).await.ok();
+    let ann = world.client(Some(created["accessKey"].as_str().unwrap().to_owned()));
     assert_eq!(whoami(&ann).await["user"]["name"], "ann");
     assert_ne!(poll(device).await.code, 200, "it is given once");
     poll(&format!("{device}A")).await.fails(403);
@@ -499,12 +509,12 @@ async fn a_device_gets_its_key_when_a_person_lets_it_in() {
 }
 
 #[tokio::test]
-async fn the_steps_of_a_login_are_public_and_nothing_beside_them() {
-    let front = Front::bind().await;
+async fn only_login_routes_are_public() {
+    let front = BoundGateway::bind().await;
     let pki = authority();
     let issuer = settings("corp", "https://127.0.0.1:1", &json!({}));
     let (world, _) = front.serve(vec![(issuer, pki.cert_pem())]).await;
-    let nobody = world.client(None);
+    let anonymous = world.client(None);
     for (method, path, code) in [
         ("GET", "/login", 200),
         ("GET", "/login?cli=true", 200),
@@ -519,23 +529,23 @@ async fn the_steps_of_a_login_are_public_and_nothing_beside_them() {
         ("POST", "/auth/device/start", 200),
         ("POST", "/auth/device/confirm", 403),
     ] {
-        let answer = nobody.send(nobody.request(method, path, &[], "")).await;
-        assert_eq!(answer.code, code, "{method} {path}: {}", answer.text);
-        assert!(!answer.text.contains(SECRET));
-        let page = answer.headers["content-type"]
+        let response = anonymous.send(anonymous.request(method, path, &[], "")).await;
+        assert_eq!(response.code, code, "{method} {path}: {}", response.text);
+        assert!(!response.text.contains(SECRET));
+        let page = response.headers["content-type"]
             .to_str()
             .unwrap()
             .starts_with("text/html");
         assert!(
             !page
-                || answer.headers["content-security-policy"]
+                || response.headers["content-security-policy"]
                     .to_str()
                     .unwrap()
                     .contains("frame-ancestors")
         );
         let other = if method == "GET" { "POST" } else { "GET" };
         assert_eq!(
-            nobody.send(nobody.request(other, path, &[], "")).await.code,
+            anonymous.send(anonymous.request(other, path, &[], "")).await.code,
             405,
             "{other} {path}"
         );
@@ -544,9 +554,9 @@ async fn the_steps_of_a_login_are_public_and_nothing_beside_them() {
         ("/auth/exchange", json!({ "code": "x", "verifier": "y" })),
         ("/auth/device/poll", json!({ "deviceCode": "x" })),
     ] {
-        nobody.post(path, &body).await.fails(403);
-        nobody.post(path, &json!({ "code": 1 })).await.fails(400);
-        nobody.post(path, &json!("x".repeat(20_000))).await.fails(413);
+        anonymous.post(path, &body).await.fails(403);
+        anonymous.post(path, &json!({ "code": 1 })).await.fails(400);
+        anonymous.post(path, &json!("x".repeat(20_000))).await.fails(413);
     }
     for path in [
         "/",
@@ -556,23 +566,26 @@ async fn the_steps_of_a_login_are_public_and_nothing_beside_them() {
         "/auth/corp/logout",
         "/kubernetes/management/api",
     ] {
-        nobody.get(path).await.fails(401);
+        anonymous.get(path).await.fails(401);
     }
-    assert_eq!(nobody.get("/login").await.text.matches("class=\"button\"").count(), 1);
+    assert_eq!(
+        anonymous.get("/login").await.text.matches("class=\"button\"").count(),
+        1
+    );
 }
 
-/// The unmodified `vcluster` CLI, with a browser of its own: what it opens is noted for ours.
+/// Runs the unmodified `vcluster` CLI with a fake `xdg-open`, which records the URL for the test's browser.
 #[tokio::test]
 async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     let Some(program) = vcluster() else {
         return;
     };
-    let Some((world, _provider, mut browser, url)) = corp(&json!({}), true).await else {
+    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
         return;
     };
-    // Its port is fixed, so tests take turns.
-    let turn = std::fs::File::create(std::env::temp_dir().join("hanse-vcluster-login.lock")).unwrap();
-    let turn = tokio::task::spawn_blocking(move || turn.lock().map(|()| turn))
+    // The CLI's port is fixed, so a file lock serializes concurrent test runs.
+    let lock = std::fs::File::create(std::env::temp_dir().join("hanse-vcluster-login.lock")).unwrap();
+    let lock = tokio::task::spawn_blocking(move || lock.lock().map(|()| lock))
         .await
         .unwrap();
     let home = tempfile::tempdir().unwrap();
@@ -594,7 +607,7 @@ async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     };
     let login = ["platform", "login", &url, "--insecure", "--docker-login=false"];
     let mut child = vcluster(&login).spawn().unwrap();
-    let page = long(async {
+    let page = with_long_timeout(async {
         loop {
             if let Ok(page) = std::fs::read_to_string(&opened) {
                 return page.trim().to_owned();
@@ -609,17 +622,17 @@ async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     .await;
     assert_eq!(page, format!("{url}/login?cli=true"));
     let back = browser.log_in(&page, "corp", "ann-1").await;
-    assert!(back.url.starts_with(CLI), "{back:?}");
-    let answer = long(plain_get(back.url.trim_start_matches("http://"))).await;
-    assert!(answer.contains(&format!("{url}/spaces")), "it leads on: {answer}");
-    assert!(long(child.wait()).await.unwrap().success());
-    drop(turn);
-    let me = long(vcluster(&["platform", "get", "current-user"]).output())
+    assert!(back.url.starts_with(CLI_CALLBACK), "{back:?}");
+    let response = with_long_timeout(plain_get(back.url.trim_start_matches("http://"))).await;
+    assert!(response.contains(&format!("{url}/spaces")), "it leads on: {response}");
+    assert!(with_long_timeout(child.wait()).await.unwrap().success());
+    drop(lock);
+    let me = with_long_timeout(vcluster(&["platform", "get", "current-user"]).output())
         .await
         .unwrap();
     let text = String::from_utf8_lossy(&me.stdout).into_owned();
     assert!(me.status.success() && text.contains("ann@corp.example"), "{me:?}");
-    // The key is one of a login, so leaving ends it.
+    // The key is a login key, so logging out deletes it.
     let keys = async || {
         world
             .objects
@@ -631,7 +644,7 @@ async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     };
     assert_eq!(keys().await, 3);
     assert!(
-        long(vcluster(&["platform", "logout"]).output())
+        with_long_timeout(vcluster(&["platform", "logout"]).output())
             .await
             .unwrap()
             .status
@@ -640,7 +653,8 @@ async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     assert_eq!(keys().await, 2);
 }
 
-/// Where `cargo xtask kube-tools --clients` left it. Where it is missing the test is left out, but not in CI.
+/// Returns the binary that `cargo xtask kube-tools --clients` builds. If it is missing, the test is skipped, except in
+/// CI.
 fn vcluster() -> Option<std::path::PathBuf> {
     let variable = |name: &str| {
         std::env::var_os(name)
@@ -648,11 +662,11 @@ fn vcluster() -> Option<std::path::PathBuf> {
             .map(std::path::PathBuf::from)
     };
     let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-    let folders = [
+    let directories = [
         variable("HANSE_KUBE_CLIENTS"),
         cache.map(|c| c.join("hanse/kube-tools/clients")),
     ];
-    let mut programs = folders.into_iter().flatten().map(|dir| dir.join("bin/vcluster"));
+    let mut programs = directories.into_iter().flatten().map(|dir| dir.join("bin/vcluster"));
     let found = programs.find(|p| p.is_file());
     if found.is_none() {
         assert!(
@@ -664,14 +678,14 @@ fn vcluster() -> Option<std::path::PathBuf> {
     found
 }
 
-/// A program of others takes its time on a busy machine.
-pub async fn long<F: Future>(future: F) -> F::Output {
+/// Awaits `future` with a long timeout, because external programs are slow on a loaded machine.
+pub async fn with_long_timeout<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(std::time::Duration::from_secs(120), future)
         .await
         .expect("it happens in time")
 }
 
-/// The answer of a plain HTTP server that may not listen yet.
+/// Returns the response of a plain HTTP server, retrying until it is listening.
 async fn plain_get(address: &str) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let (host, path) = address.split_once('/').unwrap();
@@ -679,9 +693,9 @@ async fn plain_get(address: &str) -> String {
         if let Ok(mut stream) = tokio::net::TcpStream::connect(host).await {
             let request = format!("GET /{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
             stream.write_all(request.as_bytes()).await.unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await.unwrap();
-            return answer;
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            return response;
         }
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }

@@ -1,6 +1,7 @@
-//! An issuer that says whatever it likes: wrong audience, issuer, signature, times, nonce. Nobody gets in by it.
+//! Tests with a malicious issuer that sends a wrong audience, issuer, signature, time or nonce. None of them may lead
+//! to a login.
 
-use crate::oidc_world::{Browser, Front, authority, leaf, parameter, settings};
+use crate::oidc_world::{BoundGateway, Browser, authority, leaf, parameter, settings};
 use crate::world::{API, World};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
@@ -24,18 +25,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// An issuer in this process.
+/// An in-process issuer whose responses the test controls.
 pub struct Issuer {
     pub url: String,
     ca: String,
     key: EcdsaKeyPair,
-    /// What its token endpoint answers.
+    /// Response of the token endpoint.
     pub token: Mutex<Value>,
-    /// What it says to whoever has an access token; nobody is told where to ask without.
+    /// Response of the UserInfo endpoint. If `None`, discovery does not advertise the endpoint.
     pub user_info: Mutex<Option<Value>>,
-    /// What it says about itself, over the truth.
-    claims_to_be: Mutex<Option<String>>,
-    asked: AtomicUsize,
+    /// Overrides the `issuer` field of the discovery document.
+    issuer_override: Mutex<Option<String>>,
+    request_count: AtomicUsize,
 }
 
 impl Issuer {
@@ -50,8 +51,8 @@ impl Issuer {
             key: EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap(),
             token: Mutex::default(),
             user_info: Mutex::default(),
-            claims_to_be: Mutex::default(),
-            asked: AtomicUsize::new(0),
+            issuer_override: Mutex::default(),
+            request_count: AtomicUsize::new(0),
         });
         let (acceptor, served) = (TlsAcceptor::from(tls), Arc::clone(&issuer));
         tokio::spawn(async move {
@@ -62,8 +63,8 @@ impl Issuer {
                         return;
                     };
                     let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                        let answer = issuer.answer(request.uri().path());
-                        async move { Ok::<_, Infallible>(answer) }
+                        let response = issuer.respond(request.uri().path());
+                        async move { Ok::<_, Infallible>(response) }
                     });
                     let http = hyper::server::conn::http1::Builder::new();
                     http.serve_connection(TokioIo::new(stream), service).await.ok();
@@ -73,13 +74,13 @@ impl Issuer {
         issuer
     }
 
-    fn answer(&self, path: &str) -> Response<Full<Bytes>> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
+    fn respond(&self, path: &str) -> Response<Full<Bytes>> {
+        self.request_count.fetch_add(1, Ordering::SeqCst);
         let url = &self.url;
         let mut value = match path {
             "/userinfo" => self.user_info.lock().clone().unwrap_or_default(),
             "/.well-known/openid-configuration" => json!({
-                "issuer": self.claims_to_be.lock().clone().unwrap_or_else(|| url.clone()),
+                "issuer": self.issuer_override.lock().clone().unwrap_or_else(|| url.clone()),
                 "authorization_endpoint": format!("{url}/auth"), "token_endpoint": format!("{url}/token"),
                 "jwks_uri": format!("{url}/jwks"), "response_types_supported": ["code"],
                 "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["ES256", "none"],
@@ -95,11 +96,11 @@ impl Issuer {
         if path.starts_with("/.well-known/") && self.user_info.lock().is_some() {
             value["userinfo_endpoint"] = format!("{url}/userinfo").into();
         }
-        let answer = Response::builder().header("content-type", "application/json");
-        answer.body(Full::new(value.to_string().into())).unwrap()
+        let response = Response::builder().header("content-type", "application/json");
+        response.body(Full::new(value.to_string().into())).unwrap()
     }
 
-    /// A token with this header and these claims, signed whatever the header says.
+    /// Builds a token with this header and these claims. It is signed with ES256, whatever the header declares.
     pub fn sign(&self, header: &Value, claims: &Value) -> String {
         let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
         let message = format!("{}.{}", part(header), part(claims));
@@ -108,11 +109,11 @@ impl Issuer {
     }
 }
 
-pub fn good_header() -> Value {
+pub fn valid_header() -> Value {
     json!({ "alg": "ES256", "kid": "1", "typ": "JWT" })
 }
 
-/// Claims that are good, with `more` over them; a null takes one away.
+/// Returns valid claims, overridden by `more`. A null removes the claim.
 pub fn claims(issuer: &Issuer, nonce: &str, more: &Value) -> Value {
     let now = SystemClock::shared().wall().as_millis() / 1000;
     let mut claims = json!({
@@ -129,8 +130,8 @@ pub fn claims(issuer: &Issuer, nonce: &str, more: &Value) -> Value {
     claims
 }
 
-pub async fn evil() -> (World, Arc<Issuer>, Browser, String) {
-    let (front, issuer) = (Front::bind().await, Issuer::start().await);
+pub async fn start_with_hostile_issuer() -> (World, Arc<Issuer>, Browser, String) {
+    let (front, issuer) = (BoundGateway::bind().await, Issuer::start().await);
     let url = front.url.clone();
     let (more, other) = (json!({ "api_audiences": ["kubectl"] }), json!({ "client_id": "hanse" }));
     let issuers = vec![
@@ -138,12 +139,12 @@ pub async fn evil() -> (World, Arc<Issuer>, Browser, String) {
         (settings("honest", "https://127.0.0.1:1", &other), issuer.ca.as_str()),
     ];
     let (world, _) = front.serve(issuers).await;
-    let browser = Browser::default().knows(&url, &world.ca_pem);
+    let browser = Browser::default().trust(&url, &world.ca_pem);
     (world, issuer, browser, url)
 }
 
-/// Begins a login; gives the state and the nonce that were sent.
-pub async fn begin(browser: &mut Browser, url: &str) -> (String, String) {
+/// Starts a login, and returns the state and nonce that were sent to the issuer.
+pub async fn begin_login(browser: &mut Browser, url: &str) -> (String, String) {
     let (code, headers, text) = browser
         .step("GET", &format!("{url}/auth/evil/login?cli=true"), "")
         .await;
@@ -160,22 +161,22 @@ pub async fn begin(browser: &mut Browser, url: &str) -> (String, String) {
     (parameter(to, "state").unwrap(), parameter(to, "nonce").unwrap())
 }
 
-async fn nobody_came(world: &World) {
+async fn assert_no_login(world: &World) {
     let identities = world.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
     let keys = world.objects.list(&ACCESS_KEYS, None, Page::default()).await.unwrap();
     assert_eq!((identities.items.len(), keys.items.len()), (0, 2));
 }
 
 #[tokio::test]
-async fn bad_id_tokens_let_nobody_in() {
-    let (world, issuer, mut browser, url) = evil().await;
+async fn invalid_id_tokens_are_rejected() {
+    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let now = SystemClock::shared().wall().as_millis() / 1000;
     let stranger = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
     let unsigned = |claims: &Value| {
         let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
         format!("{header}.{}.", URL_SAFE_NO_PAD.encode(claims.to_string()))
     };
-    let es = good_header();
+    let es = valid_header();
     for (what, header, more) in [
         ("another audience", &es, json!({ "aud": "other" })),
         ("a further audience", &es, json!({ "aud": ["hanse", "other"] })),
@@ -211,7 +212,7 @@ async fn bad_id_tokens_let_nobody_in() {
             json!({}),
         ),
     ] {
-        let (state, nonce) = begin(&mut browser, &url).await;
+        let (state, nonce) = begin_login(&mut browser, &url).await;
         let token = issuer.sign(header, &claims(&issuer, &nonce, &more));
         *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
         let page = browser
@@ -221,7 +222,7 @@ async fn bad_id_tokens_let_nobody_in() {
         assert!(page.text.contains("Login failed"), "{what}: {page:?}");
     }
     for forge in [0, 1, 2] {
-        let (state, nonce) = begin(&mut browser, &url).await;
+        let (state, nonce) = begin_login(&mut browser, &url).await;
         let all = claims(&issuer, &nonce, &json!({}));
         let token = issuer.sign(&es, &all);
         let (message, _) = token.rsplit_once('.').unwrap();
@@ -239,18 +240,18 @@ async fn bad_id_tokens_let_nobody_in() {
             .await;
         assert_eq!(page.code, 403, "{forge}: {page:?}");
     }
-    nobody_came(&world).await;
+    assert_no_login(&world).await;
 }
 
 #[tokio::test]
-async fn a_login_is_good_once_in_its_own_browser_and_with_its_own_state() {
-    let (world, issuer, mut browser, url) = evil().await;
-    let (state, nonce) = begin(&mut browser, &url).await;
-    let token = issuer.sign(&good_header(), &claims(&issuer, &nonce, &json!({})));
+async fn login_is_single_use_and_bound_to_browser_and_state() {
+    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (state, nonce) = begin_login(&mut browser, &url).await;
+    let token = issuer.sign(&valid_header(), &claims(&issuer, &nonce, &json!({})));
     *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
     let cookies = browser.cookies(&url);
     let callback = format!("{url}/auth/evil/callback?code=c&state={state}");
-    let mut other = Browser::default().knows(&url, &world.ca_pem);
+    let mut other = Browser::default().trust(&url, &world.ca_pem);
     assert_eq!(other.get(&callback).await.code, 403, "another browser");
     let honest = callback.replace("/auth/evil/", "/auth/honest/");
     for bad in [
@@ -262,7 +263,7 @@ async fn a_login_is_good_once_in_its_own_browser_and_with_its_own_state() {
         browser.set_cookies(&url, cookies.clone());
         assert_eq!(browser.get(&bad).await.code, 403, "{bad}");
     }
-    nobody_came(&world).await;
+    assert_no_login(&world).await;
     let denied = format!("{url}/auth/evil/callback?error=access_denied&error_description=%3Cb%3Eno&state={state}");
     browser.set_cookies(&url, cookies.clone());
     let page = browser.get(&denied).await;
@@ -273,19 +274,19 @@ async fn a_login_is_good_once_in_its_own_browser_and_with_its_own_state() {
         page.url.starts_with("http://localhost:25843/login?key=hak1."),
         "{page:?}"
     );
-    // Its issuer would take the code again and again; the login is used up all the same.
+    // The issuer would accept the code again, but the gateway has marked the login as used.
     browser.set_cookies(&url, cookies);
     let page = browser.get(&callback).await;
-    assert!(page.code == 403 && page.text.contains("was used already"), "{page:?}");
+    assert!(page.code == 403 && page.text.contains("was already used"), "{page:?}");
     let keys = world.objects.list(&ACCESS_KEYS, None, Page::default()).await.unwrap();
     assert_eq!(keys.items.len(), 3);
 }
 
 #[tokio::test]
-async fn bad_bearer_tokens_are_no_credentials_and_made_up_keys_no_load() {
-    let (world, issuer, mut browser, url) = evil().await;
-    let (state, nonce) = begin(&mut browser, &url).await;
-    let token = issuer.sign(&good_header(), &claims(&issuer, &nonce, &json!({})));
+async fn invalid_bearer_tokens_are_rejected_and_key_refresh_is_rate_limited() {
+    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (state, nonce) = begin_login(&mut browser, &url).await;
+    let token = issuer.sign(&valid_header(), &claims(&issuer, &nonce, &json!({})));
     *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
     browser
         .get(&format!("{url}/auth/evil/callback?code=c&state={state}"))
@@ -299,10 +300,10 @@ async fn bad_bearer_tokens_are_no_credentials_and_made_up_keys_no_load() {
         }
         world.client(Some(issuer.sign(header, &all)))
     };
-    let es = good_header();
-    bearer(&es, &json!({})).get(&projects).await.good();
+    let es = valid_header();
+    bearer(&es, &json!({})).get(&projects).await.ok();
     for more in [
-        // That is for logins, not for the API.
+        // This audience is for logins, not for the API.
         json!({ "aud": "hanse" }),
         json!({ "aud": ["kubectl", "hanse"] }),
         json!({ "exp": now - 1 }),
@@ -313,17 +314,17 @@ async fn bad_bearer_tokens_are_no_credentials_and_made_up_keys_no_load() {
         bearer(&es, &more).get(&projects).await.fails(401);
     }
     let clock = SystemClock::shared();
-    let (asked, began) = (issuer.asked.load(Ordering::SeqCst), clock.mono());
+    let (requests_before, began) = (issuer.request_count.load(Ordering::SeqCst), clock.mono());
     for i in 0..50 {
         let made_up = json!({ "alg": "ES256", "kid": format!("k{i}") });
         let code = bearer(&made_up, &json!({})).get(&projects).await.code.as_u16();
-        assert!(matches!(code, 401 | 429), "{code}: after some it is told to wait");
+        assert!(matches!(code, 401 | 429), "{code}: repeated failures may be throttled");
     }
-    // Two exchanges each time, and five seconds between the times.
-    let times = (clock.mono() - began).as_secs() / 5 + 2;
-    let more = issuer.asked.load(Ordering::SeqCst) - asked;
+    // Each key refresh takes two requests, and refreshes are at least five seconds apart.
+    let refreshes = (clock.mono() - began).as_secs() / 5 + 2;
+    let more = issuer.request_count.load(Ordering::SeqCst) - requests_before;
     assert!(
-        more as u64 <= 2 * times && more < 100,
+        more as u64 <= 2 * refreshes && more < 100,
         "50 made-up keys made {more} requests"
     );
     for header in [json!({ "alg": "none" }), json!({ "alg": "HS256", "kid": "1" })] {
@@ -333,26 +334,23 @@ async fn bad_bearer_tokens_are_no_credentials_and_made_up_keys_no_load() {
 }
 
 #[tokio::test]
-async fn an_issuer_that_says_it_is_another_is_none() {
-    let (world, issuer, mut browser, url) = evil().await;
-    *issuer.claims_to_be.lock() = Some("https://id.example.com".into());
+async fn discovery_with_a_different_issuer_is_rejected() {
+    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    *issuer.issuer_override.lock() = Some("https://id.example.com".into());
     let page = browser.get(&format!("{url}/auth/evil/login")).await;
-    assert!(
-        page.code == 503 && page.text.contains("cannot be asked now"),
-        "{page:?}"
-    );
-    nobody_came(&world).await;
+    assert!(page.code == 503 && page.text.contains("is unreachable"), "{page:?}");
+    assert_no_login(&world).await;
 }
 
 #[tokio::test]
-async fn clients_are_told_when_a_provider_does_not_do_what_they_asked_for() {
-    let (world, issuer, mut browser, url) = evil().await;
+async fn client_gets_an_error_if_the_provider_does_not_honour_its_request() {
+    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let spec = json!({ "public": true, "redirectURIs": ["https://rp.example/cb"] });
     let client = json!({ "metadata": { "name": "rp" }, "spec": spec });
-    world.admin().post(&format!("{API}/oidcclients"), &client).await.good();
+    world.admin().post(&format!("{API}/oidcclients"), &client).await.ok();
     let now = SystemClock::shared().wall().as_millis() / 1000;
     let hour_ago = json!(now - 3600);
-    for (asked, auth_time, said, error) in [
+    for (query, auth_time, callback_query, error) in [
         ("prompt=login", &hour_ago, "code=c", "login_required"),
         ("prompt=login", &Value::Null, "code=c", "login_required"),
         ("max_age=60", &hour_ago, "code=c", "login_required"),
@@ -361,34 +359,34 @@ async fn clients_are_told_when_a_provider_does_not_do_what_they_asked_for() {
         ("display=page", &Value::Null, "error=access_denied", "access_denied"),
         ("display=page", &Value::Null, "error=server_on_fire", "access_denied"),
     ] {
-        let ask = format!(
+        let authorize_url = format!(
             "{url}/oidc/authorize?client_id=rp&redirect_uri=https%3A%2F%2Frp.example%2Fcb&response_type=code&scope=openid\
-             &state=s1&code_challenge_method=S256&code_challenge={}&{asked}",
+             &state=s1&code_challenge_method=S256&code_challenge={}&{query}",
             "A".repeat(43)
         );
-        let choice = browser.get(&ask).await;
-        assert!(choice.text.contains("Then go on to <b>rp</b>"), "{choice:?}");
-        let way = format!("{url}/auth/evil/login{}", choice.between("/auth/evil/login", "\""));
-        let (_, headers, _) = browser.step("GET", &way, "").await;
+        let choice = browser.get(&authorize_url).await;
+        assert!(choice.text.contains("Log in to continue to <b>rp</b>"), "{choice:?}");
+        let login_url = format!("{url}/auth/evil/login{}", choice.between("/auth/evil/login", "\""));
+        let (_, headers, _) = browser.step("GET", &login_url, "").await;
         let to = headers["location"].to_str().unwrap();
-        assert_eq!(to.contains("max_age="), asked != "display=page", "{to}");
+        assert_eq!(to.contains("max_age="), query != "display=page", "{to}");
         let (state, nonce) = (parameter(to, "state").unwrap(), parameter(to, "nonce").unwrap());
         let all = claims(&issuer, &nonce, &json!({ "auth_time": auth_time }));
-        let token = issuer.sign(&good_header(), &all);
+        let token = issuer.sign(&valid_header(), &all);
         *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
         let page = browser
-            .get(&format!("{url}/auth/evil/callback?{said}&state={state}"))
+            .get(&format!("{url}/auth/evil/callback?{callback_query}&state={state}"))
             .await;
-        assert!(page.url.starts_with("https://rp.example/cb?"), "{asked}: {page:?}");
+        assert!(page.url.starts_with("https://rp.example/cb?"), "{query}: {page:?}");
         assert_eq!(
             page.parameter("error").unwrap_or_default(),
             error,
-            "{asked} {auth_time}"
+            "{query} {auth_time}"
         );
         assert_eq!(
             page.parameter("code").is_some(),
             error.is_empty(),
-            "{asked} {auth_time}"
+            "{query} {auth_time}"
         );
         assert_eq!(page.parameter("state").as_deref(), Some("s1"));
     }

@@ -1,10 +1,11 @@
-//! Identity providers that administrators write into the registry: on every server at once, without a file or a restart.
+//! Tests of identity providers that are configured through the API. They take effect on every server, without a file or
+//! a restart.
 
-use crate::oidc::{fails, key_of, long, whoami};
-use crate::oidc_world::{Browser, Front, RealProvider, SECRET, authority, leaf};
+use crate::oidc::{assert_login_failed, login_key, whoami, with_long_timeout};
+use crate::oidc_world::{BoundGateway, Browser, RealProvider, SECRET, authority, leaf};
 use crate::world::{API, Client, World};
 use hanse_api::kinds::{IDENTITIES, IDENTITY_PROVIDERS};
-use hanse_gateway::{Gateway, GatewayParts, Oidc, tls_config};
+use hanse_gateway::{Gateway, GatewayDeps, Oidc, tls_config};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{load_certs, load_key};
 use hanse_runtime::rng::SystemRng;
@@ -18,16 +19,16 @@ use tokio::net::TcpListener;
 
 const PROVIDERS: &str = "/kubernetes/management/apis/hanse.dev/v1/identityproviders";
 
-/// An installation without any provider, and one that waits to be known.
-async fn bare() -> Option<(World, GatewayParts, RealProvider, Browser, String)> {
-    let front = Front::bind().await;
+/// Starts an installation without identity providers, and a provider that is not registered yet.
+async fn start_without_providers() -> Option<(World, GatewayDeps, RealProvider, Browser, String)> {
+    let front = BoundGateway::bind().await;
     let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
     let accounts = json!({ "ann-1": { "preferred_username": "ann", "name": "Ann Lee", "groups": ["devs"] } });
     let provider = RealProvider::start(&redirects, accounts, true).await?;
     let (world, parts) = front.serve(Vec::new()).await;
     let browser = Browser::default()
-        .knows(&url, &world.ca_pem)
-        .knows(&provider.issuer, &provider.ca);
+        .trust(&url, &world.ca_pem)
+        .trust(&provider.issuer, &provider.ca);
     Some((world, parts, provider, browser, url))
 }
 
@@ -42,13 +43,13 @@ fn object(provider: &RealProvider, more: &Value) -> Value {
     json!({ "metadata": { "name": "corp" }, "spec": spec })
 }
 
-/// Names of the providers that a server offers, once they are these.
-async fn offered(nobody: &Client, names: &[&str]) {
-    long(async {
+/// Waits until the server offers exactly these providers.
+async fn wait_for_providers(anonymous: &Client, names: &[&str]) {
+    with_long_timeout(async {
         loop {
-            let answer = nobody.get("/auth/info").await;
-            let all = match answer.code.as_u16() {
-                200 => answer.json()["methods"]["sso"].as_array().unwrap().clone(),
+            let response = anonymous.get("/auth/info").await;
+            let all = match response.code.as_u16() {
+                200 => response.json()["methods"]["sso"].as_array().unwrap().clone(),
                 _ => Vec::new(),
             };
             if all.iter().map(|p| p["id"].as_str().unwrap()).eq(names.iter().copied()) {
@@ -60,8 +61,8 @@ async fn offered(nobody: &Client, names: &[&str]) {
     .await;
 }
 
-/// Another server of the installation, which has read its own files.
-async fn another(world: &World, mut parts: GatewayParts) -> Client {
+/// Starts another server of the installation, with its own OIDC configuration.
+async fn start_another_server(world: &World, mut parts: GatewayDeps) -> Client {
     let pki = authority();
     let cert = leaf(&pki);
     let tls = tls_config(load_certs(&cert.cert).unwrap(), load_key(&cert.key).unwrap()).unwrap();
@@ -78,35 +79,39 @@ async fn another(world: &World, mut parts: GatewayParts) -> Client {
 }
 
 #[tokio::test]
-async fn a_provider_that_is_written_is_one_on_every_server_and_its_secret_is_in_no_answer_and_no_log() {
-    let Some((world, parts, provider, mut browser, url)) = bare().await else {
+async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
+    let Some((world, parts, provider, mut browser, url)) = start_without_providers().await else {
         return;
     };
-    let (admin, nobody) = (world.admin(), world.client(None));
-    let other = another(&world, parts).await;
-    nobody.get("/login").await.fails(401);
+    let (admin, anonymous) = (world.admin(), world.client(None));
+    let other = start_another_server(&world, parts).await;
+    anonymous.get("/login").await.fails(401);
     let corp = object(&provider, &json!({}));
     world.bob().post(PROVIDERS, &corp).await.fails(403);
-    let made = admin.post(PROVIDERS, &corp).await;
-    assert!(made.code == 201 && !made.text.contains(SECRET), "{}", made.text);
-    offered(&nobody, &["corp"]).await;
-    offered(&other, &["corp"]).await;
+    let created = admin.post(PROVIDERS, &corp).await;
+    assert!(
+        created.code == 201 && !created.text.contains(SECRET),
+        "{}",
+        created.text
+    );
+    wait_for_providers(&anonymous, &["corp"]).await;
+    wait_for_providers(&other, &["corp"]).await;
     let login = format!("{url}/login?cli=true");
-    let ann = world.client(Some(key_of(&browser.log_in(&login, "Corp", "ann-1").await)));
+    let ann = world.client(Some(login_key(&browser.log_in(&login, "Corp", "ann-1").await)));
     assert_eq!(whoami(&ann).await["user"]["name"], "ann");
-    // What is not said again stays, the secret too.
+    // An update that omits the secret keeps it.
     let path = format!("{PROVIDERS}/corp");
-    let mut shown = admin.get(&path).await.good();
+    let mut shown = admin.get(&path).await.ok();
     shown["spec"]["displayName"] = "Corporation".into();
     let put = admin.put(&path, &shown).await;
     assert!(put.code == 200 && !put.text.contains(SECRET), "{}", put.text);
-    long(async {
-        while !nobody.get("/login").await.text.contains("Log in with Corporation<") {
+    with_long_timeout(async {
+        while !anonymous.get("/login").await.text.contains("Log in with Corporation<") {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
     .await;
-    key_of(&browser.log_in(&login, "Corporation", "ann-1").await);
+    login_key(&browser.log_in(&login, "Corporation", "ann-1").await);
     for stored in world
         .objects
         .list(&IDENTITY_PROVIDERS, None, Page::default())
@@ -116,23 +121,20 @@ async fn a_provider_that_is_written_is_one_on_every_server_and_its_secret_is_in_
     {
         assert!(!String::from_utf8_lossy(&stored.value).contains(SECRET), "it is sealed");
     }
-    let trail = admin.get(&format!("{API}/events")).await;
-    assert!(trail.text.contains("identityproviders") && !trail.text.contains(SECRET));
-    // Disabled, it lets nobody in, and who is in stays.
-    admin
-        .merge(&path, &json!({ "spec": { "disabled": true } }))
-        .await
-        .good();
-    offered(&nobody, &[]).await;
-    fails(
+    let audit_log = admin.get(&format!("{API}/events")).await;
+    assert!(audit_log.text.contains("identityproviders") && !audit_log.text.contains(SECRET));
+    // A disabled provider rejects new logins, but existing sessions remain.
+    admin.merge(&path, &json!({ "spec": { "disabled": true } })).await.ok();
+    wait_for_providers(&anonymous, &[]).await;
+    assert_login_failed(
         &browser.get(&format!("{url}/auth/corp/login")).await,
         403,
-        "has disabled it",
+        "has been disabled",
     );
     assert_eq!(whoami(&ann).await["user"]["name"], "ann");
-    admin.delete(&path).await.good();
-    long(async {
-        while nobody.get("/login").await.code != 401 {
+    admin.delete(&path).await.ok();
+    with_long_timeout(async {
+        while anonymous.get("/login").await.code != 401 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
@@ -140,17 +142,14 @@ async fn a_provider_that_is_written_is_one_on_every_server_and_its_secret_is_in_
 }
 
 #[tokio::test]
-async fn faults_of_a_provider_are_told_with_their_fields() {
-    let front = Front::bind().await;
-    let of_file = crate::oidc_world::settings("file", "https://127.0.0.1:1", &json!({}));
+async fn invalid_provider_is_rejected_and_names_the_field() {
+    let front = BoundGateway::bind().await;
+    let from_file = crate::oidc_world::settings("file", "https://127.0.0.1:1", &json!({}));
     let pki = authority();
-    let (world, _) = front.serve(vec![(of_file, pki.cert_pem())]).await;
+    let (world, _) = front.serve(vec![(from_file, pki.cert_pem())]).await;
     let admin = world.admin();
     let object = |name: &str, issuer: &str| json!({ "metadata": { "name": name }, "spec": { "issuerUrl": issuer, "clientId": "hanse" } });
-    admin
-        .post(PROVIDERS, &object("one", "https://127.0.0.1:2"))
-        .await
-        .good();
+    admin.post(PROVIDERS, &object("one", "https://127.0.0.1:2")).await.ok();
     for (name, issuer, field) in [
         ("two", "http://127.0.0.1:2", "spec.issuerUrl"),
         ("two", "https://127.0.0.1:2", "spec.issuerUrl"),
@@ -158,15 +157,18 @@ async fn faults_of_a_provider_are_told_with_their_fields() {
         ("file", "https://127.0.0.1:3", "metadata.name"),
         ("token", "https://127.0.0.1:3", "metadata.name"),
     ] {
-        let told = admin.post(PROVIDERS, &object(name, issuer)).await.fails(422);
-        assert_eq!(told["details"]["causes"][0]["field"], field, "{name} {issuer}: {told}");
+        let status = admin.post(PROVIDERS, &object(name, issuer)).await.fails(422);
+        assert_eq!(
+            status["details"]["causes"][0]["field"], field,
+            "{name} {issuer}: {status}"
+        );
     }
-    offered(&world.client(None), &["file", "one"]).await;
+    wait_for_providers(&world.client(None), &["file", "one"]).await;
 }
 
 #[tokio::test]
-async fn a_test_tells_what_is_wrong_before_anybody_is_locked_out() {
-    let Some((world, _, provider, mut browser, _)) = bare().await else {
+async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
+    let Some((world, _, provider, mut browser, _)) = start_without_providers().await else {
         return;
     };
     let admin = world.admin();
@@ -174,17 +176,17 @@ async fn a_test_tells_what_is_wrong_before_anybody_is_locked_out() {
     admin
         .post(PROVIDERS, &object(&provider, &json!({ "disabled": true })))
         .await
-        .good();
-    let test = async || admin.post(&format!("{path}/test"), &json!({})).await.good()["status"].take();
+        .ok();
+    let test = async || admin.post(&format!("{path}/test"), &json!({})).await.ok()["status"].take();
     let status = test().await;
     assert_eq!(status["works"], true, "{status:#}");
     let checks = status["checks"].as_array().unwrap();
     assert!(checks.iter().all(|check| check["result"] == "Good"), "{status:#}");
-    let way = status["loginURL"].as_str().unwrap();
-    let page = long(async {
+    let login_url = status["loginURL"].as_str().unwrap();
+    let page = with_long_timeout(async {
         loop {
-            // The server that shows the page may hear of the provider a moment later.
-            let page = browser.get(way).await;
+            // The server may learn about the provider with a short delay.
+            let page = browser.get(login_url).await;
             if page.code == 200 {
                 return page;
             }
@@ -198,13 +200,13 @@ async fn a_test_tells_what_is_wrong_before_anybody_is_locked_out() {
         "<b>ann</b>",
         "corp:devs",
         "Ann Lee",
-        "nobody was logged in",
+        "no user was logged in",
     ] {
         assert!(page.text.contains(part), "{part}: {page:?}");
     }
     let identities = world.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
     assert!(identities.items.is_empty(), "nothing is changed");
-    for (more, about, why) in [
+    for (more, about, reason) in [
         (json!({ "clientSecret": "another" }), "client", "secret"),
         (json!({ "clientId": "nobody" }), "client", "secret"),
         (
@@ -220,7 +222,7 @@ async fn a_test_tells_what_is_wrong_before_anybody_is_locked_out() {
         (
             json!({ "issuerUrl": format!("{}/", provider.issuer) }),
             "issuer",
-            "letter by letter",
+            "must match exactly",
         ),
         (
             json!({ "issuerUrl": format!("{}/other", provider.issuer) }),
@@ -230,18 +232,18 @@ async fn a_test_tells_what_is_wrong_before_anybody_is_locked_out() {
     ] {
         let mut spec = object(&provider, &more)["spec"].take();
         spec["disabled"] = true.into();
-        admin.merge(&path, &json!({ "spec": spec })).await.good();
+        admin.merge(&path, &json!({ "spec": spec })).await.ok();
         let status = test().await;
         let checks = status["checks"].as_array().unwrap();
         let failed: Vec<&Value> = checks.iter().filter(|check| check["result"] == "Failed").collect();
         assert_eq!(status["works"], false, "{more}: {status:#}");
-        let told = failed
+        let is_reported = failed
             .iter()
-            .any(|c| c["about"] == about && c["message"].as_str().unwrap().contains(why));
-        assert!(told, "{more}: {status:#}");
+            .any(|c| c["about"] == about && c["message"].as_str().unwrap().contains(reason));
+        assert!(is_reported, "{more}: {status:#}");
         assert!(!status.to_string().contains(SECRET));
     }
-    // Nobody else tries it, and whoever has no ticket does not get in by it.
+    // Only administrators may run the test.
     world.bob().post(&format!("{path}/test"), &json!({})).await.fails(403);
     admin
         .post(&format!("{PROVIDERS}/none/test"), &json!({}))

@@ -1,14 +1,15 @@
-//! The pages of a login in a real browser (`oidc-provider/pages.mjs` goes through them), and the end of one in a frame.
+//! Tests of the login pages and of front-channel logout in a real browser, driven by `oidc-provider/pages.mjs`.
 
-use crate::oidc::{corp, whoami};
-use crate::oidc_hostile::evil;
-use crate::oidc_logout::mallory;
+use crate::oidc::{start_with_provider, whoami};
+use crate::oidc_hostile::start_with_hostile_issuer;
+use crate::oidc_logout::log_in_mallory;
 use crate::oidc_world::modules;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A browser of the system. Where there is none the test is left out: `cargo xtask test` installs one where it may.
+/// Returns the system's Chromium. Without it the test is skipped. `cargo xtask test` installs it where it is allowed
+/// to.
 fn chromium() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
@@ -23,17 +24,20 @@ fn chromium() -> Option<PathBuf> {
 }
 
 #[tokio::test]
-async fn the_pages_of_a_login_are_for_everybody_and_its_end_is_shown_to_its_provider_alone() {
+async fn login_pages_are_accessible_and_only_the_provider_can_frame_logout() {
     let Some(browser) = chromium() else {
         return;
     };
-    let Some((world, provider, _, url)) = corp(&json!({ "display_name": "Corp & Co" }), true).await else {
+    let Some((world, provider, _, url)) = start_with_provider(&json!({ "display_name": "Corp & Co" }), true).await
+    else {
         return;
     };
-    let begun = world.client(None).post("/auth/device/start", &json!({})).await.good();
-    // Another installation, whose provider tells the test its sessions.
-    let (other, issuer, mut there, front) = evil().await;
-    let mallory = other.client(Some(mallory(&mut there, (&issuer, &front), &json!("s1")).await));
+    let begun = world.client(None).post("/auth/device/start", &json!({})).await.ok();
+    // A second installation, whose provider lets the test choose session IDs.
+    let (other, issuer, mut other_browser, front) = start_with_hostile_issuer().await;
+    let mallory = other.client(Some(
+        log_in_mallory(&mut other_browser, (&issuer, &front), &json!("s1")).await,
+    ));
     let iss = issuer.url.replace(':', "%3A").replace('/', "%2F");
     let frame = |sid: &str| format!("{front}/auth/evil/frontchannel-logout?iss={iss}&sid={sid}");
     let config = json!({
@@ -60,9 +64,9 @@ async fn the_pages_of_a_login_are_for_everybody_and_its_end_is_shown_to_its_prov
     let visit = visit.expect("the browser comes to an end").unwrap();
     assert!(visit.status.success(), "{}", String::from_utf8_lossy(&visit.stderr));
     let device = json!({ "deviceCode": begun["deviceCode"] });
-    let key = world.client(None).post("/auth/device/poll", &device).await.good();
+    let key = world.client(None).post("/auth/device/poll", &device).await.ok();
     let ann = world.client(key["accessKey"].as_str().map(str::to_owned));
-    assert_eq!(whoami(&ann).await["user"]["name"], "ann", "the device was let in");
+    assert_eq!(whoami(&ann).await["user"]["name"], "ann", "the device was approved");
     mallory
         .post("/kubernetes/management/apis/management.loft.sh/v1/selves", &json!({}))
         .await

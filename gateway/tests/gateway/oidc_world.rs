@@ -1,4 +1,4 @@
-//! A gateway that knows identity providers.
+//! Test fixture: a gateway with identity providers.
 
 #[path = "../oidc-provider/browser.rs"]
 mod browser;
@@ -8,7 +8,7 @@ pub use browser::{Browser, Page, RealProvider, SECRET, authority, exchange, leaf
 use crate::world::World;
 use futures::future::BoxFuture;
 use hanse_api::Timestamp;
-use hanse_gateway::{GatewayParts, Oidc, OidcFiles, OidcIssuer};
+use hanse_gateway::{GatewayDeps, Oidc, OidcFiles, OidcIssuer};
 use hanse_runtime::clock::{Clock, SharedClock, SystemClock};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// The settings of an issuer, with `more` over the defaults.
+/// Returns the settings of an issuer, with the defaults overridden by `more`.
 pub fn settings(id: &str, issuer: &str, more: &Value) -> OidcIssuer {
     let mut all = serde_json::json!({ "id": id, "issuer": issuer, "client_id": "hanse" });
     for (key, value) in more.as_object().unwrap() {
@@ -27,13 +27,13 @@ pub fn settings(id: &str, issuer: &str, more: &Value) -> OidcIssuer {
     serde_json::from_value(all).unwrap()
 }
 
-/// A gateway with its address, before it serves.
-pub struct Front {
+/// A gateway that has bound its address but is not serving yet.
+pub struct BoundGateway {
     pub listener: TcpListener,
     pub url: String,
 }
 
-impl Front {
+impl BoundGateway {
     pub async fn bind() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
@@ -44,19 +44,20 @@ impl Front {
         format!("{}/auth/{id}/callback", self.url)
     }
 
-    /// Serves with `issuers`, each with its authority. The parts are given too, for further servers of the installation.
-    pub async fn serve(self, issuers: Vec<(OidcIssuer, &str)>) -> (World, GatewayParts) {
-        self.serve_by(issuers, SystemClock::shared(), Duration::from_secs(3600))
+    /// Starts serving with `issuers`, each with its CA certificate. Also returns the dependencies, for starting more
+    /// servers.
+    pub async fn serve(self, issuers: Vec<(OidcIssuer, &str)>) -> (World, GatewayDeps) {
+        self.serve_with_clock(issuers, SystemClock::shared(), Duration::from_secs(3600))
             .await
     }
 
-    /// The same by another clock, and with logins that hold for `session`.
-    pub async fn serve_by(
+    /// Like [`Self::serve`], with a custom clock and session lifetime.
+    pub async fn serve_with_clock(
         self,
         issuers: Vec<(OidcIssuer, &str)>,
         clock: SharedClock,
         session: Duration,
-    ) -> (World, GatewayParts) {
+    ) -> (World, GatewayDeps) {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let with_files = |(issuer, ca): (OidcIssuer, &str)| {
@@ -68,42 +69,42 @@ impl Front {
         };
         let issuers = issuers.into_iter().map(with_files).collect();
         let oidc = Oidc::new(issuers, sealer, &self.url, session, &clock).unwrap();
-        let mut kept = None;
+        let mut saved_deps = None;
         let world = World::at(self.listener, |parts| {
             parts.oidc = Some(Arc::new(oidc));
             parts.clock = clock;
-            kept = Some(parts.clone());
+            saved_deps = Some(parts.clone());
         })
         .await;
-        (world, kept.unwrap())
+        (world, saved_deps.unwrap())
     }
 }
 
-/// The machine's clock, some time ahead.
-pub struct Ahead {
+/// The system clock plus an adjustable wall-clock offset.
+pub struct OffsetClock {
     system: SharedClock,
-    by: AtomicU64,
+    offset_millis: AtomicU64,
 }
 
-impl Ahead {
+impl OffsetClock {
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
             system: SystemClock::shared(),
-            by: AtomicU64::new(0),
+            offset_millis: AtomicU64::new(0),
         })
     }
 
-    /// Lets `time` go by for those who look at the time of day.
-    pub fn pass(&self, time: Duration) {
+    /// Advances the wall clock by `time`. The monotonic clock is unaffected.
+    pub fn advance(&self, time: Duration) {
         let millis = u64::try_from(time.as_millis()).unwrap();
-        self.by.fetch_add(millis, Ordering::SeqCst);
+        self.offset_millis.fetch_add(millis, Ordering::SeqCst);
     }
 }
 
-impl Clock for Ahead {
+impl Clock for OffsetClock {
     fn wall(&self) -> Timestamp {
-        let by = self.by.load(Ordering::SeqCst);
-        self.system.wall().plus(Duration::from_millis(by))
+        let offset_millis = self.offset_millis.load(Ordering::SeqCst);
+        self.system.wall().plus(Duration::from_millis(offset_millis))
     }
 
     fn mono(&self) -> Duration {

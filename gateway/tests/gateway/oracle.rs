@@ -1,8 +1,8 @@
-//! The same requests to this gateway and to a real kube-apiserver that serves the same kind as a custom resource: answers
-//! must be equal but for uids, times and revisions. Left out where there is no kube-apiserver.
+//! Differential tests against a real kube-apiserver that serves the same kind as a custom resource. Responses must be
+//! equal except for UIDs, times and revisions. Skipped if kube-apiserver is not available.
 
 use crate::kubectl::tool;
-use crate::world::{Answer, Client, PATIENCE, World};
+use crate::world::{Client, TIMEOUT, TestResponse, World};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::LeafSpec;
 use hanse_tunnel::testing::TestPki;
@@ -19,7 +19,7 @@ const JSON: &str = "application/json";
 
 const AUDIT_LOG: &str = "audit.log";
 
-/// A kube-apiserver on an etcd of its own; both end with the test.
+/// A kube-apiserver with its own etcd. Both are stopped when this is dropped.
 pub struct Oracle {
     pub client: Client,
     children: Vec<Child>,
@@ -32,13 +32,13 @@ fn free_port() -> u16 {
 }
 
 impl Oracle {
-    /// Starts both and defines the kinds.
+    /// Starts both processes and installs the custom resource definitions.
     pub async fn start(definitions: Vec<Value>) -> Option<Self> {
-        Self::audited(definitions, None).await
+        Self::start_with_audit_policy(definitions, None).await
     }
 
-    /// The same with rules of what is audited, an `audit.k8s.io/v1` Policy.
-    pub async fn audited(definitions: Vec<Value>, policy: Option<&Value>) -> Option<Self> {
+    /// Like [`Self::start`], with an optional `audit.k8s.io/v1` Policy.
+    pub async fn start_with_audit_policy(definitions: Vec<Value>, policy: Option<&Value>) -> Option<Self> {
         let (Some(etcd), Some(server)) = (tool("etcd"), tool("kube-apiserver")) else {
             eprintln!("left out: there is no kube-apiserver (HANSE_KUBE_TOOLS, the cache of the kube tools, PATH)");
             return None;
@@ -106,12 +106,12 @@ impl Oracle {
         let addr: SocketAddr = ([127, 0, 0, 1], port).into();
         let client = Client::new(addr, pki.authority().cert_pem().to_owned(), Some("oracle".into()));
         let oracle = Self { client, children, home };
-        oracle.serve(addr, &definitions).await;
+        oracle.install_definitions(addr, &definitions).await;
         Some(oracle)
     }
 
-    /// Starts the garbage collector of Kubernetes beside it.
-    pub fn collect(&mut self) -> Option<()> {
+    /// Starts kube-controller-manager with only the garbage collector enabled.
+    pub fn start_garbage_collector(&mut self) -> Option<()> {
         let manager = tool("kube-controller-manager")?;
         let file = |name: &str| self.home.path().join(name).display().to_string();
         let config = format!(
@@ -139,27 +139,27 @@ impl Oracle {
         Some(())
     }
 
-    /// Events of the audit log.
+    /// Returns the events of the audit log.
     pub fn events(&self) -> Vec<Value> {
         let text = std::fs::read_to_string(self.home.path().join(AUDIT_LOG)).unwrap_or_default();
-        // The last line may be half there.
+        // The last line may be incomplete.
         text.lines()
             .filter_map(|line| serde_json::from_str(line).ok())
             .collect()
     }
 
-    /// What the controller manager said.
+    /// Returns the log of kube-controller-manager.
     pub fn manager_log(&self) -> String {
         std::fs::read_to_string(self.home.path().join("manager.log")).unwrap_or_default()
     }
 
-    /// Defines the kinds and waits until they are served.
-    async fn serve(&self, addr: SocketAddr, definitions: &[Value]) {
+    /// Installs the definitions and waits until their kinds are served.
+    async fn install_definitions(&self, addr: SocketAddr, definitions: &[Value]) {
         let started = Instant::now();
         let pause = || async {
             let log = || std::fs::read_to_string(self.home.path().join("apiserver.log")).unwrap_or_default();
             assert!(
-                started.elapsed() < PATIENCE * 3,
+                started.elapsed() < TIMEOUT * 3,
                 "kube-apiserver serves in time: {}",
                 log()
             );
@@ -168,7 +168,7 @@ impl Oracle {
         while tokio::net::TcpStream::connect(addr).await.is_err() {
             pause().await;
         }
-        // While it starts it breaks connections off, which ends the task of that try.
+        // kube-apiserver resets connections while it starts, which panics the task of that attempt.
         let ready = || {
             let client = self.client.clone();
             tokio::spawn(async move { client.get("/readyz").await.code == 200 })
@@ -178,7 +178,7 @@ impl Oracle {
         }
         let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
         for definition in definitions {
-            self.client.post(path, definition).await.good();
+            self.client.post(path, definition).await.ok();
         }
         for definition in definitions {
             let (spec, plural) = (&definition["spec"], &definition["spec"]["names"]["plural"]);
@@ -190,20 +190,20 @@ impl Oracle {
     }
 }
 
-/// A kind that both serve.
+/// A kind that both servers serve.
 #[derive(Clone, Copy, Debug)]
-pub struct Served {
+pub struct ServedKind {
     pub group: &'static str,
     pub plural: &'static str,
     pub kind: &'static str,
     pub namespaced: bool,
     pub has_status: bool,
-    /// Whether it is one of Kubernetes' own, which has other parts than `spec`.
+    /// True for a built-in Kubernetes kind, which has top-level fields other than `spec`.
     pub native: bool,
 }
 
-impl Served {
-    /// Group and version.
+impl ServedKind {
+    /// Returns the `apiVersion`.
     pub fn api_version(&self) -> String {
         match self.group {
             "" => "v1".to_owned(),
@@ -211,7 +211,7 @@ impl Served {
         }
     }
 
-    /// Where its objects are; those in namespaces, in that of the project `default`.
+    /// Returns the collection path. Namespaced kinds use the namespace of the project `default`.
     pub fn path(&self) -> String {
         let root = if self.group.is_empty() { "api" } else { "apis" };
         let space = if self.namespaced { "namespaces/p-default/" } else { "" };
@@ -219,7 +219,7 @@ impl Served {
     }
 }
 
-pub const PROJECT: Served = Served {
+pub const PROJECT: ServedKind = ServedKind {
     group: "management.loft.sh",
     plural: "projects",
     kind: "Project",
@@ -228,9 +228,9 @@ pub const PROJECT: Served = Served {
     native: false,
 };
 
-/// The kind as a custom resource, with the schema that this gateway publishes.
-pub async fn definition(client: &Client, served: &Served) -> Value {
-    let Served {
+/// Returns a custom resource definition for the kind, with the schema that the gateway publishes.
+pub async fn definition(client: &Client, served: &ServedKind) -> Value {
+    let ServedKind {
         group, plural, kind, ..
     } = *served;
     let mut version = json!({ "name": "v1", "served": true, "storage": true });
@@ -249,9 +249,9 @@ pub async fn definition(client: &Client, served: &Served) -> Value {
     })
 }
 
-async fn schema_of(client: &Client, served: &Served) -> Value {
+async fn schema_of(client: &Client, served: &ServedKind) -> Value {
     let path = format!("/kubernetes/management/openapi/v3/apis/{}/v1", served.group);
-    let document = client.get(&path).await.good();
+    let document = client.get(&path).await.ok();
     let group: Vec<&str> = served.group.split('.').rev().collect();
     let name = format!("{}.v1.{}", group.join("."), served.kind);
     let mut schema = document["components"]["schemas"][name].clone();
@@ -263,24 +263,25 @@ async fn schema_of(client: &Client, served: &Served) -> Value {
     schema
 }
 
-/// What both must agree in.
-pub fn normal(answer: &Answer) -> Value {
-    let mut body = answer.json();
+/// Returns the parts of a response in which both servers must agree.
+pub fn comparable(response: &TestResponse) -> Value {
+    let mut body = response.json();
     strip(&mut body);
-    let mut warnings: Vec<&str> = answer
+    let mut warnings: Vec<&str> = response
         .headers
         .get_all("warning")
         .iter()
         .filter_map(|v| v.to_str().ok())
         .collect();
     warnings.sort_unstable();
-    json!({ "code": answer.code.as_u16(), "body": body, "warnings": warnings })
+    json!({ "code": response.code.as_u16(), "body": body, "warnings": warnings })
 }
 
 pub fn strip(value: &mut Value) {
     match value {
         Value::Object(map) => {
-            // Each side has its own, but both must have one: what is missing or empty stays so.
+            // These values differ between the servers, but both must set them. Missing or empty values are left as they
+            // are.
             for key in [
                 "uid",
                 "resourceVersion",
@@ -295,9 +296,9 @@ pub fn strip(value: &mut Value) {
                     *value = "some".into();
                 }
             }
-            // Lists of custom resources say that they do not go on, others leave it out.
+            // Lists of custom resources have an empty `continue`. Other lists omit it.
             map.retain(|key, value| key != "continue" || value != "");
-            // Keys of items that are told apart by the uid of an object.
+            // Managed-field keys that contain an object's UID.
             if map.keys().any(|key| key.starts_with(r#"k:{"uid""#)) {
                 let keys = std::mem::take(map).into_iter();
                 map.extend(keys.map(|(key, value)| match key.split_once("-") {
@@ -309,13 +310,13 @@ pub fn strip(value: &mut Value) {
                 }));
             }
             map.values_mut().for_each(strip);
-            // Ordered by seconds, which fall differently.
+            // Entries are sorted by timestamps in seconds, which differ between the servers.
             if let Some(entries) = map.get_mut("managedFields").and_then(Value::as_array_mut) {
                 entries.sort_by_key(|e| format!("{} {} {}", e["operation"], e["manager"], e["subresource"]));
             }
         }
         Value::Array(list) => list.iter_mut().for_each(strip),
-        // An object that is quoted in a message has its own uid and revision.
+        // An object that is quoted in a message has its own UID and revision.
         Value::String(text) => {
             if let (Some(from), Some(to)) = (text.find("\"{"), text.rfind("}\"")) {
                 text.replace_range(from..to, "");
@@ -330,21 +331,18 @@ struct Pair {
     oracle: Oracle,
 }
 
-/// The text with `uid-of-NAME` replaced by the uid that `client` knows the project by.
+/// Replaces each `uid-of-NAME` in `text` with the UID of that project on `client`'s server.
 async fn with_uids(client: &Client, prefix: &str, text: String) -> String {
-    let mut done = String::new();
+    let mut replaced = String::new();
     let mut rest = text.as_str();
     while let Some((before, after)) = rest.split_once("uid-of-") {
         let end = after.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(after.len());
-        let found = client
-            .get(&format!("{prefix}{PROJECTS}/{}", &after[..end]))
-            .await
-            .good();
-        done.push_str(before);
-        done.push_str(found["metadata"]["uid"].as_str().unwrap());
+        let found = client.get(&format!("{prefix}{PROJECTS}/{}", &after[..end])).await.ok();
+        replaced.push_str(before);
+        replaced.push_str(found["metadata"]["uid"].as_str().unwrap());
         rest = &after[end..];
     }
-    done + rest
+    replaced + rest
 }
 
 impl Pair {
@@ -354,7 +352,7 @@ impl Pair {
         Some(Self { ours, oracle })
     }
 
-    /// Sends to both and compares; gives the code.
+    /// Sends a request to both servers, asserts that the responses are equal, and returns the status code.
     async fn same(&self, method: &str, rest: &str, media: &str, body: &Value) -> u16 {
         let headers = [("content-type", media)];
         let text = if body.is_string() {
@@ -364,12 +362,15 @@ impl Pair {
         };
         let path = format!("{PROJECTS}{rest}");
         let ours = format!("/kubernetes/management{path}");
-        let told = with_uids(&self.ours, "/kubernetes/management", text.clone()).await;
-        let ours = self.ours.send(self.ours.request(method, &ours, &headers, told)).await;
+        let payload = with_uids(&self.ours, "/kubernetes/management", text.clone()).await;
+        let ours = self
+            .ours
+            .send(self.ours.request(method, &ours, &headers, payload))
+            .await;
         let theirs = &self.oracle.client;
-        let told = with_uids(theirs, "", text).await;
-        let theirs = theirs.send(theirs.request(method, &path, &headers, told)).await;
-        let (have, want) = (normal(&ours), normal(&theirs));
+        let payload = with_uids(theirs, "", text).await;
+        let theirs = theirs.send(theirs.request(method, &path, &headers, payload)).await;
+        let (have, want) = (comparable(&ours), comparable(&theirs));
         assert_eq!(have, want, "{method} {rest} {body}\nours: {have:#}\ntheirs: {want:#}");
         ours.code.as_u16()
     }
@@ -388,14 +389,14 @@ fn project(name: &str, spec: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn server_side_apply_does_what_kubernetes_does() {
+async fn server_side_apply_matches_kubernetes() {
     let world = World::start().await;
     let Some(pair) = Pair::new(&world).await else { return };
     let clusters = json!([{ "name": "*" }]);
     let red = project("red", json!({ "displayName": "Red", "allowedClusters": clusters }));
     assert_eq!(pair.same("POST", "?fieldManager=maker", JSON, &red).await, 201);
     let labels = json!({ "labels": { "a": "1", "b": "2" } });
-    // A conflict with who made it, one more, and force.
+    // Conflicts with the creator on two fields, then on one, then force.
     let spec = json!({ "displayName": "Ann", "allowedClusters": [{ "name": "eu" }] });
     assert_eq!(
         pair.apply("red", "fieldManager=ann", labels.clone(), spec.clone())
@@ -416,7 +417,7 @@ async fn server_side_apply_does_what_kubernetes_does() {
         pair.apply("red", "fieldManager=ann", labels.clone(), one.clone()).await,
         200
     );
-    // Shared by a second manager, then left out by the first.
+    // A second manager shares a field, and then the first one drops it.
     let shared = json!({ "labels": { "b": "2", "c": "3" } });
     assert_eq!(
         pair.apply("red", "fieldManager=bob", shared, json!({ "description": { "x": 1 } }))
@@ -424,13 +425,13 @@ async fn server_side_apply_does_what_kubernetes_does() {
         200
     );
     assert_eq!(pair.apply("red", "fieldManager=ann", json!({}), one.clone()).await, 200);
-    // Plain writes take what they change, and give nothing back.
+    // An update takes ownership of the fields that it changes, and releases none.
     let patch = json!({ "metadata": { "annotations": { "n": "1" } }, "spec": { "displayName": "Ed" } });
     assert_eq!(pair.same("PATCH", "/red?fieldManager=ed", MERGE, &patch).await, 200);
     assert_eq!(pair.same("PATCH", "/red?fieldManager=ed", MERGE, &patch).await, 200);
     assert_eq!(pair.apply("red", "fieldManager=ann", json!({}), one.clone()).await, 409);
     assert_eq!(pair.apply("red", "fieldManager=bob", json!({}), json!({})).await, 200);
-    // What is made by an apply, and what it may not say.
+    // Creation through apply, and invalid options.
     assert_eq!(
         pair.apply("blue", "fieldManager=ann&dryRun=All", labels.clone(), one.clone())
             .await,
@@ -439,7 +440,7 @@ async fn server_side_apply_does_what_kubernetes_does() {
     assert_eq!(pair.apply("blue", "fieldManager=ann", labels, one.clone()).await, 201);
     assert_eq!(pair.apply("blue", "", json!({}), one.clone()).await, 422);
     assert_eq!(pair.same("PATCH", "/blue?force=true", MERGE, &patch).await, 422);
-    // Lists whose items have keys, through the status.
+    // Associative lists, through the status subresource.
     let ready = |status: &str, kind: &str| json!({ "type": kind, "status": status, "reason": "R", "message": "m" });
     let status = |conditions: Value| {
         let mut body = project("red", json!({ "displayName": "ignored" }));
@@ -458,7 +459,7 @@ async fn server_side_apply_does_what_kubernetes_does() {
     let synced = json!([ready("True", "Synced")]);
     assert_eq!(pair.same("PATCH", other, APPLY, &status(synced)).await, 200);
     assert_eq!(pair.same("PATCH", path, APPLY, &status(json!([]))).await, 200);
-    // Forgotten managers, and the first apply after that.
+    // Resetting the managed fields, and the first apply after that.
     let reset = json!({ "metadata": { "managedFields": [{}] } });
     assert_eq!(pair.same("PATCH", "/red", MERGE, &reset).await, 200);
     assert_eq!(pair.apply("red", "fieldManager=ann", json!({}), one).await, 409);
@@ -466,7 +467,7 @@ async fn server_side_apply_does_what_kubernetes_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fields_are_validated_as_kubernetes_does() {
+async fn field_validation_matches_kubernetes() {
     let world = World::start().await;
     let Some(pair) = Pair::new(&world).await else { return };
     let odd = json!(
@@ -478,13 +479,13 @@ async fn fields_are_validated_as_kubernetes_does() {
     let plain = project("plain", json!({ "displayName": "x" }));
     assert_eq!(pair.same("POST", strict, JSON, &plain).await, 201);
     let patch = json!({ "spec": { "unheardOf": 1 } });
-    let refused = pair.same("PATCH", &format!("/plain{strict}"), MERGE, &patch).await;
-    assert_eq!(refused, 422);
+    let rejected = pair.same("PATCH", &format!("/plain{strict}"), MERGE, &patch).await;
+    assert_eq!(rejected, 422);
     let gone = "?labelSelector=none%3Dsuch";
     assert_eq!(pair.same("DELETE", gone, JSON, &json!("")).await, 200);
 }
 
-/// References to owners of a kind that nobody here collects for.
+/// Returns a project with the given owner references. Use kinds that neither server garbage-collects.
 fn owned(references: Value) -> Value {
     let mut body = project("owned", json!({}));
     body["metadata"]["ownerReferences"] = references;
@@ -492,7 +493,7 @@ fn owned(references: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn owner_references_are_checked_as_kubernetes_does() {
+async fn owner_reference_validation_matches_kubernetes() {
     let world = World::start().await;
     let Some(pair) = Pair::new(&world).await else { return };
     let good = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "name": "d", "uid": "d-uid" });
@@ -517,7 +518,7 @@ async fn owner_references_are_checked_as_kubernetes_does() {
         |name: &str| json!({ "apiVersion": "apps/v1", "kind": "X", "name": name, "uid": name, "controller": true });
     let two = json!([controls("a"), controls("b")]);
     assert_eq!(pair.same("POST", "?fieldManager=m", JSON, &owned(two)).await, 422);
-    // What is there twice is kept once, with a warning.
+    // A duplicate reference is stored once, with a warning.
     let twice = owned(json!([good, good]));
     assert_eq!(pair.same("POST", "?fieldManager=m", JSON, &twice).await, 201);
     let other = json!({ "metadata": { "ownerReferences": [controls("a"), good] } });
@@ -550,7 +551,7 @@ async fn propagation_policies_become_finalizers_as_in_kubernetes() {
     }
     let dry = delete(json!({ "propagationPolicy": "Orphan", "dryRun": ["All"] }));
     assert_eq!(pair.same("DELETE", "/owner", JSON, &dry).await, 200);
-    // A dependent that stays, so that its owner goes on waiting whether or not somebody collects.
+    // A dependent with a finalizer keeps its owner waiting, whether or not a collector runs.
     let mut held = project("held", json!({}));
     held["metadata"]["finalizers"] = json!(["example.com/hold"]);
     held["metadata"]["ownerReferences"] = json!([{
@@ -562,7 +563,7 @@ async fn propagation_policies_become_finalizers_as_in_kubernetes() {
     assert_eq!(pair.same("DELETE", "/owner", JSON, &foreground).await, 200);
     assert_eq!(pair.same("DELETE", "/owner", JSON, &foreground).await, 200);
     assert_eq!(pair.same("DELETE", "/owner", JSON, &delete(json!({}))).await, 200);
-    // Another policy while it waits.
+    // Change the policy while the owner is waiting.
     let background = delete(json!({ "propagationPolicy": "Background" }));
     assert_eq!(pair.same("DELETE", "/owner", JSON, &background).await, 200);
     for (name, query) in [
@@ -583,7 +584,7 @@ async fn propagation_policies_become_finalizers_as_in_kubernetes() {
 }
 
 #[test]
-fn what_one_side_lacks_is_a_difference() {
+fn missing_or_empty_metadata_is_a_difference() {
     let normal = |mut object: Value| {
         strip(&mut object);
         object

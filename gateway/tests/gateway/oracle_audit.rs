@@ -1,9 +1,11 @@
-//! The same rules and requests to this gateway and to a real kube-apiserver with `--audit-policy-file`: the events must be equal in
-//! level, stage, user, verb, address, object and outcome. What differs on purpose is in `docs/design/0014-audit.md`, and not sent here.
-//! Left out where there is no kube-apiserver.
+//! Differential test of audit events against a real kube-apiserver with `--audit-policy-file`.
+//!
+//! With the same rules and requests, the events must be equal in level, stage, user, verb, URI, object and outcome.
+//! Intentional differences are listed in `docs/design/0014-audit-log.md` and are not exercised here. Skipped if
+//! kube-apiserver is not available.
 
-use crate::oracle::{Oracle, PROJECT, Served, definition};
-use crate::world::{Client, PATIENCE, World};
+use crate::oracle::{Oracle, PROJECT, ServedKind, definition};
+use crate::world::{Client, TIMEOUT, World};
 use hanse_gateway::AuditSettings;
 use serde_json::{Value, json};
 use std::time::Instant;
@@ -12,29 +14,29 @@ const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
 const ROOT: &str = "/apis/management.loft.sh/v1";
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
-/// The last request: once it is there, all are.
+/// Object name in the last request. Once its event is recorded, all events are.
 const LAST: &str = "the-last";
 
-/// One of each sort that both have.
+/// Returns one rule of each type that both servers support.
 fn rules() -> Value {
-    let of = |resources: &[&str]| json!([{ "group": "management.loft.sh", "resources": resources }]);
+    let for_resources = |resources: &[&str]| json!([{ "group": "management.loft.sh", "resources": resources }]);
     json!([
-        { "level": "None", "verbs": ["get"], "resources": of(&["teams"]) },
-        { "level": "Request", "verbs": ["create", "patch"], "resources": of(&["projects"]) },
-        { "level": "RequestResponse", "verbs": ["create", "patch", "delete"], "resources": of(&["teams", "projects/status"]) },
+        { "level": "None", "verbs": ["get"], "resources": for_resources(&["teams"]) },
+        { "level": "Request", "verbs": ["create", "patch"], "resources": for_resources(&["projects"]) },
+        { "level": "RequestResponse", "verbs": ["create", "patch", "delete"], "resources": for_resources(&["teams", "projects/status"]) },
         { "level": "Metadata", "resources": [
             { "group": "management.loft.sh", "resources": ["projects"], "resourceNames": ["a", "none", LAST] } ] },
         { "level": "None", "nonResourceURLs": ["/apis"] },
         { "level": "Metadata", "users": ["admin"], "nonResourceURLs": ["/version*", "/apis*"] },
-        { "level": "Metadata", "verbs": ["list", "update"], "resources": of(&["*"]) },
+        { "level": "Metadata", "verbs": ["list", "update"], "resources": for_resources(&["*"]) },
         { "level": "None" },
     ])
 }
 
-/// Method, address, type of the body, body.
-type Sent = (&'static str, String, &'static str, Value);
+/// Method, path, content type and body.
+type TestRequest = (&'static str, String, &'static str, Value);
 
-fn requests() -> Vec<Sent> {
+fn requests() -> Vec<TestRequest> {
     let projects = |rest: &str| format!("{ROOT}/projects{rest}");
     let teams = |rest: &str| format!("{ROOT}/teams{rest}");
     let named = |kind: &str, name: &str| json!({ "apiVersion": "management.loft.sh/v1", "kind": kind, "metadata": { "name": name }, "spec": { "displayName": "x" } });
@@ -84,7 +86,7 @@ async fn send_all(client: &Client, base: &str) {
     }
 }
 
-/// What both must agree in, of the events of our requests.
+/// Selects the events of the test's requests, and keeps the fields in which both servers must agree.
 fn brief(events: &[Value], base: &str) -> Vec<Value> {
     let ours = events.iter().filter(|e| e["userAgent"] == "both");
     ours.map(|event| {
@@ -106,30 +108,30 @@ fn brief(events: &[Value], base: &str) -> Vec<Value> {
     .collect()
 }
 
-async fn until_the_last(mut events: impl AsyncFnMut() -> Vec<Value>) -> Vec<Value> {
+async fn wait_for_last_event(mut events: impl AsyncFnMut() -> Vec<Value>) -> Vec<Value> {
     let started = Instant::now();
     loop {
         let all = events().await;
         if all.iter().any(|e| e["objectRef"]["name"] == LAST) {
             return all;
         }
-        assert!(started.elapsed() < PATIENCE, "the last event is not there: {all:#?}");
+        assert!(started.elapsed() < TIMEOUT, "the last event is not there: {all:#?}");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_are_those_of_kube_apiserver_under_the_same_policy() {
-    // What is about to happen has an event here only where it opens a session.
+async fn audit_events_match_kube_apiserver() {
+    // The gateway records `RequestReceived` only for requests that open a session.
     let mut rules = rules();
     for rule in rules.as_array_mut().unwrap() {
         rule["omitStages"] = json!(["RequestReceived"]);
     }
     let settings: AuditSettings = serde_json::from_value(json!({ "rule": rules })).unwrap();
-    assert_eq!(settings.faults(), []);
+    assert_eq!(settings.validate(), []);
     let world = World::with(|parts| parts.audit_policy = settings.policy()).await;
     let admin = world.admin();
-    let teams = Served {
+    let teams = ServedKind {
         plural: "teams",
         kind: "Team",
         has_status: false,
@@ -137,23 +139,23 @@ async fn events_are_those_of_kube_apiserver_under_the_same_policy() {
     };
     let definitions = vec![definition(&admin, &PROJECT).await, definition(&admin, &teams).await];
     let policy = json!({ "apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules });
-    let Some(oracle) = Oracle::audited(definitions, Some(&policy)).await else {
+    let Some(oracle) = Oracle::start_with_audit_policy(definitions, Some(&policy)).await else {
         return;
     };
     let base = "/kubernetes/management";
     send_all(&admin, base).await;
     send_all(&oracle.client, "").await;
-    let here = until_the_last(async || {
-        let list = admin.get(EVENTS).await.good();
+    let ours = wait_for_last_event(async || {
+        let list = admin.get(EVENTS).await.ok();
         let items = list["items"].as_array().unwrap();
         items.iter().map(|object| object["status"].clone()).collect()
     })
     .await;
-    let there = until_the_last(async || oracle.events()).await;
-    let (here, there) = (brief(&here, base), brief(&there, ""));
-    for (at, (here, there)) in here.iter().zip(&there).enumerate() {
-        assert_eq!(here, there, "event {at}: here and there");
+    let theirs = wait_for_last_event(async || oracle.events()).await;
+    let (ours, theirs) = (brief(&ours, base), brief(&theirs, ""));
+    for (at, (ours, theirs)) in ours.iter().zip(&theirs).enumerate() {
+        assert_eq!(ours, theirs, "event {at}: here and there");
     }
-    assert_eq!(here.len(), there.len(), "{here:#?} {there:#?}");
-    assert!(here.len() >= 15, "{here:#?}");
+    assert_eq!(ours.len(), theirs.len(), "{ours:#?} {theirs:#?}");
+    assert!(ours.len() >= 15, "{ours:#?}");
 }

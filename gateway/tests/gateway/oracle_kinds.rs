@@ -1,13 +1,15 @@
-//! Generated sequences of requests for every kind that clients write, to this gateway and to a real kube-apiserver that serves
-//! the kinds as custom resources. Answers and watches must be equal but for uids, times and revisions; what differs on
-//! purpose is told by [`crate::differences`], rule by rule, and described by the same names in
-//! `docs/design/0018-differences.md`. Anything else fails.
+//! Differential fuzz test of every writable kind, against a real kube-apiserver that serves the kinds as custom
+//! resources.
 //!
-//! `HANSE_SEED` chooses the sequences, `HANSE_FUZZ_CASES` how many requests each kind gets.
+//! Both servers receive the same generated requests. Responses and watch events must be equal except for UIDs, times
+//! and revisions. Intentional differences are rules in [`crate::differences`], documented under the same names in
+//! `docs/design/0018-api-differences.md`. Any other difference fails the test.
+//!
+//! `HANSE_SEED` selects the sequences, and `HANSE_FUZZ_CASES` sets the number of requests per kind.
 
-use crate::differences::{Differences, as_clients_write, even_out};
-use crate::oracle::{Oracle, PROJECT, Served, definition, normal, strip};
-use crate::world::{Answer, Client, World};
+use crate::differences::{Differences, normalize_response, strip_defaults};
+use crate::oracle::{Oracle, PROJECT, ServedKind, comparable, definition, strip};
+use crate::world::{Client, TestResponse, World};
 use serde_json::{Value, json};
 
 const MERGE: &str = "application/merge-patch+json";
@@ -15,30 +17,30 @@ const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const PATCH: &str = "application/json-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 const JSON: &str = "application/json";
-/// What the world begins with, and the real one gets as well.
+/// Objects that the fixture seeds. They are created in kube-apiserver as well.
 pub const SEEDED: [(&str, &str); 3] = [("projects", "default"), ("users", "admin"), ("users", "bob")];
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Requests for each kind unless `HANSE_FUZZ_CASES` says otherwise.
+/// Default number of requests per kind, overridden by `HANSE_FUZZ_CASES`.
 const CASES: u64 = 60;
-/// The sequences, unless `HANSE_SEED` says otherwise.
+/// Default seed, overridden by `HANSE_SEED`.
 const SEED: u64 = 1;
 
-/// Whole specs of a kind, so that nothing has to be filled in.
-fn kinds() -> Vec<(Served, Vec<Value>)> {
-    let loft = |plural, kind, has_status| Served {
+/// Returns each kind with complete specs, so that no defaulting is needed.
+fn kinds() -> Vec<(ServedKind, Vec<Value>)> {
+    let loft = |plural, kind, has_status| ServedKind {
         plural,
         kind,
         has_status,
         ..PROJECT
     };
-    let inside = |plural, kind, has_status| Served {
+    let inside = |plural, kind, has_status| ServedKind {
         namespaced: true,
         ..loft(plural, kind, has_status)
     };
     let rules = |verb: &str| json!({ "rules": [{ "apiGroups": ["x"], "resources": ["y"], "verbs": [verb] }] });
     let owner = json!({ "user": "admin" });
     let host = |name: &str| json!({ "virtualCluster": name });
-    let region = Served {
+    let region = ServedKind {
         group: "hanse.dev",
         ..loft("regions", "Region", true)
     };
@@ -99,10 +101,10 @@ fn kinds() -> Vec<(Served, Vec<Value>)> {
     ]
 }
 
-/// Chance that can be repeated (Marsaglia's xorshift64).
-struct Dice(u64);
+/// Deterministic random number generator (Marsaglia's xorshift64).
+struct XorShift(u64);
 
-impl Dice {
+impl XorShift {
     fn below(&mut self, n: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -133,38 +135,38 @@ fn request(method: &'static str, rest: impl Into<String>, media: &'static str, b
     }
 }
 
-struct Script<'a> {
-    served: Served,
+struct RequestGenerator<'a> {
+    served: ServedKind,
     specs: &'a [Value],
-    dice: Dice,
+    rng: XorShift,
 }
 
-impl Script<'_> {
+impl RequestGenerator<'_> {
     fn object(&mut self, name: &str) -> Value {
         let mut metadata = json!({ "name": name });
-        if self.dice.below(2) == 0 {
-            metadata["labels"] = json!({ "a": self.dice.one_of(&["1", "2"]) });
+        if self.rng.below(2) == 0 {
+            metadata["labels"] = json!({ "a": self.rng.one_of(&["1", "2"]) });
         }
-        // A tenant cluster has the finalizer of what takes it down.
+        // A tenant cluster always has its controller's finalizer.
         if self.served.plural == "virtualclusterinstances" {
             metadata["finalizers"] = json!(["hanse.dev/tenant"]);
-        } else if self.dice.below(4) == 0 {
+        } else if self.rng.below(4) == 0 {
             metadata["finalizers"] = json!(["example.com/hold"]);
         }
         let parts = self.parts();
-        self.whole(metadata, parts)
+        self.with_metadata(metadata, parts)
     }
 
-    fn whole(&self, metadata: Value, mut object: Value) -> Value {
+    fn with_metadata(&self, metadata: Value, mut object: Value) -> Value {
         object["apiVersion"] = self.served.api_version().into();
         object["kind"] = self.served.kind.into();
         object["metadata"] = metadata;
         object
     }
 
-    /// What is in an object beside its type and metadata.
+    /// Returns the fields of an object other than its type and metadata.
     fn parts(&mut self) -> Value {
-        let parts = self.dice.one_of(self.specs);
+        let parts = self.rng.one_of(self.specs);
         if self.served.native {
             parts
         } else {
@@ -184,15 +186,15 @@ impl Script<'_> {
         ];
         format!(
             "?fieldManager={}{}",
-            self.dice.one_of(&["m", "n"]),
-            self.dice.one_of(&more)
+            self.rng.one_of(&["m", "n"]),
+            self.rng.one_of(&more)
         )
     }
 
     fn next(&mut self) -> Request {
-        let name = self.dice.one_of(&NAMES);
+        let name = self.rng.one_of(&NAMES);
         let item = format!("/{name}");
-        match self.dice.below(14) {
+        match self.rng.below(14) {
             0..=2 => {
                 let options = self.options();
                 request("POST", options, JSON, self.object(name))
@@ -210,12 +212,12 @@ impl Script<'_> {
 
     fn update(&mut self, name: &str) -> Request {
         let mut object = self.object(name);
-        let revision = self.dice.one_of(&["revision-of-", "revision-of-", "1", "0", ""]);
+        let revision = self.rng.one_of(&["revision-of-", "revision-of-", "1", "0", ""]);
         let revision = revision.replace("-of-", &format!("-of-{name}"));
         if !revision.is_empty() {
             object["metadata"]["resourceVersion"] = revision.into();
         }
-        if self.dice.below(8) == 0 {
+        if self.rng.below(8) == 0 {
             object["metadata"]["uid"] = "other".into();
         }
         let options = self.options();
@@ -236,11 +238,11 @@ impl Script<'_> {
         ];
         let options = self.options();
         let media = if self.served.native {
-            self.dice.one_of(&[MERGE, STRATEGIC])
+            self.rng.one_of(&[MERGE, STRATEGIC])
         } else {
             MERGE
         };
-        request("PATCH", format!("{item}{options}"), media, self.dice.one_of(&patches))
+        request("PATCH", format!("{item}{options}"), media, self.rng.one_of(&patches))
     }
 
     fn operations(&mut self, item: &str) -> Request {
@@ -253,24 +255,24 @@ impl Script<'_> {
             json!([]),
         ];
         let options = self.options();
-        request("PATCH", format!("{item}{options}"), PATCH, self.dice.one_of(&patches))
+        request("PATCH", format!("{item}{options}"), PATCH, self.rng.one_of(&patches))
     }
 
     fn apply(&mut self, name: &str) -> Request {
         let object = self.object(name);
-        let manager = self.dice.one_of(&["ann", "bob", "m"]);
-        let force = self.dice.one_of(&["", "&force=true", "&force=false"]);
+        let manager = self.rng.one_of(&["ann", "bob", "m"]);
+        let force = self.rng.one_of(&["", "&force=true", "&force=false"]);
         request("PATCH", format!("/{name}?fieldManager={manager}{force}"), APPLY, object)
     }
 
-    /// Of kinds that have none, to an endpoint that is not there.
+    /// Generates a status request. For kinds without a status, the endpoint does not exist.
     fn status(&mut self, name: &str) -> Request {
         let ready = |status: &str| json!({ "type": "Ready", "status": status, "reason": "R", "message": "m" });
-        let status = json!({ "conditions": [ready(self.dice.one_of(&["True", "False"]))] });
+        let status = json!({ "conditions": [ready(self.rng.one_of(&["True", "False"]))] });
         let mut object = self.object(name);
         object["status"] = status.clone();
-        let path = format!("/{name}/status?fieldManager={}", self.dice.one_of(&["s", "t"]));
-        match self.dice.below(4) {
+        let path = format!("/{name}/status?fieldManager={}", self.rng.one_of(&["s", "t"]));
+        match self.rng.below(4) {
             0 => request("PATCH", path, APPLY, object),
             1 => {
                 object["metadata"]["resourceVersion"] = format!("revision-of-{name}").into();
@@ -297,14 +299,14 @@ impl Script<'_> {
             json!({ "propagationPolicy": "Sometimes" }),
             json!({ "gracePeriodSeconds": 0 }),
         ];
-        let mut body = self.dice.one_of(&options);
+        let mut body = self.rng.one_of(&options);
         body["apiVersion"] = "v1".into();
         body["kind"] = "DeleteOptions".into();
-        let many = format!("?labelSelector={}", self.dice.one_of(&["a%3D1", "a%20in%20(2,3)", "b"]));
-        let place = self.dice.one_of(&[item, item, item, &many]);
-        // Many users are not deleted at once: that is no verb of theirs.
-        let place = if self.served.plural == "users" { item } else { place };
-        request("DELETE", place.to_owned(), JSON, body)
+        let by_selector = format!("?labelSelector={}", self.rng.one_of(&["a%3D1", "a%20in%20(2,3)", "b"]));
+        let target = self.rng.one_of(&[item, item, item, &by_selector]);
+        // Users do not support `deletecollection`.
+        let target = if self.served.plural == "users" { item } else { target };
+        request("DELETE", target.to_owned(), JSON, body)
     }
 
     fn read(&mut self, item: &str) -> Request {
@@ -322,13 +324,13 @@ impl Script<'_> {
             "?resourceVersion=x",
             "?resourceVersionMatch=Exact",
         ];
-        let list = self.dice.one_of(&lists).to_owned();
-        request("GET", self.dice.one_of(&[item.to_owned(), list]), JSON, "")
+        let list = self.rng.one_of(&lists).to_owned();
+        request("GET", self.rng.one_of(&[item.to_owned(), list]), JSON, "")
     }
 
     fn bad(&mut self, name: &str) -> Request {
         let mut object = self.object(name);
-        let faults = [
+        let corruptions = [
             ("/apiVersion", json!("x/v1")),
             ("/kind", json!("Other")),
             ("/metadata/name", json!("UPPER")),
@@ -339,10 +341,10 @@ impl Script<'_> {
             ("/metadata/finalizers", json!(["no slash!"])),
             ("/metadata/ownerReferences", json!([{ "kind": "X" }])),
         ];
-        let (pointer, value) = self.dice.one_of(&faults);
+        let (pointer, value) = self.rng.one_of(&corruptions);
         let (parent, field) = pointer.rsplit_once('/').unwrap();
         object.pointer_mut(parent).unwrap()[field] = value;
-        match self.dice.below(8) {
+        match self.rng.below(8) {
             0 => request("POST", "?fieldManager=m", JSON, "{"),
             4 => {
                 let mut untyped = self.object(name);
@@ -358,20 +360,20 @@ impl Script<'_> {
     }
 }
 
-/// One side, and where a kind is there.
+/// One of the two servers, and the path of a kind on it.
 struct Side<'a> {
     client: &'a Client,
     path: String,
 }
 
 impl Side<'_> {
-    async fn send(&self, request: &Request) -> Answer {
+    async fn send(&self, request: &Request) -> TestResponse {
         let mut body = request.body.clone();
         for name in NAMES {
             let word = format!("revision-of-{name}");
             if body.contains(&word) {
-                let there = self.client.get(&format!("{}/{name}", self.path)).await.json();
-                let revision = there["metadata"]["resourceVersion"].as_str().unwrap_or("1");
+                let existing = self.client.get(&format!("{}/{name}", self.path)).await.json();
+                let revision = existing["metadata"]["resourceVersion"].as_str().unwrap_or("1");
                 body = body.replace(&word, revision);
             }
         }
@@ -382,11 +384,11 @@ impl Side<'_> {
     }
 
     async fn revision(&self) -> String {
-        let list = self.client.get(&self.path).await.good();
+        let list = self.client.get(&self.path).await.ok();
         list["metadata"]["resourceVersion"].as_str().unwrap().to_owned()
     }
 
-    /// All that happened since a revision, until the object `last` is there.
+    /// Returns all watch events since `revision`, up to the first one for the object `last`.
     async fn since(&self, revision: &str, last: &str) -> Vec<Value> {
         let query = format!("?watch=1&resourceVersion={revision}&timeoutSeconds=120&allowWatchBookmarks=false");
         let mut lines = self.client.watch(&format!("{}{query}", self.path)).await;
@@ -394,7 +396,7 @@ impl Side<'_> {
         while let Some(mut event) = lines.next().await {
             let is_last = event["object"]["metadata"]["name"] == last;
             strip(&mut event);
-            even_out(&mut event["object"]);
+            strip_defaults(&mut event["object"]);
             events.push(event);
             if is_last {
                 break;
@@ -403,11 +405,11 @@ impl Side<'_> {
         events
     }
 
-    /// Names page by page, with what each page says of the rest.
+    /// Lists the kind page by page, and returns each page's names and `remainingItemCount`.
     async fn pages(&self) -> Vec<Value> {
         let (mut pages, mut next) = (Vec::new(), String::new());
         loop {
-            let list = self.client.get(&format!("{}?limit=1{next}", self.path)).await.good();
+            let list = self.client.get(&format!("{}?limit=1{next}", self.path)).await.ok();
             let names: Vec<&Value> = list["items"]
                 .as_array()
                 .unwrap()
@@ -423,26 +425,26 @@ impl Side<'_> {
     }
 }
 
-fn number(name: &str, default: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
-/// Two sides that get the same requests.
+/// Two servers that receive the same requests.
 struct Pair<'a> {
     ours: Side<'a>,
     theirs: Side<'a>,
 }
 
 impl Pair<'_> {
-    /// Sends a request to both. Gives what differs, unless a rule says so.
-    async fn send(&self, request: &Request, known: &mut Differences) -> Option<String> {
+    /// Sends a request to both servers. Returns a description of the difference, unless a rule allows it.
+    async fn send(&self, request: &Request, differences: &mut Differences) -> Option<String> {
         let (mut have, mut want) = (
-            normal(&self.ours.send(request).await),
-            normal(&self.theirs.send(request).await),
+            comparable(&self.ours.send(request).await),
+            comparable(&self.theirs.send(request).await),
         );
         for side in [&mut have, &mut want] {
-            as_clients_write(side);
-            even_out(&mut side["body"]);
+            normalize_response(side);
+            strip_defaults(&mut side["body"]);
         }
         let Request {
             method,
@@ -450,48 +452,54 @@ impl Pair<'_> {
             media,
             body,
         } = request;
-        (!known.explain(request, &have, &want))
+        (!differences.explain(request, &have, &want))
             .then(|| format!("{method} {rest} {media} {body}\nours: {have}\ntheirs: {want}"))
     }
 
-    /// Sends `cases` requests, and then looks at all there is and at all that happened.
-    async fn round(&self, script: &mut Script<'_>, cases: u64, last: &str, known: &mut Differences) -> Vec<String> {
+    /// Sends `cases` requests, then compares the resulting lists and watch histories.
+    async fn round(
+        &self,
+        generator: &mut RequestGenerator<'_>,
+        cases: u64,
+        last: &str,
+        differences: &mut Differences,
+    ) -> Vec<String> {
         let from = (self.ours.revision().await, self.theirs.revision().await);
-        let plural = script.served.plural;
-        let mut unknown = Vec::new();
+        let plural = generator.served.plural;
+        let mut unexplained = Vec::new();
         for step in 0..cases {
-            let request = script.next();
-            let different = self.send(&request, known).await;
-            unknown.extend(different.map(|what| format!("{plural} step {step}: {what}")));
+            let request = generator.next();
+            let different = self.send(&request, differences).await;
+            unexplained.extend(different.map(|what| format!("{plural} step {step}: {what}")));
         }
-        let mut marker = script.object(last);
-        if script.served.native {
-            // The others may be such that are refused.
-            marker = script.whole(marker["metadata"].take(), script.specs[0].clone());
+        let mut marker = generator.object(last);
+        if generator.served.native {
+            // The other specs may be invalid.
+            marker = generator.with_metadata(marker["metadata"].take(), generator.specs[0].clone());
         }
         let marker = request("POST", "?fieldManager=m", JSON, marker);
-        let different = self.send(&marker, known).await;
-        unknown.extend(different.map(|what| format!("{plural} step last: {what}")));
+        let different = self.send(&marker, differences).await;
+        unexplained.extend(different.map(|what| format!("{plural} step last: {what}")));
         let (have, want) = (self.ours.pages().await, self.theirs.pages().await);
         if have != want {
-            unknown.push(format!("{plural} pages\nours: {have:?}\ntheirs: {want:?}"));
+            unexplained.push(format!("{plural} pages\nours: {have:?}\ntheirs: {want:?}"));
         }
         let (have, want) = (
             self.ours.since(&from.0, last).await,
             self.theirs.since(&from.1, last).await,
         );
         if have != want {
-            unknown.push(format!("{plural} watch\nours: {have:?}\ntheirs: {want:?}"));
+            unexplained.push(format!("{plural} watch\nours: {have:?}\ntheirs: {want:?}"));
         }
-        unknown
+        unexplained
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_kind_behaves_as_in_kubernetes() {
+async fn every_kind_matches_kubernetes() {
     let world = World::start().await;
     let admin = world.admin();
-    // What the world begins with is not there.
+    // Remove the seeded objects that kube-apiserver does not have.
     for (kind, namespace, name) in [
         (&hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo"),
         (&hanse_api::kinds::CLUSTERS, "", "eu"),
@@ -507,31 +515,31 @@ async fn every_kind_behaves_as_in_kubernetes() {
         return;
     };
     let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "p-default" } });
-    oracle.client.post("/api/v1/namespaces", &namespace).await.good();
+    oracle.client.post("/api/v1/namespaces", &namespace).await.ok();
     for (plural, name) in SEEDED {
         let (served, _) = kinds.iter().find(|(served, _)| served.plural == plural).unwrap();
         let object =
             json!({ "apiVersion": format!("{}/v1", served.group), "kind": served.kind, "metadata": { "name": name } });
         let path = format!("/apis/{}/v1/{plural}", served.group);
-        oracle.client.post(&path, &object).await.good();
+        oracle.client.post(&path, &object).await.ok();
     }
-    let mut known = Differences::default();
-    // A rule that explains nothing hides the next fault.
-    if compare(&admin, &oracle.client, kinds, &mut known).await {
-        assert_eq!(known.unused(), [""; 0], "rules that are of no use any more");
+    let mut differences = Differences::default();
+    // A rule that never matches could hide a future bug.
+    if compare(&admin, &oracle.client, kinds, &mut differences).await {
+        assert_eq!(differences.unused(), [""; 0], "rules that are of no use any more");
     }
 }
 
-/// Sends generated requests for each kind to both, and fails where answers differ without a rule that says why. Gives whether
-/// they were the usual ones.
+/// Sends generated requests for each kind to both servers, and fails on any difference that no rule allows. Returns
+/// true if the default seed and number of cases were used.
 pub async fn compare(
     ours: &Client,
     theirs: &Client,
-    kinds: Vec<(Served, Vec<Value>)>,
-    known: &mut Differences,
+    kinds: Vec<(ServedKind, Vec<Value>)>,
+    differences: &mut Differences,
 ) -> bool {
-    let (seed, cases) = (number("HANSE_SEED", SEED), number("HANSE_FUZZ_CASES", CASES));
-    let mut unknown = Vec::new();
+    let (seed, cases) = (env_number("HANSE_SEED", SEED), env_number("HANSE_FUZZ_CASES", CASES));
+    let mut unexplained = Vec::new();
     for (at, (served, specs)) in (1_u64..).zip(kinds) {
         let path = served.path();
         let pair = Pair {
@@ -541,24 +549,27 @@ pub async fn compare(
             },
             theirs: Side { client: theirs, path },
         };
-        let mut script = Script {
+        let mut generator = RequestGenerator {
             served,
             specs: &specs,
-            dice: Dice((seed << 8 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
+            rng: XorShift((seed << 8 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
         };
-        // In rounds, so that a watch from the beginning of one is never too old.
+        // Work in rounds, so that a watch from the start of a round has not been compacted away.
         let mut left = cases;
         while left > 0 {
-            let many = left.min(CASES);
-            left -= many;
-            unknown.extend(pair.round(&mut script, many, &format!("last-{at}-{left}"), known).await);
+            let batch = left.min(CASES);
+            left -= batch;
+            unexplained.extend(
+                pair.round(&mut generator, batch, &format!("last-{at}-{left}"), differences)
+                    .await,
+            );
         }
     }
     assert!(
-        unknown.is_empty(),
-        "HANSE_SEED={seed}: {} answers differ, and no rule says why\n{}",
-        unknown.len(),
-        unknown.join("\n\n")
+        unexplained.is_empty(),
+        "HANSE_SEED={seed}: {} responses differ, and no rule allows it\n{}",
+        unexplained.len(),
+        unexplained.join("\n\n")
     );
     (seed, cases) == (SEED, CASES)
 }

@@ -1,8 +1,8 @@
-//! Kinds that Kubernetes has itself, against those of a real kube-apiserver: the same generated requests as for ours
-//! ([`crate::oracle_kinds`]), objects in protobuf from one to the other, and our definitions as custom resources there.
+//! Differential tests of built-in Kubernetes kinds against a real kube-apiserver: the generated requests of
+//! [`crate::oracle_kinds`], protobuf interoperability, and acceptance of Hanse's custom resource definitions.
 
-use crate::differences::{Differences, even_out};
-use crate::oracle::{Oracle, Served, normal};
+use crate::differences::{Differences, strip_defaults};
+use crate::oracle::{Oracle, ServedKind, comparable};
 use crate::oracle_kinds::compare;
 use crate::world::{Client, World};
 use bytes::Bytes;
@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const JSON: &str = "application/json";
 
-fn native(group: &'static str, plural: &'static str, kind: &'static str) -> Served {
-    Served {
+fn native(group: &'static str, plural: &'static str, kind: &'static str) -> ServedKind {
+    ServedKind {
         group,
         plural,
         kind,
@@ -22,8 +22,8 @@ fn native(group: &'static str, plural: &'static str, kind: &'static str) -> Serv
     }
 }
 
-/// Whole objects without their names, so that nothing has to be filled in.
-fn kinds() -> Vec<(Served, Vec<Value>)> {
+/// Returns complete objects without metadata, so that no defaulting is needed.
+fn kinds() -> Vec<(ServedKind, Vec<Value>)> {
     let when = "2026-01-02T03:04:05.000000Z";
     let about = json!({ "kind": "Pod", "namespace": "p-default", "name": "x" });
     let event = |message: &str| {
@@ -78,20 +78,24 @@ fn kinds() -> Vec<(Served, Vec<Value>)> {
     ]
 }
 
-/// Makes an object as a trial, and gives it as `accept` says.
-async fn tried(client: &Client, path: &str, media: (&str, &str), body: impl Into<Bytes>) -> (Value, Bytes) {
+/// Creates an object as a dry run. `media` is the pair of `Content-Type` and `Accept`.
+async fn dry_run_create(client: &Client, path: &str, media: (&str, &str), body: impl Into<Bytes>) -> (Value, Bytes) {
     let path = format!("{path}?dryRun=All&fieldManager=m");
     let headers = [("content-type", media.0), ("accept", media.1)];
-    let answer = client.send(client.request("POST", &path, &headers, body)).await;
-    assert_eq!(answer.code, 201, "{path}: {}", answer.text);
-    assert_eq!(answer.headers["content-type"], media.1);
-    let mut value = if media.1 == JSON { normal(&answer) } else { Value::Null };
-    even_out(&mut value["body"]);
-    (value, answer.bytes)
+    let response = client.send(client.request("POST", &path, &headers, body)).await;
+    assert_eq!(response.code, 201, "{path}: {}", response.text);
+    assert_eq!(response.headers["content-type"], media.1);
+    let mut value = if media.1 == JSON {
+        comparable(&response)
+    } else {
+        Value::Null
+    };
+    strip_defaults(&mut value["body"]);
+    (value, response.bytes)
 }
 
-/// An object that one wrote in protobuf says to the other what it says in JSON.
-async fn protobuf_is_understood(ours: &Client, theirs: &Client) {
+/// Checks that each server decodes the other's protobuf into the same object as the JSON form.
+async fn assert_protobuf_interoperates(ours: &Client, theirs: &Client) {
     for (served, parts) in kinds() {
         let mut object = parts[0].clone();
         object["apiVersion"] = served.api_version().into();
@@ -102,42 +106,42 @@ async fn protobuf_is_understood(ours: &Client, theirs: &Client) {
         });
         let path = served.path();
         let here = format!("/kubernetes/management{path}");
-        let (want, _) = tried(theirs, &path, (JSON, JSON), object.to_string()).await;
-        let (_, written) = tried(theirs, &path, (JSON, PROTOBUF), object.to_string()).await;
-        let (have, _) = tried(ours, &here, (PROTOBUF, JSON), written).await;
+        let (want, _) = dry_run_create(theirs, &path, (JSON, JSON), object.to_string()).await;
+        let (_, written) = dry_run_create(theirs, &path, (JSON, PROTOBUF), object.to_string()).await;
+        let (have, _) = dry_run_create(ours, &here, (PROTOBUF, JSON), written).await;
         assert_eq!(have, want, "read here: {}", served.plural);
-        let (_, written) = tried(ours, &here, (JSON, PROTOBUF), object.to_string()).await;
-        let (have, _) = tried(theirs, &path, (PROTOBUF, JSON), written).await;
+        let (_, written) = dry_run_create(ours, &here, (JSON, PROTOBUF), object.to_string()).await;
+        let (have, _) = dry_run_create(theirs, &path, (PROTOBUF, JSON), written).await;
         assert_eq!(have, want, "written here: {}", served.plural);
     }
 }
 
-/// Our definitions define the same kinds in a real kube-apiserver.
-async fn definitions_are_taken(ours: &Client, theirs: &Client) {
+/// Checks that a real kube-apiserver accepts Hanse's custom resource definitions.
+async fn assert_definitions_are_accepted(ours: &Client, theirs: &Client) {
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let all = ours.get(&format!("/kubernetes/management{path}")).await.good();
+    let all = ours.get(&format!("/kubernetes/management{path}")).await.ok();
     let all = all["items"].as_array().unwrap();
     assert!(all.len() > 15, "{}", all.len());
     for definition in all {
         let mut sent = definition.clone();
         sent["metadata"] = json!({ "name": definition["metadata"]["name"] });
-        let made = theirs.post(&format!("{path}?dryRun=All"), &sent).await.good();
-        assert_eq!(made["spec"]["names"], definition["spec"]["names"]);
+        let created = theirs.post(&format!("{path}?dryRun=All"), &sent).await.ok();
+        assert_eq!(created["spec"]["names"], definition["spec"]["names"]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kubernetes_own_kinds_behave_as_there() {
+async fn built_in_kinds_match_kubernetes() {
     let world = World::start().await;
     let admin = world.admin();
     let Some(oracle) = Oracle::start(Vec::new()).await else {
         return;
     };
     let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "p-default" } });
-    oracle.client.post("/api/v1/namespaces", &namespace).await.good();
-    definitions_are_taken(&admin, &oracle.client).await;
-    protobuf_is_understood(&admin, &oracle.client).await;
-    // Both forms of events are the same objects.
+    oracle.client.post("/api/v1/namespaces", &namespace).await.ok();
+    assert_definitions_are_accepted(&admin, &oracle.client).await;
+    assert_protobuf_interoperates(&admin, &oracle.client).await;
+    // Both event APIs serve the same objects, so test only one.
     let all = kinds()
         .into_iter()
         .filter(|(served, _)| served.group != "events.k8s.io");
@@ -145,7 +149,7 @@ async fn kubernetes_own_kinds_behave_as_there() {
         &admin,
         &oracle.client,
         all.collect(),
-        &mut Differences::of_native_kinds(),
+        &mut Differences::for_native_kinds(),
     )
     .await;
 }

@@ -1,4 +1,5 @@
-//! Lists for callers who see a part of a kind: by an index of names, which must never leave anything out.
+//! Tests of filtered lists for callers who may see only some objects of a kind. They are served from the subject index,
+//! which must never omit an object.
 
 use crate::world::{API, Client, World, soon};
 use hanse_api::kinds::{PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
@@ -6,14 +7,14 @@ use hanse_gateway::access_key;
 use hanse_runtime::rng::{Rng, SeededRng};
 use serde_json::{Value, json};
 
-const PEOPLE: [&str; 3] = ["ann", "eve", "joe"];
-const SPACES: [&str; 3] = ["a", "a-b", "c"];
-/// Changes of a history.
+const USER_NAMES: [&str; 3] = ["ann", "eve", "joe"];
+const PROJECT_NAMES: [&str; 3] = ["a", "a-b", "c"];
+/// Number of random changes.
 const STEPS: usize = 40;
 
-struct Dice(SeededRng);
+struct Random(SeededRng);
 
-impl Dice {
+impl Random {
     fn one_of<T: Clone>(&self, all: &[T]) -> T {
         let at = (self.0.unit() * all.len() as f64) as usize;
         all[at.min(all.len() - 1)].clone()
@@ -29,11 +30,11 @@ impl Dice {
     }
 }
 
-/// Names of all objects of a kind that a list of the caller shows, in pages of `limit`.
+/// Lists a kind in pages of `limit`, and returns the names that the caller sees.
 async fn listed(client: &Client, plural: &str, limit: usize) -> Vec<String> {
     let (mut all, mut next) = (Vec::new(), String::new());
     loop {
-        let list = client.get(&format!("{API}/{plural}?limit={limit}{next}")).await.good();
+        let list = client.get(&format!("{API}/{plural}?limit={limit}{next}")).await.ok();
         for item in list["items"].as_array().unwrap() {
             let meta = &item["metadata"];
             let text = |key: &str| meta[key].as_str().unwrap_or_default().to_owned();
@@ -46,31 +47,32 @@ async fn listed(client: &Client, plural: &str, limit: usize) -> Vec<String> {
     }
 }
 
-/// Changes something by which people see more or less.
-async fn change(world: &World, dice: &Dice) {
-    let space = dice.one_of(&SPACES);
-    let name = dice.one_of(&["x", "y", "z"]);
-    match dice.one_of(&[0, 1, 2, 2, 2, 3, 4]) {
+/// Makes a random change that affects who may see what.
+async fn change(world: &World, random: &Random) {
+    let space = random.one_of(&PROJECT_NAMES);
+    let name = random.one_of(&["x", "y", "z"]);
+    match random.one_of(&[0, 1, 2, 2, 2, 3, 4]) {
         0 => {
             let roles = ["admin", "user", "viewer"];
             let member = |name: String, kind: &str| {
-                let role = dice.one_of(&roles);
+                let role = random.one_of(&roles);
                 json!({ "kind": kind, "name": name, "clusterRole": format!("loft-management-project-{role}") })
             };
-            let people = dice.people().into_iter().map(|name| member(name, "User"));
-            let teams = dice.names(&["ops"]).into_iter().map(|name| member(name, "Team"));
+            let people = random.people().into_iter().map(|name| member(name, "User"));
+            let teams = random.names(&["ops"]).into_iter().map(|name| member(name, "Team"));
             let members: Vec<Value> = people.chain(teams).collect();
-            let access = json!([{ "verbs": ["get"], "users": dice.people(), "teams": dice.names(&["ops"]) }]);
+            let access = json!([{ "verbs": ["get"], "users": random.people(), "teams": random.names(&["ops"]) }]);
             let spec = json!({ "members": members, "access": access, "allowedClusters": [{ "name": "*" }] });
             world.put(&PROJECTS, "", space, spec).await;
         }
         1 => {
-            let spec = json!({ "users": dice.names(&PEOPLE) });
+            let spec = json!({ "users": random.names(&USER_NAMES) });
             world.put(&TEAMS, "", "ops", spec).await;
         }
         2 => {
-            let owner = json!({ "user": dice.one_of(&["ann", "eve", "admin"]), "team": dice.one_of(&["", "", "ops"]) });
-            let rules = json!([{ "users": dice.people(), "teams": dice.names(&["ops"]), "clusterRole": "view" }]);
+            let owner =
+                json!({ "user": random.one_of(&["ann", "eve", "admin"]), "team": random.one_of(&["", "", "ops"]) });
+            let rules = json!([{ "users": random.people(), "teams": random.names(&["ops"]), "clusterRole": "view" }]);
             let spec = json!({ "owner": owner, "extraAccessRules": rules });
             world
                 .put(&VIRTUAL_CLUSTER_INSTANCES, &format!("p-{space}"), name, spec)
@@ -85,7 +87,7 @@ async fn change(world: &World, dice: &Dice) {
             }
         }
         _ => {
-            let access = json!([{ "verbs": ["get"], "subresources": ["*"], "users": dice.people() }]);
+            let access = json!([{ "verbs": ["get"], "subresources": ["*"], "users": random.people() }]);
             let path = format!("{API}/namespaces/p-{space}/projectsecrets");
             let body =
                 json!({ "metadata": { "name": name }, "spec": { "owner": { "user": "admin" }, "access": access } });
@@ -94,24 +96,24 @@ async fn change(world: &World, dice: &Dice) {
     }
 }
 
-async fn counted(world: &World, name: &str) -> u64 {
+async fn counter(world: &World, name: &str) -> u64 {
     let text = world.admin().get("/metrics").await.text;
     let line = text.lines().find(|line| line.starts_with(name)).expect("the metric");
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_hold_what_their_reader_may_get_whatever_has_happened() {
+async fn list_contains_exactly_the_objects_the_caller_may_get() {
     let world = World::start().await;
     let seed = std::env::var("HANSE_SEED").map_or(7, |text| text.parse().unwrap());
-    let dice = Dice(SeededRng::new(seed));
+    let random = Random(SeededRng::new(seed));
     let mut people = Vec::new();
-    for name in PEOPLE {
+    for name in USER_NAMES {
         world.user(name, &[]).await;
         world.key(name, name).await;
         people.push((name, world.client(Some(access_key(name, &format!("{name}-secret"))))));
     }
-    for space in SPACES {
+    for space in PROJECT_NAMES {
         world
             .put(&PROJECTS, "", space, json!({ "allowedClusters": [{ "name": "*" }] }))
             .await;
@@ -122,38 +124,38 @@ async fn lists_hold_what_their_reader_may_get_whatever_has_happened() {
         ("projectsecrets", "p-"),
     ];
     for step in 0..STEPS {
-        change(&world, &dice).await;
-        let (name, client) = dice.one_of(&people);
-        let (plural, _) = dice.one_of(&all);
-        let limit = dice.one_of(&[1, 2, 500]);
-        let there = listed(&world.admin(), plural, 500).await;
-        // Teams reach decisions by a watch, moments after they are written.
+        change(&world, &random).await;
+        let (name, client) = random.one_of(&people);
+        let (plural, _) = random.one_of(&all);
+        let limit = random.one_of(&[1, 2, 500]);
+        let existing = listed(&world.admin(), plural, 500).await;
+        // Team changes reach the authorizer through a watch, with a short delay.
         soon(async {
             loop {
-                let mut his = Vec::new();
-                for place in &there {
-                    let (space, object) = place.split_once('/').unwrap();
+                let mut readable = Vec::new();
+                for full_name in &existing {
+                    let (space, object) = full_name.split_once('/').unwrap();
                     let path = match space {
                         "" => format!("{API}/{plural}/{object}"),
                         space => format!("{API}/namespaces/{space}/{plural}/{object}"),
                     };
                     if client.get(&path).await.code == 200 {
-                        his.push(place.clone());
+                        readable.push(full_name.clone());
                     }
                 }
                 let list = listed(&client, plural, limit).await;
-                if list == his {
+                if list == readable {
                     return;
                 }
-                eprintln!("HANSE_SEED={seed}, step {step}: {name} lists {plural} {list:?}, and gets {his:?}");
+                eprintln!("HANSE_SEED={seed}, step {step}: {name} lists {plural} {list:?}, but can get {readable:?}");
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
         })
         .await;
     }
     let (names, reading) = (
-        counted(&world, "hanse_gateway_own_lists_by_names_total").await,
-        counted(&world, "hanse_gateway_own_lists_by_reading_total").await,
+        counter(&world, "hanse_gateway_own_lists_by_names_total").await,
+        counter(&world, "hanse_gateway_own_lists_by_reading_total").await,
     );
     assert!(
         names > reading,

@@ -1,9 +1,9 @@
-//! Keys over their lives, passwords, logins that end together, and who may do what, told for everybody.
+//! Tests of the access key lifecycle, passwords, sign-out, and who-can reviews.
 
-use crate::oidc_world::{Ahead, Front};
+use crate::oidc_world::{BoundGateway, OffsetClock};
 use crate::world::{API, Client, World, soon};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, KEY_ACTIVITIES, PASSWORDS, TEAMS, USERS};
-use hanse_gateway::{GatewayParts, Oidc};
+use hanse_gateway::{GatewayDeps, Oidc};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
@@ -17,64 +17,61 @@ const KEYS: &str = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys";
 const STORAGE: &str = "/kubernetes/management/apis/storage.loft.sh/v1";
 const LOGIN: &str = "/auth/password/login";
 
-fn key_of(made: &Value) -> String {
-    made["spec"]["key"].as_str().unwrap().to_owned()
+fn key_of(created: &Value) -> String {
+    created["spec"]["key"].as_str().unwrap().to_owned()
 }
 
-async fn me(client: &Client) -> Value {
-    client.post(&format!("{API}/selves"), &json!({})).await.good()["status"].clone()
+async fn whoami(client: &Client) -> Value {
+    client.post(&format!("{API}/selves"), &json!({})).await.ok()["status"].clone()
 }
 
-async fn is_out(client: &Client) {
+async fn assert_rejected(client: &Client) {
     client.post(&format!("{API}/selves"), &json!({})).await.fails(401);
 }
 
-/// With logins by password and no identity provider.
+/// Starts a gateway with password logins and no identity provider.
 async fn with_passwords() -> World {
-    World::with(|parts: &mut GatewayParts| {
+    World::with(|parts: &mut GatewayDeps| {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let (url, clock) = ("https://hanse.example", SystemClock::shared());
         let oidc = Oidc::new(Vec::new(), sealer, url, Duration::from_secs(3600), &clock).unwrap();
         parts.oidc = Some(Arc::new(oidc.with_passwords(true)));
-        // So slowly that no busy machine is in between.
+        // Refill slowly enough that a loaded machine cannot affect the result.
         parts.limits.logins.passwords.per_minute = 1;
     })
     .await
 }
 
 #[tokio::test]
-async fn a_rotated_key_has_two_secrets_for_a_while_and_never_three() {
+async fn rotation_keeps_at_most_one_previous_secret() {
     let world = World::start().await;
     let bob = world.bob();
     let spec = json!({ "metadata": { "name": "ci", "labels": { "of": "ci" } }, "spec": { "description": "for CI" } });
-    let first = world.client(Some(key_of(&bob.post(OWN, &spec).await.good())));
+    let first = world.client(Some(key_of(&bob.post(OWN, &spec).await.ok())));
     let rotate = format!("{OWN}/ci/rotate");
-    let turned = first.post(&rotate, &json!({})).await.good();
-    assert!(turned["status"]["previousExpires"].is_string(), "{turned}");
-    let second = world.client(Some(key_of(&turned)));
-    assert_eq!(me(&first).await["accessKey"], "ci");
-    assert_eq!(me(&second).await["accessKey"], "ci");
-    let third = world.client(Some(key_of(&second.post(&rotate, &json!({})).await.good())));
-    is_out(&first).await;
-    me(&second).await;
-    let fourth = third
-        .post(&rotate, &json!({ "spec": { "keepSeconds": 0 } }))
-        .await
-        .good();
-    is_out(&third).await;
-    is_out(&second).await;
-    me(&world.client(Some(key_of(&fourth)))).await;
-    // Others have no such key, unless they administer keys.
+    let rotated = first.post(&rotate, &json!({})).await.ok();
+    assert!(rotated["status"]["previousExpires"].is_string(), "{rotated}");
+    let second = world.client(Some(key_of(&rotated)));
+    assert_eq!(whoami(&first).await["accessKey"], "ci");
+    assert_eq!(whoami(&second).await["accessKey"], "ci");
+    let third = world.client(Some(key_of(&second.post(&rotate, &json!({})).await.ok())));
+    assert_rejected(&first).await;
+    whoami(&second).await;
+    let fourth = third.post(&rotate, &json!({ "spec": { "keepSeconds": 0 } })).await.ok();
+    assert_rejected(&third).await;
+    assert_rejected(&second).await;
+    whoami(&world.client(Some(key_of(&fourth)))).await;
+    // Other users cannot see the key, unless they administer access keys.
     let admin = world.admin();
     admin.post(&rotate, &json!({})).await.fails(404);
     bob.post(&format!("{KEYS}/admin/rotate"), &json!({})).await.fails(403);
-    admin.post(&format!("{KEYS}/ci/rotate"), &json!({})).await.good();
+    admin.post(&format!("{KEYS}/ci/rotate"), &json!({})).await.ok();
     bob.post(&rotate, &json!({ "spec": { "keepSeconds": -1 } }))
         .await
         .fails(422);
     let shown = bob.get(&format!("{OWN}/ci")).await;
-    let key = shown.good();
+    let key = shown.ok();
     assert_eq!(
         (&key["spec"]["description"], &key["metadata"]["labels"]["of"]),
         (&json!("for CI"), &json!("ci"))
@@ -86,34 +83,34 @@ async fn a_rotated_key_has_two_secrets_for_a_while_and_never_three() {
 }
 
 #[tokio::test]
-async fn own_keys_are_changed_as_other_objects_and_others_are_not_there() {
+async fn own_keys_are_regular_objects_and_others_keys_are_hidden() {
     let world = World::start().await;
     let (bob, admin) = (world.bob(), world.admin());
-    let made = bob.post(OWN, &json!({ "metadata": { "name": "ci" } })).await.good();
-    let ci = world.client(Some(key_of(&made)));
-    me(&ci).await;
+    let created = bob.post(OWN, &json!({ "metadata": { "name": "ci" } })).await.ok();
+    let ci = world.client(Some(key_of(&created)));
+    whoami(&ci).await;
     let one = format!("{OWN}/ci");
-    let used = bob.get(&one).await.good();
+    let used = bob.get(&one).await.ok();
     assert!(used["status"]["lastActivity"].is_string(), "{used}");
     let off = bob
         .merge(&one, &json!({ "spec": { "disabled": true, "displayName": "x" } }))
         .await
-        .good();
+        .ok();
     assert_eq!(
         (&off["kind"], &off["spec"]["displayName"]),
         (&json!("OwnedAccessKey"), &json!("x"))
     );
-    is_out(&ci).await;
+    assert_rejected(&ci).await;
     let mut on = off.clone();
     on["spec"]["disabled"] = false.into();
-    bob.put(&one, &on).await.good();
-    me(&ci).await;
+    bob.put(&one, &on).await.ok();
+    whoami(&ci).await;
     on["metadata"]["resourceVersion"] = "1".into();
     bob.put(&one, &on).await.fails(409);
     bob.merge(&one, &json!({ "spec": { "user": "admin" } }))
         .await
         .fails(422);
-    // An apply cannot make one: nobody would learn the key.
+    // Apply cannot create a key, because the secret would never be returned.
     let applied =
         json!({ "apiVersion": "management.loft.sh/v1", "kind": "OwnedAccessKey", "metadata": { "name": "new" } });
     let path = format!("{OWN}/new?fieldManager=x");
@@ -121,12 +118,12 @@ async fn own_keys_are_changed_as_other_objects_and_others_are_not_there() {
     bob.send(bob.request("PATCH", &path, &headers, applied.to_string()))
         .await
         .fails(405);
-    for answer in [
+    for response in [
         admin.get(&one).await,
         admin.delete(&one).await,
         admin.merge(&one, &json!({ "spec": { "disabled": true } })).await,
     ] {
-        answer.fails(404);
+        response.fails(404);
     }
     let named = |list: Value| -> Vec<String> {
         let items = list["items"].as_array().unwrap().clone();
@@ -135,28 +132,28 @@ async fn own_keys_are_changed_as_other_objects_and_others_are_not_there() {
             .map(|i| i["metadata"]["name"].as_str().unwrap().to_owned())
             .collect()
     };
-    assert_eq!(named(bob.get(OWN).await.good()), ["bob", "ci"]);
-    assert_eq!(named(admin.get(OWN).await.good()), ["admin"]);
-    assert_eq!(named(admin.get(KEYS).await.good()), ["admin", "bob", "ci"]);
-    // What is asked for and not known is told, not lost.
+    assert_eq!(named(bob.get(OWN).await.ok()), ["bob", "ci"]);
+    assert_eq!(named(admin.get(OWN).await.ok()), ["admin"]);
+    assert_eq!(named(admin.get(KEYS).await.ok()), ["admin", "bob", "ci"]);
+    // An unknown field is rejected rather than dropped.
     bob.post(OWN, &json!({ "spec": { "subject": "eve" } })).await.fails(422);
-    ci.delete(&one).await.good();
-    is_out(&ci).await;
+    ci.delete(&one).await.ok();
+    assert_rejected(&ci).await;
 }
 
 #[tokio::test]
-async fn a_key_that_nobody_uses_ends_and_one_in_use_does_not() {
-    let clock = Ahead::new();
-    let front = Front::bind().await;
+async fn idle_key_expires_and_used_key_does_not() {
+    let clock = OffsetClock::new();
+    let front = BoundGateway::bind().await;
     let (world, _) = front
-        .serve_by(Vec::new(), clock.clone(), Duration::from_secs(3600))
+        .serve_with_clock(Vec::new(), clock.clone(), Duration::from_secs(3600))
         .await;
     let bob = world.bob();
     let spec = json!({ "metadata": { "name": "idle" }, "spec": { "ttlAfterLastActivity": 3600 } });
-    let idle = world.client(Some(key_of(&bob.post(OWN, &spec).await.good())));
+    let idle = world.client(Some(key_of(&bob.post(OWN, &spec).await.ok())));
     for _ in 0..3 {
-        clock.pass(Duration::from_secs(3000));
-        me(&idle).await;
+        clock.advance(Duration::from_secs(3000));
+        whoami(&idle).await;
     }
     let stored = world
         .objects
@@ -164,33 +161,33 @@ async fn a_key_that_nobody_uses_ends_and_one_in_use_does_not() {
         .await
         .unwrap();
     assert!(stored.items.is_empty(), "no request writes");
-    clock.pass(Duration::from_secs(3601));
-    is_out(&idle).await;
-    is_out(&idle).await;
-    me(&bob).await;
+    clock.advance(Duration::from_secs(3601));
+    assert_rejected(&idle).await;
+    assert_rejected(&idle).await;
+    whoami(&bob).await;
 }
 
 async fn log_in(world: &World, user: &str, password: &str) -> Value {
     let sent = json!({ "username": user, "password": password });
-    world.client(None).post(LOGIN, &sent).await.good()
+    world.client(None).post(LOGIN, &sent).await.ok()
 }
 
 async fn set_password(world: &World, user: &str, password: &str) {
-    let made = world
+    let created = world
         .admin()
         .post(&format!("{API}/resetaccesskeys"), &json!({ "spec": { "user": user } }))
         .await
-        .good();
-    let sent = json!({ "code": key_of(&made), "password": password });
-    world.client(None).post("/auth/password/reset", &sent).await.good();
+        .ok();
+    let sent = json!({ "code": key_of(&created), "password": password });
+    world.client(None).post("/auth/password/reset", &sent).await.ok();
 }
 
 #[tokio::test]
-async fn a_password_is_set_by_a_code_that_holds_once_and_does_nothing_else() {
+async fn reset_code_sets_a_password_once_and_is_not_a_credential() {
     let world = with_passwords().await;
-    let (nobody, admin) = (world.client(None), world.admin());
+    let (anonymous, admin) = (world.client(None), world.admin());
     let bobs = |password: &str| json!({ "username": "bob", "password": password });
-    nobody.post(LOGIN, &bobs("correct horse battery")).await.fails(403);
+    anonymous.post(LOGIN, &bobs("correct horse battery")).await.fails(403);
     world
         .bob()
         .post(
@@ -201,88 +198,88 @@ async fn a_password_is_set_by_a_code_that_holds_once_and_does_nothing_else() {
         .fails(403);
     let wanted = json!({ "spec": { "user": "bob" } });
     let codes = [
-        key_of(&admin.post(&format!("{API}/resetaccesskeys"), &wanted).await.good()),
-        key_of(&admin.post(&format!("{API}/resetaccesskeys"), &wanted).await.good()),
+        key_of(&admin.post(&format!("{API}/resetaccesskeys"), &wanted).await.ok()),
+        key_of(&admin.post(&format!("{API}/resetaccesskeys"), &wanted).await.ok()),
     ];
-    is_out(&world.client(Some(codes[0].clone()))).await;
+    assert_rejected(&world.client(Some(codes[0].clone()))).await;
     let reset = "/auth/password/reset";
     let set = |code: &str, password: &str| json!({ "code": code, "password": password });
-    let weak = nobody.post(reset, &set(&codes[0], "hunter2")).await.fails(422);
+    let weak = anonymous.post(reset, &set(&codes[0], "hunter2")).await.fails(422);
     assert!(!weak.to_string().contains("hunter2"), "{weak}");
-    nobody
+    anonymous
         .post(reset, &set(&codes[0], "correct horse battery"))
         .await
-        .good();
-    nobody
+        .ok();
+    anonymous
         .post(reset, &set(&codes[0], "another horse battery"))
         .await
         .fails(403);
-    // One that was given before is over too.
-    nobody
+    // A second code that was issued earlier is invalidated too.
+    anonymous
         .post(reset, &set(&codes[1], "another horse battery"))
         .await
         .fails(403);
-    nobody
+    anonymous
         .post(reset, &set("hak1.bob.bob-secret", "another horse battery"))
         .await
         .fails(403);
-    nobody.post(LOGIN, &bobs("another horse battery")).await.fails(403);
-    let made = log_in(&world, "bob", "correct horse battery").await;
-    assert_eq!(made["user"], "bob");
-    let status = me(&world.client(Some(made["accessKey"].as_str().unwrap().to_owned()))).await;
+    anonymous.post(LOGIN, &bobs("another horse battery")).await.fails(403);
+    let created = log_in(&world, "bob", "correct horse battery").await;
+    assert_eq!(created["user"], "bob");
+    let status = whoami(&world.client(Some(created["accessKey"].as_str().unwrap().to_owned()))).await;
     assert_eq!(
         (&status["accessKeyType"], &status["user"]["name"]),
         (&json!("Login"), &json!("bob"))
     );
-    // Nothing of it can be read, and a later user of the name does not have it.
+    // The password is not stored in plaintext, and a later user with the same name does not inherit it.
     let stored = world.objects.list(&PASSWORDS, None, Page::default()).await.unwrap();
     assert!(!String::from_utf8_lossy(&stored.items[0].value).contains("horse"));
-    admin.delete(&format!("{API}/users/bob")).await.good();
+    admin.delete(&format!("{API}/users/bob")).await.ok();
     admin
         .post(&format!("{API}/users"), &json!({ "metadata": { "name": "bob" } }))
         .await
-        .good();
-    nobody.post(LOGIN, &bobs("correct horse battery")).await.fails(403);
+        .ok();
+    anonymous.post(LOGIN, &bobs("correct horse battery")).await.fails(403);
 }
 
 #[tokio::test]
-async fn an_address_is_as_good_as_a_name_while_it_is_one_users() {
+async fn unique_email_address_works_as_login_name() {
     let world = with_passwords().await;
-    let (admin, nobody) = (world.admin(), world.client(None));
+    let (admin, anonymous) = (world.admin(), world.client(None));
     set_password(&world, "bob", "correct horse battery").await;
     let address = |email: &str| json!({ "spec": { "email": email } });
     let bob = format!("{API}/users/bob");
-    admin.merge(&bob, &address("Bob@Example.com")).await.good();
-    let made = log_in(&world, "bob@example.COM", "correct horse battery").await;
-    assert_eq!(made["user"], "bob");
+    admin.merge(&bob, &address("Bob@Example.com")).await.ok();
+    let created = log_in(&world, "bob@example.COM", "correct horse battery").await;
+    assert_eq!(created["user"], "bob");
     let wrong = async |name: &str, password: &str| {
         let sent = json!({ "username": name, "password": password });
-        nobody.post(LOGIN, &sent).await.fails(403)["message"].clone()
+        anonymous.post(LOGIN, &sent).await.fails(403)["message"].clone()
     };
-    // Who there is cannot be found out.
-    let told = wrong("bob@example.com", "another horse battery").await;
-    assert_eq!(told, wrong("eve@example.com", "another horse battery").await);
+    // The response does not reveal whether the user exists.
+    let message = wrong("bob@example.com", "another horse battery").await;
+    assert_eq!(message, wrong("eve@example.com", "another horse battery").await);
     let other = json!({ "metadata": { "name": "other" }, "spec": { "email": "bob@example.com" } });
-    admin.post(&format!("{API}/users"), &other).await.good();
-    assert_eq!(told, wrong("bob@example.com", "correct horse battery").await);
+    admin.post(&format!("{API}/users"), &other).await.ok();
+    assert_eq!(message, wrong("bob@example.com", "correct horse battery").await);
     log_in(&world, "bob", "correct horse battery").await;
-    admin.delete(&format!("{API}/users/other")).await.good();
+    admin.delete(&format!("{API}/users/other")).await.ok();
     log_in(&world, "bob@example.com", "correct horse battery").await;
 }
 
 #[tokio::test]
-async fn the_page_takes_passwords_from_itself_only_and_leads_on() {
+async fn password_form_is_same_origin_only_and_continues_the_login() {
     let world = with_passwords().await;
     set_password(&world, "bob", "correct horse battery").await;
-    let nobody = world.client(None);
-    let page = nobody.get("/login?cli=true").await;
+    let anonymous = world.client(None);
+    let page = anonymous.get("/login?cli=true").await;
     assert!(
         page.text.contains("action=\"/auth/password/login?cli=true\""),
         "{}",
         page.text
     );
     assert!(
-        nobody
+        anonymous
             .get("/login/reset")
             .await
             .text
@@ -294,8 +291,8 @@ async fn the_page_takes_passwords_from_itself_only_and_leads_on() {
             ("content-type", "application/x-www-form-urlencoded"),
             ("sec-fetch-site", site),
         ];
-        nobody
-            .send(nobody.request("POST", &format!("{LOGIN}{query}"), &headers, form.to_owned()))
+        anonymous
+            .send(anonymous.request("POST", &format!("{LOGIN}{query}"), &headers, form.to_owned()))
             .await
     };
     let done = send("?cli=true", "same-origin", form).await;
@@ -303,11 +300,11 @@ async fn the_page_takes_passwords_from_itself_only_and_leads_on() {
     assert!(!done.headers.contains_key("location"), "forms may not lead elsewhere");
     let (_, key) = done.text.split_once("url=http://localhost:25843/login?key=").unwrap();
     let key = key.split('"').next().unwrap().to_owned();
-    assert_eq!(me(&world.client(Some(key))).await["accessKeyType"], "Login");
+    assert_eq!(whoami(&world.client(Some(key))).await["accessKeyType"], "Login");
     assert_eq!(send("?cli=true", "cross-site", form).await.code, 403);
     assert_eq!(send("", "same-origin", "username=bob&password=x").await.code, 403);
     assert!(send("", "same-origin", form).await.text.contains("You are <b>bob</b>"));
-    // Without passwords there is no such place.
+    // The route does not exist unless passwords are enabled.
     World::start()
         .await
         .client(None)
@@ -316,7 +313,7 @@ async fn the_page_takes_passwords_from_itself_only_and_leads_on() {
         .fails(401);
 }
 
-/// What stands between two texts.
+/// Returns the text between `before` and `after`.
 fn between<'a>(text: &'a str, before: &str, after: char) -> &'a str {
     let (_, rest) = text
         .split_once(before)
@@ -325,7 +322,7 @@ fn between<'a>(text: &'a str, before: &str, after: char) -> &'a str {
 }
 
 #[tokio::test]
-async fn programs_let_people_in_by_password_until_those_end_their_logins() {
+async fn oidc_client_login_by_password_ends_with_sign_out() {
     /// RFC 7636, appendix B.
     const VERIFIER: &str = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
     const CHALLENGE: &str = "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM";
@@ -333,63 +330,63 @@ async fn programs_let_people_in_by_password_until_those_end_their_logins() {
     set_password(&world, "bob", "correct horse battery").await;
     let spec = json!({ "public": true, "redirectURIs": ["https://app.example/cb"] });
     let app = json!({ "metadata": { "name": "app" }, "spec": spec });
-    world.admin().post(&format!("{API}/oidcclients"), &app).await.good();
-    let nobody = world.client(None);
-    let asked = format!(
+    world.admin().post(&format!("{API}/oidcclients"), &app).await.ok();
+    let anonymous = world.client(None);
+    let authorize_url = format!(
         "/oidc/authorize?client_id=app&redirect_uri=https%3A%2F%2Fapp.example%2Fcb&response_type=code&scope=openid\
          &state=s&code_challenge={CHALLENGE}&code_challenge_method=S256"
     );
-    let page = nobody.get(&asked).await;
+    let page = anonymous.get(&authorize_url).await;
     let form = [("content-type", "application/x-www-form-urlencoded")];
-    let (to, who) = (
+    let (to, credentials) = (
         between(&page.text, "action=\"", '"'),
         "username=bob&password=correct+horse+battery",
     );
-    let onward = nobody.send(nobody.request("POST", to, &form, who)).await;
+    let onward = anonymous.send(anonymous.request("POST", to, &form, credentials)).await;
     let code = between(&onward.text, "url=https://app.example/cb?code=", '&');
     let wanted = format!(
         "grant_type=authorization_code&client_id=app&redirect_uri=https%3A%2F%2Fapp.example%2Fcb&code={code}\
          &code_verifier={VERIFIER}"
     );
-    let tokens = nobody
-        .send(nobody.request("POST", "/oidc/token", &form, wanted))
+    let tokens = anonymous
+        .send(anonymous.request("POST", "/oidc/token", &form, wanted))
         .await
-        .good();
+        .ok();
     let token = tokens["access_token"].as_str().unwrap().to_owned();
     let program = world.client(Some(token));
-    assert_eq!(program.get("/oidc/userinfo").await.good()["sub"], "uid-bob");
+    assert_eq!(program.get("/oidc/userinfo").await.ok()["sub"], "uid-bob");
     world
         .bob()
         .post(&format!("{API}/users/bob/signout"), &json!({}))
         .await
-        .good();
+        .ok();
     assert_eq!(program.get("/oidc/userinfo").await.code, 401);
 }
 
 #[tokio::test]
-async fn wrong_passwords_are_refused_before_they_are_looked_at_where_there_are_too_many() {
+async fn repeated_wrong_passwords_are_throttled() {
     let world = with_passwords().await;
-    let nobody = world.client(None);
+    let anonymous = world.client(None);
     let mut codes = Vec::new();
     for _ in 0..14 {
-        let answer = nobody
+        let response = anonymous
             .post(LOGIN, &json!({ "username": "bob", "password": "wrong" }))
             .await;
-        codes.push(answer.code.as_u16());
+        codes.push(response.code.as_u16());
     }
     assert_eq!(codes[..10], [403; 10]);
     assert!(codes[11..].iter().all(|code| *code == 429), "{codes:?}");
-    // A key is no password: its owner comes in.
-    me(&world.bob()).await;
+    // Access keys are not affected by the password throttle.
+    whoami(&world.bob()).await;
 }
 
 #[tokio::test]
-async fn all_logins_of_a_user_end_together_and_his_keys_go_on() {
+async fn sign_out_ends_all_logins_but_not_access_keys() {
     let world = with_passwords().await;
     set_password(&world, "bob", "correct horse battery").await;
     let login = async |password: &str| {
-        let made = log_in(&world, "bob", password).await;
-        world.client(Some(made["accessKey"].as_str().unwrap().to_owned()))
+        let created = log_in(&world, "bob", password).await;
+        world.client(Some(created["accessKey"].as_str().unwrap().to_owned()))
     };
     let (first, second) = (
         login("correct horse battery").await,
@@ -399,25 +396,25 @@ async fn all_logins_of_a_user_end_together_and_his_keys_go_on() {
     let profile = format!("{API}/users/bob/profile");
     let change = |current: &str| json!({ "currentPassword": current, "password": "a new horse battery" });
     second.post(&profile, &change("wrong")).await.fails(422);
-    second.post(&profile, &change("correct horse battery")).await.good();
+    second.post(&profile, &change("correct horse battery")).await.ok();
     assert_eq!(
         soon(watch.next()).await,
         None,
         "what was opened with an ended login ends"
     );
-    is_out(&first).await;
-    me(&second).await;
-    me(&world.bob()).await;
+    assert_rejected(&first).await;
+    whoami(&second).await;
+    whoami(&world.bob()).await;
     let third = login("a new horse battery").await;
     let out = format!("{API}/users/bob/signout");
-    third.post(&out, &json!({ "spec": { "keepThis": true } })).await.good();
-    is_out(&second).await;
-    me(&third).await;
-    world.admin().post(&out, &json!({})).await.good();
-    is_out(&third).await;
-    me(&world.bob()).await;
-    me(&login("a new horse battery").await).await;
-    // Nobody does that to others, or takes another's address.
+    third.post(&out, &json!({ "spec": { "keepThis": true } })).await.ok();
+    assert_rejected(&second).await;
+    whoami(&third).await;
+    world.admin().post(&out, &json!({})).await.ok();
+    assert_rejected(&third).await;
+    whoami(&world.bob()).await;
+    whoami(&login("a new horse battery").await).await;
+    // A user cannot sign out or edit other users, nor take their email address.
     let bob = world.bob();
     bob.post(&format!("{API}/users/admin/signout"), &json!({}))
         .await
@@ -431,7 +428,7 @@ async fn all_logins_of_a_user_end_together_and_his_keys_go_on() {
     let shown = bob
         .post(&profile, &json!({ "displayName": "Bob", "custom": "{}" }))
         .await
-        .good();
+        .ok();
     assert_eq!((&shown["displayName"], &shown["custom"]), (&json!("Bob"), &json!("{}")));
 }
 
@@ -440,12 +437,12 @@ async fn stored_kinds_are_the_same_objects_in_both_groups() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
     let body = json!({ "apiVersion": "storage.loft.sh/v1", "kind": "Project", "metadata": { "name": "gitops" } });
-    let made = admin.post(&format!("{STORAGE}/projects"), &body).await.good();
-    assert_eq!(made["apiVersion"], "storage.loft.sh/v1");
-    let same = admin.get(&format!("{API}/projects/gitops")).await.good();
+    let created = admin.post(&format!("{STORAGE}/projects"), &body).await.ok();
+    assert_eq!(created["apiVersion"], "storage.loft.sh/v1");
+    let same = admin.get(&format!("{API}/projects/gitops")).await.ok();
     assert_eq!(
         (&same["apiVersion"], &same["metadata"]["uid"]),
-        (&json!("management.loft.sh/v1"), &made["metadata"]["uid"])
+        (&json!("management.loft.sh/v1"), &created["metadata"]["uid"])
     );
     admin
         .merge(
@@ -453,9 +450,9 @@ async fn stored_kinds_are_the_same_objects_in_both_groups() {
             &json!({ "spec": { "displayName": "x" } }),
         )
         .await
-        .good();
+        .ok();
     assert_eq!(
-        admin.get(&format!("{API}/projects/gitops")).await.good()["spec"]["displayName"],
+        admin.get(&format!("{API}/projects/gitops")).await.ok()["spec"]["displayName"],
         "x"
     );
     for plural in [
@@ -467,41 +464,45 @@ async fn stored_kinds_are_the_same_objects_in_both_groups() {
         "sharedsecrets",
         "virtualclusterinstances",
     ] {
-        admin.get(&format!("{STORAGE}/{plural}")).await.good();
+        admin.get(&format!("{STORAGE}/{plural}")).await.ok();
         bob.get(&format!("{STORAGE}/{plural}")).await.fails(403);
     }
-    admin.delete(&format!("{STORAGE}/projects/gitops")).await.good();
+    admin.delete(&format!("{STORAGE}/projects/gitops")).await.ok();
     admin.get(&format!("{API}/projects/gitops")).await.fails(404);
     assert!(
-        !bob.get(&format!("{API}/features")).await.good()["items"]
+        !bob.get(&format!("{API}/features")).await.ok()["items"]
             .as_array()
             .unwrap()
             .is_empty()
     );
     bob.get(&format!("{API}/licenses")).await.fails(403);
-    let license = admin.get(&format!("{API}/licenses/license")).await.good();
+    let license = admin.get(&format!("{API}/licenses/license")).await.ok();
     assert_eq!(license["status"]["resourceUsage"]["users"]["total"], 2, "{license}");
     assert_eq!(
-        admin.get(&format!("{API}/configs")).await.good()["items"][0]["status"]["auth"]["password"]["disabled"],
+        admin.get(&format!("{API}/configs")).await.ok()["items"][0]["status"]["auth"]["password"]["disabled"],
         true
     );
     admin.get(&format!("{API}/features/none")).await.fails(404);
 }
 
 #[tokio::test]
-async fn a_shown_key_tells_whose_it_is() {
+async fn self_review_identifies_the_owner_of_a_given_key() {
     let world = World::start().await;
-    let ask = |key: &str| json!({ "spec": { "accessKey": key } });
+    let with_key = |key: &str| json!({ "spec": { "accessKey": key } });
     let selves = format!("{API}/selves");
-    let told = world.admin().post(&selves, &ask("hak1.bob.bob-secret")).await;
-    assert_eq!(told.good()["status"]["user"]["name"], "bob");
-    assert!(!told.text.contains("bob-secret"));
-    let refused = world.admin().post(&selves, &ask("hak1.bob.wrong")).await.fails(422);
-    assert!(!refused.to_string().contains("wrong"), "{refused}");
+    let response = world.admin().post(&selves, &with_key("hak1.bob.bob-secret")).await;
+    assert_eq!(response.ok()["status"]["user"]["name"], "bob");
+    assert!(!response.text.contains("bob-secret"));
+    let rejected = world
+        .admin()
+        .post(&selves, &with_key("hak1.bob.wrong"))
+        .await
+        .fails(422);
+    assert!(!rejected.to_string().contains("wrong"), "{rejected}");
 }
 
 #[tokio::test]
-async fn cluster_accesses_let_in_whom_they_name() {
+async fn cluster_access_grants_access_to_the_named_users() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
     bob.get("/kubernetes/cluster/eu/version").await.fails(403);
@@ -512,26 +513,26 @@ async fn cluster_accesses_let_in_whom_they_name() {
     bob.post(&format!("{API}/clusteraccesses"), &spec("bob"))
         .await
         .fails(403);
-    admin.post(&format!("{API}/clusteraccesses"), &spec("bob")).await.good();
+    admin.post(&format!("{API}/clusteraccesses"), &spec("bob")).await.ok();
     soon(async {
         while bob.get("/kubernetes/cluster/eu/version").await.code != 200 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })
     .await;
-    bob.get(&format!("{API}/clusters/eu")).await.good();
+    bob.get(&format!("{API}/clusters/eu")).await.ok();
     bob.get(&format!("{API}/clusters/eu/accesskey")).await.fails(403);
-    // The owner of a cluster has all of it, and says who else has some.
+    // The owner of a cluster has full access and can grant access to others.
     world
         .put(&CLUSTERS, "", "his", json!({ "owner": { "user": "bob" } }))
         .await;
-    let his = format!("{API}/clusters/his");
+    let owned = format!("{API}/clusters/his");
     bob.merge(
-        &his,
+        &owned,
         &json!({ "spec": { "access": [{ "users": ["eve"], "verbs": ["get"] }] } }),
     )
     .await
-    .good();
+    .ok();
     bob.merge(
         &format!("{API}/clusters/eu"),
         &json!({ "spec": { "owner": { "user": "bob" } } }),
@@ -541,7 +542,7 @@ async fn cluster_accesses_let_in_whom_they_name() {
 }
 
 #[tokio::test]
-async fn who_can_names_everybody_with_his_role_and_team() {
+async fn who_can_review_lists_subjects_with_reasons() {
     let world = World::start().await;
     let role = json!({ "management": true, "clusterRoleTemplate": { "rules": [
         { "verbs": ["update"], "apiGroups": ["management.loft.sh"], "resources": ["projects/allowedClusters"] } ] } });
@@ -574,7 +575,7 @@ async fn who_can_names_everybody_with_his_role_and_team() {
     ]);
     let admin = world.admin();
     soon(async {
-        while admin.post(path, &review).await.good()["status"]["allowed"] != expected {
+        while admin.post(path, &review).await.ok()["status"]["allowed"] != expected {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })

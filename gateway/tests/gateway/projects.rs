@@ -1,4 +1,4 @@
-//! Projects wait until what is in them is gone, as namespaces of Kubernetes do.
+//! Tests that a terminating project waits for its contents to be deleted, like a Kubernetes namespace.
 
 use crate::world::{API, Client, World, until};
 use hanse_api::kinds::USERS;
@@ -14,50 +14,50 @@ fn named(name: &str) -> Value {
     json!({ "metadata": { "name": name } })
 }
 
-/// Does what the controller of tenant clusters does: waits for a tenant cluster to be on its way out, and lets it go.
-async fn take_down(client: &Client, name: &str) {
+/// Stands in for the tenant cluster controller: waits until the cluster is terminating, then removes its finalizers.
+async fn finalize_tenant(client: &Client, name: &str) {
     let path = format!("{VCIS}/{name}");
     until("it is marked", async || {
-        client.get(&path).await.good()["metadata"]["deletionTimestamp"].is_string()
+        client.get(&path).await.ok()["metadata"]["deletionTimestamp"].is_string()
     })
     .await;
     let free = json!({ "metadata": { "finalizers": null } });
-    client.merge(&path, &free).await.good();
+    client.merge(&path, &free).await.ok();
 }
 
-/// A project with something of every kind in it, and the tenant clusters `names`.
-async fn shop(client: &Client, names: &[&str]) {
-    client.post(&format!("{API}/projects"), &named("shop")).await.good();
+/// Creates the project `shop` with one object of every kind, and the tenant clusters `names`.
+async fn create_shop(client: &Client, names: &[&str]) {
+    client.post(&format!("{API}/projects"), &named("shop")).await.ok();
     for name in names {
-        client.post(VCIS, &named(name)).await.good();
+        client.post(VCIS, &named(name)).await.ok();
     }
     let secret = json!({ "metadata": { "name": "s" }, "spec": { "data": { "a": "YQ==" } } });
-    client.post(SECRETS, &secret).await.good();
-    client.post(LEASES, &named("l")).await.good();
+    client.post(SECRETS, &secret).await.ok();
+    client.post(LEASES, &named("l")).await.ok();
     for kind in ["secrets", "configmaps", "serviceaccounts"] {
-        client.post(&format!("{CORE}/{kind}"), &named("x")).await.good();
+        client.post(&format!("{CORE}/{kind}"), &named("x")).await.ok();
     }
     let event = json!({
         "metadata": { "name": "e" }, "involvedObject": { "kind": "Project", "namespace": "p-shop", "name": "shop" },
     });
-    client.post(&format!("{CORE}/events"), &event).await.good();
+    client.post(&format!("{CORE}/events"), &event).await.ok();
 }
 
 #[tokio::test]
-async fn a_project_goes_after_what_is_in_it_and_takes_in_nothing_more() {
+async fn terminating_project_rejects_new_objects_and_waits_for_its_contents() {
     let world = World::start().await;
     let admin = world.admin();
-    shop(&admin, &["a", "b"]).await;
+    create_shop(&admin, &["a", "b"]).await;
     let dry = admin.delete(&format!("{SHOP}?dryRun=All")).await;
-    assert!(dry.good()["metadata"]["deletionTimestamp"].is_string());
+    assert!(dry.ok()["metadata"]["deletionTimestamp"].is_string());
     let warning = dry.headers["warning"].to_str().unwrap();
     assert!(
-        warning.contains("go its tenant clusters") && warning.contains("a, b"),
+        warning.contains("also deletes its tenant clusters") && warning.contains("a, b"),
         "{warning}"
     );
-    let there = admin.get(SHOP).await.good();
-    assert_eq!(there["metadata"].get("deletionTimestamp"), None, "{there}");
-    admin.delete(&format!("{VCIS}/a?dryRun=All")).await.good();
+    let existing = admin.get(SHOP).await.ok();
+    assert_eq!(existing["metadata"].get("deletionTimestamp"), None, "{existing}");
+    admin.delete(&format!("{VCIS}/a?dryRun=All")).await.ok();
     let other = json!({ "preconditions": { "uid": "other" } }).to_string();
     let json_body = [("content-type", "application/json")];
     admin
@@ -67,82 +67,82 @@ async fn a_project_goes_after_what_is_in_it_and_takes_in_nothing_more() {
 
     let marked = admin.delete(SHOP).await;
     assert!(marked.headers.contains_key("warning"));
-    assert_eq!(marked.good()["metadata"]["finalizers"], json!(["hanse.dev/contents"]));
-    let namespace = admin
-        .get("/kubernetes/management/api/v1/namespaces/p-shop")
-        .await
-        .good();
+    assert_eq!(marked.ok()["metadata"]["finalizers"], json!(["hanse.dev/contents"]));
+    let namespace = admin.get("/kubernetes/management/api/v1/namespaces/p-shop").await.ok();
     assert_eq!(namespace["status"]["phase"], "Terminating");
-    for place in [
+    for collection in [
         VCIS.to_owned(),
         SECRETS.to_owned(),
         format!("{CORE}/configmaps"),
         LEASES.to_owned(),
     ] {
-        let refused = admin.post(&place, &named("late")).await.fails(403);
+        let rejected = admin.post(&collection, &named("late")).await.fails(403);
         assert_eq!(
-            refused["details"]["causes"][0]["reason"], "NamespaceTerminating",
-            "{refused}"
+            rejected["details"]["causes"][0]["reason"], "NamespaceTerminating",
+            "{rejected}"
         );
     }
     let unheld = json!({ "metadata": { "finalizers": null } });
-    let refused = admin.merge(SHOP, &unheld).await.fails(422);
+    let rejected = admin.merge(SHOP, &unheld).await.fails(422);
     assert!(
-        refused["message"].as_str().unwrap().contains("goes by itself"),
-        "{refused}"
+        rejected["message"]
+            .as_str()
+            .unwrap()
+            .contains("is removed automatically"),
+        "{rejected}"
     );
 
-    take_down(&admin, "a").await;
+    finalize_tenant(&admin, "a").await;
     until("the secrets are gone", async || {
-        admin.get(SECRETS).await.good()["items"] == json!([])
+        admin.get(SECRETS).await.ok()["items"] == json!([])
     })
     .await;
-    admin.get(SHOP).await.good();
-    take_down(&admin, "b").await;
-    admin.gone(SHOP).await;
-    // Another one of that name begins with nothing.
-    admin.post(&format!("{API}/projects"), &named("shop")).await.good();
+    admin.get(SHOP).await.ok();
+    finalize_tenant(&admin, "b").await;
+    admin.wait_deleted(SHOP).await;
+    // A new project with the same name starts empty.
+    admin.post(&format!("{API}/projects"), &named("shop")).await.ok();
     for kind in ["events", "configmaps", "secrets", "serviceaccounts"] {
-        assert_eq!(admin.get(&format!("{CORE}/{kind}")).await.good()["items"], json!([]));
+        assert_eq!(admin.get(&format!("{CORE}/{kind}")).await.ok()["items"], json!([]));
     }
-    assert_eq!(admin.get(LEASES).await.good()["items"], json!([]));
+    assert_eq!(admin.get(LEASES).await.ok()["items"], json!([]));
 }
 
 #[tokio::test]
-async fn a_protected_tenant_cluster_keeps_itself_and_its_project() {
+async fn protected_tenant_cluster_blocks_its_own_and_its_projects_deletion() {
     let world = World::start().await;
     let admin = world.admin();
-    shop(&admin, &["a", "b"]).await;
-    let protect = |how: Value| json!({ "metadata": { "annotations": { "loft.sh/non-deletable": how } } });
+    create_shop(&admin, &["a", "b"]).await;
+    let protect = |value: Value| json!({ "metadata": { "annotations": { "loft.sh/non-deletable": value } } });
     let tenant = format!("{VCIS}/b");
-    admin.merge(&tenant, &protect("true".into())).await.good();
+    admin.merge(&tenant, &protect("true".into())).await.ok();
     for path in [tenant.as_str(), SHOP] {
         for query in ["", "?dryRun=All", "?propagationPolicy=Foreground"] {
-            let refused = admin.delete(&format!("{path}{query}")).await.fails(403);
-            let message = refused["message"].as_str().unwrap();
+            let rejected = admin.delete(&format!("{path}{query}")).await.fails(403);
+            let message = rejected["message"].as_str().unwrap();
             assert!(message.contains("\"b\" is forbidden: it is protected"), "{message}");
         }
     }
-    // Not even the first one went.
-    let first = admin.get(&format!("{VCIS}/a")).await.good();
+    // The unprotected tenant cluster was not deleted either.
+    let first = admin.get(&format!("{VCIS}/a")).await.ok();
     assert_eq!(first["metadata"].get("deletionTimestamp"), None);
-    admin.merge(&tenant, &protect(Value::Null)).await.good();
-    admin.merge(SHOP, &protect("true".into())).await.good();
+    admin.merge(&tenant, &protect(Value::Null)).await.ok();
+    admin.merge(SHOP, &protect("true".into())).await.ok();
     admin.delete(SHOP).await.fails(403);
-    admin.merge(SHOP, &protect("false".into())).await.good();
-    admin.delete(SHOP).await.good();
-    take_down(&admin, "a").await;
-    take_down(&admin, "b").await;
-    admin.gone(SHOP).await;
+    admin.merge(SHOP, &protect("false".into())).await.ok();
+    admin.delete(SHOP).await.ok();
+    finalize_tenant(&admin, "a").await;
+    finalize_tenant(&admin, "b").await;
+    admin.wait_deleted(SHOP).await;
 }
 
-/// The right to delete projects is none to delete what is in them.
+/// Permission to delete a project does not imply permission to delete its contents.
 #[tokio::test]
-async fn whoever_deletes_a_project_may_delete_what_is_in_it() {
+async fn deleting_a_project_requires_permission_to_delete_its_contents() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
-    admin.post(&format!("{API}/projects"), &named("shop")).await.good();
-    admin.post(VCIS, &named("a")).await.good();
+    admin.post(&format!("{API}/projects"), &named("shop")).await.ok();
+    admin.post(VCIS, &named("a")).await.ok();
     let roles = format!("{API}/clusterroletemplates");
     let rule = |resources: Value| json!([{ "verbs": ["delete"], "apiGroups": ["management.loft.sh"], "resources": resources }]);
     let template = |resources: Value| {
@@ -151,19 +151,19 @@ async fn whoever_deletes_a_project_may_delete_what_is_in_it() {
             "spec": { "management": true, "clusterRoleTemplate": { "rules": rule(resources) } },
         })
     };
-    admin.post(&roles, &template(json!(["projects"]))).await.good();
-    let of_bob = json!({ "username": "bob", "clusterRoles": [{ "name": "cleaner" }] });
-    world.put(&USERS, "", "bob", of_bob).await;
-    let refusal = async || bob.delete(&format!("{SHOP}?dryRun=All")).await;
-    until("it says what holds it", async || {
-        refusal().await.text.contains("virtualclusterinstances")
+    admin.post(&roles, &template(json!(["projects"]))).await.ok();
+    let bob_spec = json!({ "username": "bob", "clusterRoles": [{ "name": "cleaner" }] });
+    world.put(&USERS, "", "bob", bob_spec).await;
+    let dry_run_delete = async || bob.delete(&format!("{SHOP}?dryRun=All")).await;
+    until("the error names the blocking resource", async || {
+        dry_run_delete().await.text.contains("virtualclusterinstances")
     })
     .await;
-    refusal().await.fails(403);
+    dry_run_delete().await.fails(403);
     let more = json!({ "spec": template(json!(["projects", "virtualclusterinstances"]))["spec"] });
-    admin.merge(&format!("{roles}/cleaner"), &more).await.good();
-    until("it may go", async || refusal().await.code == 200).await;
-    bob.delete(SHOP).await.good();
-    take_down(&admin, "a").await;
-    admin.gone(SHOP).await;
+    admin.merge(&format!("{roles}/cleaner"), &more).await.ok();
+    until("the deletion is allowed", async || dry_run_delete().await.code == 200).await;
+    bob.delete(SHOP).await.ok();
+    finalize_tenant(&admin, "a").await;
+    admin.wait_deleted(SHOP).await;
 }

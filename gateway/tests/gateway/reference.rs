@@ -1,12 +1,13 @@
-//! The reference in `docs/api` is what is served, and a real gateway takes the requests that it shows as they stand there.
+//! Tests that the reference in `docs/api` matches the served API, and that a real gateway accepts its example requests
+//! verbatim.
 
 use crate::world::World;
 use hanse_gateway::api_reference;
 use serde_json::Value;
 use std::path::Path;
 
-/// Path and body of a command of the reference.
-fn read(command: &str) -> (&str, Option<Value>) {
+/// Extracts the path and body from an example command.
+fn parse_command(command: &str) -> (&str, Option<Value>) {
     let (_, rest) = command.split_once("\"$HANSE").unwrap();
     let (path, rest) = rest.split_once('"').unwrap();
     let body = rest.split_once("--data '").map(|(_, body)| {
@@ -17,7 +18,7 @@ fn read(command: &str) -> (&str, Option<Value>) {
 }
 
 #[tokio::test]
-async fn every_request_of_the_reference_is_taken() {
+async fn every_example_request_is_accepted() {
     let world = World::start().await;
     let admin = world.admin();
     let pages = api_reference();
@@ -30,12 +31,12 @@ async fn every_request_of_the_reference_is_taken() {
             "one for each kind of {file}"
         );
         for command in commands {
-            let (path, body) = read(command.split("\n```").next().unwrap());
-            let (answer, code) = match &body {
+            let (path, body) = parse_command(command.split("\n```").next().unwrap());
+            let (response, code) = match &body {
                 Some(body) => (admin.post(path, body).await, 201),
                 None => (admin.get(path).await, 200),
             };
-            assert_eq!(answer.code, code, "{file}: {command}: {}", answer.text);
+            assert_eq!(response.code, code, "{file}: {command}: {}", response.text);
             sent += 1;
         }
     }
@@ -43,7 +44,7 @@ async fn every_request_of_the_reference_is_taken() {
 }
 
 #[test]
-fn fields_say_what_is_required_filled_in_and_allowed() {
+fn field_tables_show_required_default_and_allowed_values() {
     let files = api_reference();
     let page = &files["management.loft.sh-v1.md"];
     for row in [
@@ -60,11 +61,11 @@ fn fields_say_what_is_required_filled_in_and_allowed() {
 }
 
 #[test]
-fn the_committed_reference_is_what_is_served() {
+fn committed_reference_is_up_to_date() {
     let remedy = "run `cargo xtask api-docs`";
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/api");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/api");
     let mut wanted = api_reference();
-    for entry in std::fs::read_dir(&folder).unwrap() {
+    for entry in std::fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let text = std::fs::read_to_string(&path).unwrap();

@@ -1,4 +1,4 @@
-//! kube-rs against the management API: typed objects of our kinds and of Kubernetes' own, and reflectors that follow them.
+//! Tests of the management API with kube-rs: typed objects of Hanse's kinds and of built-in kinds, and reflectors.
 
 use crate::world::{World, soon};
 use base64::Engine as _;
@@ -22,7 +22,7 @@ type Project = Object<ProjectSpec, ProjectStatus>;
 
 async fn client(world: &World) -> kube::Client {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
-    // Another test of this process may have done it.
+    // Another test in this process may have installed it already.
     let _first = provider.install_default().is_ok();
     let (ca, key) = (STANDARD.encode(&world.ca_pem), access_key("admin", "admin-secret"));
     let text = format!(
@@ -38,13 +38,13 @@ async fn client(world: &World) -> kube::Client {
     kube::Client::try_from(config).unwrap()
 }
 
-/// Follows a collection, and gives what is known of it.
-async fn follow<K>(api: Api<K>, of: K::DynamicType, config: watcher::Config) -> Store<K>
+/// Starts a reflector for a collection, and returns its store once it is ready.
+async fn start_reflector<K>(api: Api<K>, resource: K::DynamicType, config: watcher::Config) -> Store<K>
 where
     K: kube::Resource + Clone + Debug + Send + Sync + serde::de::DeserializeOwned + 'static,
     K::DynamicType: Clone + Eq + Hash + Send + Sync,
 {
-    let writer = Writer::new(of);
+    let writer = Writer::new(resource);
     let store = writer.as_reader();
     let events = watcher(api, config).reflect(writer);
     tokio::spawn(events.for_each(|event| async move {
@@ -54,37 +54,43 @@ where
     store
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
+async fn until(what: &str, condition: impl Fn() -> bool) {
     let wait = async {
-        while !holds() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let in_time = tokio::time::timeout(crate::world::PATIENCE, wait).await;
+    let in_time = tokio::time::timeout(crate::world::TIMEOUT, wait).await;
     assert!(in_time.is_ok(), "{what}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reflectors_hold_what_typed_clients_write() {
+async fn reflectors_see_writes_of_typed_clients() {
     let world = World::start().await;
     let client = client(&world).await;
-    let of = ApiResource::from_gvk(&GroupVersionKind::gvk("management.loft.sh", "v1", "Project"));
-    let projects: Api<Project> = Api::all_with(client.clone(), &of);
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("management.loft.sh", "v1", "Project"));
+    let projects: Api<Project> = Api::all_with(client.clone(), &resource);
     let secrets: Api<Secret> = Api::default_namespaced(client);
-    // One by list and watch, one by a watch that begins with the list.
-    let known = follow(projects.clone(), of.clone(), watcher::Config::default()).await;
-    let hidden = follow(secrets.clone(), (), watcher::Config::default().streaming_lists()).await;
-    let titles = || -> Vec<String> { known.state().iter().map(|p| p.spec.display_name.clone()).collect() };
+    // One reflector uses list and watch, the other a streaming list.
+    let project_store = start_reflector(projects.clone(), resource.clone(), watcher::Config::default()).await;
+    let secret_store = start_reflector(secrets.clone(), (), watcher::Config::default().streaming_lists()).await;
+    let titles = || -> Vec<String> {
+        project_store
+            .state()
+            .iter()
+            .map(|p| p.spec.display_name.clone())
+            .collect()
+    };
 
     let spec = ProjectSpec {
         display_name: "Shop".into(),
         ..ProjectSpec::default()
     };
-    let made = projects
-        .create(&PostParams::default(), &Project::new("shop", &of, spec))
+    let created = projects
+        .create(&PostParams::default(), &Project::new("shop", &resource, spec))
         .await
         .unwrap();
-    assert_eq!(made.metadata.generation, Some(1));
+    assert_eq!(created.metadata.generation, Some(1));
     until("a new project is known", || titles().contains(&"Shop".to_owned())).await;
     let change = Patch::Merge(json!({ "spec": { "displayName": "Store" } }));
     projects.patch("shop", &PatchParams::default(), &change).await.unwrap();
@@ -96,7 +102,10 @@ async fn reflectors_hold_what_typed_clients_write() {
     let apply = PatchParams::apply("kube-rs");
     let applied = secrets.patch("s", &apply, &Patch::Apply(&secret)).await.unwrap();
     assert_eq!((applied.data, applied.type_.as_deref()), (secret.data, Some("Opaque")));
-    until("a secret is known", || hidden.state().iter().any(|s| s.data.is_some())).await;
+    until("a secret is known", || {
+        secret_store.state().iter().any(|s| s.data.is_some())
+    })
+    .await;
     let more = Patch::Strategic(json!({ "stringData": { "b": "c" } }));
     let more = secrets.patch("s", &PatchParams::default(), &more).await.unwrap();
     assert_eq!(more.data.map(|data| data.len()), Some(2));
@@ -105,7 +114,7 @@ async fn reflectors_hold_what_typed_clients_write() {
     secrets.delete("s", &DeleteParams::default()).await.unwrap();
     projects.delete("shop", &DeleteParams::foreground()).await.unwrap();
     until("what was deleted is gone", || {
-        hidden.state().is_empty() && !titles().contains(&"Store".to_owned())
+        secret_store.state().is_empty() && !titles().contains(&"Store".to_owned())
     })
     .await;
 }

@@ -1,54 +1,54 @@
-//! Who may put a tenant's key space back, what is refused before it begins, and what the trail has of it.
+//! Tests of restoring a tenant's key space: authorization, validation, and audit events.
 
 use crate::world::{TENANT, World, soon};
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hanse_gateway::{BackupOf, BackupStream, Backups, PutBack, Said};
+use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore, ProgressFn};
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_state::StoreError;
-use hanse_state::backup::{BackupError, Replaced};
+use hanse_state::backup::{BackupError, RestoredSpace};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-const ONE: &str = "/restore?project=default&name=demo";
+const RESTORE: &str = "/restore?project=default&name=demo";
 const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
 
-/// Takes any file but those that say what is wrong with them.
+/// Fake restore target. It accepts any file, except those whose content names a failure to simulate.
 #[derive(Default)]
-struct Files(Mutex<Vec<(String, Bytes)>>);
+struct FakeBackups(Mutex<Vec<(String, Bytes)>>);
 
-struct File(Bytes);
+struct FakeRestore(Bytes);
 
 #[async_trait::async_trait]
-impl Backups for Files {
-    async fn take(&self, _of: BackupOf) -> Result<BackupStream, StoreError> {
+impl Backups for FakeBackups {
+    async fn take(&self, _scope: BackupScope) -> Result<BackupStream, StoreError> {
         Err(StoreError::NoLeader)
     }
 
-    async fn receive(&self, tenant: &str, mut file: BackupStream) -> Result<Box<dyn PutBack>, BackupError> {
-        let mut whole = Vec::new();
-        while let Some(piece) = file.next().await {
-            whole.extend_from_slice(&piece.unwrap());
+    async fn receive(&self, tenant: &str, mut file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
+        let mut content = Vec::new();
+        while let Some(chunk) = file.next().await {
+            content.extend_from_slice(&chunk.unwrap());
         }
-        if whole == b"\"cut\"" {
-            return Err(BackupError::CutShort);
+        if content == b"\"cut\"" {
+            return Err(BackupError::Truncated);
         }
-        let whole = Bytes::from(whole);
-        self.0.lock().push((tenant.to_owned(), whole.clone()));
-        Ok(Box::new(File(whole)))
+        let content = Bytes::from(content);
+        self.0.lock().push((tenant.to_owned(), content.clone()));
+        Ok(Box::new(FakeRestore(content)))
     }
 }
 
 #[async_trait::async_trait]
-impl PutBack for File {
-    async fn run(self: Box<Self>, said: Said) -> Result<Replaced, BackupError> {
-        said(7);
+impl PreparedRestore for FakeRestore {
+    async fn run(self: Box<Self>, progress: ProgressFn) -> Result<RestoredSpace, BackupError> {
+        progress(7);
         if self.0 == "\"worse\"" {
             return Err(StoreError::NoSpace.into());
         }
-        Ok(Replaced {
+        Ok(RestoredSpace {
             keys: 3,
             leases: 0,
             bytes: 7,
@@ -59,54 +59,57 @@ impl PutBack for File {
     }
 }
 
-async fn world() -> (World, Arc<Files>) {
-    let files = Arc::new(Files::default());
+async fn world() -> (World, Arc<FakeBackups>) {
+    let files = Arc::new(FakeBackups::default());
     let world = World::with(|parts| parts.backups = Arc::clone(&files) as _).await;
     (world, files)
 }
 
-/// Codes of the trail's events of restores, once there are as many.
-async fn trail(world: &World, many: usize) -> Vec<Value> {
+/// Waits for at least `count` restore events in the audit log, and returns them.
+async fn restore_events(world: &World, count: usize) -> Vec<Value> {
     let (admin, clock) = (world.admin(), SystemClock::new());
-    let look = async {
+    let poll = async {
         loop {
-            let list = admin.get(EVENTS).await.good();
+            let list = admin.get(EVENTS).await.ok();
             let all = list["items"]
                 .as_array()
                 .unwrap()
                 .iter()
                 .map(|item| item["status"].clone());
             let ours: Vec<Value> = all.filter(|event| event["verb"] == "restore").collect();
-            if ours.len() >= many {
+            if ours.len() >= count {
                 return ours;
             }
             clock.sleep(Duration::from_millis(50)).await;
         }
     };
-    soon(look).await
+    soon(poll).await
 }
 
 #[tokio::test]
-async fn only_administrators_put_a_tenant_back_and_the_trail_knows() {
+async fn restore_is_admin_only_and_audited() {
     let (world, files) = world().await;
     let file = json!("file");
-    world.client(None).post(ONE, &file).await.fails(401);
-    world.bob().post(ONE, &file).await.fails(403);
-    world.bob().get(ONE).await.fails(403);
-    assert!(files.0.lock().is_empty(), "nothing was received of those who may not");
+    world.client(None).post(RESTORE, &file).await.fails(401);
+    world.bob().post(RESTORE, &file).await.fails(403);
+    world.bob().get(RESTORE).await.fails(403);
+    assert!(
+        files.0.lock().is_empty(),
+        "nothing was received from unauthorized callers"
+    );
     let admin = world.admin();
-    assert_eq!(admin.get(ONE).await.good(), json!({ "tenant": TENANT }));
-    let answer = admin.post(ONE, &file).await;
-    let lines: Vec<Value> = answer
+    assert_eq!(admin.get(RESTORE).await.ok(), json!({ "tenant": TENANT }));
+    let response = admin.post(RESTORE, &file).await;
+    let lines: Vec<Value> = response
         .text
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
-    assert_eq!(lines[0], json!({ "bytes": 7 }), "{}", answer.text);
+    assert_eq!(lines[0], json!({ "bytes": 7 }), "{}", response.text);
     assert_eq!(lines[1]["restored"]["keys"], 3);
     assert_eq!(lines[1]["restored"]["hash"], "0000000000000002");
     assert_eq!(*files.0.lock(), [(TENANT.to_owned(), Bytes::from_static(b"\"file\""))]);
-    let events = trail(&world, 2).await;
+    let events = restore_events(&world, 2).await;
     for (event, (stage, code)) in events
         .iter()
         .zip([("RequestReceived", Value::Null), ("ResponseComplete", 200.into())])
@@ -123,23 +126,26 @@ async fn only_administrators_put_a_tenant_back_and_the_trail_knows() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_put_back_is_refused_and_what_fails_says_so() {
+async fn invalid_restore_is_rejected_and_failure_is_reported() {
     let (world, files) = world().await;
     let admin = world.admin();
-    let refusal = admin.post(ONE, &json!("cut")).await.fails(400);
-    assert!(refusal["message"].as_str().unwrap().contains("cut short"), "{refusal}");
+    let rejection = admin.post(RESTORE, &json!("cut")).await.fails(400);
+    assert!(
+        rejection["message"].as_str().unwrap().contains("truncated"),
+        "{rejection}"
+    );
     admin
         .post("/restore?project=default&name=none", &json!("file"))
         .await
         .fails(404);
-    for half in ["/restore", "/restore?project=default", "/restore?project=..&name=demo"] {
-        admin.post(half, &json!("file")).await.fails(400);
+    for malformed in ["/restore", "/restore?project=default", "/restore?project=..&name=demo"] {
+        admin.post(malformed, &json!("file")).await.fails(400);
     }
-    admin.put(ONE, &json!("file")).await.fails(405);
+    admin.put(RESTORE, &json!("file")).await.fails(405);
     assert!(files.0.lock().is_empty());
-    let answer = admin.post(ONE, &json!("worse")).await;
-    let last: Value = serde_json::from_str(answer.text.lines().last().unwrap()).unwrap();
+    let response = admin.post(RESTORE, &json!("worse")).await;
+    let last: Value = serde_json::from_str(response.text.lines().last().unwrap()).unwrap();
     assert!(last["failed"].as_str().unwrap().contains("quota"), "{last}");
-    let events = trail(&world, 2).await;
+    let events = restore_events(&world, 2).await;
     assert_eq!(events[1]["responseStatus"]["code"], 500, "{events:?}");
 }

@@ -1,5 +1,5 @@
-//! Who may what: teams, roles in projects and in the management API, what is written on objects, scopes of keys. Lists and
-//! watches hold just what their reader may see, also while that changes.
+//! Tests of authorization: teams, project and management roles, access lists on objects, and key scopes. Lists and
+//! watches contain exactly what the caller may see, even while that changes.
 
 use crate::world::{API, Client, DEMO, World, soon, until};
 use hanse_api::access::{GROUP_ADMINS, GROUP_TENANT_ADMINS};
@@ -15,14 +15,14 @@ fn member(kind: &str, name: &str, role: &str) -> Value {
     json!({ "kind": kind, "name": name, "clusterRole": format!("loft-management-project-{role}") })
 }
 
-async fn members(world: &World, members: &[Value]) {
+async fn set_members(world: &World, members: &[Value]) {
     let spec =
         json!({ "members": members, "allowedClusters": [{ "name": "*" }], "requireTemplate": { "disabled": true } });
     world.put(&PROJECTS, "", "default", spec).await;
 }
 
-/// A further user with a key of his own.
-async fn person(world: &World, name: &str) -> Client {
+/// Creates a user with an access key, and returns a client for it.
+async fn create_user(world: &World, name: &str) -> Client {
     world.user(name, &[]).await;
     world.key(name, name).await;
     world.client(Some(access_key(name, &format!("{name}-secret"))))
@@ -38,69 +38,76 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn members_make_tenants_and_have_those_alone() {
+async fn members_create_tenants_and_see_only_their_own() {
     let world = World::start().await;
-    let (bob, eve) = (world.bob(), person(&world, "eve").await);
-    members(
+    let (bob, eve) = (world.bob(), create_user(&world, "eve").await);
+    set_members(
         &world,
         &[member("User", "bob", "user"), member("User", "eve", "viewer")],
     )
     .await;
-    assert_eq!(names(&bob.get(VCIS).await.good()), Vec::<&str>::new());
+    assert_eq!(names(&bob.get(VCIS).await.ok()), Vec::<&str>::new());
     bob.get(&format!("{VCIS}/demo")).await.fails(404);
     bob.get(&format!("{VCIS}/none")).await.fails(404);
     bob.get(&format!("{DEMO}/version")).await.fails(403);
-    let made = bob.post(VCIS, &named("his")).await.good();
-    assert_eq!(made["spec"]["owner"]["user"], "bob");
-    assert_eq!(names(&bob.get(VCIS).await.good()), ["his"]);
+    let created = bob.post(VCIS, &named("his")).await.ok();
+    assert_eq!(created["spec"]["owner"]["user"], "bob");
+    assert_eq!(names(&bob.get(VCIS).await.ok()), ["his"]);
     let all = bob
         .get(&format!("{API}/virtualclusterinstances?extended=true"))
         .await
-        .good();
+        .ok();
     assert_eq!(names(&all), ["his"]);
     assert_eq!(all["items"][0]["status"]["canUse"], true);
     assert_eq!(all["items"][0]["status"]["virtualCluster"], json!({}));
     bob.merge(&format!("{VCIS}/his"), &json!({ "spec": { "displayName": "x" } }))
         .await
-        .good();
+        .ok();
     bob.merge(&format!("{VCIS}/demo"), &json!({ "spec": { "displayName": "x" } }))
         .await
         .fails(403);
     bob.delete(&format!("{VCIS}/demo")).await.fails(403);
     bob.delete(VCIS).await.fails(403);
-    // Not for others, and not with rights that are not his.
+    // A member cannot create a tenant cluster for another owner.
     let theirs = json!({ "metadata": { "name": "b" }, "spec": { "owner": { "user": "eve" } } });
     bob.post(VCIS, &theirs).await.fails(403);
-    // A viewer sees nothing, makes nothing, and gets what is shared with him.
+    // A viewer sees only what is shared with them, and cannot create anything.
     eve.post(VCIS, &named("c")).await.fails(403);
-    assert_eq!(names(&eve.get(VCIS).await.good()), Vec::<&str>::new());
+    assert_eq!(names(&eve.get(VCIS).await.ok()), Vec::<&str>::new());
     let share = json!({ "spec": { "extraAccessRules": [{ "users": ["eve"], "clusterRole": "view" }] } });
-    bob.merge(&format!("{VCIS}/his"), &share).await.good();
-    assert_eq!(names(&eve.get(VCIS).await.good()), ["his"]);
+    bob.merge(&format!("{VCIS}/his"), &share).await.ok();
+    assert_eq!(names(&eve.get(VCIS).await.ok()), ["his"]);
     eve.merge(
         &format!("{VCIS}/his"),
         &json!({ "spec": { "owner": { "user": "eve" } } }),
     )
     .await
     .fails(403);
-    bob.delete(&format!("{VCIS}/his")).await.good();
+    bob.delete(&format!("{VCIS}/his")).await.ok();
 }
 
 #[tokio::test]
-async fn a_project_that_asks_for_templates_refuses_tenants_without() {
+async fn project_that_requires_templates_rejects_tenants_without_one() {
     let world = World::start().await;
     let spec = json!({ "members": [member("User", "bob", "user"), member("Team", "x", "admin")], "allowedClusters": [{ "name": "*" }] });
     world.put(&PROJECTS, "", "default", spec).await;
-    let refused = world.bob().post(VCIS, &named("a")).await.fails(403);
-    assert!(refused["message"].as_str().unwrap().contains("restricted"), "{refused}");
-    world.admin().post(VCIS, &named("a")).await.good();
+    let rejected = world.bob().post(VCIS, &named("a")).await.fails(403);
+    assert!(
+        rejected["message"].as_str().unwrap().contains("restricted"),
+        "{rejected}"
+    );
+    world.admin().post(VCIS, &named("a")).await.ok();
 }
 
-/// Roles inside a tenant cluster reach it as groups that are bound there.
+/// Roles inside a tenant cluster are asserted as groups, which are bound to the roles there.
 #[tokio::test]
-async fn rules_of_a_tenant_say_what_its_users_are_inside() {
+async fn access_rules_determine_roles_inside_a_tenant() {
     let world = World::start().await;
-    let (bob, eve, ann) = (world.bob(), person(&world, "eve").await, person(&world, "ann").await);
+    let (bob, eve, ann) = (
+        world.bob(),
+        create_user(&world, "eve").await,
+        create_user(&world, "ann").await,
+    );
     let spec = json!({
         "clusterRef": { "cluster": "eu" }, "owner": { "user": "bob" },
         "extraAccessRules": [
@@ -120,9 +127,9 @@ async fn rules_of_a_tenant_say_what_its_users_are_inside() {
     assert!(!seen.contains(&GROUP_TENANT_ADMINS.to_owned()), "{seen:?}");
     assert!(groups(&ann).await.contains(&"hanse:tenant-role:admin".to_owned()));
     assert!(groups(&world.admin()).await.contains(&GROUP_TENANT_ADMINS.to_owned()));
-    // A stream that was opened by a rule ends with it.
+    // A stream ends when the rule that authorized it is removed.
     let client = eve.clone();
-    world.agent.answer(|_, _| {
+    world.agent.respond(|_, _| {
         let endless = http_body_util::StreamBody::new(futures::stream::pending());
         http::Response::new(http_body_util::BodyExt::boxed_unsync(endless))
     });
@@ -140,14 +147,14 @@ async fn rules_of_a_tenant_say_what_its_users_are_inside() {
 }
 
 #[tokio::test]
-async fn teams_carry_rights_and_keys() {
+async fn teams_have_permissions_and_keys() {
     let world = World::start().await;
     let (bob, admin) = (world.bob(), world.admin());
     let team = json!({ "metadata": { "name": "ops" }, "spec": { "displayName": "Ops", "users": ["bob"] } });
-    admin.post(&format!("{API}/teams"), &team).await.good();
-    members(&world, &[member("Team", "ops", "admin")]).await;
+    admin.post(&format!("{API}/teams"), &team).await.ok();
+    set_members(&world, &[member("Team", "ops", "admin")]).await;
     until("bob is in the team", async || bob.get(VCIS).await.code == 200).await;
-    let me = bob.post(&format!("{API}/selves"), &json!({})).await.good();
+    let me = bob.post(&format!("{API}/selves"), &json!({})).await.ok();
     assert_eq!(me["status"]["user"]["teams"][0]["displayName"], "Ops");
     assert!(
         me["status"]["groups"]
@@ -155,58 +162,58 @@ async fn teams_carry_rights_and_keys() {
             .unwrap()
             .contains(&"loft:team:ops".into())
     );
-    bob.get(&format!("{API}/teams/ops")).await.good();
+    bob.get(&format!("{API}/teams/ops")).await.ok();
     bob.get(&format!("{API}/teams")).await.fails(403);
-    let user = bob.get(&format!("{API}/users/bob")).await.good();
+    let user = bob.get(&format!("{API}/users/bob")).await.ok();
     assert_eq!(user["status"]["teams"], json!(["ops"]));
-    // A key of the team is the team.
-    let made = bob
+    // A team's key authenticates as the team.
+    let created = bob
         .post(
             &format!("{API}/ownedaccesskeys"),
             &json!({ "metadata": { "name": "robot" }, "spec": { "team": "ops" } }),
         )
         .await
-        .good();
-    let robot = world.client(Some(made["spec"]["key"].as_str().unwrap().to_owned()));
-    let me = robot.post(&format!("{API}/selves"), &json!({})).await.good();
+        .ok();
+    let robot = world.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
+    let me = robot.post(&format!("{API}/selves"), &json!({})).await.ok();
     assert_eq!(me["status"]["team"]["name"], "ops");
     assert!(me["status"].get("user").is_none(), "{me}");
-    let vci = robot.post(VCIS, &named("theirs")).await.good();
+    let vci = robot.post(VCIS, &named("theirs")).await.ok();
     assert_eq!(vci["spec"]["owner"], json!({ "team": "ops" }));
-    let listed = bob.get(&format!("{API}/ownedaccesskeys")).await.good();
+    let listed = bob.get(&format!("{API}/ownedaccesskeys")).await.ok();
     assert_eq!(names(&listed), ["bob", "robot"]);
     assert!(!listed.to_string().contains("ecretSha256"));
-    // Who leaves the team leaves its rights.
+    // Leaving a team removes its permissions.
     admin
         .merge(&format!("{API}/teams/ops"), &json!({ "spec": { "users": [] } }))
         .await
-        .good();
+        .ok();
     until("bob is out", async || bob.get(VCIS).await.code == 403).await;
     bob.get(&format!("{API}/ownedaccesskeys/robot")).await.fails(404);
-    robot.get(VCIS).await.good();
-    admin.delete(&format!("{API}/teams/ops")).await.good();
+    robot.get(VCIS).await.ok();
+    admin.delete(&format!("{API}/teams/ops")).await.ok();
     until("the team is gone", async || robot.get(VCIS).await.code == 401).await;
 }
 
-async fn role(world: &World, name: &str, rules: Value, labels: Value) {
+async fn create_role(world: &World, name: &str, rules: Value, labels: Value) {
     let spec = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
     let body = json!({ "metadata": { "name": name, "labels": labels }, "spec": spec });
     world
         .admin()
         .post(&format!("{API}/clusterroletemplates"), &body)
         .await
-        .good();
+        .ok();
 }
 
 #[tokio::test]
-async fn nobody_gives_what_he_does_not_have() {
+async fn privilege_escalation_is_rejected() {
     let world = World::start().await;
     let (bob, admin) = (world.bob(), world.admin());
     let rules = json!([
         { "verbs": ["*"], "apiGroups": ["management.loft.sh"], "resources": ["users", "teams", "clusterroletemplates"] },
         { "verbs": ["*"], "apiGroups": ["storage.loft.sh"], "resources": ["accesskeys"] },
     ]);
-    // Without `bind`, `escalate` and `impersonate`, which `*` would hold.
+    // Omit `bind`, `escalate` and `impersonate`, which `*` would include.
     let verbs = json!(["get", "list", "watch", "create", "update", "patch", "delete"]);
     let rules: Vec<Value> = rules
         .as_array()
@@ -218,9 +225,9 @@ async fn nobody_gives_what_he_does_not_have() {
             rule
         })
         .collect();
-    role(&world, "people", json!(rules), json!({})).await;
-    let of_bob = json!({ "username": "bob", "clusterRoles": [{ "name": "people" }] });
-    world.put(&USERS, "", "bob", of_bob).await;
+    create_role(&world, "people", json!(rules), json!({})).await;
+    let bob_spec = json!({ "username": "bob", "clusterRoles": [{ "name": "people" }] });
+    world.put(&USERS, "", "bob", bob_spec).await;
     until("bob has the role", async || {
         bob.get(&format!("{API}/users")).await.code == 200
     })
@@ -228,7 +235,7 @@ async fn nobody_gives_what_he_does_not_have() {
     let user = |name: &str, spec: Value| json!({ "metadata": { "name": name }, "spec": spec });
     bob.post(&format!("{API}/users"), &user("new", json!({ "email": "a@b" })))
         .await
-        .good();
+        .ok();
     for spec in [
         json!({ "groups": [GROUP_ADMINS] }),
         json!({ "groups": ["devs"] }),
@@ -241,7 +248,7 @@ async fn nobody_gives_what_he_does_not_have() {
         let same = spec["clusterRoles"][0]["name"] == "people";
         let changed = bob.merge(&format!("{API}/users/bob"), &json!({ "spec": spec })).await;
         assert_eq!(changed.code, if same { 200 } else { 403 });
-        let now = admin.get(&format!("{API}/users/bob")).await.good();
+        let now = admin.get(&format!("{API}/users/bob")).await.ok();
         assert_eq!(now["spec"].get("groups"), None, "{now}");
         assert_eq!(now["spec"]["clusterRoles"], json!([{ "name": "people" }]));
     }
@@ -252,7 +259,7 @@ async fn nobody_gives_what_he_does_not_have() {
         )
         .await
         .fails(422);
-    // Teams with rights take nobody in by somebody who has them not.
+    // Adding a member to a team requires the team's permissions.
     world.put(&TEAMS, "", "ops", json!({ "users": ["admin"] })).await;
     bob.merge(
         &format!("{API}/teams/ops"),
@@ -262,12 +269,12 @@ async fn nobody_gives_what_he_does_not_have() {
     .fails(403);
     bob.merge(&format!("{API}/teams/ops"), &json!({ "spec": { "displayName": "x" } }))
         .await
-        .good();
-    // Roles: no more than his own.
+        .ok();
+    // A role cannot grant more than its creator has.
     let template = |rules: Value| json!({ "metadata": { "generateName": "r-" }, "spec": { "management": true, "clusterRoleTemplate": { "rules": rules } } });
     let path = format!("{API}/clusterroletemplates");
     let own = json!([{ "verbs": ["get"], "apiGroups": ["management.loft.sh"], "resources": ["users"] }]);
-    bob.post(&path, &template(own)).await.good();
+    bob.post(&path, &template(own)).await.ok();
     for more in [
         json!([{ "verbs": ["*"], "apiGroups": ["*"], "resources": ["*"] }]),
         json!([{ "verbs": ["get"], "apiGroups": ["management.loft.sh"], "resources": ["projects"] }]),
@@ -276,35 +283,35 @@ async fn nobody_gives_what_he_does_not_have() {
     ] {
         bob.post(&path, &template(more)).await.fails(403);
     }
-    // A role of tenant clusters is for those to define who rule them all.
+    // Defining a role for tenant clusters requires `use` on all of them.
     let inside = json!({ "metadata": { "generateName": "t-" }, "spec": { "clusterRoleTemplate": { "rules": [
         { "verbs": ["get"], "apiGroups": ["management.loft.sh"], "resources": ["users"] },
     ] } } });
     bob.post(&path, &inside).await.fails(403);
     let everywhere =
         json!([{ "verbs": ["use"], "apiGroups": ["management.loft.sh"], "resources": ["virtualclusterinstances"] }]);
-    role(&world, "everywhere", everywhere, json!({})).await;
+    create_role(&world, "everywhere", everywhere, json!({})).await;
     let both = json!({ "clusterRoles": [{ "name": "people" }, { "name": "everywhere" }] });
     admin
         .merge(&format!("{API}/users/bob"), &json!({ "spec": both }))
         .await
-        .good();
+        .ok();
     until("bob may define one", async || {
         bob.post(&path, &inside).await.code == 201
     })
     .await;
-    // A key of another is that other.
+    // Creating a key for another user is equivalent to impersonating that user.
     bob.post(KEYS, &json!({ "spec": { "user": "admin" } })).await.fails(403);
-    let made = admin
+    let created = admin
         .post(
             KEYS,
             &json!({ "metadata": { "name": "new" }, "spec": { "user": "new" } }),
         )
         .await
-        .good();
-    assert!(made["spec"]["key"].as_str().unwrap().starts_with("hak1.new."));
-    let key = world.client(Some(made["spec"]["key"].as_str().unwrap().to_owned()));
-    key.post(&format!("{API}/selves"), &json!({})).await.good();
+        .ok();
+    assert!(created["spec"]["key"].as_str().unwrap().starts_with("hak1.new."));
+    let key = world.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
+    key.post(&format!("{API}/selves"), &json!({})).await.ok();
     let shown = bob.get(KEYS).await;
     assert!(!shown.text.contains("ecretSha256"), "{}", shown.text);
     bob.merge(
@@ -315,31 +322,34 @@ async fn nobody_gives_what_he_does_not_have() {
     .fails(422);
     bob.merge(&format!("{KEYS}/new"), &json!({ "spec": { "disabled": true } }))
         .await
-        .good();
+        .ok();
     key.post(&format!("{API}/selves"), &json!({})).await.fails(401);
     bob.merge(&format!("{KEYS}/new"), &json!({ "spec": { "disabled": false } }))
         .await
-        .good();
-    key.post(&format!("{API}/selves"), &json!({})).await.good();
+        .ok();
+    key.post(&format!("{API}/selves"), &json!({})).await.ok();
 }
 
 #[tokio::test]
-async fn project_administrators_change_members_and_not_limits() {
+async fn project_admins_can_change_members_but_not_limits() {
     let world = World::start().await;
-    members(&world, &[member("User", "bob", "admin")]).await;
+    set_members(&world, &[member("User", "bob", "admin")]).await;
     let (bob, project) = (world.bob(), format!("{API}/projects/default"));
     let more = json!({ "spec": { "members": [member("User", "bob", "admin"), member("User", "eve", "viewer")] } });
-    bob.merge(&project, &more).await.good();
+    bob.merge(&project, &more).await.ok();
     for spec in [
         json!({ "allowedClusters": [{ "name": "secret" }] }),
         json!({ "quotas": { "project": {} } }),
         json!({ "owner": { "user": "bob" } }),
     ] {
-        let refused = bob.merge(&project, &json!({ "spec": spec })).await.fails(403);
-        assert!(refused["message"].as_str().unwrap().contains("projects/"), "{refused}");
+        let rejected = bob.merge(&project, &json!({ "spec": spec })).await.fails(403);
+        assert!(
+            rejected["message"].as_str().unwrap().contains("projects/"),
+            "{rejected}"
+        );
     }
     bob.delete(&project).await.fails(403);
-    let members = bob.get(&format!("{project}/members")).await.good();
+    let members = bob.get(&format!("{project}/members")).await.ok();
     let users: Vec<&str> = members["users"]
         .as_array()
         .unwrap()
@@ -350,22 +360,22 @@ async fn project_administrators_change_members_and_not_limits() {
 }
 
 #[tokio::test]
-async fn custom_roles_hold_in_their_project() {
+async fn custom_project_roles_apply_when_labelled() {
     let world = World::start().await;
     let rules = json!([{ "verbs": ["get", "list", "watch", "use"], "apiGroups": ["management.loft.sh"], "resources": ["virtualclusterinstances"] }]);
-    role(
+    create_role(
         &world,
         "support",
         rules.clone(),
         json!({ "loft.sh/project-role": "true" }),
     )
     .await;
-    role(&world, "unmarked", rules, json!({})).await;
-    let (bob, eve) = (world.bob(), person(&world, "eve").await);
+    create_role(&world, "unmarked", rules, json!({})).await;
+    let (bob, eve) = (world.bob(), create_user(&world, "eve").await);
     let with = |user: &str, role: &str| json!({ "kind": "User", "name": user, "clusterRole": role });
-    members(&world, &[with("bob", "support"), with("eve", "unmarked")]).await;
+    set_members(&world, &[with("bob", "support"), with("eve", "unmarked")]).await;
     until("the role counts", async || bob.get(VCIS).await.code == 200).await;
-    assert_eq!(names(&bob.get(VCIS).await.good()), ["demo"]);
+    assert_eq!(names(&bob.get(VCIS).await.ok()), ["demo"]);
     assert_eq!(bob.get(&format!("{DEMO}/version")).await.code, 200);
     bob.delete(&format!("{VCIS}/demo")).await.fails(403);
     eve.get(VCIS).await.fails(403);
@@ -375,75 +385,76 @@ async fn custom_roles_hold_in_their_project() {
 async fn a_scope_narrows_a_key_and_its_watches() {
     let world = World::start().await;
     let admin = world.admin();
-    admin.post(&format!("{API}/projects"), &named("other")).await.good();
+    admin.post(&format!("{API}/projects"), &named("other")).await.ok();
     let other = format!("{API}/namespaces/p-other/virtualclusterinstances");
-    admin.post(&other, &named("web")).await.good();
+    admin.post(&other, &named("web")).await.ok();
     let scope = json!({ "projects": [{ "project": "other" }] });
-    let made = admin
+    let created = admin
         .post(
             &format!("{API}/ownedaccesskeys"),
             &json!({ "spec": { "scope": scope } }),
         )
         .await
-        .good();
-    assert_eq!(made["spec"]["scope"], scope);
-    let narrow = world.client(Some(made["spec"]["key"].as_str().unwrap().to_owned()));
-    let me = narrow.post(&format!("{API}/selves"), &json!({})).await.good();
+        .ok();
+    assert_eq!(created["spec"]["scope"], scope);
+    let scoped = world.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
+    let me = scoped.post(&format!("{API}/selves"), &json!({})).await.ok();
     assert_eq!(me["status"]["accessKeyScope"], scope);
     assert_eq!(
-        names(&narrow.get(&format!("{API}/virtualclusterinstances")).await.good()),
+        names(&scoped.get(&format!("{API}/virtualclusterinstances")).await.ok()),
         ["web"]
     );
-    assert_eq!(names(&narrow.get(&format!("{API}/projects")).await.good()), ["other"]);
-    narrow.get(VCIS).await.fails(403);
-    narrow.get(&format!("{DEMO}/version")).await.fails(403);
-    narrow.get(&format!("{API}/clusters")).await.fails(403);
-    narrow.get("/metrics").await.fails(403);
-    // No key without the scope comes out of it, also not by being somebody else.
-    narrow
+    assert_eq!(names(&scoped.get(&format!("{API}/projects")).await.ok()), ["other"]);
+    scoped.get(VCIS).await.fails(403);
+    scoped.get(&format!("{DEMO}/version")).await.fails(403);
+    scoped.get(&format!("{API}/clusters")).await.fails(403);
+    scoped.get("/metrics").await.fails(403);
+    // A scoped key cannot create an unscoped one, nor escape its scope by impersonation.
+    scoped
         .post(&format!("{API}/ownedaccesskeys"), &json!({}))
         .await
         .fails(403);
-    narrow
+    scoped
         .post(KEYS, &json!({ "spec": { "user": "admin" } }))
         .await
         .fails(403);
     let as_bob = [("impersonate-user", "bob"), ("impersonate-group", "x")];
-    narrow.send(narrow.request("GET", VCIS, &as_bob, "")).await.fails(403);
-    let mut watch = narrow.watch(&format!("{API}/virtualclusterinstances?watch=1")).await;
+    scoped.send(scoped.request("GET", VCIS, &as_bob, "")).await.fails(403);
+    let mut watch = scoped.watch(&format!("{API}/virtualclusterinstances?watch=1")).await;
     assert_eq!(watch.brief().await, "ADDED web");
-    admin.post(VCIS, &named("hidden")).await.good();
-    admin.post(&other, &named("seen")).await.good();
+    admin.post(VCIS, &named("hidden")).await.ok();
+    admin.post(&other, &named("seen")).await.ok();
     assert_eq!(watch.brief().await, "ADDED seen");
 }
 
 #[tokio::test]
-async fn watches_of_members_hold_what_is_theirs_and_begin_anew_when_that_changes() {
+async fn member_watch_is_filtered_and_expires_when_membership_changes() {
     let world = World::start().await;
     let (bob, admin) = (world.bob(), world.admin());
-    members(&world, &[member("User", "bob", "user")]).await;
+    set_members(&world, &[member("User", "bob", "user")]).await;
     for path in [
         format!("{API}/virtualclusterinstances?watch=1"),
         format!("{VCIS}?watch=1"),
     ] {
         let mut watch = bob.watch(&path).await;
-        admin.post(VCIS, &named("theirs")).await.good();
-        bob.post(VCIS, &named("his")).await.good();
-        assert_eq!(watch.brief().await, "ADDED his");
-        // Given away, it goes; given, it comes.
+        admin.post(VCIS, &named("theirs")).await.ok();
+        bob.post(VCIS, &named("mine")).await.ok();
+        assert_eq!(watch.brief().await, "ADDED mine");
+        // Losing ownership produces DELETED, and gaining it produces ADDED.
         let to = |user: &str| json!({ "spec": { "owner": { "user": user } } });
-        admin.merge(&format!("{VCIS}/his"), &to("eve")).await.good();
-        assert_eq!(watch.brief().await, "DELETED his");
-        admin.merge(&format!("{VCIS}/theirs"), &to("bob")).await.good();
+        admin.merge(&format!("{VCIS}/mine"), &to("eve")).await.ok();
+        assert_eq!(watch.brief().await, "DELETED mine");
+        admin.merge(&format!("{VCIS}/theirs"), &to("bob")).await.ok();
         assert_eq!(watch.brief().await, "ADDED theirs");
-        // A change of somebody else's membership is nothing to him.
-        members(&world, &[member("User", "bob", "user"), member("User", "ann", "admin")]).await;
+        // A change to another user's membership does not affect the watch.
+        set_members(&world, &[member("User", "bob", "user"), member("User", "ann", "admin")]).await;
         bob.merge(&format!("{VCIS}/theirs"), &json!({ "spec": { "displayName": "x" } }))
             .await
-            .good();
+            .ok();
         assert_eq!(watch.brief().await, "MODIFIED theirs");
-        // His own is: what he may see now was never sent, so he is told to list.
-        members(&world, &[member("User", "bob", "admin")]).await;
+        // A change to the caller's own membership may reveal objects that were never sent, so the watch ends with 410
+        // to force a relist.
+        set_members(&world, &[member("User", "bob", "admin")]).await;
         let end = watch.next().await.unwrap();
         assert_eq!(
             (&end["type"], &end["object"]["code"]),
@@ -451,24 +462,24 @@ async fn watches_of_members_hold_what_is_theirs_and_begin_anew_when_that_changes
             "{end}"
         );
         assert_eq!(watch.next().await, None);
-        assert_eq!(bob.get(VCIS).await.good()["items"].as_array().unwrap().len(), 3);
-        members(&world, &[member("User", "bob", "user")]).await;
-        for name in ["his", "theirs"] {
+        assert_eq!(bob.get(VCIS).await.ok()["items"].as_array().unwrap().len(), 3);
+        set_members(&world, &[member("User", "bob", "user")]).await;
+        for name in ["mine", "theirs"] {
             world.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", name).await;
         }
     }
 }
 
-/// A watch that goes on from a revision does not miss that the roles changed since.
+/// A watch that resumes from a revision notices role changes since that revision.
 #[tokio::test]
 async fn a_membership_that_changed_between_list_and_watch_is_noticed() {
     let world = World::start().await;
     let bob = world.bob();
-    members(&world, &[member("User", "bob", "user")]).await;
-    let list = bob.get(&format!("{API}/virtualclusterinstances")).await.good();
+    set_members(&world, &[member("User", "bob", "user")]).await;
+    let list = bob.get(&format!("{API}/virtualclusterinstances")).await.ok();
     let at = list["metadata"]["resourceVersion"].as_str().unwrap();
-    members(&world, &[member("User", "bob", "admin")]).await;
-    members(&world, &[member("User", "bob", "user")]).await;
+    set_members(&world, &[member("User", "bob", "admin")]).await;
+    set_members(&world, &[member("User", "bob", "user")]).await;
     let mut watch = bob
         .watch(&format!("{API}/virtualclusterinstances?watch=1&resourceVersion={at}"))
         .await;
@@ -476,46 +487,46 @@ async fn a_membership_that_changed_between_list_and_watch_is_noticed() {
 }
 
 #[tokio::test]
-async fn watches_of_projects_show_those_that_one_belongs_to() {
+async fn project_watch_shows_only_the_callers_projects() {
     let world = World::start().await;
     let (bob, admin) = (world.bob(), world.admin());
     let mut watch = bob.watch(&format!("{API}/projects?watch=1")).await;
-    admin.post(&format!("{API}/projects"), &named("other")).await.good();
-    members(&world, &[member("User", "bob", "viewer")]).await;
+    admin.post(&format!("{API}/projects"), &named("other")).await.ok();
+    set_members(&world, &[member("User", "bob", "viewer")]).await;
     assert_eq!(watch.brief().await, "ADDED default");
-    members(&world, &[member("User", "bob", "admin")]).await;
+    set_members(&world, &[member("User", "bob", "admin")]).await;
     assert_eq!(watch.brief().await, "MODIFIED default");
-    members(&world, &[]).await;
+    set_members(&world, &[]).await;
     assert_eq!(watch.brief().await, "DELETED default");
-    // A team that he comes into may open other projects.
+    // Joining a team may grant access to other projects.
     world.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     assert_eq!(watch.next().await.unwrap()["object"]["code"], 410);
 }
 
 #[tokio::test]
-async fn reviews_of_others_are_for_those_who_may_and_count_their_teams() {
+async fn subject_access_review_requires_permission_and_includes_teams() {
     let world = World::start().await;
-    members(&world, &[member("Team", "ops", "admin")]).await;
+    set_members(&world, &[member("Team", "ops", "admin")]).await;
     world.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     let attributes = json!({
         "verb": "delete", "group": "management.loft.sh", "resource": "virtualclusterinstances", "namespace": "p-default",
         "name": "demo",
     });
-    let review = |who: &str| json!({ "spec": { "user": who, "resourceAttributes": attributes } });
+    let review = |user: &str| json!({ "spec": { "user": user, "resourceAttributes": attributes } });
     world.bob().post(REVIEW, &review("admin")).await.fails(403);
     let admin = world.admin();
     until("bob may", async || {
-        admin.post(REVIEW, &review("bob")).await.good()["status"]["allowed"] == true
+        admin.post(REVIEW, &review("bob")).await.ok()["status"]["allowed"] == true
     })
     .await;
-    let why = admin.post(REVIEW, &review("bob")).await.good();
-    let reason = why["status"]["reason"].as_str().unwrap();
+    let response = admin.post(REVIEW, &review("bob")).await.ok();
+    let reason = response["status"]["reason"].as_str().unwrap();
     assert!(
         reason.contains("loft-management-project-admin in project default"),
         "{reason}"
     );
     assert_eq!(
-        admin.post(REVIEW, &review("nobody")).await.good()["status"]["allowed"],
+        admin.post(REVIEW, &review("nobody")).await.ok()["status"]["allowed"],
         false
     );
     admin.post(REVIEW, &json!({ "spec": {} })).await.fails(400);

@@ -1,4 +1,4 @@
-//! Tokens that come from access keys, for a part and for a while.
+//! Tests of short-lived scoped tokens that are derived from access keys.
 
 use crate::world::{API, DEMO, World, until};
 use hanse_api::kinds::ACCESS_KEYS;
@@ -12,22 +12,22 @@ fn for_demo() -> Value {
 }
 
 #[tokio::test]
-async fn a_token_opens_what_it_names_and_ends_with_its_key() {
+async fn token_is_limited_to_its_scope_and_ends_with_its_key() {
     let world = World::start().await;
     world.key("laptop", "admin").await;
     let laptop = world.client(Some(access_key("laptop", "laptop-secret")));
-    let made = laptop.post(TOKENS, &for_demo()).await.good();
-    let token = made["status"]["token"].as_str().unwrap().to_owned();
+    let created = laptop.post(TOKENS, &for_demo()).await.ok();
+    let token = created["status"]["token"].as_str().unwrap().to_owned();
     assert!(
-        made["status"]["expirationTimestamp"].is_string() && !token.contains("laptop"),
-        "{made}"
+        created["status"]["expirationTimestamp"].is_string() && !token.contains("laptop"),
+        "{created}"
     );
     let bearer = world.client(Some(token.clone()));
     let pods = format!("{DEMO}/api/v1/pods");
     assert_eq!(bearer.get(&pods).await.code, 200);
     let seen = world.agent.last().verified.claims.principal;
     assert_eq!(seen.user, "admin");
-    // Nothing else, and no further credentials.
+    // The token grants nothing else, and cannot create more credentials.
     for path in [
         "/kubernetes/project/default/virtualcluster/other/api/v1/pods",
         "/kubernetes/cluster/eu/api/v1/pods",
@@ -45,9 +45,9 @@ async fn a_token_opens_what_it_names_and_ends_with_its_key() {
     forged[middle] = if forged[middle] == b'A' { b'B' } else { b'A' };
     let forged = world.client(Some(String::from_utf8(forged).unwrap()));
     forged.get(&pods).await.fails(401);
-    // That one was made is known.
-    until("the trail has it", async || {
-        let events = world.admin().get(&format!("{API}/events")).await.good();
+    // Issuing a token is audited.
+    until("the audit log has the event", async || {
+        let events = world.admin().get(&format!("{API}/events")).await.ok();
         let all = events["items"].as_array().unwrap();
         all.iter()
             .any(|event| event["status"]["objectRef"]["resource"] == "scopedtokens")
@@ -59,15 +59,15 @@ async fn a_token_opens_what_it_names_and_ends_with_its_key() {
 }
 
 #[tokio::test]
-async fn tokens_are_made_by_their_owner_of_a_whole_key() {
+async fn token_requires_a_scope_and_cannot_exceed_its_owner() {
     let world = World::start().await;
     let admin = world.admin();
     admin.post(TOKENS, &json!({ "spec": {} })).await.fails(422);
     let as_bob = admin.request("POST", TOKENS, &[("impersonate-user", "bob")], for_demo().to_string());
     admin.send(as_bob).await.fails(403);
-    // Whoever may not enter has a token that opens nothing.
-    let made = world.bob().post(TOKENS, &for_demo()).await.good();
-    let token = made["status"]["token"].as_str().unwrap().to_owned();
+    // A token grants nothing that its owner does not have.
+    let created = world.bob().post(TOKENS, &for_demo()).await.ok();
+    let token = created["status"]["token"].as_str().unwrap().to_owned();
     let bearer = world.client(Some(token));
     bearer.get(&format!("{DEMO}/api/v1/pods")).await.fails(403);
 }

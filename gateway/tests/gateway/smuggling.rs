@@ -1,21 +1,23 @@
-//! Requests whose ends two readers could see in different places, written byte by byte to a real gateway: they are refused and
-//! the connection ends, or the agent gets one request with just the body that was meant.
+//! Request smuggling tests, written as raw bytes to a real gateway.
+//!
+//! A request with ambiguous framing is either rejected and its connection closed, or reaches the agent as a single
+//! request with exactly the intended body.
 
 use crate::world::{DEMO, World, soon};
 use hanse_gateway::access_key;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Most bytes that an answer of these tests has.
-const ANSWER_MAX: usize = 1 << 20;
+/// Maximum number of response bytes that these tests read.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Writes bytes to a connection of its own and reads until it ends, or until `enough` answers have begun.
-async fn raw(world: &World, bytes: &[u8], enough: usize) -> String {
+/// Writes `bytes` to a new connection, and reads until it closes or `enough` responses have started.
+async fn send_raw(world: &World, bytes: &[u8], enough: usize) -> String {
     let mut stream = world.admin().tls(b"http/1.1").await;
-    // A gateway that has refused may have gone already.
+    // The gateway may already have rejected the request and closed the connection.
     let written = stream.write_all(bytes).await.and(stream.flush().await);
     let (mut text, mut part) = (Vec::new(), [0; 4096]);
     let heads = |text: &[u8]| String::from_utf8_lossy(text).matches("HTTP/1.1 ").count();
-    while heads(&text) < enough && text.len() < ANSWER_MAX {
+    while heads(&text) < enough && text.len() < MAX_RESPONSE_BYTES {
         match soon(stream.read(&mut part)).await {
             Ok(0) | Err(_) => break,
             Ok(n) => text.extend_from_slice(&part[..n]),
@@ -26,7 +28,7 @@ async fn raw(world: &World, bytes: &[u8], enough: usize) -> String {
     text
 }
 
-/// A request of the administrator with these lines after the usual ones.
+/// Builds a POST by the administrator, with `lines` after the standard headers.
 fn post(lines: &str, body: &str) -> String {
     let key = access_key("admin", "admin-secret");
     format!(
@@ -34,9 +36,9 @@ fn post(lines: &str, body: &str) -> String {
     )
 }
 
-/// Ends that readers differ about: refused, and nothing of it, nor what comes after it, goes anywhere.
+/// Requests with ambiguous framing are rejected. Neither they nor the bytes after them are forwarded.
 #[tokio::test]
-async fn requests_with_two_ends_go_nowhere() {
+async fn ambiguous_framing_is_rejected() {
     let world = World::start().await;
     let second = format!("GET {DEMO}/smuggled HTTP/1.1\r\nHost: gateway\r\n\r\n");
     for lines in [
@@ -60,16 +62,17 @@ async fn requests_with_two_ends_go_nowhere() {
         " X: y",
         ": y",
     ] {
-        let answer = raw(&world, post(lines, &second).as_bytes(), 2).await;
-        assert!(answer.starts_with("HTTP/1.1 400"), "{lines:?}: {answer}");
-        assert_eq!(answer.matches("HTTP/1.1 ").count(), 1, "{lines:?}: {answer}");
+        let response = send_raw(&world, post(lines, &second).as_bytes(), 2).await;
+        assert!(response.starts_with("HTTP/1.1 400"), "{lines:?}: {response}");
+        assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{lines:?}: {response}");
         assert_eq!(world.agent.count(), 0, "{lines:?}");
     }
 }
 
-/// A length beside chunks (RFC 9112, 6.3): refused, or the chunks alone count and the length goes no further.
+/// `Content-Length` together with chunked encoding (RFC 9112, section 6.3) is either rejected, or ignored and not
+/// forwarded.
 #[tokio::test]
-async fn a_length_beside_chunks_does_not_count() {
+async fn content_length_is_ignored_for_chunked_bodies() {
     let world = World::start().await;
     for lines in [
         "Content-Length: 6\r\nTransfer-Encoding: chunked",
@@ -77,12 +80,12 @@ async fn a_length_beside_chunks_does_not_count() {
         "Content-Length: 0\r\nTransfer-Encoding: chunked",
     ] {
         let before = world.agent.count();
-        let answer = raw(&world, post(lines, "3\r\nabc\r\n0\r\n\r\n").as_bytes(), 1).await;
-        if answer.starts_with("HTTP/1.1 400") {
+        let response = send_raw(&world, post(lines, "3\r\nabc\r\n0\r\n\r\n").as_bytes(), 1).await;
+        if response.starts_with("HTTP/1.1 400") {
             assert_eq!(world.agent.count(), before, "{lines:?}");
             continue;
         }
-        assert!(answer.starts_with("HTTP/1.1 200"), "{lines:?}: {answer}");
+        assert!(response.starts_with("HTTP/1.1 200"), "{lines:?}: {response}");
         let seen = world.agent.last();
         assert_eq!(world.agent.count(), before + 1);
         for name in ["content-length", "transfer-encoding"] {
@@ -93,16 +96,17 @@ async fn a_length_beside_chunks_does_not_count() {
 }
 
 #[tokio::test]
-async fn a_length_alone_is_told_to_the_api_server() {
+async fn content_length_is_normalized_and_forwarded() {
     let world = World::start().await;
-    let answer = raw(&world, post("Content-Length: 003", "abc").as_bytes(), 1).await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let response = send_raw(&world, post("Content-Length: 003", "abc").as_bytes(), 1).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     assert_eq!(world.agent.last().head.headers["content-length"], "3");
 }
 
-/// Chunks that are none end the request as broken: it is never carried out with half a body, nor is what follows read anew.
+/// Malformed chunks abort the request. It is never applied with a partial body, and the following bytes are not parsed
+/// as a new request.
 #[tokio::test]
-async fn broken_chunks_end_the_connection() {
+async fn malformed_chunks_close_the_connection() {
     let world = World::start().await;
     let second = format!("GET {DEMO}/smuggled HTTP/1.1\r\nHost: gateway\r\n\r\n");
     for body in [
@@ -113,8 +117,8 @@ async fn broken_chunks_end_the_connection() {
         "3 3\r\nabc\r\n",
     ] {
         let bytes = post("Transfer-Encoding: chunked", &format!("{body}{second}"));
-        let answer = raw(&world, bytes.as_bytes(), 2).await;
-        assert!(answer.matches("HTTP/1.1 ").count() <= 1, "{body:?}: {answer}");
+        let response = send_raw(&world, bytes.as_bytes(), 2).await;
+        assert!(response.matches("HTTP/1.1 ").count() <= 1, "{body:?}: {response}");
         if world.agent.count() > 0 {
             assert!(
                 !world.agent.last().head.path_and_query.as_str().contains("smuggled"),
@@ -124,9 +128,9 @@ async fn broken_chunks_end_the_connection() {
     }
 }
 
-/// Targets and first lines that name another place than the path.
+/// Covers malformed request lines, and targets that name another host.
 #[tokio::test]
-async fn odd_first_lines_go_nowhere() {
+async fn malformed_request_lines_are_rejected() {
     let world = World::start().await;
     let key = access_key("admin", "admin-secret");
     for first in [
@@ -140,28 +144,29 @@ async fn odd_first_lines_go_nowhere() {
         "OPTIONS * HTTP/1.1",
     ] {
         let bytes = format!("{first}\r\nHost: gateway\r\nAuthorization: Bearer {key}\r\n\r\n");
-        let answer = raw(&world, bytes.as_bytes(), 1).await;
-        let refused = answer.is_empty() || answer.starts_with("HTTP/1.1 4") || answer.starts_with("HTTP/1.1 505");
-        assert!(refused, "{first}: {answer}");
+        let response = send_raw(&world, bytes.as_bytes(), 1).await;
+        let rejected =
+            response.is_empty() || response.starts_with("HTTP/1.1 4") || response.starts_with("HTTP/1.1 505");
+        assert!(rejected, "{first}: {response}");
         assert_eq!(world.agent.count(), 0, "{first}");
     }
-    // Another host in the target changes nothing: where a request goes is in its path.
+    // A host in the request target is ignored. Only the path determines the destination.
     let bytes = format!(
         "GET https://evil.example{DEMO}/version HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {key}\r\n\r\n"
     );
-    let answer = raw(&world, bytes.as_bytes(), 1).await;
+    let response = send_raw(&world, bytes.as_bytes(), 1).await;
     assert!(
-        answer.starts_with("HTTP/1.1 200") || answer.starts_with("HTTP/1.1 400"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 200") || response.starts_with("HTTP/1.1 400"),
+        "{response}"
     );
     if world.agent.count() == 1 {
         assert_eq!(world.agent.last().head.path_and_query, "/version");
     }
 }
 
-/// HTTP/2 without TLS's word for it: asked for in a header it is not granted, and spoken anyway it is no request.
+/// HTTP/2 is available only through ALPN. An `h2c` upgrade is not granted, and a bare connection preface is rejected.
 #[tokio::test]
-async fn http_2_comes_by_alpn_only() {
+async fn http2_requires_alpn() {
     let world = World::start().await;
     let key = access_key("admin", "admin-secret");
     for path in [DEMO, "/kubernetes/management/version", "/healthz"] {
@@ -169,16 +174,16 @@ async fn http_2_comes_by_alpn_only() {
             "GET {path} HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {key}\r\nConnection: Upgrade, HTTP2-Settings\r\n\
              Upgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQ\r\n\r\n"
         );
-        let answer = raw(&world, bytes.as_bytes(), 1).await;
+        let response = send_raw(&world, bytes.as_bytes(), 1).await;
         assert!(
-            !answer.is_empty() && !answer.starts_with("HTTP/1.1 101"),
-            "{path}: {answer}"
+            !response.is_empty() && !response.starts_with("HTTP/1.1 101"),
+            "{path}: {response}"
         );
     }
-    let answer = raw(&world, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0", 1).await;
+    let response = send_raw(&world, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0", 1).await;
     assert!(
-        answer.is_empty() || answer.starts_with("HTTP/1.1 4") || answer.starts_with("HTTP/1.1 505"),
-        "{answer}"
+        response.is_empty() || response.starts_with("HTTP/1.1 4") || response.starts_with("HTTP/1.1 505"),
+        "{response}"
     );
     assert_eq!(world.agent.count(), 0);
 }

@@ -1,4 +1,4 @@
-//! Proxied bodies, failures on the way and repeated attempts.
+//! Tests of proxied bodies, tunnel failures and retries.
 
 use crate::world::{DEMO, World, plain, soon};
 use bytes::Bytes;
@@ -18,22 +18,22 @@ use tokio::sync::mpsc;
 fn lost() -> TunnelError {
     TunnelError::Lost {
         peer: "agent eu".into(),
-        fault: "gone".into(),
+        reason: "gone".into(),
     }
 }
 
 fn not_dialed() -> TunnelError {
     TunnelError::NotDialed {
         peer: "agent eu".into(),
-        fault: "starting".into(),
+        reason: "starting".into(),
     }
 }
 
-/// A body that the test feeds.
-fn fed(world: &World) -> mpsc::Sender<Result<&'static str, TunnelError>> {
+/// Makes the agent respond with a streaming body, and returns the sender that feeds it.
+fn streaming_response(world: &World) -> mpsc::Sender<Result<&'static str, TunnelError>> {
     let (sender, receiver) = mpsc::channel::<Result<&'static str, TunnelError>>(8);
     let receiver = parking_lot::Mutex::new(Some(receiver));
-    world.agent.answer(move |_, _| {
+    world.agent.respond(move |_, _| {
         let mut receiver: mpsc::Receiver<Result<&'static str, TunnelError>> = receiver.lock().take().unwrap();
         let stream = futures::stream::poll_fn(move |cx| {
             receiver
@@ -46,9 +46,9 @@ fn fed(world: &World) -> mpsc::Sender<Result<&'static str, TunnelError>> {
 }
 
 #[tokio::test]
-async fn chunks_pass_one_by_one_and_a_clean_end_stays_clean() {
+async fn chunks_are_streamed_and_a_clean_end_is_preserved() {
     let world = World::start().await;
-    let feed = fed(&world);
+    let feed = streaming_response(&world);
     let admin = world.admin();
     let response = admin
         .open(admin.request(
@@ -69,9 +69,9 @@ async fn chunks_pass_one_by_one_and_a_clean_end_stays_clean() {
 }
 
 #[tokio::test]
-async fn a_broken_stream_breaks_off() {
+async fn upstream_failure_aborts_the_stream() {
     let world = World::start().await;
-    let feed = fed(&world);
+    let feed = streaming_response(&world);
     let admin = world.admin();
     let response = admin
         .open(admin.request(
@@ -83,12 +83,12 @@ async fn a_broken_stream_breaks_off() {
         .await;
     feed.send(Ok("one")).await.unwrap();
     feed.send(Err(lost())).await.unwrap();
-    // No clean end: that would look as if the container had finished.
+    // A clean end would look as if the container had exited.
     assert!(soon(response.into_body().collect()).await.is_err());
 }
 
 #[tokio::test]
-async fn bodies_go_out_as_they_came() {
+async fn request_bodies_are_forwarded_unchanged() {
     let world = World::start().await;
     let admin = world.admin();
     let large = "x".repeat(4 << 20);
@@ -109,11 +109,11 @@ async fn bodies_go_out_as_they_came() {
 }
 
 #[tokio::test]
-async fn what_was_not_sent_is_sent_again() {
+async fn undelivered_request_is_retried() {
     let world = World::start().await;
-    let tries = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&tries);
-    world.agent.answer(move |_, _| {
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&attempts);
+    world.agent.respond(move |_, _| {
         if counted.fetch_add(1, Ordering::SeqCst) < 2 {
             refuse(not_dialed())
         } else {
@@ -121,44 +121,47 @@ async fn what_was_not_sent_is_sent_again() {
         }
     });
     let admin = world.admin();
-    // The agent of this test reads bodies first, so only an empty one is untouched.
+    // The test agent reads the body first, so only an empty body can be retried.
     let create = || admin.send(admin.request("POST", &format!("{DEMO}/api/v1/namespaces/a/pods"), &[], ""));
-    let answer = create().await;
-    assert_eq!((answer.code.as_u16(), tries.load(Ordering::SeqCst)), (201, 3));
-    world.agent.answer(|_, _| refuse(not_dialed()));
-    let answer = create().await;
-    answer.fails(503);
-    assert!(answer.headers.contains_key("retry-after"));
+    let response = create().await;
+    assert_eq!((response.code.as_u16(), attempts.load(Ordering::SeqCst)), (201, 3));
+    world.agent.respond(|_, _| refuse(not_dialed()));
+    let response = create().await;
+    response.fails(503);
+    assert!(response.headers.contains_key("retry-after"));
 }
 
 #[tokio::test]
-async fn what_may_have_been_carried_out_is_not_repeated_blindly() {
+async fn possibly_delivered_request_is_retried_only_if_safe() {
     let world = World::start().await;
-    let tries = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&tries);
-    world.agent.answer(move |_, _| {
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&attempts);
+    world.agent.respond(move |_, _| {
         counted.fetch_add(1, Ordering::SeqCst);
         refuse(lost())
     });
     let admin = world.admin();
-    let answer = admin
+    let response = admin
         .send(admin.request("DELETE", &format!("{DEMO}/api/v1/namespaces/a/pods/p"), &[], ""))
         .await;
-    answer.fails(504);
-    assert!(!answer.headers.contains_key("retry-after"), "client-go would repeat it");
-    assert_eq!(tries.swap(0, Ordering::SeqCst), 1);
-    let answer = admin.get(&format!("{DEMO}/api/v1/namespaces/a/pods/p")).await;
-    answer.fails(504);
-    assert_eq!(tries.load(Ordering::SeqCst), 2, "a read is tried once more");
+    response.fails(504);
+    assert!(
+        !response.headers.contains_key("retry-after"),
+        "client-go would repeat it"
+    );
+    assert_eq!(attempts.swap(0, Ordering::SeqCst), 1);
+    let response = admin.get(&format!("{DEMO}/api/v1/namespaces/a/pods/p")).await;
+    response.fails(504);
+    assert_eq!(attempts.load(Ordering::SeqCst), 2, "a read is tried once more");
 }
 
 #[tokio::test]
-async fn an_agent_that_is_away_is_said_so() {
+async fn disconnected_agent_returns_503() {
     let world = World::start().await;
     world.hub.disconnect("eu");
-    let answer = world.admin().get(&format!("{DEMO}/version")).await;
-    let status = answer.fails(503);
-    assert_eq!(answer.headers["retry-after"], "1");
+    let response = world.admin().get(&format!("{DEMO}/version")).await;
+    let status = response.fails(503);
+    assert_eq!(response.headers["retry-after"], "1");
     let message = status["message"].as_str().unwrap();
     assert!(
         message.contains("tenant cluster \"demo\"") && message.contains("eu"),
@@ -177,7 +180,7 @@ async fn an_agent_that_is_away_is_said_so() {
 }
 
 #[tokio::test]
-async fn short_requests_have_a_deadline_and_their_number_a_bound() {
+async fn short_requests_time_out_and_streams_are_limited() {
     let limits = Limits {
         proxy_head: Duration::from_millis(50),
         requests: 2,
@@ -191,15 +194,15 @@ async fn short_requests_have_a_deadline_and_their_number_a_bound() {
     late.fails(504);
     assert!(!late.headers.contains_key("retry-after"));
     world.agent.stalls.store(false, Ordering::SeqCst);
-    // One long-running request has the only place.
-    let feed = fed(&world);
+    // One long-running request takes the only permit.
+    let feed = streaming_response(&world);
     let logs = format!("{DEMO}/api/v1/namespaces/a/pods/p/log?follow=true");
     let first = admin.open(admin.request("GET", &logs, &[], "")).await;
-    let refused = admin.get(&logs).await;
-    refused.fails(429);
-    assert_eq!(refused.headers["retry-after"], "1");
+    let rejected = admin.get(&logs).await;
+    rejected.fails(429);
+    assert_eq!(rejected.headers["retry-after"], "1");
     drop((first, feed));
-    world.agent.answer(|_, _| plain(200, "free"));
+    world.agent.respond(|_, _| plain(200, "free"));
     soon(async {
         while admin.get(&logs).await.code != 200 {
             tokio::task::yield_now().await;
@@ -209,21 +212,21 @@ async fn short_requests_have_a_deadline_and_their_number_a_bound() {
 }
 
 #[tokio::test]
-async fn rights_that_end_break_streams_off_and_a_drain_ends_watches_cleanly() {
+async fn lost_access_aborts_streams_and_drain_ends_watches_cleanly() {
     let world = World::start().await;
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
     world
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
     let bob = world.bob();
-    let feed = fed(&world);
+    let feed = streaming_response(&world);
     let response = bob
         .open(bob.request("GET", &format!("{DEMO}/api/v1/pods?watch=1"), &[], ""))
         .await;
     feed.send(Ok("event\n")).await.unwrap();
     world.put(&PROJECTS, "", "default", json!({ "members": [] })).await;
     assert!(soon(response.into_body().collect()).await.is_err());
-    let feed = fed(&world);
+    let feed = streaming_response(&world);
     let admin = world.admin();
     let response = admin
         .open(admin.request("GET", &format!("{DEMO}/api/v1/pods?watch=1"), &[], ""))
@@ -235,14 +238,14 @@ async fn rights_that_end_break_streams_off_and_a_drain_ends_watches_cleanly() {
     assert!(soon(body.frame()).await.is_none(), "a clean end");
 }
 
-/// The agent goes while an answer is under way in a test of its own would need a network; here its body fails.
+/// Responses without a body are forwarded.
 #[tokio::test]
-async fn head_requests_and_empty_answers() {
+async fn head_requests_and_empty_responses() {
     let world = World::start().await;
-    world.agent.answer(|_, _| plain(204, ""));
+    world.agent.respond(|_, _| plain(204, ""));
     let admin = world.admin();
-    let answer = admin
+    let response = admin
         .send(admin.request("HEAD", &format!("{DEMO}/api/v1/namespaces/a"), &[], ""))
         .await;
-    assert_eq!((answer.code.as_u16(), answer.text.as_str()), (204, ""));
+    assert_eq!((response.code.as_u16(), response.text.as_str()), (204, ""));
 }

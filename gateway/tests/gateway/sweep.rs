@@ -1,4 +1,4 @@
-//! What is over for long is taken away in the background, and nothing else.
+//! Tests that long-expired objects, and no others, are deleted in the background.
 
 use crate::world::World;
 use hanse_api::kinds::{ACCESS_KEYS, ENROLMENT_TOKENS, JOIN_TOKENS, KindName, LOGIN_GRANTS, OIDC_GRANTS, SPENT_LOGINS};
@@ -6,8 +6,8 @@ use hanse_state::objects::{ObjectKey, Objects, Op, Page};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Longest wait: a busy machine takes its time.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for each wait, generous enough for a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 const KINDS: [KindName; 6] = [
     ACCESS_KEYS,
     ENROLMENT_TOKENS,
@@ -37,8 +37,8 @@ async fn names(world: &World, kind: &KindName) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn keys_tokens_and_logins_that_are_over_go_and_the_others_stay() {
-    let world = World::over(async |objects| {
+async fn only_expired_keys_tokens_and_logins_are_deleted() {
+    let world = World::with_objects(async |objects| {
         for kind in &KINDS {
             // More than one page of them.
             for i in 0..120 {
@@ -60,7 +60,7 @@ async fn keys_tokens_and_logins_that_are_over_go_and_the_others_stay() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let waited = tokio::time::timeout(PATIENCE, gone).await;
+        let waited = tokio::time::timeout(TIMEOUT, gone).await;
         assert!(waited.is_ok(), "{}: {:?}", kind.plural, names(&world, kind).await);
     }
 }

@@ -1,5 +1,5 @@
-//! Logins that fail too often: answered 429, counted, in the trail without flooding it, and never at the cost of whoever shows what
-//! holds.
+//! Tests of throttling after failed authentications. Failures get a 429, are counted in metrics and aggregated in the
+//! audit log. Valid credentials are always accepted.
 
 use crate::oidc_world::{authority, settings};
 use crate::world::{API, Client, World, soon};
@@ -16,14 +16,14 @@ const SLOW: Rate = Rate {
     per_minute: 20,
     burst: 4,
 };
-/// None of these comes back within a test.
-const NEVER: Rate = Rate {
+/// A rate that does not refill within a test.
+const NO_REFILL: Rate = Rate {
     per_minute: 1,
     burst: 2,
 };
 
-async fn failed(client: &Client) -> u64 {
-    let list = client.get(EVENTS).await.good();
+async fn audited_failures(client: &Client) -> u64 {
+    let list = client.get(EVENTS).await.ok();
     let times = |object: &Value| {
         let times = object["status"]["annotations"]["hanse.dev/times"].as_str();
         times.map_or(1, |times| times.parse::<u64>().unwrap())
@@ -36,7 +36,7 @@ async fn failed(client: &Client) -> u64 {
 }
 
 #[tokio::test]
-async fn too_many_wrong_keys_are_told_to_wait_and_the_right_one_is_let_in() {
+async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
     let world = World::with(|parts| {
         parts.limits.logins = LoginLimits {
             by_address: SLOW,
@@ -46,22 +46,22 @@ async fn too_many_wrong_keys_are_told_to_wait_and_the_right_one_is_let_in() {
     .await;
     let (admin, path) = (world.admin(), format!("{API}/projects"));
     let wrong = world.client(Some(access_key("admin", "guess-c4n4ry")));
-    let mut tried = 0;
+    let mut attempts = 0;
     let mut throttled = None;
     while throttled.is_none() {
-        tried += 1;
-        let answer = wrong.get(&path).await;
-        assert!(tried < 100, "nobody is throttled");
-        throttled = (answer.code == 429).then_some(answer);
+        attempts += 1;
+        let response = wrong.get(&path).await;
+        assert!(attempts < 100, "the client was never throttled");
+        throttled = (response.code == 429).then_some(response);
     }
-    assert!(tried > 4, "the first ones are told that they are wrong");
+    assert!(attempts > 4, "the first failures get a 401");
     let throttled = throttled.unwrap();
     let wait: u64 = throttled.headers["retry-after"].to_str().unwrap().parse().unwrap();
     assert!((1..=4).contains(&wait), "{wait}");
     throttled.fails(429);
-    // Neither the owner of the key nor others at the address pay for it, nor who shows nothing at all.
-    admin.get(&path).await.good();
-    world.bob().get("/kubernetes/management/version").await.good();
+    // The key's owner, other users at the same address, and requests without credentials are unaffected.
+    admin.get(&path).await.ok();
+    world.bob().get("/kubernetes/management/version").await.ok();
     for _ in 0..20 {
         world.client(None).get(&path).await.fails(401);
     }
@@ -70,42 +70,42 @@ async fn too_many_wrong_keys_are_told_to_wait_and_the_right_one_is_let_in() {
         metrics.contains("hanse_gateway_logins_throttled_total{of=\"address\"}"),
         "{metrics}"
     );
-    // After a while one is told again, and its event counts all before it.
+    // After a while a failure gets a 401 again, and its event counts all earlier ones.
     let clock = SystemClock::new();
     let again = async {
         loop {
-            tried += 1;
+            attempts += 1;
             if wrong.get(&path).await.code == 401 {
                 break;
             }
             clock.sleep(Duration::from_millis(200)).await;
         }
-        while failed(&admin).await < tried {
+        while audited_failures(&admin).await < attempts {
             clock.sleep(Duration::from_millis(50)).await;
         }
     };
     soon(again).await;
-    assert_eq!(failed(&admin).await, tried, "every failure, and no more");
+    assert_eq!(audited_failures(&admin).await, attempts, "every failure, and no more");
 }
 
 #[tokio::test]
-async fn an_account_is_counted_by_itself() {
-    let world = World::with(|parts| parts.limits.logins.by_account = NEVER).await;
+async fn failures_are_counted_per_account() {
+    let world = World::with(|parts| parts.limits.logins.by_account = NO_REFILL).await;
     let path = format!("{API}/projects");
     let wrong = |id: &str| world.client(Some(access_key(id, "wrong")));
     for code in [401, 401, 429, 429] {
         wrong("admin").get(&path).await.fails(code);
     }
     wrong("bob").get(&path).await.fails(401);
-    world.admin().get(&path).await.good();
+    world.admin().get(&path).await.ok();
 }
 
 #[tokio::test]
-async fn steps_of_logins_are_counted_before_they_make_work() {
+async fn login_requests_are_rate_limited_before_any_work() {
     let world = World::with(|parts| {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
-        // Nobody listens there.
+        // Nothing listens on this port.
         let issuer = settings("corp", "https://127.0.0.1:9", &json!({}));
         let files = OidcFiles {
             client_secret: None,
@@ -121,14 +121,14 @@ async fn steps_of_logins_are_counted_before_they_make_work() {
         )
         .unwrap();
         parts.oidc = Some(Arc::new(oidc));
-        parts.limits.logins.steps = NEVER;
+        parts.limits.logins.requests = NO_REFILL;
     })
     .await;
     let stranger = world.client(None);
     for code in [503, 503, 429] {
-        let answer = stranger.get("/auth/corp/login").await;
-        assert_eq!(answer.code, code, "{}", answer.text);
-        assert!(answer.headers.contains_key("retry-after"), "{}", answer.text);
+        let response = stranger.get("/auth/corp/login").await;
+        assert_eq!(response.code, code, "{}", response.text);
+        assert!(response.headers.contains_key("retry-after"), "{}", response.text);
     }
     assert_eq!(stranger.post("/auth/exchange", &json!({})).await.code, 429);
     assert_eq!(stranger.get("/login").await.code, 200);

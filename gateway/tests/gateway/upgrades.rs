@@ -1,9 +1,9 @@
-//! Protocol upgrades through the proxy.
+//! Tests of protocol upgrades through the proxy.
 
 use crate::world::{Client, DEMO, World, plain, soon, until};
 use hanse_api::kinds::{ACCESS_KEYS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
-use hanse_tunnel::{TunnelIo, Upgraded};
+use hanse_tunnel::{TunnelIo, UpgradeOutcome};
 use http::Response;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
@@ -22,13 +22,13 @@ const WEBSOCKET: [(&str, &str); 5] = [
     ),
 ];
 
-/// The agent switches with the given head; the test gets the other end of the stream.
+/// Makes the agent accept upgrades with the given response head. The test receives the other end of each stream.
 fn switching(world: &World, head: impl Fn() -> Response<()> + Send + Sync + 'static) -> mpsc::Receiver<DuplexStream> {
     let (sender, receiver) = mpsc::channel(4);
-    world.agent.switch(move |_| {
+    world.agent.on_upgrade(move |_| {
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
         sender.try_send(theirs).unwrap();
-        Upgraded::Switched {
+        UpgradeOutcome::Switched {
             response: head(),
             io: TunnelIo::new(ours),
         }
@@ -87,7 +87,7 @@ async fn bytes_flow_both_ways_after_a_101() {
         assert_eq!(&buffer, b"ls\n");
         pod.write_all(b"file").await.unwrap();
         drop(pod);
-        // Everything that was said is delivered before the end.
+        // All written bytes are delivered before the stream ends.
         let mut rest = Vec::new();
         client.shutdown().await.unwrap();
         soon(client.read_to_end(&mut rest)).await.unwrap();
@@ -95,13 +95,15 @@ async fn bytes_flow_both_ways_after_a_101() {
     }
 }
 
-/// CVE-2018-1002105: after an upgrade that failed the connection must not reach the API server with the proxy's rights.
+/// CVE-2018-1002105: after a failed upgrade, the connection must not reach the API server with the proxy's privileges.
 #[tokio::test]
-async fn a_failed_upgrade_is_an_ordinary_answer_and_the_end() {
+async fn failed_upgrade_returns_the_response_and_closes_the_connection() {
     let world = World::start().await;
     let admin = world.admin();
     for code in [200, 400, 403, 500] {
-        world.agent.switch(move |_| Upgraded::Answered(plain(code, "no")));
+        world
+            .agent
+            .on_upgrade(move |_| UpgradeOutcome::NotSwitched(plain(code, "no")));
         let mut stream = admin.tls(b"http/1.1").await;
         let token = admin.token.clone().unwrap();
         let request = format!(
@@ -110,7 +112,7 @@ async fn a_failed_upgrade_is_an_ordinary_answer_and_the_end() {
         );
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut text = Vec::new();
-        // The peer may close without a TLS goodbye.
+        // The peer may close without a TLS `close_notify`.
         let _end = soon(stream.read_to_end(&mut text)).await;
         let text = String::from_utf8_lossy(&text);
         assert!(text.starts_with(&format!("HTTP/1.1 {code}")), "{text}");
@@ -118,14 +120,14 @@ async fn a_failed_upgrade_is_an_ordinary_answer_and_the_end() {
         assert_eq!(
             text.matches("HTTP/1.1").count(),
             1,
-            "nothing is answered behind it: {text}"
+            "the pipelined request gets no response: {text}"
         );
     }
     assert_eq!(world.agent.count(), 4);
 }
 
 #[tokio::test]
-async fn only_what_was_asked_for_is_granted() {
+async fn upgrade_to_an_unrequested_protocol_is_rejected() {
     let world = World::start().await;
     let admin = world.admin();
     let bad: [fn() -> Response<()>; 3] = [
@@ -153,7 +155,7 @@ async fn only_what_was_asked_for_is_granted() {
             "the stream was dropped"
         );
     }
-    world.agent.switch(|_| Upgraded::Answered(plain(101, "")));
+    world.agent.on_upgrade(|_| UpgradeOutcome::NotSwitched(plain(101, "")));
     admin
         .send(admin.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
         .await
@@ -165,7 +167,7 @@ async fn only_what_was_asked_for_is_granted() {
             .body(hanse_tunnel::empty_body())
             .unwrap()
     };
-    world.agent.switch(move |_| Upgraded::Answered(redirect()));
+    world.agent.on_upgrade(move |_| UpgradeOutcome::NotSwitched(redirect()));
     admin
         .send(admin.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
         .await
@@ -173,7 +175,7 @@ async fn only_what_was_asked_for_is_granted() {
 }
 
 #[tokio::test]
-async fn odd_upgrades_do_not_leave_the_gateway() {
+async fn invalid_upgrades_are_not_forwarded() {
     let world = World::start().await;
     let admin = world.admin();
     let exec = format!("{DEMO}{EXEC}");
@@ -189,7 +191,7 @@ async fn odd_upgrades_do_not_leave_the_gateway() {
         .send(admin.request("GET", &exec, &[("upgrade", "websocket")], ""))
         .await
         .fails(400);
-    // Upgrades only where they make sense.
+    // Only streaming endpoints may be upgraded.
     for path in [
         "/version",
         "/api/v1/namespaces/a/secrets",
@@ -205,7 +207,7 @@ async fn odd_upgrades_do_not_leave_the_gateway() {
         .send(admin.request("GET", management, &WEBSOCKET, ""))
         .await
         .fails(400);
-    // Who may only look, may not run (exec over WebSocket is a GET).
+    // Read access does not allow exec, although exec over WebSocket is a GET.
     let bob = world.bob();
     bob.send(bob.request("GET", &exec, &WEBSOCKET, "")).await.fails(403);
     bob.send(bob.request("GET", &format!("{DEMO}/api/v1/nodes/n/proxy/run/x"), &[], ""))
@@ -214,8 +216,8 @@ async fn odd_upgrades_do_not_leave_the_gateway() {
     assert_eq!(world.agent.count(), 0);
 }
 
-/// A shell that works: the pod's end and the client's.
-async fn shell(world: &World, client: &Client) -> (DuplexStream, TokioIo<hyper::upgrade::Upgraded>) {
+/// Opens a working shell, and returns the pod's end and the client's end.
+async fn open_shell(world: &World, client: &Client) -> (DuplexStream, TokioIo<hyper::upgrade::Upgraded>) {
     let mut ends = switching(world, || granted("websocket"));
     let mut response = client
         .open(client.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
@@ -224,18 +226,18 @@ async fn shell(world: &World, client: &Client) -> (DuplexStream, TokioIo<hyper::
     let pod = soon(ends.recv()).await.unwrap();
     let client = TokioIo::new(soon(hyper::upgrade::on(&mut response)).await.unwrap());
     let mut shell = (pod, client);
-    works(&mut shell).await;
+    assert_open(&mut shell).await;
     shell
 }
 
-async fn works((pod, client): &mut (DuplexStream, TokioIo<hyper::upgrade::Upgraded>)) {
+async fn assert_open((pod, client): &mut (DuplexStream, TokioIo<hyper::upgrade::Upgraded>)) {
     pod.write_all(b"$").await.unwrap();
     soon(client.read_exact(&mut [0; 1])).await.unwrap();
 }
 
-/// His rights inside a cluster are what they were when it began: he must not keep those that he has lost.
+/// A session keeps the in-cluster permissions that it started with, so it must end when the user loses any of them.
 #[tokio::test]
-async fn a_shell_ends_with_the_role_that_it_was_opened_with() {
+async fn shell_ends_when_its_role_is_lost() {
     let world = World::start().await;
     let bob = world.bob();
     let rules = async |rules: Value| {
@@ -244,17 +246,17 @@ async fn a_shell_ends_with_the_role_that_it_was_opened_with() {
     };
     let role = |role: &str| json!({ "users": ["bob"], "clusterRole": role });
     rules(json!([role("edit")])).await;
-    let mut open = shell(&world, &bob).await;
+    let mut open = open_shell(&world, &bob).await;
     rules(json!([role("edit"), role("view")])).await;
-    // Whoever was told of that change looks again before he is told of this one.
+    // Sessions are re-authorized for the previous change before this one becomes visible.
     world.put(&TEAMS, "", "other", json!({ "users": ["bob"] })).await;
-    until("he is in the team", async || {
+    until("bob is in the team", async || {
         bob.get(&format!("{DEMO}/api/v1/pods")).await;
         let groups = world.agent.last().verified.claims.principal.groups;
         groups.iter().any(|group| group == "loft:team:other")
     })
     .await;
-    works(&mut open).await;
+    assert_open(&mut open).await;
     rules(json!([role("view")])).await;
     let (mut pod, mut client) = open;
     assert_eq!(soon(client.read(&mut [0; 1])).await.unwrap_or(0), 0);
@@ -262,7 +264,7 @@ async fn a_shell_ends_with_the_role_that_it_was_opened_with() {
 }
 
 #[tokio::test]
-async fn a_shell_ends_with_the_key_that_opened_it() {
+async fn shell_ends_when_its_key_is_deleted() {
     let world = World::start().await;
     for by_token in [false, true] {
         world.key("second", "admin").await;
@@ -270,10 +272,10 @@ async fn a_shell_ends_with_the_key_that_opened_it() {
         if by_token {
             let scope = json!({ "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] });
             let path = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
-            let made = client.post(path, &json!({ "spec": { "scope": scope } })).await.good();
-            client.token = made["status"]["token"].as_str().map(str::to_owned);
+            let created = client.post(path, &json!({ "spec": { "scope": scope } })).await.ok();
+            client.token = created["status"]["token"].as_str().map(str::to_owned);
         }
-        let (mut pod, mut client) = shell(&world, &client).await;
+        let (mut pod, mut client) = open_shell(&world, &client).await;
         world.remove(&ACCESS_KEYS, "", "second").await;
         assert_eq!(soon(client.read(&mut [0; 1])).await.unwrap_or(0), 0);
         assert_eq!(soon(pod.read(&mut [0; 1])).await.unwrap_or(0), 0);

@@ -7,24 +7,21 @@ use serde_json::json;
 const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects";
 
 #[tokio::test]
-async fn changes_come_in_order_from_any_revision() {
+async fn events_are_ordered_from_any_revision() {
     let world = World::start().await;
     let admin = world.admin();
-    let start = admin.get(PROJECTS).await.good()["metadata"]["resourceVersion"]
+    let start = admin.get(PROJECTS).await.ok()["metadata"]["resourceVersion"]
         .as_str()
         .unwrap()
         .to_owned();
     let mut live = admin
         .watch(&format!("{PROJECTS}?watch=1&resourceVersion={start}"))
         .await;
-    admin
-        .post(PROJECTS, &json!({ "metadata": { "name": "a" } }))
-        .await
-        .good();
+    admin.post(PROJECTS, &json!({ "metadata": { "name": "a" } })).await.ok();
     admin
         .merge(&format!("{PROJECTS}/a"), &json!({ "spec": { "displayName": "A" } }))
         .await
-        .good();
+        .ok();
     let deleted = admin.delete(&format!("{PROJECTS}/a")).await;
     assert_eq!(deleted.code, 200);
     let mut late = admin
@@ -54,10 +51,7 @@ async fn objects_enter_and_leave_a_selection() {
     let mut watch = admin
         .watch(&format!("{PROJECTS}?watch=1&labelSelector=team%3Dred"))
         .await;
-    admin
-        .post(PROJECTS, &json!({ "metadata": { "name": "a" } }))
-        .await
-        .good();
+    admin.post(PROJECTS, &json!({ "metadata": { "name": "a" } })).await.ok();
     let label = async |team: serde_json::Value| {
         admin
             .merge(
@@ -65,14 +59,14 @@ async fn objects_enter_and_leave_a_selection() {
                 &json!({ "metadata": { "labels": { "team": team } } }),
             )
             .await
-            .good()
+            .ok()
     };
     label("red".into()).await;
     assert_eq!(watch.brief().await, "ADDED a");
     admin
         .merge(&format!("{PROJECTS}/a"), &json!({ "spec": { "displayName": "A" } }))
         .await
-        .good();
+        .ok();
     assert_eq!(watch.brief().await, "MODIFIED a");
     let left = label("blue".into()).await;
     let event = watch.next().await.unwrap();
@@ -96,16 +90,13 @@ async fn initial_events_end_with_their_bookmark() {
         mark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"],
         "true"
     );
-    admin
-        .post(PROJECTS, &json!({ "metadata": { "name": "a" } }))
-        .await
-        .good();
+    admin.post(PROJECTS, &json!({ "metadata": { "name": "a" } })).await.ok();
     assert_eq!(watch.brief().await, "ADDED a");
     admin
         .get(&format!("{PROJECTS}?watch=1&sendInitialEvents=true"))
         .await
         .fails(422);
-    // Tables carry their headings once.
+    // Column definitions are sent only with the first event.
     let accept = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
     let response = admin
         .open(admin.request("GET", &format!("{PROJECTS}?watch=1&timeoutSeconds=1"), &accept, ""))
@@ -124,7 +115,7 @@ async fn initial_events_end_with_their_bookmark() {
 }
 
 #[tokio::test]
-async fn watches_end_in_time_and_with_a_bookmark() {
+async fn watch_times_out_with_a_bookmark() {
     let world = World::start().await;
     let admin = world.admin();
     let mut watch = admin
@@ -136,14 +127,14 @@ async fn watches_end_in_time_and_with_a_bookmark() {
 }
 
 #[tokio::test]
-async fn revisions_that_are_gone_or_to_come() {
+async fn compacted_and_future_revisions_are_rejected() {
     let world = World::start().await;
     let admin = world.admin();
     for i in 0..3 {
         admin
             .post(PROJECTS, &json!({ "metadata": { "name": format!("n{i}") } }))
             .await
-            .good();
+            .ok();
     }
     let now = world.objects.store().revision();
     world
@@ -170,7 +161,7 @@ async fn revisions_that_are_gone_or_to_come() {
 }
 
 #[tokio::test]
-async fn a_drain_ends_watches_cleanly_and_closes_the_door() {
+async fn drain_ends_watches_cleanly_and_closes_the_listener() {
     let world = World::start().await;
     let admin = world.admin();
     let mut watch = admin
@@ -179,7 +170,7 @@ async fn a_drain_ends_watches_cleanly_and_closes_the_door() {
     assert_eq!(watch.brief().await, "ADDED default");
     let shutdown = world.supervisor.shutdown_token();
     shutdown.begin(Phase::Refuse);
-    // The watch goes on until the drain.
+    // The watch continues until the drain phase.
     world.put(&hanse_api::kinds::PROJECTS, "", "more", json!({})).await;
     assert_eq!(watch.brief().await, "ADDED more");
     shutdown.begin(Phase::Drain);
@@ -199,27 +190,24 @@ async fn namespaces_follow_their_projects() {
     let admin = world.admin();
     let mut watch = admin.watch("/kubernetes/management/api/v1/namespaces?watch=1").await;
     assert_eq!(watch.brief().await, "ADDED p-default");
-    admin
-        .post(PROJECTS, &json!({ "metadata": { "name": "a" } }))
-        .await
-        .good();
+    admin.post(PROJECTS, &json!({ "metadata": { "name": "a" } })).await.ok();
     assert_eq!(watch.brief().await, "ADDED p-a");
-    admin.delete(&format!("{PROJECTS}/a")).await.good();
+    admin.delete(&format!("{PROJECTS}/a")).await.ok();
     assert_eq!(watch.brief().await, "DELETED p-a");
 }
 
 #[tokio::test]
-async fn many_watches_are_told_of_one_change_each_in_its_way() {
+async fn one_change_reaches_many_watches_each_in_its_own_format() {
     let world = World::start().await;
     let admin = world.admin();
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-viewer" });
-    let made = json!({ "metadata": { "name": "a", "labels": { "team": "red" } }, "spec": { "members": [member] } });
-    let start = admin.post(PROJECTS, &made).await.good()["metadata"]["resourceVersion"].clone();
+    let created = json!({ "metadata": { "name": "a", "labels": { "team": "red" } }, "spec": { "members": [member] } });
+    let start = admin.post(PROJECTS, &created).await.ok()["metadata"]["resourceVersion"].clone();
     let path = format!("{PROJECTS}?watch=1&resourceVersion={}", start.as_str().unwrap());
     let (table, bare) = ["Table", "PartialObjectMetadata"]
         .map(|kind| format!("application/json;as={kind};v=v1;g=meta.k8s.io"))
         .into();
-    let mut whole = [
+    let mut unfiltered = [
         admin.watch(&path).await,
         admin.watch(&path).await,
         world.bob().watch(&path).await,
@@ -227,12 +215,12 @@ async fn many_watches_are_told_of_one_change_each_in_its_way() {
     let mut red = admin.watch(&format!("{path}&labelSelector=team%3Dred")).await;
     let mut blue = admin.watch(&format!("{path}&labelSelector=team%3Dblue")).await;
     let (mut rows, mut bare) = (admin.watch_as(&path, &table).await, admin.watch_as(&path, &bare).await);
-    // The second one is told of both at once, or one by one: that must not show.
+    // The result must not depend on whether a watcher receives both changes together or one by one.
     for (name, team) in [("Ann's", "red"), ("Bob's", "blue")] {
         let change = json!({ "metadata": { "labels": { "team": team } }, "spec": { "displayName": name } });
-        let now = admin.merge(&format!("{PROJECTS}/a"), &change).await.good();
+        let now = admin.merge(&format!("{PROJECTS}/a"), &change).await.ok();
         let modified = json!({ "type": "MODIFIED", "object": now });
-        for watch in &mut whole {
+        for watch in &mut unfiltered {
             assert_eq!(watch.next().await.unwrap(), modified);
         }
         let (to_red, to_blue) = (red.next().await.unwrap(), async { blue.next().await.unwrap() });

@@ -1,15 +1,15 @@
-//! A real gateway on loopback: TLS, registry in memory, an agent in the same process, and clients.
+//! Test fixture: a real gateway with TLS on loopback, an in-memory store, an in-process agent, and HTTP clients.
 
 use bytes::Bytes;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTERS, KindName, PROJECTS, TENANT_STORES, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::Server;
 use hanse_gateway::{
-    AuditPolicy, AuditSinks, BackupOf, BackupStream, Backups, ChangeFault, ClusterStatus, Gateway, GatewayParts,
-    Limits, PutBack, access_key, tls_config,
+    AuditPolicy, AuditSinks, BackupScope, BackupStream, Backups, ClusterStatus, Gateway, GatewayDeps, Limits,
+    MembershipError, PreparedRestore, access_key, tls_config,
 };
 use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_runtime::pki::{LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
@@ -18,10 +18,10 @@ use hanse_runtime::telemetry::Metrics;
 use hanse_state::backup::BackupError;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op};
-use hanse_state::{GroupId, LocalParts, LocalStore, StoreError};
-use hanse_tunnel::assertion::{Expected, Signer, Verified, Verifier};
+use hanse_state::{GroupId, LocalStore, LocalStoreDeps, StoreError};
+use hanse_tunnel::assertion::{Expected, Signer, VerifiedAssertion, Verifier};
 use hanse_tunnel::testing::{LoopbackHub, TestPki};
-use hanse_tunnel::{AgentEvents, RequestHead, Upgraded};
+use hanse_tunnel::{AgentEvents, RequestHead, UpgradeOutcome};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -39,13 +39,13 @@ use tokio_rustls::client::TlsStream;
 
 /// Name of the connected cluster whose agent is [`TestAgent`].
 pub const CLUSTER: &str = "eu";
-/// Id of the tenant's key space.
+/// ID of the tenant's key space.
 pub const TENANT: &str = "tenant-uid-1";
-/// Path of the tenant cluster that every world has.
+/// Path of the tenant cluster that every fixture has.
 pub const DEMO: &str = "/kubernetes/project/default/virtualcluster/demo";
 pub const API: &str = "/kubernetes/management/apis/management.loft.sh/v1";
 
-/// No live servers; agents are awaited while the flag is set.
+/// Cluster status without live servers. It reports that agents are awaited while the flag is set.
 #[derive(Default)]
 pub struct NoServers {
     pub awaits_agents: AtomicBool,
@@ -57,57 +57,57 @@ impl ClusterStatus for NoServers {
         Vec::new()
     }
 
-    fn awaits_agents(&self) -> bool {
+    fn is_awaiting_agents(&self) -> bool {
         self.awaits_agents.load(Ordering::SeqCst)
     }
 
-    async fn remove(&self, _objects: &Objects, _name: &str, _id: u64) -> Result<(), ChangeFault> {
-        Err(ChangeFault::Store(StoreError::NoLeader))
+    async fn remove(&self, _objects: &Objects, _name: &str, _id: u64) -> Result<(), MembershipError> {
+        Err(MembershipError::Store(StoreError::NoLeader))
     }
 
-    async fn relocate(&self, _id: u64, _address: &str) -> Result<(), ChangeFault> {
-        Err(ChangeFault::Store(StoreError::NoLeader))
+    async fn update_peer_address(&self, _id: u64, _address: &str) -> Result<(), MembershipError> {
+        Err(MembershipError::Store(StoreError::NoLeader))
     }
 }
 
-/// Nothing to back up.
+/// Backup source that always fails.
 pub struct NoBackups;
 
 #[async_trait::async_trait]
 impl Backups for NoBackups {
-    async fn take(&self, _of: BackupOf) -> Result<BackupStream, StoreError> {
+    async fn take(&self, _scope: BackupScope) -> Result<BackupStream, StoreError> {
         Err(StoreError::NoLeader)
     }
 
-    async fn receive(&self, _tenant: &str, _file: BackupStream) -> Result<Box<dyn PutBack>, BackupError> {
+    async fn receive(&self, _tenant: &str, _file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
         Err(StoreError::NoLeader.into())
     }
 }
 
 pub type Script = Box<dyn Fn(&RequestHead, &Bytes) -> Response<hanse_tunnel::Body> + Send + Sync>;
-pub type UpgradeScript = Box<dyn Fn(&RequestHead) -> Upgraded + Send + Sync>;
+pub type UpgradeScript = Box<dyn Fn(&RequestHead) -> UpgradeOutcome + Send + Sync>;
 
-/// What the agent saw.
+/// A request that the agent received.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ReceivedRequest {
     pub head: RequestHead,
     pub body: Bytes,
-    pub verified: Verified,
+    pub verified: VerifiedAssertion,
 }
 
-/// An agent that checks every assertion, remembers what it saw and answers by a script.
+/// Agent that verifies every assertion, records each request, and responds according to a script.
 pub struct TestAgent {
     verifier: Verifier,
     clock: SharedClock,
-    pub seen: Mutex<Vec<Seen>>,
+    pub seen: Mutex<Vec<ReceivedRequest>>,
     pub script: Mutex<Script>,
     pub upgrades: Mutex<UpgradeScript>,
-    /// Never answers while set.
+    /// While set, the agent never responds.
     pub stalls: AtomicBool,
 }
 
 impl TestAgent {
-    fn check(&self, head: &RequestHead) -> Verified {
+    fn check(&self, head: &RequestHead) -> VerifiedAssertion {
         let expected = Expected {
             cluster: CLUSTER,
             target: &head.target,
@@ -116,21 +116,21 @@ impl TestAgent {
         self.verifier
             .verify(&head.assertion, expected, self.clock.wall())
             .map(Arc::unwrap_or_clone)
-            .expect("the assertion holds")
+            .expect("the assertion is valid")
     }
 
-    pub fn answer(
+    pub fn respond(
         &self,
         script: impl Fn(&RequestHead, &Bytes) -> Response<hanse_tunnel::Body> + Send + Sync + 'static,
     ) {
         *self.script.lock() = Box::new(script);
     }
 
-    pub fn switch(&self, script: impl Fn(&RequestHead) -> Upgraded + Send + Sync + 'static) {
+    pub fn on_upgrade(&self, script: impl Fn(&RequestHead) -> UpgradeOutcome + Send + Sync + 'static) {
         *self.upgrades.lock() = Box::new(script);
     }
 
-    pub fn last(&self) -> Seen {
+    pub fn last(&self) -> ReceivedRequest {
         self.seen.lock().last().cloned().expect("the agent saw a request")
     }
 
@@ -149,7 +149,7 @@ impl AgentEvents for TestAgent {
     ) -> Response<hanse_tunnel::Body> {
         let verified = self.check(&head);
         let body = body.collect().await.map(|b| b.to_bytes()).unwrap_or_default();
-        self.seen.lock().push(Seen {
+        self.seen.lock().push(ReceivedRequest {
             head: head.clone(),
             body: body.clone(),
             verified,
@@ -160,9 +160,9 @@ impl AgentEvents for TestAgent {
         (self.script.lock())(&head, &body)
     }
 
-    async fn upgrade(&self, _server: &str, head: RequestHead) -> Upgraded {
+    async fn upgrade(&self, _server: &str, head: RequestHead) -> UpgradeOutcome {
         let verified = self.check(&head);
-        self.seen.lock().push(Seen {
+        self.seen.lock().push(ReceivedRequest {
             head: head.clone(),
             body: Bytes::new(),
             verified,
@@ -195,28 +195,28 @@ impl World {
         Self::with(|_| {}).await
     }
 
-    pub async fn with(adapt: impl FnOnce(&mut GatewayParts)) -> Self {
+    pub async fn with(adapt: impl FnOnce(&mut GatewayDeps)) -> Self {
         Self::at(TcpListener::bind("127.0.0.1:0").await.unwrap(), adapt).await
     }
 
-    /// Behind a listener whose address somebody had to know before.
-    pub async fn at(listener: TcpListener, adapt: impl FnOnce(&mut GatewayParts)) -> Self {
-        Self::made(listener, adapt, async |_| {}).await
+    /// Starts on a listener that the caller has bound, because it needed the address in advance.
+    pub async fn at(listener: TcpListener, adapt: impl FnOnce(&mut GatewayDeps)) -> Self {
+        Self::build(listener, adapt, async |_| {}).await
     }
 
-    /// With a registry that holds something before the gateway begins.
-    pub async fn over(prepare: impl AsyncFnOnce(&Objects)) -> Self {
-        Self::made(TcpListener::bind("127.0.0.1:0").await.unwrap(), |_| {}, prepare).await
+    /// Runs `prepare` on the store before the gateway starts.
+    pub async fn with_objects(prepare: impl AsyncFnOnce(&Objects)) -> Self {
+        Self::build(TcpListener::bind("127.0.0.1:0").await.unwrap(), |_| {}, prepare).await
     }
 
-    async fn made(
+    async fn build(
         listener: TcpListener,
-        adapt: impl FnOnce(&mut GatewayParts),
+        adapt: impl FnOnce(&mut GatewayDeps),
         prepare: impl AsyncFnOnce(&Objects),
     ) -> Self {
         let (supervisor, clock, rng) = (Supervisor::default(), SystemClock::shared(), SystemRng::shared());
         let writer = LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap();
-        let parts = LocalParts {
+        let parts = LocalStoreDeps {
             writer,
             clock: clock.clone(),
             rng: rng.clone(),
@@ -239,16 +239,16 @@ impl World {
             seen: Mutex::default(),
             script: Mutex::new(Box::new(|_, _| plain(200, "ok"))),
             stalls: AtomicBool::new(false),
-            upgrades: Mutex::new(Box::new(|_| Upgraded::Answered(plain(400, "no upgrade here")))),
+            upgrades: Mutex::new(Box::new(|_| UpgradeOutcome::NotSwitched(plain(400, "no upgrade here")))),
         });
         let hub = Arc::new(LoopbackHub::new());
         hub.connect(CLUSTER, agent.clone());
         let ca_pem = pki.authority().cert_pem().to_owned();
         let seal_key = Sealer::generate(rng.as_ref());
-        let mut parts = GatewayParts {
+        let mut parts = GatewayDeps {
             objects: objects.clone(),
             hub: hub.clone(),
-            lanes: Lanes::start(clock.clone()).unwrap(),
+            lanes: CpuIsolation::start(clock.clone()).unwrap(),
             signer: Arc::new(Signer::new(&pki.server("eu-1").unwrap()).unwrap()),
             clock,
             rng,
@@ -326,7 +326,7 @@ impl World {
         .await;
     }
 
-    /// Writes an object, whatever is there.
+    /// Creates or overwrites an object directly in the store.
     pub async fn put(&self, kind: &KindName, namespace: &str, name: &str, spec: Value) {
         let key = ObjectKey::new(kind, namespace, name);
         let mut metadata = json!({
@@ -384,20 +384,20 @@ pub struct Client {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub code: StatusCode,
     pub headers: HeaderMap,
     pub text: String,
-    /// The same, where it is no text.
+    /// The raw body, for responses that are not text.
     pub bytes: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|e| panic!("{e}: {}", self.text))
     }
 
-    /// The answer must be a `Status` of this code.
+    /// Asserts that the response is a `Status` with this code, and returns it.
     #[track_caller]
     pub fn fails(&self, code: u16) -> Value {
         assert_eq!(self.code, code, "{}", self.text);
@@ -409,29 +409,30 @@ impl Answer {
     }
 
     #[track_caller]
-    pub fn good(&self) -> Value {
+    pub fn ok(&self) -> Value {
         assert!(self.code.is_success(), "{} {}", self.code, self.text);
         self.json()
     }
 }
 
-/// Longest wait for anything in a test.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for every wait in a test.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future)
-        .await
-        .expect("it happens in time")
+    tokio::time::timeout(TIMEOUT, future).await.expect("timed out")
 }
 
-/// Waits until `holds`: what is written reaches decisions by a watch, moments later.
-pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let held = async {
-        while !holds().await {
+/// Polls `condition` until it is true. Writes reach the authorizer through a watch, with a short delay.
+pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let poll = async {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, held).await.is_ok(), "{what}: not yet");
+    assert!(
+        tokio::time::timeout(TIMEOUT, poll).await.is_ok(),
+        "timed out waiting until {what}"
+    );
 }
 
 impl Client {
@@ -484,7 +485,7 @@ impl Client {
         request
     }
 
-    /// Sends over HTTP/1.1 and gives the answer before its body.
+    /// Sends a request over HTTP/1.1, and returns the response without reading its body.
     pub async fn open(&self, request: Request<Full<Bytes>>) -> Response<Incoming> {
         let stream = self.tls(b"http/1.1").await;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
@@ -494,12 +495,12 @@ impl Client {
         soon(sender.send_request(request)).await.unwrap()
     }
 
-    pub async fn send(&self, request: Request<Full<Bytes>>) -> Answer {
-        whole(self.open(request).await).await
+    pub async fn send(&self, request: Request<Full<Bytes>>) -> TestResponse {
+        read_response(self.open(request).await).await
     }
 
-    /// Sends over HTTP/2.
-    pub async fn send_h2(&self, mut request: Request<Full<Bytes>>) -> Answer {
+    /// Sends a request over HTTP/2.
+    pub async fn send_h2(&self, mut request: Request<Full<Bytes>>) -> TestResponse {
         let stream = self.tls(b"h2").await;
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
@@ -508,24 +509,24 @@ impl Client {
         tokio::spawn(connection);
         request.headers_mut().remove("host");
         *request.uri_mut() = format!("https://gateway{}", request.uri()).parse().unwrap();
-        whole(soon(sender.send_request(request)).await.unwrap()).await
+        read_response(soon(sender.send_request(request)).await.unwrap()).await
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> TestResponse {
         self.send(self.request("GET", path, &[], "")).await
     }
 
-    pub async fn post(&self, path: &str, body: &Value) -> Answer {
+    pub async fn post(&self, path: &str, body: &Value) -> TestResponse {
         self.send(self.request("POST", path, &[("content-type", "application/json")], body.to_string()))
             .await
     }
 
-    pub async fn put(&self, path: &str, body: &Value) -> Answer {
+    pub async fn put(&self, path: &str, body: &Value) -> TestResponse {
         self.send(self.request("PUT", path, &[("content-type", "application/json")], body.to_string()))
             .await
     }
 
-    pub async fn merge(&self, path: &str, body: &Value) -> Answer {
+    pub async fn merge(&self, path: &str, body: &Value) -> TestResponse {
         self.send(self.request(
             "PATCH",
             path,
@@ -535,12 +536,12 @@ impl Client {
         .await
     }
 
-    pub async fn delete(&self, path: &str) -> Answer {
+    pub async fn delete(&self, path: &str) -> TestResponse {
         self.send(self.request("DELETE", path, &[], "")).await
     }
 
-    /// Waits until the object at `path` is gone.
-    pub async fn gone(&self, path: &str) {
+    /// Waits until the object at `path` has been deleted.
+    pub async fn wait_deleted(&self, path: &str) {
         soon(async {
             while self.get(path).await.code != 404 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -550,30 +551,30 @@ impl Client {
     }
 
     /// Opens a watch.
-    pub async fn watch(&self, path: &str) -> Lines {
+    pub async fn watch(&self, path: &str) -> WatchStream {
         self.watch_as(path, "application/json").await
     }
 
-    /// Opens a watch of objects in another form.
-    pub async fn watch_as(&self, path: &str, accept: &str) -> Lines {
+    /// Opens a watch with the given `Accept` header.
+    pub async fn watch_as(&self, path: &str, accept: &str) -> WatchStream {
         self.watch_with(path, &[("accept", accept)]).await
     }
 
-    /// The same with any headers.
-    pub async fn watch_with(&self, path: &str, headers: &[(&str, &str)]) -> Lines {
+    /// Opens a watch with arbitrary headers.
+    pub async fn watch_with(&self, path: &str, headers: &[(&str, &str)]) -> WatchStream {
         let response = self.open(self.request("GET", path, headers, "")).await;
         assert_eq!(response.status(), 200);
-        Lines {
+        WatchStream {
             body: response.into_body(),
             rest: String::new(),
         }
     }
 }
 
-async fn whole(response: Response<Incoming>) -> Answer {
+async fn read_response(response: Response<Incoming>) -> TestResponse {
     let (head, body) = response.into_parts();
     let bytes = soon(body.collect()).await.unwrap().to_bytes();
-    Answer {
+    TestResponse {
         code: head.status,
         headers: head.headers,
         text: String::from_utf8_lossy(&bytes).into_owned(),
@@ -581,14 +582,14 @@ async fn whole(response: Response<Incoming>) -> Answer {
     }
 }
 
-/// The lines of a watch.
-pub struct Lines {
+/// The event stream of a watch.
+pub struct WatchStream {
     body: Incoming,
     rest: String,
 }
 
-impl Lines {
-    /// The next event; none when the watch has ended.
+impl WatchStream {
+    /// Returns the next event, or `None` once the watch has ended.
     pub async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some((line, rest)) = self.rest.split_once('\n') {
@@ -601,7 +602,7 @@ impl Lines {
         }
     }
 
-    /// The next event as `TYPE name`.
+    /// Returns the next event as `TYPE name`.
     pub async fn brief(&mut self) -> String {
         let event = self.next().await.expect("an event");
         let name = event["object"]["metadata"]["name"].as_str().unwrap_or_default();

@@ -1,5 +1,4 @@
-//! A real OpenID provider as a process of its own, and a browser that does what people do there. Tests of other crates
-//! include this file too.
+//! A real OpenID provider in a child process, and a scripted browser. Tests of other crates also include this file.
 #![allow(dead_code, reason = "not every test uses every part")]
 
 use bytes::Bytes;
@@ -23,12 +22,13 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio_rustls::TlsConnector;
 
-/// Secret of the client: a canary that no answer and no page may hold.
+/// Client secret. It is a canary that must not appear in any response or page.
 pub const SECRET: &str = "canary-client-secret-0123456789abcdef";
-/// Longest wait for the provider: a busy machine takes its time to start it.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for the provider, which starts slowly on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The folder that `cargo xtask test` installed the provider in. Where there is none, tests are left out, but not in CI.
+/// Returns the directory in which `cargo xtask test` installed the provider. If it is missing, tests are skipped,
+/// except in CI.
 pub fn modules() -> Option<PathBuf> {
     let given = std::env::var_os("HANSE_OIDC_PROVIDER").map(PathBuf::from);
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
@@ -47,12 +47,12 @@ pub fn modules() -> Option<PathBuf> {
     found
 }
 
-/// An authority that nobody knows of yet.
+/// Generates a new certificate authority.
 pub fn authority() -> Ca {
     Ca::generate("tests", 1, SystemClock::shared().wall()).unwrap()
 }
 
-/// A certificate of an authority for 127.0.0.1.
+/// Issues a server certificate for 127.0.0.1.
 pub fn leaf(ca: &Ca) -> KeyPair {
     let clock = SystemClock::shared();
     let spec = LeafSpec {
@@ -64,7 +64,7 @@ pub fn leaf(ca: &Ca) -> KeyPair {
     ca.issue(&spec, clock.wall()).unwrap()
 }
 
-/// `oidc-provider` as a process of its own.
+/// The npm package `oidc-provider`, running in a child process.
 pub struct RealProvider {
     pub issuer: String,
     pub ca: String,
@@ -75,7 +75,8 @@ pub struct RealProvider {
 }
 
 impl RealProvider {
-    /// Starts one that knows `accounts`; with `conform`, claims are in the user info only, as the specification has it.
+    /// Starts a provider with `accounts`. With `conform`, profile claims are returned only by the UserInfo endpoint, as
+    /// the specification requires.
     pub async fn start(redirects: &[String], accounts: Value, conform: bool) -> Option<Self> {
         let modules = modules()?;
         let authority = authority();
@@ -108,12 +109,12 @@ impl RealProvider {
             child,
             _home: home,
         };
-        let port = provider.said("listening ").await;
+        let port = provider.expect_line("listening ").await;
         provider.issuer = format!("https://127.0.0.1:{port}");
         Some(provider)
     }
 
-    async fn said(&mut self, start: &str) -> String {
+    async fn expect_line(&mut self, start: &str) -> String {
         let line = async {
             loop {
                 let line = self.output.next_line().await.unwrap().expect("the provider goes on");
@@ -122,38 +123,38 @@ impl RealProvider {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, line)
+        tokio::time::timeout(TIMEOUT, line)
             .await
             .expect("the provider answers in time")
     }
 
-    async fn tell(&mut self, command: &str) {
+    async fn send_command(&mut self, command: &str) {
         self.input.write_all(format!("{command}\n").as_bytes()).await.unwrap();
-        self.said("done").await;
+        self.expect_line("done").await;
     }
 
-    /// Signs with new keys from now on.
+    /// Rotates the signing keys.
     pub async fn rotate(&mut self) {
-        self.tell("rotate").await;
+        self.send_command("rotate").await;
     }
 
-    /// Tells no session ids from now on.
+    /// Stops sending session IDs.
     pub async fn hide_sessions(&mut self) {
-        self.tell("anonymous").await;
+        self.send_command("anonymous").await;
     }
 
-    /// Says this of people from now on.
-    pub async fn knows(&mut self, accounts: &Value) {
-        self.tell(&format!("accounts {accounts}")).await;
+    /// Replaces the claims of the accounts.
+    pub async fn set_accounts(&mut self, accounts: &Value) {
+        self.send_command(&format!("accounts {accounts}")).await;
     }
 
-    /// Is gone.
+    /// Kills the provider.
     pub async fn kill(&mut self) {
         self.child.kill().await.unwrap();
     }
 }
 
-/// What the browser sees in the end.
+/// The page on which the browser ends up after following redirects.
 #[derive(Debug)]
 pub struct Page {
     pub url: String,
@@ -162,12 +163,12 @@ pub struct Page {
 }
 
 impl Page {
-    /// A parameter of the address.
+    /// Returns a query parameter of the URL.
     pub fn parameter(&self, name: &str) -> Option<String> {
         parameter(&self.url, name)
     }
 
-    /// What stands between `from` and `to`.
+    /// Returns the text between `from` and `to`.
     pub fn between(&self, from: &str, to: &str) -> String {
         let (_, rest) = self
             .text
@@ -177,7 +178,7 @@ impl Page {
     }
 }
 
-/// A parameter of an address, decoded as far as tests need it.
+/// Returns a query parameter of a URL, decoded as far as the tests need.
 pub fn parameter(url: &str, name: &str) -> Option<String> {
     let query = url.split_once('?')?.1;
     let value = query
@@ -186,7 +187,7 @@ pub fn parameter(url: &str, name: &str) -> Option<String> {
     Some(value.replace("%3A", ":").replace("%2F", "/"))
 }
 
-/// A browser: cookies by origin, redirects, forms. It goes only where a server of the test is.
+/// Minimal browser with per-origin cookies, redirects and forms. It only contacts origins that the test has registered.
 #[derive(Default)]
 pub struct Browser {
     cookies: BTreeMap<String, BTreeMap<String, String>>,
@@ -194,26 +195,26 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Knows the origin `url`, whose certificate comes from `ca`.
-    pub fn knows(mut self, url: &str, ca: &str) -> Self {
+    /// Registers the origin `url`, whose certificate is issued by `ca`.
+    pub fn trust(mut self, url: &str, ca: &str) -> Self {
         self.authorities.insert(url.to_owned(), ca.to_owned());
         self
     }
 
-    /// Goes to `url` no more; its authority is given back.
+    /// Unregisters the origin `url`, and returns its CA certificate.
     pub fn forget(&mut self, url: &str) -> String {
         self.authorities.remove(url).unwrap()
     }
 
     pub async fn get(&mut self, url: &str) -> Page {
-        self.go("GET", url, String::new()).await
+        self.navigate("GET", url, String::new()).await
     }
 
     pub async fn post(&mut self, url: &str, form: &str) -> Page {
-        self.go("POST", url, form.to_owned()).await
+        self.navigate("POST", url, form.to_owned()).await
     }
 
-    /// One exchange, without following anything.
+    /// Sends one request, without following redirects.
     pub async fn step(&mut self, method: &str, url: &str, body: &str) -> (StatusCode, HeaderMap, String) {
         let (origin, path) = split(url);
         let ca = self.authorities.get(origin).expect("a known origin").clone();
@@ -236,9 +237,9 @@ impl Browser {
         ] {
             request.headers_mut().insert(name, value.parse().unwrap());
         }
-        let (head, text) = tokio::time::timeout(PATIENCE, exchange(host, &ca, request))
+        let (head, text) = tokio::time::timeout(TIMEOUT, exchange(host, &ca, request))
             .await
-            .unwrap_or_else(|_| panic!("no answer of {origin}{path}"));
+            .unwrap_or_else(|_| panic!("no response from {origin}{path}"));
         let jar = self.cookies.entry(origin.to_owned()).or_default();
         for cookie in head.headers.get_all("set-cookie") {
             let pair = cookie.to_str().unwrap().split(';').next().unwrap();
@@ -252,11 +253,11 @@ impl Browser {
         (head.status, head.headers, text)
     }
 
-    async fn go(&mut self, method: &str, url: &str, mut body: String) -> Page {
+    async fn navigate(&mut self, method: &str, url: &str, mut body: String) -> Page {
         let (mut method, mut url) = (method.to_owned(), url.to_owned());
         for _ in 0..20 {
             if !self.authorities.contains_key(split(&url).0) {
-                // Another program waits there.
+                // The origin belongs to another program, such as a CLI. Stop here.
                 return Page {
                     url,
                     code: StatusCode::OK,
@@ -279,7 +280,7 @@ impl Browser {
         panic!("too many redirects, the last to {url}");
     }
 
-    /// Presses the button of the login page `url` that names `title`, and logs in at the real provider as `login`.
+    /// Opens the login page `url`, clicks the button for `title`, and logs in at the real provider as `login`.
     pub async fn log_in(&mut self, url: &str, title: &str, login: &str) -> Page {
         let choice = self.get(url).await;
         assert_eq!(choice.code, 200, "{choice:?}");
@@ -292,7 +293,7 @@ impl Browser {
         self.at_provider(page, login).await
     }
 
-    /// Fills in the provider's own forms until it leads elsewhere.
+    /// Submits the provider's forms until it redirects elsewhere.
     pub async fn at_provider(&mut self, mut page: Page, login: &str) -> Page {
         for _ in 0..3 {
             if !page.text.contains("name=\"prompt\"") {
@@ -309,7 +310,7 @@ impl Browser {
         page
     }
 
-    /// Logs out at the real provider, which tells its clients before it answers.
+    /// Logs out at the real provider, which notifies its clients before it responds.
     pub async fn log_out(&mut self, issuer: &str) {
         let page = self.get(&format!("{issuer}/session/end")).await;
         let (action, xsrf) = (
@@ -320,7 +321,7 @@ impl Browser {
         assert_eq!(page.code, 200, "{page:?}");
     }
 
-    /// Puts a cookie back, as somebody would who kept a copy.
+    /// Returns a copy of an origin's cookies, so that a test can replay them.
     pub fn cookies(&self, origin: &str) -> BTreeMap<String, String> {
         self.cookies.get(origin).cloned().unwrap_or_default()
     }
@@ -330,7 +331,7 @@ impl Browser {
     }
 }
 
-/// Origin and the rest.
+/// Splits a URL into its origin and the rest.
 fn split(url: &str) -> (&str, &str) {
     let start = url.find("://").map_or(0, |at| at + 3);
     url[start..]
@@ -338,7 +339,7 @@ fn split(url: &str) -> (&str, &str) {
         .map_or((url, "/"), |at| url.split_at(start + at))
 }
 
-/// One request over a connection of its own.
+/// Sends one request over a new connection.
 pub async fn exchange(host: SocketAddr, ca: &str, request: Request<Full<Bytes>>) -> (Parts, String) {
     let mut roots = RootCertStore::empty();
     for cert in load_certs(ca).unwrap() {

@@ -111,13 +111,13 @@ for (const [name, options] of Object.entries(screens)) {
   await atProvider();
   await look('done', 'You are logged in');
   await page.goto(`${config.hanse}/login/device`);
-  await look('device', 'Let a device in');
+  await look('device', 'Authorize a device');
   // The field has the focus, and takes what people type.
   await page.keyboard.type(config.device.toLowerCase().replace('-', ' '));
   await page.keyboard.press('Enter');
   await look('device-choice', 'Log in');
   await page.getByRole('link', { name: /^Log in with/ }).click();
-  await look('question', 'Let a device in?');
+  await look('question', 'Authorize this device?');
   if (name === 'desk-dark') {
     await page.keyboard.press('Tab');
     await page.keyboard.press('Enter');

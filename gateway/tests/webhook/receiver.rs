@@ -1,4 +1,4 @@
-//! The other side of an audit webhook, with the faults that such things have.
+//! Test receiver for audit webhooks, with fault injection.
 #![allow(dead_code, reason = "not every test uses every part")]
 
 use http::header::AUTHORIZATION;
@@ -15,36 +15,36 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// What a sink must send along: a canary that nothing else may show.
+/// Bearer token that the sink must send. It is a canary that must not appear anywhere else.
 pub const TOKEN: &str = "canary-webhook-token-0123456789abcdef";
 
-/// What it has seen, and what it does next.
+/// The events received so far, and the failures to inject.
 #[derive(Default)]
 pub struct State {
-    /// Events that it has taken, by number, as they came.
-    pub taken: Vec<u64>,
-    /// Deliveries that it refuses.
-    pub refuse: u32,
-    /// Deliveries that it takes without saying so.
-    pub swallow: u32,
-    /// What it was sent that is not as it should be.
-    pub wrong: Vec<String>,
+    /// Sequence numbers of the received events, in order of arrival.
+    pub received: Vec<u64>,
+    /// Number of upcoming deliveries to reject.
+    pub reject: u32,
+    /// Number of upcoming deliveries to accept without acknowledging them.
+    pub drop_ack: u32,
+    /// Descriptions of the invalid requests received.
+    pub violations: Vec<String>,
 }
 
 impl State {
-    /// How many events, from the first on without a gap, came in order. Those that came again are none of them; one that came
-    /// before its turn is a fault.
+    /// Returns the number of events that arrived in order and without gaps, ignoring duplicates. Returns an error if an
+    /// event arrived early or a request was invalid.
     pub fn in_order(&self) -> Result<u64, String> {
         let mut last = 0;
-        for number in &self.taken {
+        for number in &self.received {
             match *number {
                 next if next == last + 1 => last = next,
                 again if again <= last => {}
-                early => return Err(format!("{early} came after {last}: {:?}", self.taken)),
+                early => return Err(format!("{early} came after {last}: {:?}", self.received)),
             }
         }
-        match self.wrong.first() {
-            Some(wrong) => Err(wrong.clone()),
+        match self.violations.first() {
+            Some(violations) => Err(violations.clone()),
             None => Ok(last),
         }
     }
@@ -79,7 +79,7 @@ impl Receiver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Goes away, with all connections.
+    /// Stops listening and closes all connections.
     pub async fn stop(&mut self) {
         if let Some(serving) = self.serving.take() {
             serving.abort();
@@ -87,8 +87,8 @@ impl Receiver {
         }
     }
 
-    /// Is there again, where it was.
-    pub async fn start_again(&mut self) {
+    /// Listens again on the same address.
+    pub async fn restart(&mut self) {
         let listener = TcpListener::bind(self.address).await.expect("the same port");
         self.serve(listener);
     }
@@ -106,15 +106,15 @@ impl Receiver {
 }
 
 async fn connection(tls: TlsAcceptor, stream: TcpStream, state: Arc<Mutex<State>>) {
-    // Whoever goes away in between comes again.
+    // A client that disconnects will retry.
     let Ok(stream) = tls.accept(stream).await else { return };
-    let service = service_fn(|request| take(request, Arc::clone(&state)));
+    let service = service_fn(|request| handle(request, Arc::clone(&state)));
     let served = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
     let _ended = served.await.is_ok();
 }
 
-/// A fault ends the connection without an answer.
-async fn take(request: Request<Incoming>, state: Arc<Mutex<State>>) -> Result<Response<Empty<Bytes>>, String> {
+/// Handles one delivery. An error closes the connection without a response.
+async fn handle(request: Request<Incoming>, state: Arc<Mutex<State>>) -> Result<Response<Empty<Bytes>>, String> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(|e| e.to_string())?.to_bytes();
     let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -123,31 +123,31 @@ async fn take(request: Request<Incoming>, state: Arc<Mutex<State>>) -> Result<Re
         .get(AUTHORIZATION)
         .is_none_or(|sent| sent != format!("Bearer {TOKEN}").as_str())
     {
-        state.wrong.push(format!("without the token: {head:?}"));
+        state.violations.push(format!("without the token: {head:?}"));
     }
-    if state.refuse > 0 {
-        state.refuse -= 1;
-        return answer(StatusCode::SERVICE_UNAVAILABLE);
+    if state.reject > 0 {
+        state.reject -= 1;
+        return respond(StatusCode::SERVICE_UNAVAILABLE);
     }
     let list: Value = serde_json::from_slice(&body).unwrap_or_default();
     if list["kind"] != "EventList" || list["apiVersion"] != "audit.k8s.io/v1" {
-        state.wrong.push(format!("no list: {list}"));
+        state.violations.push(format!("no list: {list}"));
     }
     for event in list["items"].as_array().into_iter().flatten() {
         let number = event["annotations"]["audit.hanse.dev/sequence"].as_str();
         match number.and_then(|number| number.parse().ok()) {
-            Some(number) if event["kind"] == "Event" => state.taken.push(number),
-            _ => state.wrong.push(format!("no event: {event}")),
+            Some(number) if event["kind"] == "Event" => state.received.push(number),
+            _ => state.violations.push(format!("no event: {event}")),
         }
     }
-    if state.swallow > 0 {
-        state.swallow -= 1;
-        return Err("taken, and nobody is told".to_owned());
+    if state.drop_ack > 0 {
+        state.drop_ack -= 1;
+        return Err("accepted without acknowledgement".to_owned());
     }
-    answer(StatusCode::OK)
+    respond(StatusCode::OK)
 }
 
-fn answer(code: StatusCode) -> Result<Response<Empty<Bytes>>, String> {
+fn respond(code: StatusCode) -> Result<Response<Empty<Bytes>>, String> {
     let response = Response::builder().status(code).body(Empty::new());
     response.map_err(|e| e.to_string())
 }

@@ -1,14 +1,18 @@
-//! `agent_health`: says which connected clusters can be reached, and who coordinates the region.
+//! The `agent_health` controller: reports which connected clusters are reachable, and which server coordinates the
+//! region.
 //!
-//! **Flow.** Cluster status follows from whether the cluster's agent has a session with this server, with a period of
-//! grace before it counts as lost; one whose agent was revoked is lost at once. Region status names the coordinator and counts agents.
+//! **Flow.** A cluster's status follows from whether its agent has a session with this server. A disconnected agent
+//! counts as lost after a grace period, and a revoked agent immediately. The region's status names the coordinator and
+//! any offline agents.
 //!
-//! **Guarantees.** A short break (restart of an agent, change of path) writes nothing. Steady state writes nothing.
+//! **Guarantees.** Neither the steady state nor a short disconnect, such as an agent restart or a network path change,
+//! causes a write.
 //!
-//! **Assumptions.** Each agent keeps a session with every region, so the coordinator of a region has one with each of
-//! its agents, also after a take-over.
+//! **Assumptions.** Each agent keeps a session with every region. A region's coordinator therefore has a session with
+//! each of the region's agents, even after a takeover.
 //!
-//! **Caveats.** Grace is measured by this server's wall clock; a jump of it makes a break count early or late, once.
+//! **Caveats.** The grace period uses this server's wall clock. A clock jump makes one disconnect count too early or
+//! too late.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,46 +23,46 @@ use hanse_api::kinds::{CLUSTERS, REGIONS};
 use hanse_api::resources::{Cluster, ClusterStatus, Region};
 use hanse_state::objects::Op;
 
-use crate::address::Address;
-use crate::conditions::{self, Observed};
+use crate::address::ObjectRef;
+use crate::conditions::{self, ObservedCondition};
 use crate::error::StepError;
 use crate::observation::OBSERVATIONS;
-use crate::reconciler::{Plan, Progress, Reconciler, StepCtx};
+use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome};
 use crate::scope::Scope;
-use crate::view::{Change, Item, View};
+use crate::view::{Cache, CachedObject, Change};
 
-/// How long an agent may be without a session before its cluster counts as offline.
-pub const GRACE: Duration = Duration::from_secs(10);
-/// Condition of a cluster: its agent is connected.
+/// Time that an agent may be without a session before its cluster counts as offline.
+pub const OFFLINE_GRACE: Duration = Duration::from_secs(10);
+/// Cluster condition: the agent is connected.
 pub const AGENT_CONNECTED: &str = "AgentConnected";
-/// Its reason when the agent was revoked.
+/// Reason of that condition when the agent was revoked.
 pub const AGENT_REVOKED: &str = "AgentRevoked";
-/// Condition of a region: a server coordinates it.
+/// Region condition: a server coordinates the region.
 pub const COORDINATED: &str = "Coordinated";
-/// Condition of a region: its agents are connected.
+/// Region condition: all agents of the region are connected.
 pub const AGENTS_CONNECTED: &str = "AgentsConnected";
 
-/// Health of the clusters of one scope, and its region's status.
+/// Reconciler for the status of one scope's clusters and region.
 #[derive(Debug)]
 pub struct AgentHealth {
-    /// Whose clusters.
+    /// Scope whose clusters are reconciled.
     pub scope: Scope,
-    /// This server.
+    /// Name of this server.
     pub server: String,
-    /// Fencing token of its lease.
+    /// Fencing token of the scope's lease.
     pub token: i64,
 }
 
-/// What health is about.
+/// Work queue key: the object whose status is reconciled.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum HealthKey {
     /// A connected cluster.
     Cluster(String),
     /// A region.
     Region(String),
 }
 
-impl fmt::Display for Subject {
+impl fmt::Display for HealthKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cluster(name) => write!(f, "cluster {name}"),
@@ -67,35 +71,36 @@ impl fmt::Display for Subject {
     }
 }
 
-/// One effect: a new status.
+/// A step of the `agent_health` controller.
 #[derive(Debug)]
 pub enum Step {
-    /// Of a cluster, with the revision that the plan rests on.
+    /// Writes a cluster's status, given the revision that the plan is based on.
     Cluster(Box<Cluster>, i64),
-    /// Of a region, with the revision that the plan rests on.
+    /// Writes a region's status, given the revision that the plan is based on.
     Region(Box<Region>, i64),
-    /// Remove what was observed of a cluster that is gone, at this revision.
-    Forget(String, i64),
+    /// Deletes the observation of a removed cluster, given its revision.
+    DeleteObservation(String, i64),
 }
 
 #[async_trait]
 impl Reconciler for AgentHealth {
-    type Key = Subject;
+    type Key = HealthKey;
     type Step = Step;
 
     const NAME: &'static str = "agent_health";
 
-    fn wakes_on(&self, view: &View, change: &Change) -> Vec<Subject> {
-        let region = || self.scope.region().map(|r| Subject::Region(r.to_owned()));
+    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<HealthKey> {
+        let region = || self.scope.region().map(|r| HealthKey::Region(r.to_owned()));
         match change {
-            Change::Cluster(cluster) | Change::Presence(cluster) => {
-                let ours = view.scope_of_cluster(cluster) == self.scope;
-                ours.then(|| Subject::Cluster(cluster.clone()))
+            Change::Cluster(cluster) | Change::SessionState(cluster) => {
+                let in_scope = cache.scope_of_cluster(cluster) == self.scope;
+                in_scope
+                    .then(|| HealthKey::Cluster(cluster.clone()))
                     .into_iter()
                     .chain(region())
                     .collect()
             }
-            Change::Region(_) => self.keys(view),
+            Change::Region(_) => self.keys(cache),
             Change::Server(_) => region().into_iter().collect(),
             Change::Project(_)
             | Change::Tenant(_)
@@ -107,43 +112,45 @@ impl Reconciler for AgentHealth {
         }
     }
 
-    fn keys(&self, view: &View) -> Vec<Subject> {
-        let clusters = self.clusters(view).map(|c| Subject::Cluster(c.to_owned()));
-        let gone = view.observations.iter().map(|(a, _)| a.name.as_str());
-        let gone = gone.filter(|c| view.clusters.named(c).is_none() && self.scope == Scope::Fleet);
-        let clusters = clusters.chain(gone.map(|c| Subject::Cluster(c.to_owned())));
+    fn keys(&self, cache: &Cache) -> Vec<HealthKey> {
+        let clusters = self.clusters(cache).map(|c| HealthKey::Cluster(c.to_owned()));
+        let orphaned = cache.observations.iter().map(|(a, _)| a.name.as_str());
+        let orphaned = orphaned.filter(|c| cache.clusters.get_by_name(c).is_none() && self.scope == Scope::Fleet);
+        let clusters = clusters.chain(orphaned.map(|c| HealthKey::Cluster(c.to_owned())));
         clusters
-            .chain(self.scope.region().map(|r| Subject::Region(r.to_owned())))
+            .chain(self.scope.region().map(|r| HealthKey::Region(r.to_owned())))
             .collect()
     }
 
-    fn plan(&self, view: &View, key: &Subject, now: Timestamp) -> Plan<Step> {
+    fn plan(&self, cache: &Cache, key: &HealthKey, now: Timestamp) -> Plan<Step> {
         match key {
-            Subject::Cluster(name) if view.scope_of_cluster(name) == self.scope => match view.clusters.named(name) {
-                Some(cluster) => plan_cluster(view, cluster, now),
-                None => forget(view, name),
-            },
-            Subject::Region(name) if self.scope.region() == Some(name) => view
+            HealthKey::Cluster(name) if cache.scope_of_cluster(name) == self.scope => {
+                match cache.clusters.get_by_name(name) {
+                    Some(cluster) => plan_cluster(cache, cluster, now),
+                    None => plan_orphaned_observation(cache, name),
+                }
+            }
+            HealthKey::Region(name) if self.scope.region() == Some(name) => cache
                 .regions
-                .named(name)
-                .map_or(Plan::converged(), |region| self.plan_region(view, region, now)),
-            Subject::Cluster(_) | Subject::Region(_) => Plan::converged(),
+                .get_by_name(name)
+                .map_or(Plan::converged(), |region| self.plan_region(cache, region, now)),
+            HealthKey::Cluster(_) | HealthKey::Region(_) => Plan::converged(),
         }
     }
 
-    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<Progress, StepError> {
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match step {
-            Step::Forget(cluster, revision) => {
-                let key = Address::global(cluster).key(OBSERVATIONS);
+            Step::DeleteObservation(cluster, revision) => {
+                let key = ObjectRef::cluster_scoped(cluster).key(OBSERVATIONS);
                 let expected = *revision;
                 ctx.commit(vec![Op::Delete { key, expected }]).await
             }
             Step::Cluster(cluster, revision) => {
-                let key = Address::global(&cluster.metadata.name).key(CLUSTERS);
+                let key = ObjectRef::cluster_scoped(&cluster.metadata.name).key(CLUSTERS);
                 ctx.update(key, cluster.as_ref(), *revision).await
             }
             Step::Region(region, revision) => {
-                let key = Address::global(&region.metadata.name).key(REGIONS);
+                let key = ObjectRef::cluster_scoped(&region.metadata.name).key(REGIONS);
                 ctx.update(key, region.as_ref(), *revision).await
             }
         }
@@ -151,44 +158,48 @@ impl Reconciler for AgentHealth {
 }
 
 impl AgentHealth {
-    fn clusters<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a str> {
-        view.clusters
+    fn clusters<'a>(&'a self, cache: &'a Cache) -> impl Iterator<Item = &'a str> {
+        cache
+            .clusters
             .iter()
             .map(|(a, _)| a.name.as_str())
-            .filter(|name| view.scope_of_cluster(name) == self.scope)
+            .filter(|name| cache.scope_of_cluster(name) == self.scope)
     }
 
-    fn plan_region(&self, view: &View, region: &Item<Region>, now: Timestamp) -> Plan<Step> {
+    fn plan_region(&self, cache: &Cache, region: &CachedObject<Region>, now: Timestamp) -> Plan<Step> {
         let mut changed = region.object.as_ref().clone();
         let name = &region.object.metadata.name;
         changed.status.coordinator.clone_from(&self.server);
         changed.status.coordinator_epoch = self.token;
-        let coordinated = match view.region_of_server(&self.server) {
+        let coordinated = match cache.region_of_server(&self.server) {
             Some(home) if home != name => {
                 let message = format!(
-                    "server {} of region {home} took it over; no server of {name} renewed",
+                    "server {} of region {home} took over, because no server of {name} renewed the lease",
                     self.server
                 );
-                Observed::yes(COORDINATED, "TakenOver", message)
+                ObservedCondition::yes(COORDINATED, "TakenOver", message)
             }
-            Some(_) | None => Observed::yes(
+            Some(_) | None => ObservedCondition::yes(
                 COORDINATED,
                 "OwnServer",
-                format!("server {} coordinates it", self.server),
+                format!("server {} coordinates this region", self.server),
             ),
         };
-        let total = self.clusters(view).count();
-        let lost: Vec<&str> = self
-            .clusters(view)
+        let total = self.clusters(cache).count();
+        let offline: Vec<&str> = self
+            .clusters(cache)
             .filter(|c| {
-                view.clusters
-                    .named(c)
+                cache
+                    .clusters
+                    .get_by_name(c)
                     .is_none_or(|cluster| !cluster.object.status.online)
             })
             .collect();
-        let agents = match (total, lost.is_empty()) {
-            (0, _) => Observed::unknown(AGENTS_CONNECTED, "NoClusters", "no cluster of this region is connected"),
-            (_, true) => Observed::yes(
+        let agents = match (total, offline.is_empty()) {
+            (0, _) => {
+                ObservedCondition::unknown(AGENTS_CONNECTED, "NoClusters", "this region has no connected clusters")
+            }
+            (_, true) => ObservedCondition::yes(
                 AGENTS_CONNECTED,
                 "AllConnected",
                 "every agent of this region is connected",
@@ -196,9 +207,9 @@ impl AgentHealth {
             (_, false) => {
                 let message = format!(
                     "not connected: {}; start them or restore their network",
-                    lost.join(", ")
+                    offline.join(", ")
                 );
-                Observed::no(AGENTS_CONNECTED, "AgentsOffline", message)
+                ObservedCondition::no(AGENTS_CONNECTED, "AgentsOffline", message)
             }
         };
         for observed in [coordinated, agents] {
@@ -219,23 +230,23 @@ impl AgentHealth {
     }
 }
 
-fn plan_cluster(view: &View, cluster: &Item<Cluster>, now: Timestamp) -> Plan<Step> {
+fn plan_cluster(cache: &Cache, cluster: &CachedObject<Cluster>, now: Timestamp) -> Plan<Step> {
     let name = &cluster.object.metadata.name;
-    let presence = view.presence(name);
-    // Before any agent was there, the remedy is the same, and nothing was taken away.
-    let revoked = view.is_revoked(name) && !cluster.object.status.phase.is_empty();
+    let presence = cache.session_state(name);
+    // If no agent has ever connected, nothing was revoked from the user's point of view, and the remedy is the same.
+    let revoked = cache.is_revoked(name) && !cluster.object.status.phase.is_empty();
     let connected = presence.connected && !revoked;
-    let lost_at = presence.since.plus(GRACE);
+    let lost_at = presence.since.plus(OFFLINE_GRACE);
     if !connected && !revoked && now < lost_at {
-        return Plan::look_again(lost_at);
+        return Plan::requeue(lost_at);
     }
     let mut changed = cluster.object.as_ref().clone();
     let generation = changed.metadata.generation;
     let status = &mut changed.status;
     let observed = if revoked {
-        Observed::no(AGENT_CONNECTED, AGENT_REVOKED, revoked_text(name))
+        ObservedCondition::no(AGENT_CONNECTED, AGENT_REVOKED, revoked_message(name))
     } else {
-        observe(name, connected, status)
+        connection_condition(name, connected, status)
     };
     status.online = connected;
     if connected {
@@ -256,36 +267,40 @@ fn plan_cluster(view: &View, cluster: &Item<Cluster>, now: Timestamp) -> Plan<St
     let reason = match (connected, revoked) {
         (true, _) => "its agent is connected",
         (false, true) => "its agent was revoked",
-        (false, false) => "its agent is gone",
+        (false, false) => "its agent is disconnected",
     };
     Plan::one(reason, Step::Cluster(Box::new(changed), cluster.revision))
 }
 
-/// What happened, and what to do.
-fn revoked_text(cluster: &str) -> String {
+/// Returns the status message of a cluster whose agent was revoked.
+fn revoked_message(cluster: &str) -> String {
     format!(
-        "the agent of cluster {cluster} was revoked; `hanse agent token create --cluster {cluster}` makes a token with which it may come back"
+        "the agent of cluster {cluster} was revoked; create a token for a new enrolment with `hanse agent token \
+         create --cluster {cluster}`"
     )
 }
 
-fn forget(view: &View, cluster: &str) -> Plan<Step> {
-    let unreadable = view.clusters.is_unreadable(&Address::global(cluster));
-    match view.observations.named(cluster).filter(|_| !unreadable) {
-        Some(old) => Plan::one("its cluster is gone", Step::Forget(cluster.to_owned(), old.revision)),
+fn plan_orphaned_observation(cache: &Cache, cluster: &str) -> Plan<Step> {
+    let unreadable = cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(cluster));
+    match cache.observations.get_by_name(cluster).filter(|_| !unreadable) {
+        Some(old) => Plan::one(
+            "its cluster was deleted",
+            Step::DeleteObservation(cluster.to_owned(), old.revision),
+        ),
         None => Plan::converged(),
     }
 }
 
-fn observe(name: &str, connected: bool, before: &ClusterStatus) -> Observed {
+fn connection_condition(name: &str, connected: bool, before: &ClusterStatus) -> ObservedCondition {
     if connected {
-        return Observed::yes(AGENT_CONNECTED, "Connected", "its agent is connected");
+        return ObservedCondition::yes(AGENT_CONNECTED, "Connected", "the agent is connected");
     }
     if before.phase.is_empty() {
         let message = format!("no agent of cluster {name} has connected yet; enrol one and start it");
-        return Observed::no(AGENT_CONNECTED, "NoAgentYet", message);
+        return ObservedCondition::no(AGENT_CONNECTED, "NoAgentYet", message);
     }
     let message = format!("the agent of cluster {name} is not connected; start it or restore its network");
-    Observed::no(AGENT_CONNECTED, "AgentOffline", message)
+    ObservedCondition::no(AGENT_CONNECTED, "AgentOffline", message)
 }
 
 #[cfg(test)]
@@ -305,52 +320,52 @@ mod tests {
     }
 
     fn cluster_status(fixture: &Fixture, now: Timestamp) -> Result<ClusterStatus, Option<Timestamp>> {
-        let plan = health("eu", "eu-1").plan(&fixture.view, &Subject::Cluster("eu".into()), now);
+        let plan = health("eu", "eu-1").plan(&fixture.cache, &HealthKey::Cluster("eu".into()), now);
         match plan.steps.into_iter().next().map(|p| p.step) {
             Some(Step::Cluster(cluster, _)) => Ok(cluster.status.clone()),
             Some(other) => panic!("{other:?}"),
-            None => Err(plan.wake_at),
+            None => Err(plan.requeue_at),
         }
     }
 
     #[test]
-    fn a_lost_agent_counts_after_grace_and_is_back_at_once() {
+    fn lost_agent_is_offline_after_grace_and_online_on_reconnect() {
         let mut fixture = Fixture::new();
         assert_eq!(
             cluster_status(&fixture, START),
-            Err(Some(START.plus(GRACE))),
+            Err(Some(START.plus(OFFLINE_GRACE))),
             "just started: wait and see"
         );
-        let lost = cluster_status(&fixture, START.plus(GRACE)).unwrap();
+        let offline = cluster_status(&fixture, START.plus(OFFLINE_GRACE)).unwrap();
         assert_eq!(
-            (lost.online, lost.phase.as_str(), lost.reason.as_str()),
+            (offline.online, offline.phase.as_str(), offline.reason.as_str()),
             (false, "Failed", "AgentOffline")
         );
-        let later = START.plus(GRACE * 2);
-        fixture.view.set_sessions(&BTreeSet::from(["eu".to_owned()]), later);
+        let later = START.plus(OFFLINE_GRACE * 2);
+        fixture.cache.set_sessions(&BTreeSet::from(["eu".to_owned()]), later);
         let back = cluster_status(&fixture, later).unwrap();
         assert_eq!(
             (back.online, back.phase.as_str(), back.reason.as_str()),
             (true, "Initialized", "")
         );
         fixture.cluster_with("eu", "eu", |_, status| *status = back);
-        assert_eq!(cluster_status(&fixture, later), Err(None), "said once");
-        fixture.view.set_sessions(&BTreeSet::new(), later);
-        assert_eq!(cluster_status(&fixture, later), Err(Some(later.plus(GRACE))));
+        assert_eq!(cluster_status(&fixture, later), Err(None), "the status is written once");
+        fixture.cache.set_sessions(&BTreeSet::new(), later);
+        assert_eq!(cluster_status(&fixture, later), Err(Some(later.plus(OFFLINE_GRACE))));
     }
 
     #[test]
-    fn a_revoked_agent_is_gone_at_once_and_the_remedy_is_said() {
+    fn revoked_agent_is_offline_immediately_with_a_remedy() {
         let mut fixture = Fixture::new();
-        let known = |fixture: &mut Fixture, key: Option<&str>| {
+        let set_agent_key = |fixture: &mut Fixture, key: Option<&str>| {
             let object = agent_key(None, "eu", key.map(str::to_owned), START);
-            fixture.put(AGENT_KEYS, &Address::global("eu"), &object);
+            fixture.put(AGENT_KEYS, &ObjectRef::cluster_scoped("eu"), &object);
         };
-        // Its session may last for a moment longer.
-        fixture.view.set_sessions(&BTreeSet::from(["eu".to_owned()]), START);
-        known(&mut fixture, Some("a"));
+        // The session may outlast the revocation briefly.
+        fixture.cache.set_sessions(&BTreeSet::from(["eu".to_owned()]), START);
+        set_agent_key(&mut fixture, Some("a"));
         assert!(cluster_status(&fixture, START).unwrap().online);
-        known(&mut fixture, None);
+        set_agent_key(&mut fixture, None);
         let revoked = cluster_status(&fixture, START).unwrap();
         assert_eq!((revoked.online, revoked.reason.as_str()), (false, AGENT_REVOKED));
         assert!(
@@ -359,32 +374,32 @@ mod tests {
             revoked.message
         );
         fixture.cluster_with("eu", "eu", |_, status| *status = revoked);
-        assert_eq!(cluster_status(&fixture, START), Err(None), "said once");
-        known(&mut fixture, Some("b"));
+        assert_eq!(cluster_status(&fixture, START), Err(None), "the status is written once");
+        set_agent_key(&mut fixture, Some("b"));
         assert!(cluster_status(&fixture, START).unwrap().online);
         let mut fixture = Fixture::new();
         fixture.cluster_with("eu", "eu", |_, _| {});
-        known(&mut fixture, None);
+        set_agent_key(&mut fixture, None);
         assert_eq!(
-            cluster_status(&fixture, START.plus(GRACE)).unwrap().reason,
+            cluster_status(&fixture, START.plus(OFFLINE_GRACE)).unwrap().reason,
             "NoAgentYet"
         );
     }
 
     #[test]
-    fn a_cluster_without_any_agent_yet_says_what_to_do() {
+    fn cluster_without_an_agent_has_a_remedy() {
         let mut fixture = Fixture::new();
         fixture.cluster_with("eu", "eu", |_, _| {});
-        let status = cluster_status(&fixture, START.plus(GRACE)).unwrap();
+        let status = cluster_status(&fixture, START.plus(OFFLINE_GRACE)).unwrap();
         assert_eq!((status.phase.as_str(), status.reason.as_str()), ("", "NoAgentYet"));
         assert!(status.message.contains("enrol one"), "{}", status.message);
     }
 
     #[test]
-    fn the_region_names_its_coordinator_and_says_when_it_is_a_stand_in() {
+    fn region_status_names_its_coordinator_and_any_takeover() {
         let mut fixture = Fixture::new();
         for (server, reason) in [("eu-1", "OwnServer"), ("us-1", "TakenOver")] {
-            let plan = health("eu", server).plan(&fixture.view, &Subject::Region("eu".into()), START);
+            let plan = health("eu", server).plan(&fixture.cache, &HealthKey::Region("eu".into()), START);
             let Some(Step::Region(region, _)) = plan.steps.into_iter().next().map(|p| p.step) else {
                 panic!()
             };
@@ -393,10 +408,10 @@ mod tests {
                 (server, 42)
             );
             assert_eq!(region.status.conditions[0].reason, reason);
-            fixture.put(REGIONS, &Address::global("eu"), region.as_ref());
+            fixture.put(REGIONS, &ObjectRef::cluster_scoped("eu"), region.as_ref());
             assert!(
                 health("eu", server)
-                    .plan(&fixture.view, &Subject::Region("eu".into()), START)
+                    .plan(&fixture.cache, &HealthKey::Region("eu".into()), START)
                     .steps
                     .is_empty()
             );
@@ -404,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_observed_of_a_removed_cluster_is_forgotten_by_the_fleet() {
+    fn fleet_deletes_the_observation_of_a_removed_cluster() {
         let mut fixture = Fixture::new();
         fixture.observed("eu", 1, &[]);
         let fleet = AgentHealth {
@@ -412,11 +427,11 @@ mod tests {
             server: "eu-1".into(),
             token: 1,
         };
-        assert!(fleet.keys(&fixture.view).is_empty());
-        fixture.view.delete(CLUSTERS, &Address::global("eu"), 900);
-        let keys = fleet.keys(&fixture.view);
-        assert_eq!(keys, [Subject::Cluster("eu".into())]);
-        let plan = fleet.plan(&fixture.view, &keys[0], START);
-        assert!(matches!(&plan.steps[..], [p] if matches!(p.step, Step::Forget(..))));
+        assert!(fleet.keys(&fixture.cache).is_empty());
+        fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped("eu"), 900);
+        let keys = fleet.keys(&fixture.cache);
+        assert_eq!(keys, [HealthKey::Cluster("eu".into())]);
+        let plan = fleet.plan(&fixture.cache, &keys[0], START);
+        assert!(matches!(&plan.steps[..], [p] if matches!(p.step, Step::DeleteObservation(..))));
     }
 }

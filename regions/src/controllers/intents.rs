@@ -1,18 +1,20 @@
-//! `intents`: compiles what each connected cluster's agent shall run.
+//! The `intents` controller: compiles the desired state of each connected cluster.
 //!
-//! **Flow.** The Intent of a cluster names every tenant whose TenantStore names that cluster and whose tenant cluster
-//! is not being deleted. It holds no secret; [`crate::deliver`] adds keys when it is sent. A cluster without tenants
-//! has an empty intent: an agent must be told that it shall run nothing. Each tenant comes with the roles that its access
-//! rules name, and the cluster with those that ClusterAccesses give in itself; ClusterRoleTemplates of these names that are no
-//! management roles say what they hold.
+//! **Flow.** A cluster's intent lists every tenant whose `TenantStore` names that cluster and that is not being
+//! deleted. It contains no secrets: [`crate::deliver`] adds the keys when sending it. A cluster without tenants has an
+//! empty intent, because its agent must learn that it should run nothing.
 //!
-//! **Guarantees.** Written only when its content changes. The epoch is the highest fencing token that ever wrote it, so
-//! it never falls, also when a cluster moves to a region whose lease is older.
+//! Each tenant lists the roles that its access rules name, and the cluster lists those that `ClusterAccess` objects
+//! grant on it. The rules of these roles come from the `ClusterRoleTemplate` objects of the same names, except for
+//! management roles.
 //!
-//! **Assumptions.** A TenantStore exists only for a tenant cluster that has the finalizer `hanse.dev/tenant`.
+//! **Guarantees.** An intent is written only when its content changes. Its epoch is the highest fencing token that has
+//! written it, so it never decreases, even if the cluster moves to a region with an older lease.
 //!
-//! **Caveats.** While any tenant cluster or TenantStore is stored in a form that this version cannot read, no tenant is
-//! taken out of an intent: what cannot be read must not be stopped. A role that cannot be read stays as it was last told.
+//! **Assumptions.** A `TenantStore` exists only for a tenant cluster that has the `hanse.dev/tenant` finalizer.
+//!
+//! **Caveats.** While this version cannot decode some tenant cluster or `TenantStore`, tenants that may be affected
+//! stay in the intent, so that they are not stopped. A role that cannot be decoded keeps its previous definition.
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -21,99 +23,101 @@ use hanse_api::kinds::INTENTS;
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::internal::IntentSpec;
-use hanse_api::resources::virtual_cluster_instance::{SIMULATED_NODES_DEFAULT, simulated_gpus, simulated_nodes};
+use hanse_api::resources::virtual_cluster_instance::{DEFAULT_SIMULATED_NODES, simulated_gpus, simulated_nodes};
 use hanse_api::resources::{ClusterRoleTemplate, IntentObject, TenantStore, VirtualClusterInstance};
 use hanse_state::objects::Op;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::address::Address;
+use crate::address::ObjectRef;
 use crate::error::StepError;
-use crate::reconciler::{Plan, Progress, Reconciler, StepCtx, encode};
+use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome, encode};
 use crate::scope::Scope;
-use crate::view::{Change, View};
+use crate::view::{Cache, Change};
 
-/// Compiles intents of the clusters of one scope.
+/// Reconciler that compiles the intents of one scope's clusters.
 #[derive(Debug)]
-pub struct Intents {
-    /// Whose clusters.
+pub struct IntentCompiler {
+    /// Scope whose clusters are reconciled.
     pub scope: Scope,
 }
 
-/// One effect: the intent of a cluster.
+/// A step of the `intents` controller.
 #[derive(Debug)]
 pub enum Step {
-    /// Store it. The epoch in it is the lowest allowed; the step raises it to the token of its own lease.
+    /// Stores an intent. The step raises its epoch to the fencing token of the lease, if that is higher.
     Write {
-        /// The cluster.
+        /// Name of the cluster.
         cluster: String,
         /// The intent.
         intent: Box<IntentObject>,
-        /// Revision of the one that it replaces; 0 when there is none.
+        /// Revision of the intent being replaced, or 0 if there is none.
         revision: i64,
     },
-    /// Remove that of a cluster that is gone.
+    /// Deletes the intent of a removed cluster.
     Remove {
-        /// The cluster.
+        /// Name of the cluster.
         cluster: String,
-        /// Its revision.
+        /// Revision of the intent.
         revision: i64,
     },
 }
 
 #[async_trait]
-impl Reconciler for Intents {
+impl Reconciler for IntentCompiler {
     type Key = String;
     type Step = Step;
 
     const NAME: &'static str = "intents";
 
-    fn wakes_on(&self, view: &View, change: &Change) -> Vec<String> {
+    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<String> {
         let clusters = match change {
             Change::Cluster(cluster) | Change::Intent(cluster) => vec![cluster.clone()],
             Change::Store(_, clusters) => clusters.clone(),
-            Change::Tenant(address) => view
+            Change::Tenant(object_ref) => cache
                 .stores
-                .get(address)
+                .get(object_ref)
                 .map(|store| store.object.spec.cluster.clone())
                 .into_iter()
                 .collect(),
-            Change::Region(_) | Change::Role(_) => return self.keys(view),
+            Change::Region(_) | Change::Role(_) => return self.keys(cache),
             Change::Project(_)
             | Change::Server(_)
             | Change::Lease(_)
             | Change::Observation(_)
-            | Change::Presence(_) => Vec::new(),
+            | Change::SessionState(_) => Vec::new(),
         };
         clusters
             .into_iter()
-            .filter(|cluster| view.scope_of_cluster(cluster) == self.scope)
+            .filter(|cluster| cache.scope_of_cluster(cluster) == self.scope)
             .collect()
     }
 
-    fn keys(&self, view: &View) -> Vec<String> {
-        let mut names: Vec<String> = view
+    fn keys(&self, cache: &Cache) -> Vec<String> {
+        let mut names: Vec<String> = cache
             .clusters
             .iter()
             .map(|(a, _)| a)
-            .chain(view.intents.iter().map(|(a, _)| a))
+            .chain(cache.intents.iter().map(|(a, _)| a))
             .map(|a| a.name.clone())
             .collect();
         names.sort();
         names.dedup();
-        names.retain(|cluster| view.scope_of_cluster(cluster) == self.scope);
+        names.retain(|cluster| cache.scope_of_cluster(cluster) == self.scope);
         names
     }
 
-    fn plan(&self, view: &View, key: &String, now: Timestamp) -> Plan<Step> {
-        if view.scope_of_cluster(key) != self.scope || view.intents.is_unreadable(&Address::global(key)) {
+    fn plan(&self, cache: &Cache, key: &String, now: Timestamp) -> Plan<Step> {
+        if cache.scope_of_cluster(key) != self.scope || cache.intents.is_unreadable(&ObjectRef::cluster_scoped(key)) {
             return Plan::converged();
         }
-        let stored = view.intents.named(key);
-        if view.clusters.named(key).is_none() {
+        let stored = cache.intents.get_by_name(key);
+        if cache.clusters.get_by_name(key).is_none() {
             return match stored {
-                Some(old) if view.tenants_on(key) == 0 && !view.clusters.is_unreadable(&Address::global(key)) => {
+                Some(old)
+                    if cache.tenants_on(key) == 0 && !cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(key)) =>
+                {
                     Plan::one(
-                        "its cluster is gone",
+                        "its cluster was deleted",
                         Step::Remove {
                             cluster: key.clone(),
                             revision: old.revision,
@@ -123,11 +127,11 @@ impl Reconciler for Intents {
                 Some(_) | None => Plan::converged(),
             };
         }
-        let nothing = IntentSpec::default();
-        let before = stored.map_or(&nothing, |item| &item.object.spec);
-        let tenants = desired(view, key, &before.tenants);
-        let own_roles = own_roles(view, key, &before.own_roles);
-        let roles = definitions(view, (&tenants, &own_roles), &before.roles);
+        let empty = IntentSpec::default();
+        let before = stored.map_or(&empty, |item| &item.object.spec);
+        let tenants = desired_tenants(cache, key, &before.tenants);
+        let own_roles = cluster_roles(cache, key, &before.own_roles);
+        let roles = role_definitions(cache, (&tenants, &own_roles), &before.roles);
         let Some(old) = stored else {
             let spec = IntentSpec {
                 epoch: 0,
@@ -137,7 +141,7 @@ impl Reconciler for Intents {
             };
             let intent = Box::new(new_intent(key, spec, now));
             return Plan::one(
-                "its cluster has none yet",
+                "its cluster has no intent yet",
                 Step::Write {
                     cluster: key.clone(),
                     intent,
@@ -164,8 +168,8 @@ impl Reconciler for Intents {
         )
     }
 
-    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<Progress, StepError> {
-        let key = |cluster: &str| Address::global(cluster).key(INTENTS);
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let key = |cluster: &str| ObjectRef::cluster_scoped(cluster).key(INTENTS);
         match step {
             Step::Write {
                 cluster,
@@ -196,88 +200,98 @@ impl Reconciler for Intents {
     }
 }
 
-/// What `cluster` shall run, by tenant id. `before` is what it was last told.
-fn desired(view: &View, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
-    let mut tenants: Vec<TenantIntent> = view
+/// Returns the tenants that `cluster` should run, sorted by ID. `before` is the previous intent's list.
+fn desired_tenants(cache: &Cache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
+    let mut tenants: Vec<TenantIntent> = cache
         .hosted_by(cluster)
-        .filter_map(|(address, store)| {
-            let tenant = view.tenants.get(address)?;
-            wanted(&tenant.object, &store.object).then(|| tenant_intent(address, &tenant.object, &store.object))
+        .filter_map(|(object_ref, store)| {
+            let tenant = cache.tenants.get(object_ref)?;
+            should_run(&tenant.object, &store.object).then(|| tenant_intent(object_ref, &tenant.object, &store.object))
         })
         .collect();
-    if view.tenants.has_unreadable() || view.stores.has_unreadable() {
-        let unread = before.iter().filter(|old| !knows(view, old)).cloned();
-        let named: Vec<TenantIntent> = unread
+    if cache.tenants.has_unreadable() || cache.stores.has_unreadable() {
+        let unknown = before.iter().filter(|old| !is_tenant_known(cache, old)).cloned();
+        let carried_over: Vec<TenantIntent> = unknown
             .filter(|old| !tenants.iter().any(|t| t.tenant == old.tenant))
             .collect();
-        tenants.extend(named);
+        tenants.extend(carried_over);
     }
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     tenants
 }
 
-/// Roles that ClusterAccesses give in `cluster` itself. While one cannot be read, none is taken away.
-fn own_roles(view: &View, cluster: &str, before: &BTreeSet<String>) -> BTreeSet<String> {
-    let all = view.accesses.iter().map(|(_, item)| item.object.as_ref());
-    let here = all.filter(|access| access.metadata.deletion_timestamp.is_none() && access.spec.is_about(cluster));
-    let mut roles: BTreeSet<String> = here.flat_map(|access| access.spec.roles()).collect();
-    if view.accesses.has_unreadable() {
+/// Returns the roles that `ClusterAccess` objects grant on `cluster` itself. While one of them cannot be decoded, no
+/// role is removed.
+fn cluster_roles(cache: &Cache, cluster: &str, before: &BTreeSet<String>) -> BTreeSet<String> {
+    let all = cache.accesses.iter().map(|(_, item)| item.object.as_ref());
+    let applicable =
+        all.filter(|access| access.metadata.deletion_timestamp.is_none() && access.spec.applies_to(cluster));
+    let mut roles: BTreeSet<String> = applicable.flat_map(|access| access.spec.roles()).collect();
+    if cache.accesses.has_unreadable() {
         roles.extend(before.iter().cloned());
     }
     roles
 }
 
-/// What administrators say that the roles hold which tenants and the cluster itself name. Management roles are about the management API: they are
-/// nothing inside tenants. `before` is what was last told.
-fn definitions(
-    view: &View,
+/// Returns the definitions of the roles that the tenants and the cluster refer to. `before` has the previous
+/// definitions.
+///
+/// Management roles are excluded, because they apply only to the management API.
+fn role_definitions(
+    cache: &Cache,
     (tenants, own): (&[TenantIntent], &BTreeSet<String>),
     before: &BTreeMap<String, TenantRole>,
 ) -> BTreeMap<String, TenantRole> {
-    let named: BTreeSet<&String> = tenants.iter().flat_map(|tenant| &tenant.roles).chain(own).collect();
-    if named.is_empty() {
+    let referenced: BTreeSet<&String> = tenants.iter().flat_map(|tenant| &tenant.roles).chain(own).collect();
+    if referenced.is_empty() {
         return BTreeMap::new();
     }
-    let all = view.roles.iter().map(|(_, item)| item.object.as_ref());
+    let all = cache.roles.iter().map(|(_, item)| item.object.as_ref());
     let all: Vec<&ClusterRoleTemplate> = all
         .filter(|role| !role.spec.management && role.metadata.deletion_timestamp.is_none())
         .collect();
     let defined = |name: &String| {
-        if view.roles.is_unreadable(&Address::global(name)) {
+        if cache.roles.is_unreadable(&ObjectRef::cluster_scoped(name)) {
             return before.get(name).cloned();
         }
         let role = all.iter().find(|role| role.metadata.name == *name)?;
         Some(TenantRole {
             labels: role.spec.cluster_role_template.labels(),
-            rules: role.spec.rules_among(&all),
+            rules: role.spec.effective_rules(&all),
         })
     };
-    let found = named.into_iter().map(|name| (name.clone(), defined(name)));
+    let found = referenced.into_iter().map(|name| (name.clone(), defined(name)));
     found.filter_map(|(name, role)| Some((name, role?))).collect()
 }
 
-/// Whether the view can say what became of the tenant in `old`.
-fn knows(view: &View, old: &TenantIntent) -> bool {
-    view.host_of(&old.tenant).is_some_and(|store| {
+/// Returns true if the cache has the current state of the tenant in `old`.
+fn is_tenant_known(cache: &Cache, old: &TenantIntent) -> bool {
+    cache.host_of(&old.tenant).is_some_and(|store| {
         let meta = &store.object.metadata;
-        let address = Address::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone());
-        !view.tenants.is_unreadable(&address)
+        let object_ref = ObjectRef::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone());
+        !cache.tenants.is_unreadable(&object_ref)
     })
 }
 
-fn wanted(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
+fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
     tenant.metadata.deletion_timestamp.is_none() && tenant.metadata.uid == store.spec.tenant
 }
 
-/// What an agent is told of one tenant. An annotation that makes no sense counts as absent; the tenant's condition
-/// says so.
-pub(crate) fn tenant_intent(address: &Address, tenant: &VirtualClusterInstance, store: &TenantStore) -> TenantIntent {
+/// Builds the intent of one tenant. An invalid annotation is treated as absent, and a condition of the tenant cluster
+/// reports it.
+pub(crate) fn tenant_intent(
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> TenantIntent {
     TenantIntent {
         tenant: store.spec.tenant.clone(),
-        project: project_of_namespace(&address.namespace).unwrap_or_default().to_owned(),
-        name: address.name.clone(),
+        project: project_of_namespace(&object_ref.namespace)
+            .unwrap_or_default()
+            .to_owned(),
+        name: object_ref.name.clone(),
         epoch: store.spec.epoch,
-        simulated_nodes: simulated_nodes(&tenant.metadata).unwrap_or(SIMULATED_NODES_DEFAULT),
+        simulated_nodes: simulated_nodes(&tenant.metadata).unwrap_or(DEFAULT_SIMULATED_NODES),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
         roles: tenant.spec.custom_roles(),
         pki: None,
@@ -302,18 +316,18 @@ fn new_intent(cluster: &str, spec: IntentSpec, now: Timestamp) -> IntentObject {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Fixture, START, at, vci};
-    use crate::view::Raw;
+    use crate::testing::{Fixture, START, tenant_ref, vci};
+    use crate::view::RawObject;
     use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, CLUSTER_ROLE_TEMPLATES, VIRTUAL_CLUSTER_INSTANCES};
 
-    fn intents(region: &str) -> Intents {
-        Intents {
+    fn intents(region: &str) -> IntentCompiler {
+        IntentCompiler {
             scope: Scope::Region(region.into()),
         }
     }
 
     fn written(fixture: &Fixture, cluster: &str) -> Option<(Vec<String>, i64)> {
-        match &intents("eu").plan(&fixture.view, &cluster.to_owned(), START).steps[..] {
+        match &intents("eu").plan(&fixture.cache, &cluster.to_owned(), START).steps[..] {
             [] => None,
             [planned] => match &planned.step {
                 Step::Write { intent, revision, .. } => {
@@ -326,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn names_the_tenants_of_its_cluster_and_settles() {
+    fn intent_lists_the_clusters_tenants_and_converges() {
         let mut fixture = Fixture::new();
         assert_eq!(
             written(&fixture, "eu"),
@@ -351,19 +365,19 @@ mod tests {
             .insert(ANNOTATION_SIMULATED_NODES.into(), "9".into());
         fixture.tenant(&bigger);
         assert_eq!(written(&fixture, "eu"), Some((vec!["a".into(), "b".into()], revision)));
-        let mut going = vci("b");
-        going.metadata.deletion_timestamp = Some(START);
-        fixture.tenant(&going);
+        let mut deleting = vci("b");
+        deleting.metadata.deletion_timestamp = Some(START);
+        fixture.tenant(&deleting);
         assert_eq!(written(&fixture, "eu"), Some((vec!["a".into()], revision)));
     }
 
     fn template(fixture: &mut Fixture, name: &str, spec: serde_json::Value) {
         let role = serde_json::json!({ "metadata": { "name": name, "labels": { "to": "sum" } }, "spec": spec });
-        fixture.put(CLUSTER_ROLE_TEMPLATES, &Address::global(name), &role);
+        fixture.put(CLUSTER_ROLE_TEMPLATES, &ObjectRef::cluster_scoped(name), &role);
     }
 
     fn planned(fixture: &Fixture) -> Option<IntentSpec> {
-        let plan = intents("eu").plan(&fixture.view, &"eu".to_owned(), START);
+        let plan = intents("eu").plan(&fixture.cache, &"eu".to_owned(), START);
         plan.steps.into_iter().next().map(|planned| match planned.step {
             Step::Write { intent, .. } => intent.spec,
             other @ Step::Remove { .. } => panic!("{other:?}"),
@@ -386,19 +400,19 @@ mod tests {
             .store("a", "eu")
             .tenant(&vci("b"))
             .store("b", "eu");
-        let holds =
+        let role_with =
             |verb: &str| serde_json::json!({ "rules": [{ "verbs": [verb] }], "metadata": { "labels": { "x": "y" } } });
         template(
             &mut fixture,
             "deployer",
-            serde_json::json!({ "clusterRoleTemplate": holds("create") }),
+            serde_json::json!({ "clusterRoleTemplate": role_with("create") }),
         );
         template(
             &mut fixture,
             "unnamed",
-            serde_json::json!({ "clusterRoleTemplate": holds("list") }),
+            serde_json::json!({ "clusterRoleTemplate": role_with("list") }),
         );
-        let management = serde_json::json!({ "management": true, "clusterRoleTemplate": holds("escalate") });
+        let management = serde_json::json!({ "management": true, "clusterRoleTemplate": role_with("escalate") });
         template(&mut fixture, "auditor", management);
         let sum =
             serde_json::json!({ "aggregationRule": { "clusterRoleSelectors": [{ "matchLabels": { "to": "sum" } }] } });
@@ -408,7 +422,7 @@ mod tests {
         assert!(spec.tenants[1].roles.is_empty());
         assert!(
             spec.roles.keys().eq(["deployer", "sum"]),
-            "what is the tenant's own is not told"
+            "roles that the tenant defines itself are not sent"
         );
         assert_eq!(spec.roles["deployer"].labels["x"], "y");
         let verbs: Vec<_> = spec.roles["sum"]
@@ -417,32 +431,36 @@ mod tests {
             .map(|rule| rule.verbs[0].as_str())
             .collect();
         assert_eq!(verbs, ["create", "list"], "no rules of management roles");
-        // Told once, and anew when one changes; what cannot be read stays.
+        // The intent is written once, and again when a role changes. An undecodable role keeps its definition.
         let stored = |fixture: &mut Fixture, spec: IntentSpec| {
-            fixture.put(INTENTS, &Address::global("eu"), &new_intent("eu", spec, START));
+            fixture.put(
+                INTENTS,
+                &ObjectRef::cluster_scoped("eu"),
+                &new_intent("eu", spec, START),
+            );
         };
         stored(&mut fixture, spec.clone());
         assert_eq!(planned(&fixture), None);
-        let broken = Raw {
-            address: Address::global("deployer"),
+        let broken = RawObject {
+            object_ref: ObjectRef::cluster_scoped("deployer"),
             value: "{".into(),
             revision: 900,
         };
         assert_eq!(
-            fixture.view.put(CLUSTER_ROLE_TEMPLATES, &broken),
+            fixture.cache.put(CLUSTER_ROLE_TEMPLATES, &broken),
             Some(Change::Role("deployer".into()))
         );
         assert_eq!(planned(&fixture).unwrap().roles["deployer"], spec.roles["deployer"]);
         template(
             &mut fixture,
             "deployer",
-            serde_json::json!({ "clusterRoleTemplate": holds("get") }),
+            serde_json::json!({ "clusterRoleTemplate": role_with("get") }),
         );
         assert_eq!(planned(&fixture).unwrap().roles["deployer"].rules[0].verbs, ["get"]);
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_stopped() {
+    fn undecodable_tenant_stays_in_the_intent() {
         let mut fixture = Fixture::new();
         fixture
             .tenant(&vci("a"))
@@ -450,19 +468,19 @@ mod tests {
             .tenant(&vci("b"))
             .store("b", "eu");
         let revision = fixture.intent("eu", &["a", "b"]);
-        let broken = Raw {
-            address: at("b"),
+        let broken = RawObject {
+            object_ref: tenant_ref("b"),
             value: "{".into(),
             revision: revision + 1,
         };
-        fixture.view.put(VIRTUAL_CLUSTER_INSTANCES, &broken);
+        fixture.cache.put(VIRTUAL_CLUSTER_INSTANCES, &broken);
         assert_eq!(written(&fixture, "eu"), None);
         fixture.tenant(&vci("b"));
         assert_eq!(written(&fixture, "eu"), None);
     }
 
     #[test]
-    fn a_new_object_of_the_same_name_is_another_tenant() {
+    fn recreated_object_is_a_different_tenant() {
         let mut fixture = Fixture::new();
         let mut other = vci("a");
         other.metadata.uid = "uid-other".into();
@@ -471,21 +489,23 @@ mod tests {
     }
 
     #[test]
-    fn the_intent_of_a_cluster_that_is_gone_goes_after_its_tenants() {
+    fn intent_of_removed_cluster_is_deleted_after_its_tenants() {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("a")).store("a", "eu");
         fixture.intent("eu", &["a"]);
         fixture
-            .view
-            .delete(hanse_api::kinds::CLUSTERS, &Address::global("eu"), 900);
-        let fleet = Intents { scope: Scope::Fleet };
-        assert_eq!(fleet.keys(&fixture.view), ["eu"]);
-        assert!(fleet.plan(&fixture.view, &"eu".into(), START).steps.is_empty());
-        fixture.view.delete(hanse_api::kinds::TENANT_STORES, &at("a"), 901);
-        let steps = fleet.plan(&fixture.view, &"eu".into(), START).steps;
+            .cache
+            .delete(hanse_api::kinds::CLUSTERS, &ObjectRef::cluster_scoped("eu"), 900);
+        let fleet = IntentCompiler { scope: Scope::Fleet };
+        assert_eq!(fleet.keys(&fixture.cache), ["eu"]);
+        assert!(fleet.plan(&fixture.cache, &"eu".into(), START).steps.is_empty());
+        fixture
+            .cache
+            .delete(hanse_api::kinds::TENANT_STORES, &tenant_ref("a"), 901);
+        let steps = fleet.plan(&fixture.cache, &"eu".into(), START).steps;
         assert!(matches!(
             steps[..],
-            [crate::reconciler::Planned {
+            [crate::reconciler::PlannedStep {
                 step: Step::Remove { .. },
                 ..
             }]

@@ -1,4 +1,4 @@
-//! The controllers, one file each. [`crate::coordinator`] is the single list of which run under which lease.
+//! The reconcilers, one per file. [`crate::coordinator`] decides which of them run under which lease.
 
 pub mod agent_health;
 pub mod intents;
@@ -6,6 +6,6 @@ pub mod placement;
 pub mod tenant_lifecycle;
 
 pub use agent_health::AgentHealth;
-pub use intents::Intents;
+pub use intents::IntentCompiler;
 pub use placement::Placement;
 pub use tenant_lifecycle::TenantLifecycle;

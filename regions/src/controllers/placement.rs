@@ -1,18 +1,18 @@
-//! `placement`: gives each new tenant cluster a host.
+//! The `placement` controller: assigns a host to each new tenant cluster.
 //!
-//! **Flow.** A tenant cluster without a TenantStore is matched with the connected clusters by
-//! [`hanse_api::placement::choose`]: `spec.clusterRef.cluster` and the annotation `hanse.dev/wanted-region` narrow the
-//! choice, the project's `allowedClusters` bounds it. Then, in one commit: host, finalizer and condition on the tenant
-//! cluster, and its TenantStore with epoch 1 and sealed PKI. Before that, the fence of its key space is raised to 1.
+//! **Flow.** [`hanse_api::placement::choose`] selects a connected cluster for each tenant cluster that has no
+//! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/wanted-region` annotation, and
+//! limited by the project's `allowedClusters`. The key space's fence is first raised to 1. One commit then sets the
+//! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
 //!
-//! **Guarantees.** One place decides for the whole fleet: the holder of the fleet's lease, so that two regions never
-//! choose for the same tenant and the count of tenants per cluster is right. A tenant has a host and keys, or neither.
+//! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant and
+//! the tenant count per cluster is accurate. A tenant has both a host and keys, or neither.
 //!
-//! **Assumptions.** The uid of a tenant cluster is never reused; it names the key space.
+//! **Assumptions.** The UID of a tenant cluster is never reused, because it names the key space.
 //!
-//! **Caveats.** Placement is done once. Moving a tenant to another host is another controller's work, by a higher
-//! epoch. A tenant cluster that is deleted between the fence and the commit leaves the fence of an unused key space
-//! behind.
+//! **Caveats.** Placement happens once. Moving a tenant to another host, with a higher epoch, is left to another
+//! controller. If a tenant cluster is deleted between the fence and the commit, the fence of the unused key space is
+//! left behind.
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -21,66 +21,66 @@ use hanse_api::kinds::{
 };
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
-use hanse_api::placement::{Candidate, Wish, choose, only_revoked};
+use hanse_api::placement::{Candidate, PlacementRequest, choose, only_revoked};
 use hanse_api::resources::{Cluster, Project, StoreLimits, TenantStore, TenantStoreSpec, VirtualClusterInstance};
 use hanse_state::objects::Op;
 
-use crate::address::Address;
-use crate::conditions::{self, Observed, RECONCILED, SCHEDULED};
+use crate::address::ObjectRef;
+use crate::conditions::{self, ObservedCondition, RECONCILED, SCHEDULED};
 use crate::controllers::agent_health::AGENT_REVOKED;
 use crate::error::StepError;
-use crate::observation::TENANTS_MAX;
-use crate::reconciler::{Plan, Progress, Reconciler, StepCtx, encode};
+use crate::observation::MAX_TENANTS;
+use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome, encode};
 use crate::tenant_pki;
-use crate::view::{Change, Item, View};
+use crate::view::{Cache, CachedObject, Change};
 
-/// First epoch of a key space.
+/// Initial host epoch of a key space.
 const FIRST_EPOCH: u64 = 1;
 
-/// Chooses hosts.
+/// Reconciler that chooses hosts for tenant clusters.
 #[derive(Debug, Default)]
 pub struct Placement;
 
-/// One effect of placement.
+/// A step of the `placement` controller.
 #[derive(Debug)]
 pub enum Step {
-    /// Give the tenant a host and keys.
-    Host {
-        /// Where the tenant cluster lives.
-        address: Address,
-        /// It, with its host filled in.
+    /// Assigns a host to the tenant cluster and generates its keys.
+    AssignHost {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The tenant cluster, with its host set.
         tenant: Box<VirtualClusterInstance>,
-        /// Its revision that the plan rests on.
+        /// Revision of the tenant cluster that the plan is based on.
         revision: i64,
-        /// The chosen cluster and its revision.
+        /// Name and revision of the chosen cluster.
         cluster: (String, i64),
-        /// The project and its revision.
+        /// Name and revision of the project.
         project: (String, i64),
     },
-    /// Say why it has none.
-    Explain {
-        /// Where the tenant cluster lives.
-        address: Address,
-        /// It, with the explanation.
+    /// Records in the status why the tenant cluster has no host.
+    ReportUnschedulable {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The tenant cluster, with its new status.
         tenant: Box<VirtualClusterInstance>,
-        /// Its revision that the plan rests on.
+        /// Revision of the tenant cluster that the plan is based on.
         revision: i64,
     },
 }
 
 #[async_trait]
 impl Reconciler for Placement {
-    type Key = Address;
+    type Key = ObjectRef;
     type Step = Step;
 
     const NAME: &'static str = "placement";
-    // One at a time: each choice must see the tenants that the one before it placed.
+    // Place one tenant at a time, so that each choice sees the previous placements.
     const CONCURRENCY: usize = 1;
 
-    fn wakes_on(&self, view: &View, change: &Change) -> Vec<Address> {
+    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<ObjectRef> {
         match change {
-            Change::Tenant(address) if waits(view, address) => vec![address.clone()],
-            Change::Project(_) | Change::Cluster(_) | Change::Region(_) => self.keys(view),
+            Change::Tenant(object_ref) if needs_placement(cache, object_ref) => vec![object_ref.clone()],
+            Change::Project(_) | Change::Cluster(_) | Change::Region(_) => self.keys(cache),
             Change::Tenant(_)
             | Change::Store(..)
             | Change::Server(_)
@@ -88,38 +88,44 @@ impl Reconciler for Placement {
             | Change::Lease(_)
             | Change::Role(_)
             | Change::Observation(_)
-            | Change::Presence(_) => Vec::new(),
+            | Change::SessionState(_) => Vec::new(),
         }
     }
 
-    fn keys(&self, view: &View) -> Vec<Address> {
-        view.tenants
+    fn keys(&self, cache: &Cache) -> Vec<ObjectRef> {
+        cache
+            .tenants
             .iter()
-            .map(|(address, _)| address)
-            .filter(|a| waits(view, a))
+            .map(|(object_ref, _)| object_ref)
+            .filter(|a| needs_placement(cache, a))
             .cloned()
             .collect()
     }
 
-    fn plan(&self, view: &View, key: &Address, now: Timestamp) -> Plan<Step> {
-        let Some(tenant) = view.tenants.get(key).filter(|_| waits(view, key)) else {
+    fn plan(&self, cache: &Cache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
             return Plan::converged();
         };
-        match find_host(view, key, &tenant.object) {
-            Ok(found) => host(key, tenant, found, now),
-            Err(why) => explain(key, tenant, now, Observed::no(SCHEDULED, why.reason, why.message)),
+        match find_host(cache, key, &tenant.object) {
+            Ok(choice) => plan_assignment(key, tenant, choice, now),
+            Err(unschedulable) => plan_unschedulable(
+                key,
+                tenant,
+                now,
+                ObservedCondition::no(SCHEDULED, unschedulable.reason, unschedulable.message),
+            ),
         }
     }
 
-    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<Progress, StepError> {
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match step {
-            Step::Explain {
-                address,
+            Step::ReportUnschedulable {
+                object_ref,
                 tenant,
                 revision,
-            } => ctx.update_tenant(address, tenant, *revision, Vec::new()).await,
-            Step::Host {
-                address,
+            } => ctx.update_tenant(object_ref, tenant, *revision, Vec::new()).await,
+            Step::AssignHost {
+                object_ref,
                 tenant,
                 revision,
                 cluster,
@@ -130,70 +136,80 @@ impl Reconciler for Placement {
                     .set_fence(id, FIRST_EPOCH)
                     .await
                     .map_err(StepError::TenantStore)?;
-                let store = tenant_store(ctx, address, id, &cluster.0)?;
-                let more = vec![
+                let store = tenant_store(ctx, object_ref, id, &cluster.0)?;
+                let extra_ops = vec![
                     Op::Create {
-                        key: address.key(TENANT_STORES),
+                        key: object_ref.key(TENANT_STORES),
                         value: encode(&store)?,
                     },
                     Op::Require {
-                        key: Address::global(&cluster.0).key(CLUSTERS),
+                        key: ObjectRef::cluster_scoped(&cluster.0).key(CLUSTERS),
                         revision: cluster.1,
                     },
                     Op::Require {
-                        key: Address::global(&project.0).key(PROJECTS),
+                        key: ObjectRef::cluster_scoped(&project.0).key(PROJECTS),
                         revision: project.1,
                     },
                 ];
-                ctx.update_tenant(address, tenant, *revision, more).await
+                ctx.update_tenant(object_ref, tenant, *revision, extra_ops).await
             }
         }
     }
 
-    fn gave_up(&self, view: &View, key: &Address, now: Timestamp, failure: &str) -> Plan<Step> {
-        let Some(tenant) = view.tenants.get(key).filter(|_| waits(view, key)) else {
+    fn on_give_up(&self, cache: &Cache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
+        let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
             return Plan::converged();
         };
-        explain(key, tenant, now, Observed::no(RECONCILED, "PlacementFails", failure))
+        plan_unschedulable(
+            key,
+            tenant,
+            now,
+            ObservedCondition::no(RECONCILED, "PlacementFails", failure),
+        )
     }
 }
 
-/// Whether the tenant cluster at `address` is there, wanted and without a host.
-fn waits(view: &View, address: &Address) -> bool {
-    view.tenants
-        .get(address)
+/// Returns true if the tenant cluster exists, is not being deleted, and has no host.
+fn needs_placement(cache: &Cache, object_ref: &ObjectRef) -> bool {
+    cache
+        .tenants
+        .get(object_ref)
         .is_some_and(|t| t.object.metadata.deletion_timestamp.is_none())
-        && view.stores.get(address).is_none()
-        && !view.stores.is_unreadable(address)
+        && cache.stores.get(object_ref).is_none()
+        && !cache.stores.is_unreadable(object_ref)
 }
 
-struct Refusal {
+struct Unschedulable {
     reason: &'static str,
     message: String,
 }
 
-struct Found<'a> {
-    project: &'a Item<Project>,
-    cluster: &'a Item<Cluster>,
+struct ChosenHost<'a> {
+    project: &'a CachedObject<Project>,
+    cluster: &'a CachedObject<Cluster>,
 }
 
-fn find_host<'a>(view: &'a View, address: &Address, tenant: &VirtualClusterInstance) -> Result<Found<'a>, Refusal> {
-    let no_project = |message: String| Refusal {
+fn find_host<'a>(
+    cache: &'a Cache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+) -> Result<ChosenHost<'a>, Unschedulable> {
+    let no_project = |message: String| Unschedulable {
         reason: "ProjectNotFound",
         message,
     };
-    let name = project_of_namespace(&address.namespace).ok_or_else(|| {
+    let name = project_of_namespace(&object_ref.namespace).ok_or_else(|| {
         no_project(format!(
-            "namespace {:?} is not a project's (p-<project>)",
-            address.namespace
+            "namespace {:?} is not a project namespace (p-<project>)",
+            object_ref.namespace
         ))
     })?;
-    let project = view.projects.named(name).ok_or_else(|| {
+    let project = cache.projects.get_by_name(name).ok_or_else(|| {
         no_project(format!(
-            "project {name:?} does not exist; create it, and placement goes on"
+            "project {name:?} does not exist; placement continues once it is created"
         ))
     })?;
-    let wish = Wish {
+    let request = PlacementRequest {
         cluster: Some(tenant.spec.cluster_ref.cluster.clone()).filter(|c| !c.is_empty()),
         region: tenant
             .metadata
@@ -202,39 +218,41 @@ fn find_host<'a>(view: &'a View, address: &Address, tenant: &VirtualClusterInsta
             .filter(|r| !r.is_empty())
             .cloned(),
     };
-    let candidates: Vec<Candidate> = view
+    let candidates: Vec<Candidate> = cache
         .clusters
         .iter()
-        .map(|(a, _)| candidate(view, a, &project.object))
+        .map(|(a, _)| candidate(cache, a, &project.object))
         .collect();
-    let chosen = choose(&wish, &candidates).map_err(|why| Refusal {
-        reason: if only_revoked(&wish, &candidates) {
+    let chosen = choose(&request, &candidates).map_err(|error| Unschedulable {
+        reason: if only_revoked(&request, &candidates) {
             AGENT_REVOKED
         } else {
             "NoClusterFits"
         },
-        message: format!("{why}. Start an agent or change what is asked for; placement goes on by itself then"),
+        message: format!(
+            "{error}. Start an agent or change the requested placement; placement is retried automatically"
+        ),
     })?;
-    if chosen.tenants >= TENANTS_MAX {
-        // The one with the fewest tenants is full, so all are.
+    if chosen.tenants >= MAX_TENANTS {
+        // The cluster with the fewest tenants is full, so all are.
         let message =
-            format!("every cluster that fits hosts {TENANTS_MAX} tenants, which is the most; connect another");
-        return Err(Refusal {
+            format!("every matching cluster hosts the maximum of {MAX_TENANTS} tenants; connect another cluster");
+        return Err(Unschedulable {
             reason: "ClustersFull",
             message,
         });
     }
-    let gone = || Refusal {
+    let vanished = || Unschedulable {
         reason: "NoClusterFits",
-        message: format!("cluster {} is gone", chosen.cluster),
+        message: format!("cluster {} no longer exists", chosen.cluster),
     };
-    let cluster = view.clusters.named(&chosen.cluster).ok_or_else(gone)?;
-    Ok(Found { project, cluster })
+    let cluster = cache.clusters.get_by_name(&chosen.cluster).ok_or_else(vanished)?;
+    Ok(ChosenHost { project, cluster })
 }
 
-fn candidate(view: &View, address: &Address, project: &Project) -> Candidate {
-    let name = &address.name;
-    let cluster = view.clusters.get(address).map(|item| &item.object);
+fn candidate(cache: &Cache, object_ref: &ObjectRef, project: &Project) -> Candidate {
+    let name = &object_ref.name;
+    let cluster = cache.clusters.get(object_ref).map(|item| &item.object);
     Candidate {
         cluster: name.clone(),
         region: cluster
@@ -242,25 +260,30 @@ fn candidate(view: &View, address: &Address, project: &Project) -> Candidate {
             .cloned()
             .unwrap_or_default(),
         online: cluster.is_some_and(|c| c.status.online),
-        revoked: view.is_revoked(name),
+        revoked: cache.is_revoked(name),
         unusable: cluster.is_none_or(|c| c.spec.unusable || c.metadata.deletion_timestamp.is_some()),
         allowed: project.spec.allows_cluster(name),
-        tenants: view.tenants_on(name),
+        tenants: cache.tenants_on(name),
     }
 }
 
-fn host(address: &Address, tenant: &Item<VirtualClusterInstance>, found: Found<'_>, now: Timestamp) -> Plan<Step> {
-    let project_name = &found.project.object.metadata.name;
-    let cluster = &found.cluster.object.metadata.name;
+fn plan_assignment(
+    object_ref: &ObjectRef,
+    tenant: &CachedObject<VirtualClusterInstance>,
+    choice: ChosenHost<'_>,
+    now: Timestamp,
+) -> Plan<Step> {
+    let project_name = &choice.project.object.metadata.name;
+    let cluster = &choice.cluster.object.metadata.name;
     let mut hosted = tenant.object.as_ref().clone();
     let before = hosted.spec.cluster_ref.clone();
     let host = &mut hosted.spec.cluster_ref;
     host.cluster.clone_from(cluster);
     if host.namespace.is_empty() {
-        host.namespace = format!("loft-{project_name}-v-{}", address.name);
+        host.namespace = format!("loft-{project_name}-v-{}", object_ref.name);
     }
     if host.virtual_cluster.is_empty() {
-        host.virtual_cluster.clone_from(&address.name);
+        host.virtual_cluster.clone_from(&object_ref.name);
     }
     if hosted.spec.cluster_ref != before {
         hosted.metadata.generation += 1;
@@ -269,49 +292,54 @@ fn host(address: &Address, tenant: &Item<VirtualClusterInstance>, found: Found<'
         hosted.metadata.finalizers.push(FINALIZER_TENANT.to_owned());
     }
     conditions::clear(&mut hosted.status.conditions, RECONCILED);
-    let placed = Observed::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {cluster}"));
-    conditions::conclude(&mut hosted.status, &hosted.metadata, now, vec![placed], false);
+    let placed = ObservedCondition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {cluster}"));
+    conditions::update_status(&mut hosted.status, &hosted.metadata, now, vec![placed], false);
     Plan::one(
         format!("place on cluster {cluster}"),
-        Step::Host {
-            address: address.clone(),
+        Step::AssignHost {
+            object_ref: object_ref.clone(),
             tenant: Box::new(hosted),
             revision: tenant.revision,
-            cluster: (cluster.clone(), found.cluster.revision),
-            project: (project_name.clone(), found.project.revision),
+            cluster: (cluster.clone(), choice.cluster.revision),
+            project: (project_name.clone(), choice.project.revision),
         },
     )
 }
 
-fn explain(address: &Address, tenant: &Item<VirtualClusterInstance>, now: Timestamp, why: Observed) -> Plan<Step> {
-    let mut explained = tenant.object.as_ref().clone();
-    let reason = why.message.clone();
-    explained.status.online = false;
-    explained.status.observed_generation = explained.metadata.generation;
-    if why.kind == SCHEDULED {
-        conditions::clear(&mut explained.status.conditions, RECONCILED);
+fn plan_unschedulable(
+    object_ref: &ObjectRef,
+    tenant: &CachedObject<VirtualClusterInstance>,
+    now: Timestamp,
+    condition: ObservedCondition,
+) -> Plan<Step> {
+    let mut updated = tenant.object.as_ref().clone();
+    let reason = condition.message.clone();
+    updated.status.online = false;
+    updated.status.observed_generation = updated.metadata.generation;
+    if condition.kind == SCHEDULED {
+        conditions::clear(&mut updated.status.conditions, RECONCILED);
     }
-    conditions::conclude(&mut explained.status, &explained.metadata, now, vec![why], false);
-    if explained.status == tenant.object.status {
+    conditions::update_status(&mut updated.status, &updated.metadata, now, vec![condition], false);
+    if updated.status == tenant.object.status {
         return Plan::converged();
     }
-    let step = Step::Explain {
-        address: address.clone(),
-        tenant: Box::new(explained),
+    let step = Step::ReportUnschedulable {
+        object_ref: object_ref.clone(),
+        tenant: Box::new(updated),
         revision: tenant.revision,
     };
     Plan::one(reason, step)
 }
 
-fn tenant_store(ctx: &StepCtx, address: &Address, id: &str, cluster: &str) -> Result<TenantStore, StepError> {
+fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> Result<TenantStore, StepError> {
     let now = ctx.clock.wall();
     let pki = tenant_pki::generate(id, now)?;
     Ok(Object {
         api_version: TENANT_STORES.api_version(),
         kind: TENANT_STORES.kind.to_owned(),
         metadata: ObjectMeta {
-            name: address.name.clone(),
-            namespace: Some(address.namespace.clone()),
+            name: object_ref.name.clone(),
+            namespace: Some(object_ref.namespace.clone()),
             uid: ctx.rng.uuid(),
             generation: 1,
             creation_timestamp: Some(now),
@@ -331,13 +359,13 @@ fn tenant_store(ctx: &StepCtx, address: &Address, id: &str, cluster: &str) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Fixture, START, at, vci};
+    use crate::testing::{Fixture, START, tenant_ref, vci};
     use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
     use hanse_api::resources::Phase;
 
     fn plan(fixture: &Fixture, name: &str) -> Vec<Step> {
         Placement
-            .plan(&fixture.view, &at(name), START)
+            .plan(&fixture.cache, &tenant_ref(name), START)
             .steps
             .into_iter()
             .map(|p| p.step)
@@ -346,20 +374,20 @@ mod tests {
 
     fn placed_on(steps: &[Step]) -> Option<&str> {
         match steps {
-            [Step::Host { cluster, .. }] => Some(&cluster.0),
+            [Step::AssignHost { cluster, .. }] => Some(&cluster.0),
             _ => None,
         }
     }
 
-    fn why(steps: &[Step]) -> (String, String) {
+    fn reason_and_message(steps: &[Step]) -> (String, String) {
         match steps {
-            [Step::Explain { tenant, .. }] => (tenant.status.reason.clone(), tenant.status.message.clone()),
+            [Step::ReportUnschedulable { tenant, .. }] => (tenant.status.reason.clone(), tenant.status.message.clone()),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn honours_wishes_and_policy_and_spreads() {
+    fn placement_honours_requests_and_policy_and_spreads_tenants() {
         let mut fixture = Fixture::new();
         let mut wants_us = vci("a");
         wants_us
@@ -384,17 +412,17 @@ mod tests {
         );
         fixture.project("default", &["eu"]);
         assert_eq!(placed_on(&plan(&fixture, "free")), Some("eu"), "only eu is allowed");
-        let (reason, message) = why(&plan(&fixture, "b"));
+        let (reason, message) = reason_and_message(&plan(&fixture, "b"));
         assert_eq!(reason, "NoClusterFits");
         assert!(message.contains("us: not allowed by the project"), "{message}");
     }
 
     #[test]
-    fn a_host_comes_with_namespace_finalizer_generation_and_condition() {
+    fn placement_sets_namespace_finalizer_generation_and_condition() {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("demo"));
         let steps = plan(&fixture, "demo");
-        let [Step::Host { tenant, project, .. }] = &steps[..] else {
+        let [Step::AssignHost { tenant, project, .. }] = &steps[..] else {
             panic!("{steps:?}")
         };
         let host = &tenant.spec.cluster_ref;
@@ -415,46 +443,46 @@ mod tests {
     }
 
     #[test]
-    fn explains_once_and_leaves_the_rest_alone() {
+    fn unschedulable_is_reported_once_and_other_tenants_are_ignored() {
         let mut fixture = Fixture::new();
         fixture
             .cluster("eu", "eu", false)
             .cluster("us", "us", false)
             .tenant(&vci("demo"));
         let steps = plan(&fixture, "demo");
-        let (reason, message) = why(&steps);
+        let (reason, message) = reason_and_message(&steps);
         assert_eq!(reason, "NoClusterFits");
         assert!(
             message.contains("eu: its agent is not connected") && message.contains("Start an agent"),
             "{message}"
         );
-        let [Step::Explain { tenant, .. }] = &steps[..] else {
+        let [Step::ReportUnschedulable { tenant, .. }] = &steps[..] else {
             panic!("{steps:?}")
         };
         fixture.tenant(tenant);
-        assert!(plan(&fixture, "demo").is_empty(), "it is said already");
-        let mut gone = vci("gone");
-        gone.metadata.deletion_timestamp = Some(START);
-        fixture.tenant(&gone).tenant(&vci("hosted")).store("hosted", "eu");
+        assert!(plan(&fixture, "demo").is_empty(), "the status is already written");
+        let mut deleting = vci("gone");
+        deleting.metadata.deletion_timestamp = Some(START);
+        fixture.tenant(&deleting).tenant(&vci("hosted")).store("hosted", "eu");
         for name in ["gone", "hosted", "absent"] {
             assert!(plan(&fixture, name).is_empty(), "{name}");
         }
     }
 
     #[test]
-    fn a_missing_project_is_named() {
+    fn missing_project_is_reported() {
         let mut fixture = Fixture::new();
         let mut lost = vci("lost");
         lost.metadata.namespace = Some("p-nowhere".into());
-        let address = Address::new("p-nowhere", "lost");
-        fixture.put(VIRTUAL_CLUSTER_INSTANCES, &address, &lost);
+        let object_ref = ObjectRef::new("p-nowhere", "lost");
+        fixture.put(VIRTUAL_CLUSTER_INSTANCES, &object_ref, &lost);
         let steps: Vec<Step> = Placement
-            .plan(&fixture.view, &address, START)
+            .plan(&fixture.cache, &object_ref, START)
             .steps
             .into_iter()
             .map(|p| p.step)
             .collect();
-        let (reason, message) = why(&steps);
+        let (reason, message) = reason_and_message(&steps);
         assert_eq!(reason, "ProjectNotFound");
         assert!(message.contains("\"nowhere\""), "{message}");
     }

@@ -1,19 +1,20 @@
-//! `tenant_lifecycle`: says how far each tenant cluster is, and ends those that are being deleted.
+//! The `tenant_lifecycle` controller: maintains the status of tenant clusters and finalizes deleted ones.
 //!
-//! **Flow.** Status: conditions follow from the host's health, the compiled intent and what the agent observed; phase,
-//! reason and message follow from the conditions. Deletion: the `intents` controller takes a tenant with a deletion
-//! timestamp out of its host's intent; when the agent works by that intent and no longer names the tenant, its key
-//! space is fenced and dropped; then TenantStore and finalizer go in one commit, and with the last finalizer the
-//! object.
+//! **Flow.** The conditions follow from the host's health, the compiled intent and the agent's observation. The phase,
+//! reason and message follow from the conditions.
 //!
-//! **Guarantees.** No key of a tenant is dropped while its host may still run it, unless the host's Cluster object was
-//! removed: then the fence keeps the host off. Both halves of the end may be repeated.
+//! On deletion, the `intents` controller first removes the tenant from its host's intent. Once the agent applies that
+//! intent and no longer reports the tenant, the key space is fenced and dropped. One commit then removes the
+//! `TenantStore` and the finalizer, and the object too if that was its last finalizer.
 //!
-//! **Assumptions.** An agent reports the revision of the intent that it has carried out or is carrying out, and every
-//! tenant of which a process or a file is left.
+//! **Guarantees.** A tenant's keys are never dropped while its host may still run it, unless the host's `Cluster`
+//! object was removed. In that case, the fence rejects the host's writes. Both deletion steps are idempotent.
 //!
-//! **Caveats.** A tenant on a host that never comes back is not deleted before the host's Cluster object is; its
-//! condition says so.
+//! **Assumptions.** An agent reports the revision of the intent that it has applied or is applying, and every tenant
+//! that still has a process or a file.
+//!
+//! **Caveats.** A tenant whose host never returns is not deleted until the host's `Cluster` object is. Its condition
+//! explains this.
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -24,215 +25,234 @@ use hanse_api::resources::virtual_cluster_instance::{simulated_gpus, simulated_n
 use hanse_api::resources::{StoreLimits, TenantStore, VirtualClusterInstance};
 use hanse_state::objects::Op;
 
-use crate::address::Address;
-use crate::conditions::{self, CLEANED_UP, ONLINE, Observed, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED};
+use crate::address::ObjectRef;
+use crate::conditions::{
+    self, CLEANED_UP, ONLINE, ObservedCondition, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED,
+};
 use crate::controllers::intents::tenant_intent;
 use crate::error::StepError;
-use crate::reconciler::{Plan, Progress, Reconciler, StepCtx, encode};
+use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome, encode};
 use crate::scope::Scope;
-use crate::tenant_conditions::{Host, deployed, online, ready};
-use crate::view::{Change, Item, View};
+use crate::tenant_conditions::{HostState, deployed, online, ready};
+use crate::view::{Cache, CachedObject, Change};
 
-/// Life cycle of the tenants of one scope.
+/// Reconciler for the lifecycle of one scope's tenant clusters.
 #[derive(Debug)]
 pub struct TenantLifecycle {
-    /// Whose tenants.
+    /// Scope whose tenant clusters are reconciled.
     pub scope: Scope,
 }
 
-/// One effect of the life cycle.
+/// A step of the `tenant_lifecycle` controller.
 #[derive(Debug)]
 pub enum Step {
-    /// Store what is observed.
-    Observe {
-        /// Where the tenant cluster lives.
-        address: Address,
-        /// It, with its new status.
+    /// Writes the tenant cluster's status.
+    UpdateStatus {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The tenant cluster, with its new status.
         tenant: Box<VirtualClusterInstance>,
-        /// Its revision that the plan rests on.
+        /// Revision of the tenant cluster that the plan is based on.
         revision: i64,
     },
-    /// Limit the key space.
-    Limit {
-        /// Where the tenant cluster lives.
-        address: Address,
-        /// Its host, with the new limits.
+    /// Applies limits to the key space.
+    SetLimits {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The `TenantStore`, with the new limits.
         store: Box<TenantStore>,
-        /// The host's revision that the plan rests on.
+        /// Revision of the `TenantStore` that the plan is based on.
         revision: i64,
     },
-    /// Fence and drop the key space.
+    /// Fences and drops the key space.
     DropSpace {
-        /// Where the tenant cluster lives, or lived.
-        address: Address,
-        /// Id of the key space.
+        /// Namespace and name of the tenant cluster, which may no longer exist.
+        object_ref: ObjectRef,
+        /// ID of the key space.
         tenant: String,
-        /// Its last host epoch.
+        /// Last host epoch of the key space.
         epoch: u64,
     },
-    /// Remove TenantStore and finalizer, and the object itself if no finalizer is left.
-    Finish {
-        /// Where the tenant cluster lives, or lived.
-        address: Address,
-        /// The tenant cluster and its revision, unless it is gone or another of the same name.
+    /// Removes the `TenantStore` and the finalizer, and the object itself if no finalizer remains.
+    Finalize {
+        /// Namespace and name of the tenant cluster, which may no longer exist.
+        object_ref: ObjectRef,
+        /// The tenant cluster and its revision. `None` if it was deleted or replaced by another of the same name.
         tenant: Option<(Box<VirtualClusterInstance>, i64)>,
-        /// Revision of the TenantStore, if there is one.
+        /// Revision of the `TenantStore`, if there is one.
         store: Option<i64>,
     },
 }
 
 #[async_trait]
 impl Reconciler for TenantLifecycle {
-    type Key = Address;
+    type Key = ObjectRef;
     type Step = Step;
 
     const NAME: &'static str = "tenant_lifecycle";
 
-    fn wakes_on(&self, view: &View, change: &Change) -> Vec<Address> {
-        let mut addresses: Vec<Address> = match change {
-            Change::Tenant(address) | Change::Store(address, _) => vec![address.clone()],
-            Change::Cluster(cluster) | Change::Intent(cluster) | Change::Observation(cluster) => {
-                view.hosted_by(cluster).map(|(address, _)| address.clone()).collect()
-            }
-            Change::Region(_) => return self.keys(view),
-            Change::Project(_) | Change::Server(_) | Change::Lease(_) | Change::Role(_) | Change::Presence(_) => {
+    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<ObjectRef> {
+        let mut object_refs: Vec<ObjectRef> = match change {
+            Change::Tenant(object_ref) | Change::Store(object_ref, _) => vec![object_ref.clone()],
+            Change::Cluster(cluster) | Change::Intent(cluster) | Change::Observation(cluster) => cache
+                .hosted_by(cluster)
+                .map(|(object_ref, _)| object_ref.clone())
+                .collect(),
+            Change::Region(_) => return self.keys(cache),
+            Change::Project(_) | Change::Server(_) | Change::Lease(_) | Change::Role(_) | Change::SessionState(_) => {
                 Vec::new()
             }
         };
-        addresses.retain(|address| view.scope_of_tenant(address) == self.scope);
-        addresses
+        object_refs.retain(|object_ref| cache.scope_of_tenant(object_ref) == self.scope);
+        object_refs
     }
 
-    fn keys(&self, view: &View) -> Vec<Address> {
-        let stores = view.stores.iter().map(|(a, _)| a);
-        let mut keys: Vec<Address> = view.tenants.iter().map(|(a, _)| a).chain(stores).cloned().collect();
+    fn keys(&self, cache: &Cache) -> Vec<ObjectRef> {
+        let stores = cache.stores.iter().map(|(a, _)| a);
+        let mut keys: Vec<ObjectRef> = cache.tenants.iter().map(|(a, _)| a).chain(stores).cloned().collect();
         keys.sort();
         keys.dedup();
-        keys.retain(|address| view.scope_of_tenant(address) == self.scope);
+        keys.retain(|object_ref| cache.scope_of_tenant(object_ref) == self.scope);
         keys
     }
 
-    fn plan(&self, view: &View, key: &Address, now: Timestamp) -> Plan<Step> {
-        let unreadable = view.tenants.is_unreadable(key) || view.stores.is_unreadable(key);
-        if unreadable || view.scope_of_tenant(key) != self.scope {
+    fn plan(&self, cache: &Cache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let unreadable = cache.tenants.is_unreadable(key) || cache.stores.is_unreadable(key);
+        if unreadable || cache.scope_of_tenant(key) != self.scope {
             return Plan::converged();
         }
-        match (view.tenants.get(key), view.stores.get(key)) {
-            (Some(tenant), Some(store)) if is_of(&tenant.object, &store.object) => {
+        match (cache.tenants.get(key), cache.stores.get(key)) {
+            (Some(tenant), Some(store)) if owns_store(&tenant.object, &store.object) => {
                 if tenant.object.metadata.deletion_timestamp.is_some() {
-                    return end(view, key, Some(tenant), store, now);
+                    return plan_deletion(cache, key, Some(tenant), store, now);
                 }
-                let plan = write(key, tenant, "what is observed has changed", |status| {
-                    observe(view, key, store, now, status)
+                let plan = plan_status_update(key, tenant, "status changed", |status| {
+                    compute_status(cache, key, store, now, status)
                 });
-                // Last: while servers are replaced the store may not take limits for a while, and the rest goes on.
-                match limit(key, &tenant.object, store) {
+                // Set limits last. During a rolling upgrade the store may reject them for a while, and that must not
+                // block the status.
+                match limits_step(key, &tenant.object, store) {
                     Some(step) => plan.then("its limits have changed", step),
                     None => plan,
                 }
             }
-            (_, Some(store)) => end(view, key, None, store, now),
-            (Some(tenant), None) if tenant.object.metadata.deletion_timestamp.is_some() => release(key, tenant),
+            (_, Some(store)) => plan_deletion(cache, key, None, store, now),
+            (Some(tenant), None) if tenant.object.metadata.deletion_timestamp.is_some() => {
+                plan_unplaced_deletion(key, tenant)
+            }
             (Some(_) | None, None) => Plan::converged(),
         }
     }
 
-    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<Progress, StepError> {
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match step {
-            Step::Observe {
-                address,
+            Step::UpdateStatus {
+                object_ref,
                 tenant,
                 revision,
-            } => ctx.update_tenant(address, tenant, *revision, Vec::new()).await,
-            Step::Limit {
-                address,
+            } => ctx.update_tenant(object_ref, tenant, *revision, Vec::new()).await,
+            Step::SetLimits {
+                object_ref,
                 store,
                 revision,
             } => {
-                let told = ctx.tenants.set_limits(&store.spec.tenant, store.spec.limits).await;
-                told.map_err(StepError::TenantStore)?;
-                ctx.update(address.key(TENANT_STORES), store.as_ref(), *revision).await
+                let result = ctx.tenants.set_limits(&store.spec.tenant, store.spec.limits).await;
+                result.map_err(StepError::TenantStore)?;
+                ctx.update(object_ref.key(TENANT_STORES), store.as_ref(), *revision)
+                    .await
             }
-            Step::DropSpace { address, tenant, epoch } => drop_space(ctx, address, tenant, *epoch).await,
-            Step::Finish { address, tenant, store } => finish(ctx, address, tenant.as_ref(), *store).await,
+            Step::DropSpace {
+                object_ref,
+                tenant,
+                epoch,
+            } => drop_space(ctx, object_ref, tenant, *epoch).await,
+            Step::Finalize {
+                object_ref,
+                tenant,
+                store,
+            } => finalize(ctx, object_ref, tenant.as_ref(), *store).await,
         }
     }
 
-    fn gave_up(&self, view: &View, key: &Address, now: Timestamp, failure: &str) -> Plan<Step> {
-        let Some(tenant) = view.tenants.get(key) else {
+    fn on_give_up(&self, cache: &Cache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
+        let Some(tenant) = cache.tenants.get(key) else {
             return Plan::converged();
         };
-        write(key, tenant, "a controller gave up", |tenant| {
-            let fault = Observed::no(RECONCILED, "LifecycleFails", failure);
-            conditions::conclude(&mut tenant.status, &tenant.metadata, now, vec![fault], false);
+        plan_status_update(key, tenant, "a controller gave up", |tenant| {
+            let condition = ObservedCondition::no(RECONCILED, "LifecycleFails", failure);
+            conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![condition], false);
         })
     }
 }
 
-/// Whether `store` belongs to `tenant`, and not to an earlier one of the same name.
-fn is_of(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
+/// Returns true if `store` belongs to `tenant`, and not to an earlier object of the same name.
+fn owns_store(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
     tenant.metadata.uid == store.spec.tenant
 }
 
-/// What tells the store of new limits, unless it knows them. An annotation that makes no sense, which the API refuses, leaves
-/// them as they are.
-fn limit(address: &Address, tenant: &VirtualClusterInstance, store: &Item<TenantStore>) -> Option<Step> {
+/// Returns the step that applies changed limits, if any. An invalid annotation, which the API normally rejects, leaves
+/// the limits unchanged.
+fn limits_step(
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &CachedObject<TenantStore>,
+) -> Option<Step> {
     let limits = store_limits(&tenant.metadata).ok()?;
     if store.object.spec.limits == limits {
         return None;
     }
     let mut changed = store.object.as_ref().clone();
     changed.spec.limits = limits;
-    Some(Step::Limit {
-        address: address.clone(),
+    Some(Step::SetLimits {
+        object_ref: object_ref.clone(),
         store: Box::new(changed),
         revision: store.revision,
     })
 }
 
-fn in_words(limits: StoreLimits) -> String {
-    let of = |limit: u64, unit: &str| (limit > 0).then(|| format!("{limit} {unit}"));
+fn describe_limits(limits: StoreLimits) -> String {
+    let format_limit = |limit: u64, unit: &str| (limit > 0).then(|| format!("{limit} {unit}"));
     let parts = [
-        of(limits.bytes, "bytes"),
-        of(limits.keys, "keys"),
-        of(limits.writes_per_second.into(), "writes per second"),
+        format_limit(limits.bytes, "bytes"),
+        format_limit(limits.keys, "keys"),
+        format_limit(limits.writes_per_second.into(), "writes per second"),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     if parts.is_empty() {
-        "its store is not limited".to_owned()
+        "the store is not limited".to_owned()
     } else {
-        format!("its store takes at most {}", parts.join(", "))
+        format!("the store is limited to {}", parts.join(", "))
     }
 }
 
-/// The condition that shows limits, if there are any or are to be.
-fn limited(meta: &ObjectMeta, told: StoreLimits) -> Option<Observed> {
-    let wanted = match store_limits(meta) {
-        Ok(wanted) => wanted,
-        Err(faults) => {
-            let faults: Vec<&str> = faults.iter().map(|fault| fault.message.as_str()).collect();
+/// Returns the `StoreLimited` condition if limits are applied or requested.
+fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<ObservedCondition> {
+    let requested = match store_limits(meta) {
+        Ok(requested) => requested,
+        Err(errors) => {
+            let errors: Vec<&str> = errors.iter().map(|error| error.message.as_str()).collect();
             let message = format!(
-                "{}; as annotated it makes no sense: {}",
-                in_words(told),
-                faults.join("; ")
+                "{}; the limit annotations are invalid: {}",
+                describe_limits(applied),
+                errors.join("; ")
             );
-            return Some(Observed::no(STORE_LIMITED, "InvalidAnnotation", message));
+            return Some(ObservedCondition::no(STORE_LIMITED, "InvalidAnnotation", message));
         }
     };
-    if wanted != told {
+    if requested != applied {
         let message = format!(
-            "{}; the store has not taken the annotated limits yet, which it does once all servers run a version that knows limits",
-            in_words(told)
+            "{}; the annotated limits are applied once all servers run a version that supports limits",
+            describe_limits(applied)
         );
-        return Some(Observed::no(STORE_LIMITED, "NotTakenYet", message));
+        return Some(ObservedCondition::no(STORE_LIMITED, "NotTakenYet", message));
     }
-    (!told.is_none()).then(|| Observed::yes(STORE_LIMITED, "AsAnnotated", in_words(told)))
+    (!applied.is_none()).then(|| ObservedCondition::yes(STORE_LIMITED, "AsAnnotated", describe_limits(applied)))
 }
 
-/// A plan that stores what `change` does to the tenant cluster, if it does anything.
-fn write(
-    address: &Address,
-    tenant: &Item<VirtualClusterInstance>,
+/// Returns a plan that writes the status produced by `change`, or an empty plan if the status is unchanged.
+fn plan_status_update(
+    object_ref: &ObjectRef,
+    tenant: &CachedObject<VirtualClusterInstance>,
     reason: &str,
     change: impl FnOnce(&mut VirtualClusterInstance),
 ) -> Plan<Step> {
@@ -242,34 +262,34 @@ fn write(
         return Plan::converged();
     }
     let reason = format!("{reason}: {:?} {}", changed.status.phase, changed.status.reason);
-    let step = Step::Observe {
-        address: address.clone(),
+    let step = Step::UpdateStatus {
+        object_ref: object_ref.clone(),
         tenant: Box::new(changed),
         revision: tenant.revision,
     };
     Plan::one(reason, step)
 }
 
-fn observe(
-    view: &View,
-    address: &Address,
-    store: &Item<TenantStore>,
+fn compute_status(
+    cache: &Cache,
+    object_ref: &ObjectRef,
+    store: &CachedObject<TenantStore>,
     now: Timestamp,
     tenant: &mut VirtualClusterInstance,
 ) {
     let spec = &store.object.spec;
-    let host = Host::of(view, &spec.cluster);
-    let report = view
+    let host = HostState::from_cache(cache, &spec.cluster);
+    let report = cache
         .observations
-        .named(&spec.cluster)
+        .get_by_name(&spec.cluster)
         .and_then(|o| o.object.spec.tenant(&spec.tenant))
         .filter(|report| report.epoch == spec.epoch);
-    let synced = synced(view, address, tenant, &store.object);
-    if synced.holds() {
+    let synced = synced_condition(cache, object_ref, tenant, &store.object);
+    if synced.is_true() {
         tenant.status.observed_generation = tenant.metadata.generation;
     }
     let mut observed = vec![
-        Observed::yes(
+        ObservedCondition::yes(
             SCHEDULED,
             "ClusterChosen",
             format!("placed on cluster {}", spec.cluster),
@@ -278,161 +298,167 @@ fn observe(
         deployed(&host, report),
         ready(&host, report),
     ];
-    match limited(&tenant.metadata, spec.limits) {
+    match limits_condition(&tenant.metadata, spec.limits) {
         Some(condition) => observed.push(condition),
         None => conditions::clear(&mut tenant.status.conditions, STORE_LIMITED),
     }
-    observed.push(online(&host, observed.iter().any(|o| o.kind == READY && o.holds())));
+    observed.push(online(&host, observed.iter().any(|o| o.kind == READY && o.is_true())));
     if let Some(version) = report.map(|r| &r.kubernetes_version).filter(|v| !v.is_empty()) {
         tenant.status.kubernetes_version.clone_from(version);
     }
-    tenant.status.online = observed.iter().any(|o| o.kind == ONLINE && o.holds());
-    let broken = !host.known || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
+    tenant.status.online = observed.iter().any(|o| o.kind == ONLINE && o.is_true());
+    let failed = !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
     conditions::clear(&mut tenant.status.conditions, RECONCILED);
-    conditions::conclude(&mut tenant.status, &tenant.metadata, now, observed, broken);
+    conditions::update_status(&mut tenant.status, &tenant.metadata, now, observed, failed);
 }
 
-fn synced(view: &View, address: &Address, tenant: &VirtualClusterInstance, store: &TenantStore) -> Observed {
-    let faults = [
+fn synced_condition(
+    cache: &Cache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> ObservedCondition {
+    let errors = [
         simulated_nodes(&tenant.metadata).err(),
         simulated_gpus(&tenant.metadata).err(),
     ];
-    if let Some(fault) = faults.into_iter().flatten().next() {
-        let message = format!("{}: {}; the default is used", fault.field, fault.message);
-        return Observed::no(SYNCED, "InvalidAnnotation", message);
+    if let Some(error) = errors.into_iter().flatten().next() {
+        let message = format!("{}: {}; the default is used", error.field, error.message);
+        return ObservedCondition::no(SYNCED, "InvalidAnnotation", message);
     }
-    let wanted = tenant_intent(address, tenant, store);
-    let written = view
+    let desired = tenant_intent(object_ref, tenant, store);
+    let written = cache
         .intents
-        .named(&store.spec.cluster)
-        .is_some_and(|i| i.object.spec.tenants.contains(&wanted));
+        .get_by_name(&store.spec.cluster)
+        .is_some_and(|i| i.object.spec.tenants.contains(&desired));
     if written {
-        return Observed::yes(SYNCED, "IntentWritten", "its host's agent is told what to run");
+        return ObservedCondition::yes(SYNCED, "IntentWritten", "the intent for the host's agent is up to date");
     }
-    Observed::no(SYNCED, "IntentPending", "the intent of its host is being compiled")
+    ObservedCondition::no(SYNCED, "IntentPending", "the host's intent is being compiled")
 }
 
-/// The way out of a tenant. `tenant` is absent when its object is gone or is another of the same name.
-fn end(
-    view: &View,
-    address: &Address,
-    tenant: Option<&Item<VirtualClusterInstance>>,
-    store: &Item<TenantStore>,
+/// Plans the deletion of a tenant. `tenant` is `None` if the object was deleted or replaced by another of the same
+/// name.
+fn plan_deletion(
+    cache: &Cache,
+    object_ref: &ObjectRef,
+    tenant: Option<&CachedObject<VirtualClusterInstance>>,
+    store: &CachedObject<TenantStore>,
     now: Timestamp,
 ) -> Plan<Step> {
     let spec = &store.object.spec;
-    let Some(waiting) = still_there(view, store) else {
+    let Some(waiting) = deletion_blocker(cache, store) else {
         let drop = Step::DropSpace {
-            address: address.clone(),
+            object_ref: object_ref.clone(),
             tenant: spec.tenant.clone(),
             epoch: spec.epoch,
         };
         let tenant = tenant.map(|t| (Box::new(t.object.as_ref().clone()), t.revision));
-        let finish = Step::Finish {
-            address: address.clone(),
+        let finish = Step::Finalize {
+            object_ref: object_ref.clone(),
             tenant,
             store: Some(store.revision),
         };
-        return Plan::one("its host runs it no more: drop its keys", drop).then("remove its record", finish);
+        return Plan::one("its host has stopped it: drop its key space", drop).then("remove its TenantStore", finish);
     };
     let Some(tenant) = tenant else { return Plan::converged() };
-    write(address, tenant, "deletion waits", |tenant| {
+    plan_status_update(object_ref, tenant, "deletion is pending", |tenant| {
         tenant.status.online = false;
-        conditions::conclude(&mut tenant.status, &tenant.metadata, now, vec![waiting], false);
+        conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![waiting], false);
     })
 }
 
-/// Why a tenant that shall end may still run on its host; nothing when it certainly does not, or when the host was
-/// given up.
-fn still_there(view: &View, store: &Item<TenantStore>) -> Option<Observed> {
+/// Returns a condition that explains why a deleted tenant may still be running. Returns `None` if it has certainly
+/// stopped, or if its host was removed.
+fn deletion_blocker(cache: &Cache, store: &CachedObject<TenantStore>) -> Option<ObservedCondition> {
     let spec = &store.object.spec;
-    let host = Host::of(view, &spec.cluster);
-    if !host.known {
+    let host = HostState::from_cache(cache, &spec.cluster);
+    if !host.exists {
         return None;
     }
-    let Some(intent) = view.intents.named(&spec.cluster) else {
-        return Some(Observed::no(
+    let Some(intent) = cache.intents.get_by_name(&spec.cluster) else {
+        return Some(ObservedCondition::no(
             CLEANED_UP,
             "IntentPending",
-            "the intent of its host is being compiled",
+            "the host's intent is being compiled",
         ));
     };
     if intent.object.spec.tenants.iter().any(|t| t.tenant == spec.tenant) {
-        return Some(Observed::no(
+        return Some(ObservedCondition::no(
             CLEANED_UP,
             "IntentPending",
-            "its host is about to be told to stop it",
+            "the tenant cluster is being removed from its host's intent",
         ));
     }
-    let observation = view.observations.named(&spec.cluster);
-    let heard = observation.is_some_and(|o| o.object.spec.intent_revision >= intent.revision);
+    let observation = cache.observations.get_by_name(&spec.cluster);
+    let up_to_date = observation.is_some_and(|o| o.object.spec.intent_revision >= intent.revision);
     let report = observation.and_then(|o| o.object.spec.tenant(&spec.tenant));
-    if heard && report.is_none() {
+    if up_to_date && report.is_none() {
         return None;
     }
     if !host.online {
         let message = format!(
-            "the agent of cluster {0} is not connected, so it cannot be stopped there; deletion goes on when it \
-             is back; if it never will be, delete cluster {0}",
+            "the agent of cluster {0} is not connected, so the control plane cannot be stopped; deletion continues \
+             when the agent reconnects; if it never will, delete cluster {0}",
             spec.cluster
         );
-        return Some(Observed::no(CLEANED_UP, "AgentOffline", message));
+        return Some(ObservedCondition::no(CLEANED_UP, "AgentOffline", message));
     }
-    Some(Observed::no(
+    Some(ObservedCondition::no(
         CLEANED_UP,
         "Stopping",
-        format!("the agent of cluster {} is stopping it", spec.cluster),
+        format!("the agent of cluster {} is stopping the control plane", spec.cluster),
     ))
 }
 
-/// The end of a tenant cluster that was never placed.
-fn release(address: &Address, tenant: &Item<VirtualClusterInstance>) -> Plan<Step> {
+/// Plans the deletion of a tenant cluster that was never placed.
+fn plan_unplaced_deletion(object_ref: &ObjectRef, tenant: &CachedObject<VirtualClusterInstance>) -> Plan<Step> {
     if !tenant.object.metadata.finalizers.iter().any(|f| f == FINALIZER_TENANT) {
         return Plan::converged();
     }
     let tenant = Some((Box::new(tenant.object.as_ref().clone()), tenant.revision));
     Plan::one(
         "it was never placed: nothing to stop",
-        Step::Finish {
-            address: address.clone(),
+        Step::Finalize {
+            object_ref: object_ref.clone(),
             tenant,
             store: None,
         },
     )
 }
 
-async fn drop_space(ctx: &StepCtx, address: &Address, tenant: &str, epoch: u64) -> Result<Progress, StepError> {
-    // The one step that cannot be undone: ask the council itself, not this server's view of it.
+async fn drop_space(ctx: &StepCtx, object_ref: &ObjectRef, tenant: &str, epoch: u64) -> Result<StepOutcome, StepError> {
+    // This step is irreversible, so verify with a linearizable read instead of the cache.
     let stored = ctx
         .objects
-        .get(&address.key(VIRTUAL_CLUSTER_INSTANCES))
+        .get(&object_ref.key(VIRTUAL_CLUSTER_INSTANCES))
         .await
-        .map_err(StepError::Council)?;
+        .map_err(StepError::Management)?;
     if let Some(stored) = stored {
-        let what = || format!("tenant cluster {address}");
+        let what = || format!("tenant cluster {object_ref}");
         let object: VirtualClusterInstance =
             serde_json::from_slice(&stored.value).map_err(|source| StepError::Json { what: what(), source })?;
         if object.metadata.uid == tenant && object.metadata.deletion_timestamp.is_none() {
             return Err(StepError::Conflict(what()));
         }
     }
-    // A host that was given up may still run: the fence keeps its late writes out of what is dropped.
+    // A removed host may still be running. The fence rejects its late writes to the dropped key space.
     ctx.tenants
         .set_fence(tenant, epoch.saturating_add(1))
         .await
         .map_err(StepError::TenantStore)?;
     ctx.tenants.drop_space(tenant).await.map_err(StepError::TenantStore)?;
-    Ok(Progress::Done)
+    Ok(StepOutcome::Done)
 }
 
-async fn finish(
+async fn finalize(
     ctx: &StepCtx,
-    address: &Address,
+    object_ref: &ObjectRef,
     tenant: Option<&(Box<VirtualClusterInstance>, i64)>,
     store: Option<i64>,
-) -> Result<Progress, StepError> {
+) -> Result<StepOutcome, StepError> {
     let mut ops = Vec::new();
-    let key = address.key(VIRTUAL_CLUSTER_INSTANCES);
+    let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
     if let Some((tenant, revision)) = tenant {
         let mut tenant = tenant.as_ref().clone();
         tenant.metadata.finalizers.retain(|f| f != FINALIZER_TENANT);
@@ -451,7 +477,7 @@ async fn finish(
     }
     if let Some(revision) = store {
         ops.push(Op::Delete {
-            key: address.key(TENANT_STORES),
+            key: object_ref.key(TENANT_STORES),
             expected: revision,
         });
     }
@@ -461,7 +487,7 @@ async fn finish(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Fixture, START, at, vci};
+    use crate::testing::{Fixture, START, tenant_ref, vci};
     use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, CLUSTERS};
     use hanse_api::resources::Phase;
 
@@ -475,14 +501,14 @@ mod tests {
 
     fn plan(fixture: &Fixture) -> Vec<Step> {
         lifecycle()
-            .plan(&fixture.view, &at("demo"), START)
+            .plan(&fixture.cache, &tenant_ref("demo"), START)
             .steps
             .into_iter()
             .map(|p| p.step)
             .collect()
     }
 
-    /// A tenant on eu, told to its agent; the revision of that intent.
+    /// Returns a fixture with a tenant in the intent of cluster eu, and the revision of that intent.
     fn hosted() -> (Fixture, i64) {
         let mut fixture = Fixture::new();
         let mut demo = vci("demo");
@@ -494,15 +520,22 @@ mod tests {
 
     fn observed(fixture: &Fixture) -> VirtualClusterInstance {
         match &plan(fixture)[..] {
-            [Step::Observe { tenant, .. }] => tenant.as_ref().clone(),
+            [Step::UpdateStatus { tenant, .. }] => tenant.as_ref().clone(),
             other => panic!("{other:?}"),
         }
     }
 
     fn delete(fixture: &mut Fixture) {
-        let mut going = fixture.view.tenants.get(&at("demo")).unwrap().object.as_ref().clone();
-        going.metadata.deletion_timestamp = Some(START);
-        fixture.tenant(&going);
+        let mut deleting = fixture
+            .cache
+            .tenants
+            .get(&tenant_ref("demo"))
+            .unwrap()
+            .object
+            .as_ref()
+            .clone();
+        deleting.metadata.deletion_timestamp = Some(START);
+        fixture.tenant(&deleting);
     }
 
     #[test]
@@ -534,12 +567,12 @@ mod tests {
             let mut again = vci("demo");
             again.status = status;
             fixture.tenant(&again);
-            assert!(plan(&fixture).is_empty(), "{case}: said once");
+            assert!(plan(&fixture).is_empty(), "{case}: the status is written once");
         }
     }
 
-    /// The condition that shows limits, if there is one.
-    fn shown(tenant: &VirtualClusterInstance) -> Option<(bool, &str, &str)> {
+    /// Returns the `StoreLimited` condition, if present.
+    fn limits_status(tenant: &VirtualClusterInstance) -> Option<(bool, &str, &str)> {
         let shown = tenant.status.conditions.iter().find(|c| c.kind == STORE_LIMITED)?;
         Some((shown.is_true(), shown.reason.as_str(), shown.message.as_str()))
     }
@@ -552,55 +585,63 @@ mod tests {
         annotations.insert(ANNOTATION_STORE_BYTES.into(), "67108864".into());
         fixture.tenant(&limited);
         let steps = plan(&fixture);
-        let [Step::Observe { tenant, .. }, Step::Limit { store, .. }] = &steps[..] else {
+        let [Step::UpdateStatus { tenant, .. }, Step::SetLimits { store, .. }] = &steps[..] else {
             panic!("{steps:?}")
         };
-        let (holds, reason, message) = shown(tenant).unwrap();
+        let (is_true, reason, message) = limits_status(tenant).unwrap();
         assert!(
-            !holds && reason == "NotTakenYet" && message.starts_with("its store is not limited; "),
+            !is_true && reason == "NotTakenYet" && message.starts_with("the store is not limited; "),
             "{message}"
         );
         assert_eq!(store.spec.limits.bytes, 64 << 20);
-        // As long as the store does not take them, everything else goes on.
+        // While the store has not accepted the limits, only that step is retried.
         fixture.tenant(tenant);
         let steps = plan(&fixture);
-        assert!(matches!(&steps[..], [Step::Limit { .. }]), "{steps:?}");
-        fixture.put(TENANT_STORES, &at("demo"), store.as_ref());
-        let told = observed(&fixture);
-        let wanted = (true, "AsAnnotated", "its store takes at most 67108864 bytes");
-        assert_eq!(shown(&told), Some(wanted));
-        // Without the annotation there is no limit again, and no condition.
-        let mut free = told.clone();
+        assert!(matches!(&steps[..], [Step::SetLimits { .. }]), "{steps:?}");
+        fixture.put(TENANT_STORES, &tenant_ref("demo"), store.as_ref());
+        let applied = observed(&fixture);
+        let expected = (true, "AsAnnotated", "the store is limited to 67108864 bytes");
+        assert_eq!(limits_status(&applied), Some(expected));
+        // Removing the annotation removes the limit and the condition.
+        let mut free = applied.clone();
         free.metadata.annotations.clear();
         fixture.tenant(&free);
         let steps = plan(&fixture);
-        let [Step::Observe { tenant, .. }, Step::Limit { store, .. }] = &steps[..] else {
+        let [Step::UpdateStatus { tenant, .. }, Step::SetLimits { store, .. }] = &steps[..] else {
             panic!("{steps:?}")
         };
         assert!(store.spec.limits.is_none());
         fixture.tenant(tenant);
-        fixture.put(TENANT_STORES, &at("demo"), store.as_ref());
-        assert_eq!(shown(&observed(&fixture)), None);
+        fixture.put(TENANT_STORES, &tenant_ref("demo"), store.as_ref());
+        assert_eq!(limits_status(&observed(&fixture)), None);
     }
 
     #[test]
-    fn an_older_epoch_is_not_this_tenant() {
+    fn report_with_older_epoch_is_ignored() {
         let (mut fixture, revision) = hosted();
         fixture.observed(EU, revision, &[("demo", TenantState::Ready)]);
-        let mut moved = fixture.view.stores.get(&at("demo")).unwrap().object.as_ref().clone();
+        let mut moved = fixture
+            .cache
+            .stores
+            .get(&tenant_ref("demo"))
+            .unwrap()
+            .object
+            .as_ref()
+            .clone();
         moved.spec.epoch = 2;
-        fixture.put(TENANT_STORES, &at("demo"), &moved);
+        fixture.put(TENANT_STORES, &tenant_ref("demo"), &moved);
         assert_eq!(observed(&fixture).status.reason, "IntentPending");
     }
 
     #[test]
-    fn a_bad_annotation_is_named_and_the_generation_stays_behind() {
+    fn invalid_annotation_is_reported_and_generation_is_not_observed() {
         let (mut fixture, _) = hosted();
-        let mut odd = vci("demo");
-        odd.metadata
+        let mut invalid = vci("demo");
+        invalid
+            .metadata
             .annotations
             .insert(ANNOTATION_SIMULATED_NODES.into(), "many".into());
-        fixture.tenant(&odd);
+        fixture.tenant(&invalid);
         let status = observed(&fixture).status;
         assert_eq!(
             (status.reason.as_str(), status.observed_generation),
@@ -635,7 +676,7 @@ mod tests {
         let steps = plan(&fixture);
         let [
             Step::DropSpace { tenant, epoch: 1, .. },
-            Step::Finish {
+            Step::Finalize {
                 tenant: Some(_),
                 store: Some(_),
                 ..
@@ -648,7 +689,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_never_heard_of_it_confirms_only_by_the_intents_revision() {
+    fn deletion_needs_a_report_with_the_new_intent_revision() {
         let (mut fixture, revision) = hosted();
         fixture.observed(EU, revision, &[]);
         delete(&mut fixture);
@@ -657,14 +698,14 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_cluster_counts_as_gone_and_falls_to_the_fleet() {
+    fn tenant_of_removed_cluster_is_handled_by_the_fleet() {
         let (mut fixture, _) = hosted();
-        fixture.view.delete(CLUSTERS, &Address::global(EU), 900);
+        fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped(EU), 900);
         assert!(plan(&fixture).is_empty());
         let fleet = TenantLifecycle { scope: Scope::Fleet };
-        let steps = fleet.plan(&fixture.view, &at("demo"), START).steps;
+        let steps = fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps;
         let [planned] = &steps[..] else { panic!("{steps:?}") };
-        let Step::Observe { tenant, .. } = &planned.step else {
+        let Step::UpdateStatus { tenant, .. } = &planned.step else {
             panic!("{planned:?}")
         };
         assert_eq!(
@@ -672,23 +713,23 @@ mod tests {
             (Phase::Failed, "ClusterNotFound")
         );
         delete(&mut fixture);
-        assert_eq!(fleet.plan(&fixture.view, &at("demo"), START).steps.len(), 2);
+        assert_eq!(fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps.len(), 2);
     }
 
     #[test]
-    fn one_that_was_never_placed_just_loses_its_finalizer() {
+    fn unplaced_tenant_only_loses_its_finalizer() {
         let mut fixture = Fixture::new();
-        let mut going = vci("demo");
-        going.metadata.finalizers = vec![FINALIZER_TENANT.into()];
-        going.metadata.deletion_timestamp = Some(START);
-        fixture.tenant(&going);
+        let mut deleting = vci("demo");
+        deleting.metadata.finalizers = vec![FINALIZER_TENANT.into()];
+        deleting.metadata.deletion_timestamp = Some(START);
+        fixture.tenant(&deleting);
         let fleet = TenantLifecycle { scope: Scope::Fleet };
-        let steps = fleet.plan(&fixture.view, &at("demo"), START).steps;
-        assert!(matches!(&steps[..], [p] if matches!(p.step, Step::Finish { store: None, tenant: Some(_), .. })));
+        let steps = fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps;
+        assert!(matches!(&steps[..], [p] if matches!(p.step, Step::Finalize { store: None, tenant: Some(_), .. })));
     }
 
     #[test]
-    fn the_record_of_an_earlier_object_of_the_same_name_is_ended() {
+    fn store_of_an_earlier_object_with_the_same_name_is_deleted() {
         let (mut fixture, _) = hosted();
         let mut other = vci("demo");
         other.metadata.uid = "uid-other".into();
@@ -696,12 +737,15 @@ mod tests {
         let without = fixture.intent(EU, &[]);
         assert!(
             plan(&fixture).is_empty(),
-            "waits for the agent, and says nothing on the new object"
+            "waits for the agent, and does not touch the new object"
         );
         fixture.observed(EU, without, &[]);
         let steps = plan(&fixture);
         assert!(
-            matches!(&steps[..], [Step::DropSpace { .. }, Step::Finish { tenant: None, .. }]),
+            matches!(
+                &steps[..],
+                [Step::DropSpace { .. }, Step::Finalize { tenant: None, .. }]
+            ),
             "{steps:?}"
         );
     }

@@ -1,4 +1,4 @@
-//! A store as one server reaches it: through a gate that a test can close, to cut the server off or to pause it.
+//! Store wrapper with which a test can partition or pause one server.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,24 +17,24 @@ use hanse_state::watch::WatchSource;
 use hanse_state::{Access, Store, StoreError, StoreStatus, WatchItem, WatchRequest};
 use tokio::sync::watch;
 
-/// How a server reaches the store.
+/// State of a server's link to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// As it should.
+pub(crate) enum LinkState {
+    /// Requests pass normally.
     Open,
-    /// Reads and writes fail, watches are silent: a server without a majority.
-    Cut,
-    /// Reads and writes hang and then go through, watches are silent: a server that was paused.
+    /// Reads and writes fail and watches stall, as on a server without a quorum.
+    Partitioned,
+    /// Reads and writes block until the link opens and watches stall, as on a paused server.
     Paused,
 }
 
-/// The gate.
+/// A store behind a controllable link.
 pub(crate) struct Gate {
     inner: Arc<dyn Store>,
-    way: watch::Sender<Way>,
-    /// Calls that passed the gate and are not answered yet.
+    link: watch::Sender<LinkState>,
+    /// Number of requests in flight.
     in_flight: AtomicUsize,
-    /// Transactions that changed anything but leases, over all gates.
+    /// Number of transactions that changed anything other than leases. Shared by all gates.
     writes: Arc<AtomicU64>,
 }
 
@@ -42,31 +42,31 @@ impl Gate {
     pub(crate) fn new(inner: Arc<dyn Store>, writes: Arc<AtomicU64>) -> Arc<Self> {
         Arc::new(Self {
             inner,
-            way: watch::Sender::new(Way::Open),
+            link: watch::Sender::new(LinkState::Open),
             in_flight: AtomicUsize::new(0),
             writes,
         })
     }
 
-    pub(crate) fn set(&self, way: Way) {
-        self.way.send_replace(way);
+    pub(crate) fn set(&self, link: LinkState) {
+        self.link.send_replace(link);
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        *self.way.borrow() == Way::Open
+        *self.link.borrow() == LinkState::Open
     }
 
-    /// Whether a call that passed the gate is not answered yet.
+    /// Returns true if a request is in flight.
     pub(crate) fn is_busy(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) > 0
     }
 
-    /// Waits at the gate; the call counts as in flight as long as the answer lives.
-    async fn pass(&self) -> Result<InFlight<'_>, StoreError> {
-        let mut way = self.way.subscribe();
-        // The sender is in `self`, so waiting ends only by a change.
-        let way = *way.wait_for(|way| *way != Way::Paused).await.unwrap();
-        if way == Way::Cut {
+    /// Waits while the link is paused. The request counts as in flight until the returned guard is dropped.
+    async fn enter(&self) -> Result<InFlight<'_>, StoreError> {
+        let mut link = self.link.subscribe();
+        // `self` owns the sender, so the wait cannot fail.
+        let link = *link.wait_for(|link| *link != LinkState::Paused).await.unwrap();
+        if link == LinkState::Partitioned {
             return Err(StoreError::NoLeader);
         }
         self.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -97,28 +97,28 @@ fn changes_more_than_leases(txn: &pb::TxnRequest) -> bool {
 #[async_trait]
 impl Store for Gate {
     async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         self.inner.range(access, req).await
     }
 
     async fn txn(&self, access: &Access, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         let counts = changes_more_than_leases(&req);
-        let answer = self.inner.txn(access, req).await?;
-        if counts && answer.succeeded {
+        let response = self.inner.txn(access, req).await?;
+        if counts && response.succeeded {
             self.writes.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         let counts = changes_more_than_leases(&req);
-        let answer = self.inner.txn_audited(req, events).await?;
-        if counts && answer.succeeded {
+        let response = self.inner.txn_audited(req, events).await?;
+        if counts && response.succeeded {
             self.writes.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn compact(&self, access: &Access, revision: i64) -> Result<i64, StoreError> {
@@ -151,41 +151,41 @@ impl Store for Gate {
     }
 
     async fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         let inner = self.inner.watch(access, req).await?;
-        let way = self.way.subscribe();
+        let link = self.link.subscribe();
         Ok(Watch::new(
             inner.created(),
             Box::new(GatedWatch {
                 inner,
-                way,
+                link,
                 opened: None,
             }),
         ))
     }
 
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         self.inner.set_limits(tenant, limits).await
     }
 
     async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         self.inner.set_fence(tenant, epoch).await
     }
 
     async fn restore(&self, tenant: &str, step: pb::command::RestoreSpace) -> Result<i64, StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         self.inner.restore(tenant, step).await
     }
 
     async fn drop_space(&self, tenant: &str) -> Result<(), StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         self.inner.drop_space(tenant).await
     }
 
     async fn set_alarm(&self, access: &Access, member: u64, kind: i32, raised: bool) -> Result<(), StoreError> {
-        let _in_flight = self.pass().await?;
+        let _in_flight = self.enter().await?;
         self.inner.set_alarm(access, member, kind, raised).await
     }
 
@@ -202,11 +202,11 @@ impl Store for Gate {
     }
 
     fn has_leader(&self) -> bool {
-        *self.way.borrow() != Way::Cut
+        *self.link.borrow() != LinkState::Partitioned
     }
 
-    fn families(&self) -> Vec<Family> {
-        self.inner.families()
+    fn metric_families(&self) -> Vec<Family> {
+        self.inner.metric_families()
     }
 
     fn status(&self) -> StoreStatus {
@@ -214,10 +214,10 @@ impl Store for Gate {
     }
 }
 
-/// A watch that is silent while the gate is not open.
+/// A watch that yields nothing unless the link is open.
 struct GatedWatch {
     inner: Watch,
-    way: watch::Receiver<Way>,
+    link: watch::Receiver<LinkState>,
     opened: Option<BoxFuture<'static, ()>>,
 }
 
@@ -226,14 +226,14 @@ impl Stream for GatedWatch {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<WatchItem>> {
         loop {
-            if *self.way.borrow() == Way::Open {
+            if *self.link.borrow() == LinkState::Open {
                 self.opened = None;
                 return Pin::new(&mut self.inner).poll_next(cx);
             }
-            let mut way = self.way.clone();
-            let opened = self
-                .opened
-                .get_or_insert_with(|| async move { drop(way.wait_for(|way| *way == Way::Open).await) }.boxed());
+            let mut link = self.link.clone();
+            let opened = self.opened.get_or_insert_with(|| {
+                async move { drop(link.wait_for(|link| *link == LinkState::Open).await) }.boxed()
+            });
             if opened.poll_unpin(cx).is_pending() {
                 return Poll::Pending;
             }

@@ -1,4 +1,4 @@
-//! Test helpers: views made of plain objects, and a [`world::World`] of servers and agents over one store.
+//! Test helpers: caches built from plain objects, and a [`world::World`] of servers and agents that share one store.
 
 pub(crate) mod gate;
 pub(crate) mod world;
@@ -22,40 +22,40 @@ use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::memory::MemoryEngine;
 use hanse_state::engine::{LogWriter, WriterOptions};
 use hanse_state::objects::Objects;
-use hanse_state::{GroupId, LocalParts, LocalStore, Store};
+use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Store};
 use serde::Serialize;
 use std::sync::Arc;
 
-use crate::address::Address;
+use crate::address::ObjectRef;
 use crate::observation::{OBSERVATIONS, ObservationSpec};
-use crate::view::{Raw, View};
+use crate::view::{Cache, RawObject};
 
 /// The wall clock of a new [`hanse_runtime::clock::testing::ManualClock`].
 pub(crate) const START: Timestamp = Timestamp::from_millis(1_700_000_000_000);
 
-/// A council and a store of tenants, in memory.
+/// Returns in-memory stores for the management group and the tenant group.
 pub(crate) fn stores(clock: &SharedClock, rng: &SharedRng) -> (Arc<dyn Store>, Arc<dyn Store>) {
     let writer = LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap();
     let open = |group| {
-        let parts = LocalParts {
+        let deps = LocalStoreDeps {
             writer: writer.clone(),
             clock: Arc::clone(clock),
             rng: Arc::clone(rng),
             supervisor: Supervisor::default(),
         };
-        LocalStore::open(group, parts).unwrap() as Arc<dyn Store>
+        LocalStore::open(group, deps).unwrap() as Arc<dyn Store>
     };
-    (open(GroupId::COUNCIL), open(GroupId::TENANTS))
+    (open(GroupId::MANAGEMENT), open(GroupId::TENANTS))
 }
 
-/// An empty council.
+/// Returns an empty management store.
 pub(crate) fn objects() -> Objects {
     Objects::new(stores(&SystemClock::shared(), &SystemRng::shared()).0)
 }
 
-/// A view under construction; each object gets the next revision.
+/// Builder for a test cache. Each object gets the next revision.
 pub(crate) struct Fixture {
-    pub(crate) view: View,
+    pub(crate) cache: Cache,
     revision: i64,
 }
 
@@ -84,15 +84,15 @@ pub(crate) fn vci(name: &str) -> VirtualClusterInstance {
     vci
 }
 
-pub(crate) fn at(name: &str) -> Address {
-    Address::new("p-default", name)
+pub(crate) fn tenant_ref(name: &str) -> ObjectRef {
+    ObjectRef::new("p-default", name)
 }
 
 impl Fixture {
-    /// Regions eu and us with a server and an online cluster each, and the default project.
+    /// Creates a cache with the default project and the regions eu and us, each with a server and an online cluster.
     pub(crate) fn new() -> Self {
         let mut fixture = Self {
-            view: View::new(START),
+            cache: Cache::new(START),
             revision: 100,
         };
         for region in ["eu", "us"] {
@@ -105,13 +105,13 @@ impl Fixture {
         fixture
     }
 
-    pub(crate) fn put<T: Serialize>(&mut self, kind: KindName, address: &Address, object: &T) -> i64 {
+    pub(crate) fn put<T: Serialize>(&mut self, kind: KindName, object_ref: &ObjectRef, object: &T) -> i64 {
         self.revision += 1;
         let value = serde_json::to_vec(object).unwrap().into();
-        self.view.put(
+        self.cache.put(
             kind,
-            &Raw {
-                address: address.clone(),
+            &RawObject {
+                object_ref: object_ref.clone(),
                 value,
                 revision: self.revision,
             },
@@ -121,7 +121,7 @@ impl Fixture {
 
     pub(crate) fn region(&mut self, name: &str) -> &mut Self {
         let region: Object<RegionSpec, RegionStatus> = object(REGIONS, meta(name), Default::default());
-        self.put(REGIONS, &Address::global(name), &region);
+        self.put(REGIONS, &ObjectRef::cluster_scoped(name), &region);
         self
     }
 
@@ -131,7 +131,7 @@ impl Fixture {
             ..Default::default()
         };
         let server: Object<ServerSpec, ServerStatus> = object(SERVERS, meta(name), spec);
-        self.put(SERVERS, &Address::global(name), &server);
+        self.put(SERVERS, &ObjectRef::cluster_scoped(name), &server);
         self
     }
 
@@ -146,15 +146,15 @@ impl Fixture {
         &mut self,
         name: &str,
         region: &str,
-        shape: impl FnOnce(&mut ClusterSpec, &mut ClusterStatus),
+        mutate: impl FnOnce(&mut ClusterSpec, &mut ClusterStatus),
     ) -> &mut Self {
         let mut cluster: Object<ClusterSpec, ClusterStatus> = object(CLUSTERS, meta(name), Default::default());
         cluster
             .metadata
             .annotations
             .insert(ANNOTATION_REGION.into(), region.into());
-        shape(&mut cluster.spec, &mut cluster.status);
-        self.put(CLUSTERS, &Address::global(name), &cluster);
+        mutate(&mut cluster.spec, &mut cluster.status);
+        self.put(CLUSTERS, &ObjectRef::cluster_scoped(name), &cluster);
         self
     }
 
@@ -165,12 +165,12 @@ impl Fixture {
             ..Default::default()
         };
         let project: Object<ProjectSpec, ProjectStatus> = object(PROJECTS, meta(name), spec);
-        self.put(PROJECTS, &Address::global(name), &project);
+        self.put(PROJECTS, &ObjectRef::cluster_scoped(name), &project);
         self
     }
 
     pub(crate) fn tenant(&mut self, vci: &VirtualClusterInstance) -> &mut Self {
-        self.put(VIRTUAL_CLUSTER_INSTANCES, &at(&vci.metadata.name), vci);
+        self.put(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref(&vci.metadata.name), vci);
         self
     }
 
@@ -184,18 +184,18 @@ impl Fixture {
             ..TenantStoreSpec::default()
         };
         let store: Object<TenantStoreSpec, ()> = object(TENANT_STORES, meta(name), spec);
-        self.put(TENANT_STORES, &at(name), &store);
+        self.put(TENANT_STORES, &tenant_ref(name), &store);
         self
     }
 
-    /// The intent of `cluster` that names `tenants`, as the `intents` controller would compile it.
+    /// Adds the intent of `cluster` with `tenants`, as the `intents` controller would compile it.
     pub(crate) fn intent(&mut self, cluster: &str, tenants: &[&str]) -> i64 {
         let compiled = tenants.iter().map(|name| {
             let (vci, store) = (
-                self.view.tenants.get(&at(name)).unwrap(),
-                self.view.stores.get(&at(name)).unwrap(),
+                self.cache.tenants.get(&tenant_ref(name)).unwrap(),
+                self.cache.stores.get(&tenant_ref(name)).unwrap(),
             );
-            crate::controllers::intents::tenant_intent(&at(name), &vci.object, &store.object)
+            crate::controllers::intents::tenant_intent(&tenant_ref(name), &vci.object, &store.object)
         });
         let spec = IntentSpec {
             epoch: 7,
@@ -203,7 +203,7 @@ impl Fixture {
             ..IntentSpec::default()
         };
         let intent: Object<IntentSpec, ()> = object(INTENTS, meta(cluster), spec);
-        self.put(INTENTS, &Address::global(cluster), &intent)
+        self.put(INTENTS, &ObjectRef::cluster_scoped(cluster), &intent)
     }
 
     pub(crate) fn observed(&mut self, cluster: &str, revision: i64, tenants: &[(&str, TenantState)]) -> &mut Self {
@@ -224,7 +224,7 @@ impl Fixture {
             ..Default::default()
         };
         let observation: Object<ObservationSpec, ()> = object(OBSERVATIONS, meta(cluster), spec);
-        self.put(OBSERVATIONS, &Address::global(cluster), &observation);
+        self.put(OBSERVATIONS, &ObjectRef::cluster_scoped(cluster), &observation);
         self
     }
 }

@@ -1,4 +1,4 @@
-//! Servers of several regions over one store, and agents that do as they are told, under a clock that is moved by hand.
+//! Simulation of servers in several regions that share one store, with fake agents and a manual clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,51 +20,51 @@ use hanse_runtime::supervisor::Supervisor;
 use hanse_state::Store;
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_tunnel::testing::LoopbackHub;
-use hanse_tunnel::{AgentEvents, Body, RequestHead, Upgraded, empty_body};
+use hanse_tunnel::{AgentEvents, Body, RequestHead, UpgradeOutcome, empty_body};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use super::gate::{Gate, Way};
-use super::{START, at, vci};
-use crate::address::Address;
+use super::gate::{Gate, LinkState};
+use super::{START, tenant_ref, vci};
+use crate::address::ObjectRef;
 use crate::bootstrap::{ClusterSeed, Seed, bootstrap};
 use crate::reconciler::encode;
 use crate::scope::Scope;
-use crate::service::{Regions, RegionsParts};
+use crate::service::{Regions, RegionsDeps};
 
-/// Time per round of [`World::rounds`].
+/// Simulated time per [`World::round`].
 const ROUND: Duration = Duration::from_millis(250);
-/// Rounds without any work after which the world is quiet.
+/// Number of consecutive idle rounds after which the world counts as quiet.
 const QUIET_ROUNDS: usize = 8;
-/// Rounds after which a test has hung.
-const ROUNDS_MAX: usize = 4000;
+/// Number of rounds after which a test counts as hung.
+const MAX_ROUNDS: usize = 4000;
 
 /// One server.
 pub(crate) struct Node {
     pub(crate) regions: Regions,
     pub(crate) hub: Arc<LoopbackHub>,
-    pub(crate) council: Arc<Gate>,
+    pub(crate) management: Arc<Gate>,
     pub(crate) tenants: Arc<Gate>,
     pub(crate) supervisor: Supervisor,
 }
 
-/// How an agent treats its tenants.
+/// Behaviour of a fake agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Manner {
-    /// Runs what it is told, and what it is no longer told is gone at once.
-    Obedient,
-    /// Is still starting everything.
+pub(crate) enum AgentBehaviour {
+    /// Starts and stops tenants immediately.
+    Normal,
+    /// Reports all tenants as still starting.
     Slow,
-    /// Never stops anything.
-    Clinging,
+    /// Never stops a tenant.
+    NeverStops,
 }
 
-/// An agent: keeps the newest intent, and reports by its manner.
+/// Fake agent that keeps the newest intent and reports according to its behaviour.
 pub(crate) struct Agent {
     cluster: String,
     intent: Mutex<Option<Intent>>,
     running: Mutex<BTreeMap<String, u64>>,
-    pub(crate) manner: Mutex<Manner>,
+    pub(crate) behaviour: Mutex<AgentBehaviour>,
 }
 
 impl Agent {
@@ -73,7 +73,7 @@ impl Agent {
             cluster: cluster.to_owned(),
             intent: Mutex::default(),
             running: Mutex::default(),
-            manner: Mutex::new(Manner::Obedient),
+            behaviour: Mutex::new(AgentBehaviour::Normal),
         })
     }
 
@@ -86,14 +86,14 @@ impl Agent {
     }
 
     fn report(&self, clock: &dyn Clock) -> Bytes {
-        let manner = *self.manner.lock();
+        let behaviour = *self.behaviour.lock();
         let intent = self.intent.lock().clone().unwrap_or_default();
         let mut running = self.running.lock();
-        if manner != Manner::Clinging {
+        if behaviour != AgentBehaviour::NeverStops {
             running.retain(|tenant, _| intent.tenants.iter().any(|t| t.tenant == *tenant));
         }
         running.extend(intent.tenants.iter().map(|t| (t.tenant.clone(), t.epoch)));
-        let state = if manner == Manner::Slow {
+        let state = if behaviour == AgentBehaviour::Slow {
             TenantState::Starting
         } else {
             TenantState::Ready
@@ -123,29 +123,29 @@ impl AgentEvents for Agent {
         http::Response::new(empty_body())
     }
 
-    async fn upgrade(&self, _server: &str, _head: RequestHead) -> Upgraded {
-        Upgraded::Answered(http::Response::new(empty_body()))
+    async fn upgrade(&self, _server: &str, _head: RequestHead) -> UpgradeOutcome {
+        UpgradeOutcome::NotSwitched(http::Response::new(empty_body()))
     }
 
     fn intent(&self, _server: &str, intent: Bytes) {
         let new: Intent = serde_json::from_slice(&intent).unwrap();
-        let mut kept = self.intent.lock();
-        if kept
+        let mut current = self.intent.lock();
+        if current
             .as_ref()
             .is_none_or(|old| (old.epoch, old.revision) < (new.epoch, new.revision))
         {
-            *kept = Some(new);
+            *current = Some(new);
         }
     }
 }
 
-/// Everything.
+/// A simulated installation.
 pub(crate) struct World {
     pub(crate) clock: ManualClock,
     shared: SharedClock,
     rng: SharedRng,
     sealer: Sealer,
-    council: Arc<dyn Store>,
+    management: Arc<dyn Store>,
     tenants: Arc<dyn Store>,
     pub(crate) objects: Objects,
     pub(crate) nodes: BTreeMap<String, Node>,
@@ -159,14 +159,14 @@ impl World {
         let clock = ManualClock::new(START);
         let shared: SharedClock = Arc::new(clock.clone());
         let rng: SharedRng = Arc::new(SeededRng::new(11));
-        let (council, tenants) = super::stores(&shared, &rng);
+        let (management, tenants) = super::stores(&shared, &rng);
         Self {
             sealer: Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap(),
-            objects: Objects::new(Arc::clone(&council)),
+            objects: Objects::new(Arc::clone(&management)),
             clock,
             shared,
             rng,
-            council,
+            management,
             tenants,
             nodes: BTreeMap::new(),
             agents: BTreeMap::new(),
@@ -175,7 +175,7 @@ impl World {
         }
     }
 
-    /// Three regions with a server and a connected cluster each, quiet.
+    /// Creates three regions, each with a server and a connected cluster, and runs until they are quiet.
     pub(crate) async fn three_regions() -> Self {
         let mut world = Self::new().await;
         for region in ["ap", "eu", "us"] {
@@ -189,9 +189,9 @@ impl World {
     /// Starts the server `<region>-1`, as its process would.
     pub(crate) async fn start(&mut self, region: &str) {
         let server = format!("{region}-1");
-        let council = Gate::new(Arc::clone(&self.council), Arc::clone(&self.writes));
+        let management = Gate::new(Arc::clone(&self.management), Arc::clone(&self.writes));
         let tenants = Gate::new(Arc::clone(&self.tenants), Arc::default());
-        let objects = Objects::new(Arc::clone(&council) as Arc<dyn Store>);
+        let objects = Objects::new(Arc::clone(&management) as Arc<dyn Store>);
         self.ids += 1;
         let seed = Seed {
             server: server.clone(),
@@ -211,7 +211,7 @@ impl World {
             .await
             .unwrap();
         let (hub, supervisor) = (Arc::new(LoopbackHub::new()), Supervisor::default());
-        let regions = Regions::start(RegionsParts {
+        let regions = Regions::start(RegionsDeps {
             server: server.clone(),
             objects,
             tenants: Arc::clone(&tenants) as Arc<dyn Store>,
@@ -229,7 +229,7 @@ impl World {
             Node {
                 regions,
                 hub,
-                council,
+                management,
                 tenants,
                 supervisor,
             },
@@ -257,15 +257,15 @@ impl World {
         }
     }
 
-    /// Kills the server of `region`: from one moment to the next it reaches nothing, not even to let its leases go.
+    /// Kills the server of `region`. It loses access to the store at once, so it cannot release its leases.
     pub(crate) fn kill(&mut self, region: &str) {
         let node = self.nodes.remove(&format!("{region}-1")).unwrap();
-        node.council.set(Way::Cut);
-        node.tenants.set(Way::Cut);
+        node.management.set(LinkState::Partitioned);
+        node.tenants.set(LinkState::Partitioned);
         node.supervisor.shutdown_token().begin(Phase::Flush);
     }
 
-    /// Stops the server of `region` in good order.
+    /// Stops the server of `region` gracefully.
     pub(crate) async fn stop(&mut self, region: &str) {
         let node = self.nodes.remove(&format!("{region}-1")).unwrap();
         node.supervisor.shutdown_token().begin(Phase::Controllers);
@@ -277,24 +277,24 @@ impl World {
         node.supervisor.shutdown_token().begin(Phase::Flush);
     }
 
-    /// Cuts the server of `region` off, pauses it, or lets it through again.
-    pub(crate) fn way(&self, region: &str, way: Way) {
+    /// Partitions, pauses or reconnects the server of `region`.
+    pub(crate) fn set_link(&self, region: &str, link: LinkState) {
         let node = &self.nodes[&format!("{region}-1")];
-        node.council.set(way);
-        node.tenants.set(way);
+        node.management.set(link);
+        node.tenants.set(link);
     }
 
-    /// Every agent reports to the server of its own region, or to the first that lives.
+    /// Makes every agent report to its own region's server, or to the first running one.
     async fn report(&self) {
         for (cluster, agent) in &self.agents {
             let own = self.nodes.get(&format!("{cluster}-1"));
             let Some(node) = own.or_else(|| self.nodes.values().next()) else {
                 continue;
             };
-            if !node.council.is_open() {
+            if !node.management.is_open() {
                 continue;
             }
-            // A report that cannot be stored is stored with the next.
+            // If a report cannot be stored, the next one replaces it.
             node.regions
                 .reports()
                 .receive(cluster, &agent.report(&self.clock))
@@ -303,38 +303,38 @@ impl World {
         }
     }
 
-    /// One round: agents report, time goes on, tasks run.
+    /// Runs one round: agents report, the clock advances, and tasks run.
     async fn round(&self) {
         self.report().await;
         self.clock.advance(ROUND);
         self.settle().await;
     }
 
-    /// Lets every task run until all of them wait for time or for each other. Time must not move while a write is on
-    /// its way, else a slow machine would let leases run out.
+    /// Runs all tasks until they are blocked. The clock must not advance while a write is in flight, or leases would
+    /// expire on a slow machine.
     async fn settle(&self) {
-        let mut calm = 0;
-        while calm < 2 {
+        let mut idle_checks = 0;
+        while idle_checks < 2 {
             for _ in 0..40 {
                 tokio::task::yield_now().await;
             }
             if self
                 .nodes
                 .values()
-                .any(|node| node.council.is_busy() || node.tenants.is_busy())
+                .any(|node| node.management.is_busy() || node.tenants.is_busy())
             {
-                // The store's log writer is a thread of its own.
+                // The store's log writer runs on its own thread.
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                calm = 0;
+                idle_checks = 0;
             } else {
-                calm += 1;
+                idle_checks += 1;
             }
         }
     }
 
-    /// Goes on until `condition` holds.
+    /// Runs rounds until `condition` is true.
     pub(crate) async fn until(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..MAX_ROUNDS {
             if condition(self) {
                 return;
             }
@@ -343,15 +343,15 @@ impl World {
         panic!("never happened: {what}; controllers: {:#?}", self.status());
     }
 
-    /// Goes on for `time`.
-    pub(crate) async fn pass(&self, time: Duration) {
+    /// Runs rounds for the simulated duration `time`.
+    pub(crate) async fn advance(&self, time: Duration) {
         let until = self.clock.mono() + time;
         while self.clock.mono() < until {
             self.round().await;
         }
     }
 
-    /// Goes on until every region of a living server is coordinated and nobody has anything to do.
+    /// Runs until every running server's region is coordinated and all controllers are idle.
     pub(crate) async fn run_until_quiet(&self) {
         let mut quiet = 0;
         let mut before = 0;
@@ -373,10 +373,10 @@ impl World {
             .keys()
             .map(|server| Scope::Region(server.trim_end_matches("-1").to_owned()));
         regions.chain([Scope::Fleet]).all(|scope| coordinated.contains(&scope))
-            && status.iter().all(|(_, s)| s.driver.due == 0 && s.driver.running == 0)
+            && status.iter().all(|(_, s)| s.stats.due == 0 && s.stats.running == 0)
     }
 
-    /// Controllers that run, with the servers that run them.
+    /// Returns the running controllers, each with its server.
     pub(crate) fn status(&self) -> Vec<(String, crate::ControllerStatus)> {
         let nodes = self.nodes.iter();
         nodes
@@ -384,7 +384,7 @@ impl World {
             .collect()
     }
 
-    /// Servers that think that they coordinate `scope`.
+    /// Returns the servers that believe that they coordinate `scope`.
     pub(crate) fn coordinators(&self, scope: &Scope) -> BTreeSet<String> {
         self.status()
             .into_iter()
@@ -393,38 +393,44 @@ impl World {
             .collect()
     }
 
-    /// Commits so far that changed anything but leases.
+    /// Returns the number of commits that changed anything other than leases.
     pub(crate) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
 
-    pub(crate) async fn get<Spec, Stat>(&self, kind: KindName, address: &Address) -> Option<(Object<Spec, Stat>, i64)>
+    pub(crate) async fn get<Spec, Stat>(
+        &self,
+        kind: KindName,
+        object_ref: &ObjectRef,
+    ) -> Option<(Object<Spec, Stat>, i64)>
     where
         Object<Spec, Stat>: DeserializeOwned,
     {
-        let stored = self.objects.get(&address.key(kind)).await.unwrap()?;
+        let stored = self.objects.get(&object_ref.key(kind)).await.unwrap()?;
         Some((serde_json::from_slice(&stored.value).unwrap(), stored.revision))
     }
 
     pub(crate) async fn vci(&self, name: &str) -> Option<VirtualClusterInstance> {
-        self.get(VIRTUAL_CLUSTER_INSTANCES, &at(name)).await.map(|(vci, _)| vci)
+        self.get(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref(name))
+            .await
+            .map(|(vci, _)| vci)
     }
 
     pub(crate) async fn store(&self, name: &str) -> Option<TenantStore> {
-        self.get(TENANT_STORES, &at(name)).await.map(|(store, _)| store)
+        self.get(TENANT_STORES, &tenant_ref(name)).await.map(|(store, _)| store)
     }
 
     pub(crate) async fn cluster(&self, name: &str) -> Cluster {
-        self.get(CLUSTERS, &Address::global(name)).await.unwrap().0
+        self.get(CLUSTERS, &ObjectRef::cluster_scoped(name)).await.unwrap().0
     }
 
     pub(crate) async fn region(&self, name: &str) -> Region {
-        self.get(REGIONS, &Address::global(name)).await.unwrap().0
+        self.get(REGIONS, &ObjectRef::cluster_scoped(name)).await.unwrap().0
     }
 
     pub(crate) async fn lease(&self, scope: &Scope) -> (String, i64) {
         let (lease, revision): (RegionLease, i64) = self
-            .get(REGION_LEASES, &Address::global(scope.lease_name()))
+            .get(REGION_LEASES, &ObjectRef::cluster_scoped(scope.lease_name()))
             .await
             .unwrap();
         (lease.spec.holder, revision)
@@ -440,17 +446,18 @@ impl World {
                 .insert(hanse_api::kinds::ANNOTATION_WANTED_REGION.into(), region.into());
         }
         let op = Op::Create {
-            key: at(name).key(VIRTUAL_CLUSTER_INSTANCES),
+            key: tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES),
             value: encode(&vci).unwrap(),
         };
         self.objects.commit(vec![op]).await.unwrap();
     }
 
-    /// Asks for deletion, as the gateway would: a mark if there is a finalizer, else the end.
+    /// Deletes a tenant cluster as the gateway would: sets the deletion timestamp if it has finalizers, otherwise
+    /// removes it.
     pub(crate) async fn delete_vci(&self, name: &str) {
         let (mut vci, revision): (VirtualClusterInstance, i64) =
-            self.get(VIRTUAL_CLUSTER_INSTANCES, &at(name)).await.unwrap();
-        let key: ObjectKey = at(name).key(VIRTUAL_CLUSTER_INSTANCES);
+            self.get(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref(name)).await.unwrap();
+        let key: ObjectKey = tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES);
         let op = if vci.metadata.finalizers.is_empty() {
             Op::Delete {
                 key,

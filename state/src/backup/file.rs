@@ -1,27 +1,27 @@
-//! The form of a backup file: a word that says what it is, then frames behind their lengths, the last of which holds the sum
-//! of all before. Nothing of a file is believed before its end was seen; see [`verify`].
+//! The backup file format: a magic string followed by length-prefixed frames. The last frame has a checksum of
+//! everything before it, so the contents cannot be trusted until the end is reached. See [`verify`].
 
-use super::{BackupError, Count, FORMAT, SpaceSummary, Summary};
+use super::{BackupError, FORMAT, SpaceSummary, SpaceTotals, Summary};
 use crate::keys::{GroupId, KeySpace};
-use crate::machine::space::DROPPED;
+use crate::machine::space::DROPPED_FENCE;
 use crate::pb::backup::{Frame, Group, Head, Rows, Space, SpaceEnd, Tail, frame};
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::Message as _;
 use std::io::Read;
 
-/// First bytes of a file.
+/// Magic string at the start of an unencrypted backup.
 pub const MAGIC: &[u8; 8] = b"hansebk1";
-/// Largest frame that is accepted: a piece and one row of the largest request.
-pub const MAX_FRAME: usize = 4 << 20;
+/// Maximum frame size in bytes. It fits a full chunk of rows plus one row of the maximum request size.
+pub const MAX_FRAME_SIZE: usize = 4 << 20;
 
-/// The sum over a file.
-struct Sum {
+/// Running checksum of a file.
+struct Checksum {
     digest: Context,
     frames: u64,
 }
 
-impl Sum {
+impl Checksum {
     fn new() -> Self {
         let mut digest = Context::new(&SHA256);
         digest.update(MAGIC);
@@ -42,17 +42,17 @@ impl Sum {
     }
 }
 
-/// Makes the bytes of a file, frame by frame.
-pub(super) struct Framer {
-    sum: Sum,
-    begun: bool,
+/// Encodes a backup file, frame by frame.
+pub(super) struct FrameEncoder {
+    checksum: Checksum,
+    magic_written: bool,
 }
 
-impl Framer {
+impl FrameEncoder {
     pub(super) fn new() -> Self {
         Self {
-            sum: Sum::new(),
-            begun: false,
+            checksum: Checksum::new(),
+            magic_written: false,
         }
     }
 
@@ -61,217 +61,233 @@ impl Framer {
         let body = Frame { frame: Some(frame) }.encode_to_vec();
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
         let mut out = BytesMut::with_capacity(MAGIC.len() + 4 + body.len());
-        if !std::mem::replace(&mut self.begun, true) {
+        if !std::mem::replace(&mut self.magic_written, true) {
             out.put_slice(MAGIC);
         }
         out.put_slice(&length);
         out.put_slice(&body);
         if !last {
-            self.sum.add(length, &body);
+            self.checksum.add(length, &body);
         }
         out.freeze()
     }
 
     pub(super) fn tail(&mut self) -> Bytes {
-        let tail = self.sum.tail();
+        let tail = self.checksum.tail();
         self.frame(frame::Frame::Tail(tail))
     }
 }
 
-/// One part of a file, in the file's order.
+/// An entry of a backup file, as returned by [`BackupReader::next_entry`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Part {
-    /// A group begins.
+pub enum BackupEntry {
+    /// Start of a group.
     Group(Group),
-    /// A space begins.
+    /// Start of a key space.
     Space(KeySpace, Space),
-    /// Rows of the space.
+    /// Rows of the current key space.
     Rows(Rows),
-    /// The space ends; its rows match their sum.
+    /// End of the current key space. Its rows have been verified against their hash.
     SpaceEnd(SpaceSummary),
 }
 
-/// Where in a file its reader is.
-enum Place {
-    Top,
+/// Position of the reader in the file's structure.
+enum ReaderState {
+    Start,
     Group(GroupId),
     Space {
         group: GroupId,
         space: KeySpace,
         dropped: bool,
-        count: Count,
-        last: Option<Bytes>,
+        totals: SpaceTotals,
+        last_key: Option<Bytes>,
     },
     End,
 }
 
-/// Reads a file and checks what it reads. Only a file whose end was reached is whole.
-pub struct FileReader<R> {
+/// Reads and verifies a backup. The file is known to be intact only after its end has been reached.
+pub struct BackupReader<R> {
     input: R,
-    sum: Sum,
+    checksum: Checksum,
     head: Head,
-    place: Place,
+    state: ReaderState,
 }
 
-impl<R> std::fmt::Debug for FileReader<R> {
+impl<R> std::fmt::Debug for BackupReader<R> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FileReader")
+        f.debug_struct("BackupReader")
             .field("head", &self.head)
             .finish_non_exhaustive()
     }
 }
 
-fn damaged(what: impl Into<String>) -> BackupError {
-    BackupError::Damaged(what.into())
+fn damaged(detail: impl Into<String>) -> BackupError {
+    BackupError::Damaged(detail.into())
 }
 
-impl<R: Read> FileReader<R> {
-    /// Reads how a file that is not encrypted, or no longer is ([`super::open`]), introduces itself.
+impl<R: Read> BackupReader<R> {
+    /// Reads the header of a backup that is unencrypted or has been decrypted by [`super::open`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the input is not a backup, is damaged, or has an unsupported format.
     pub fn new(input: R) -> Result<Self, BackupError> {
         let mut this = Self {
             input,
-            sum: Sum::new(),
+            checksum: Checksum::new(),
             head: Head::default(),
-            place: Place::Top,
+            state: ReaderState::Start,
         };
         let mut magic = [0; MAGIC.len()];
         this.input.read_exact(&mut magic).map_err(|error| match error.kind() {
             std::io::ErrorKind::UnexpectedEof => BackupError::NotABackup,
-            _ => BackupError::reading(error),
+            _ => BackupError::from_read_error(error),
         })?;
         if &magic != MAGIC {
             return Err(BackupError::NotABackup);
         }
-        let frame::Frame::Head(head) = this.frame()? else {
-            return Err(damaged("it does not begin with its head"));
+        let frame::Frame::Head(head) = this.read_frame()? else {
+            return Err(damaged("the first frame is not a header"));
         };
         if head.format != FORMAT {
-            return Err(BackupError::Newer(head.format));
+            return Err(BackupError::UnsupportedFormat(head.format));
         }
         this.head = head;
         Ok(this)
     }
 
-    /// How the file introduces itself.
+    /// Returns the file header.
     pub fn head(&self) -> &Head {
         &self.head
     }
 
-    fn frame(&mut self) -> Result<frame::Frame, BackupError> {
+    fn read_frame(&mut self) -> Result<frame::Frame, BackupError> {
         let mut length = [0; 4];
-        self.input.read_exact(&mut length).map_err(BackupError::reading)?;
+        self.input
+            .read_exact(&mut length)
+            .map_err(BackupError::from_read_error)?;
         let size = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-        if size > MAX_FRAME {
-            return Err(damaged(format!("a frame of {size} bytes")));
+        if size > MAX_FRAME_SIZE {
+            return Err(damaged(format!("a frame of {size} bytes exceeds the size limit")));
         }
         let mut body = vec![0; size];
-        self.input.read_exact(&mut body).map_err(BackupError::reading)?;
+        self.input.read_exact(&mut body).map_err(BackupError::from_read_error)?;
         let body = Bytes::from(body);
         let frame = Frame::decode(body.clone()).ok().and_then(|frame| frame.frame);
         let frame = frame.ok_or_else(|| damaged("a frame cannot be decoded"))?;
         if let frame::Frame::Tail(tail) = &frame {
-            if *tail != self.sum.tail() {
-                return Err(damaged("its sum does not match its content"));
+            if *tail != self.checksum.tail() {
+                return Err(damaged("checksum mismatch"));
             }
         } else {
-            self.sum.add(length, &body);
+            self.checksum.add(length, &body);
         }
         Ok(frame)
     }
 
-    /// The next part; none at a good end.
-    pub fn part(&mut self) -> Result<Option<Part>, BackupError> {
-        if matches!(self.place, Place::End) {
+    /// Returns the next entry, or `None` at the verified end of the file.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file is damaged, truncated or unreadable.
+    pub fn next_entry(&mut self) -> Result<Option<BackupEntry>, BackupError> {
+        if matches!(self.state, ReaderState::End) {
             return Ok(None);
         }
-        let frame = self.frame()?;
-        let place = std::mem::replace(&mut self.place, Place::End);
-        let (place, part) = match (place, frame) {
-            (Place::Top | Place::Group(_), frame::Frame::Group(group)) => {
-                (Place::Group(GroupId(group.group)), Some(Part::Group(group)))
-            }
-            (Place::Group(group), frame::Frame::Space(head)) => space(group, head)?,
+        let frame = self.read_frame()?;
+        let state = std::mem::replace(&mut self.state, ReaderState::End);
+        let (state, entry) = match (state, frame) {
+            (ReaderState::Start | ReaderState::Group(_), frame::Frame::Group(group)) => (
+                ReaderState::Group(GroupId(group.group)),
+                Some(BackupEntry::Group(group)),
+            ),
+            (ReaderState::Group(group), frame::Frame::Space(head)) => begin_space(group, head)?,
             (
-                Place::Space {
+                ReaderState::Space {
                     group,
                     space,
                     dropped,
-                    mut count,
-                    mut last,
+                    mut totals,
+                    mut last_key,
                 },
                 frame::Frame::Rows(rows),
             ) => {
-                add(&mut count, &mut last, &rows)?;
-                let place = Place::Space {
+                add_rows(&mut totals, &mut last_key, &rows)?;
+                let state = ReaderState::Space {
                     group,
                     space,
                     dropped,
-                    count,
-                    last,
+                    totals,
+                    last_key,
                 };
-                (place, Some(Part::Rows(rows)))
+                (state, Some(BackupEntry::Rows(rows)))
             }
             (
-                Place::Space {
+                ReaderState::Space {
                     group,
                     space,
                     dropped,
-                    count,
+                    totals,
                     ..
                 },
                 frame::Frame::SpaceEnd(end),
             ) => {
-                let summary = summary(space, dropped, &count, &end)?;
-                (Place::Group(group), Some(Part::SpaceEnd(summary)))
+                let summary = finish_space(space, dropped, &totals, &end)?;
+                (ReaderState::Group(group), Some(BackupEntry::SpaceEnd(summary)))
             }
-            (Place::Group(_), frame::Frame::Tail(_)) => {
+            (ReaderState::Group(_), frame::Frame::Tail(_)) => {
                 self.expect_end()?;
-                (Place::End, None)
+                (ReaderState::End, None)
             }
-            _ => return Err(damaged("its frames are in no sensible order")),
+            _ => return Err(damaged("frames are out of order")),
         };
-        self.place = place;
-        Ok(part)
+        self.state = state;
+        Ok(entry)
     }
 
     fn expect_end(&mut self) -> Result<(), BackupError> {
-        match self.input.read(&mut [0]).map_err(BackupError::reading)? {
+        match self.input.read(&mut [0]).map_err(BackupError::from_read_error)? {
             0 => Ok(()),
-            _ => Err(damaged("something follows its end")),
+            _ => Err(damaged("unexpected data after the last frame")),
         }
     }
 }
 
-fn space(group: GroupId, head: Space) -> Result<(Place, Option<Part>), BackupError> {
+fn begin_space(group: GroupId, head: Space) -> Result<(ReaderState, Option<BackupEntry>), BackupError> {
     let space = KeySpace::from_tenant(&head.tenant).map_err(|error| damaged(error.to_string()))?;
     if space.group() != group {
-        return Err(damaged("a key space is in a group that is not its own"));
+        return Err(damaged("a key space is in the wrong group"));
     }
-    let place = Place::Space {
+    let state = ReaderState::Space {
         group,
         space: space.clone(),
-        dropped: head.fence == DROPPED,
-        count: Count::new(),
-        last: None,
+        dropped: head.fence == DROPPED_FENCE,
+        totals: SpaceTotals::new(),
+        last_key: None,
     };
-    Ok((place, Some(Part::Space(space, head))))
+    Ok((state, Some(BackupEntry::Space(space, head))))
 }
 
-fn add(count: &mut Count, last: &mut Option<Bytes>, rows: &Rows) -> Result<(), BackupError> {
+fn add_rows(totals: &mut SpaceTotals, last_key: &mut Option<Bytes>, rows: &Rows) -> Result<(), BackupError> {
     for kv in &rows.keys {
-        if last.as_ref().is_some_and(|last| *last >= kv.key) || kv.version <= 0 || kv.mod_revision <= 0 {
-            return Err(damaged("a key is out of order, or was never written"));
+        if last_key.as_ref().is_some_and(|last_key| *last_key >= kv.key) || kv.version <= 0 || kv.mod_revision <= 0 {
+            return Err(damaged("a key is out of order or has an invalid version"));
         }
-        *last = Some(kv.key.clone());
-        count.key(kv);
+        *last_key = Some(kv.key.clone());
+        totals.add_key(kv);
     }
-    count.leases += rows.leases.len() as u64;
+    totals.leases += rows.leases.len() as u64;
     Ok(())
 }
 
-fn summary(space: KeySpace, dropped: bool, count: &Count, end: &SpaceEnd) -> Result<SpaceSummary, BackupError> {
-    if *end != count.end() {
-        return Err(damaged("the rows of a key space do not match their sum"));
+fn finish_space(
+    space: KeySpace,
+    dropped: bool,
+    totals: &SpaceTotals,
+    end: &SpaceEnd,
+) -> Result<SpaceSummary, BackupError> {
+    if *end != totals.to_space_end() {
+        return Err(damaged("the rows of a key space do not match their hash"));
     }
     Ok(SpaceSummary {
         space,
@@ -283,18 +299,22 @@ fn summary(space: KeySpace, dropped: bool, count: &Count, end: &SpaceEnd) -> Res
     })
 }
 
-/// Reads a file to its end: whether it is whole, and what it holds.
+/// Reads a backup to its end, verifies it and returns its summary.
+///
+/// # Errors
+///
+/// Returns an error if the input is not a backup, or is damaged, truncated or unreadable.
 pub fn verify(input: impl Read) -> Result<Summary, BackupError> {
-    let mut reader = FileReader::new(input)?;
+    let mut reader = BackupReader::new(input)?;
     let mut summary = Summary {
         head: reader.head().clone(),
         ..Summary::default()
     };
-    while let Some(part) = reader.part()? {
-        match part {
-            Part::Group(group) => summary.groups.push((GroupId(group.group), group.revision)),
-            Part::SpaceEnd(space) => summary.spaces.push(space),
-            Part::Space(..) | Part::Rows(_) => {}
+    while let Some(entry) = reader.next_entry()? {
+        match entry {
+            BackupEntry::Group(group) => summary.groups.push((GroupId(group.group), group.revision)),
+            BackupEntry::SpaceEnd(space) => summary.spaces.push(space),
+            BackupEntry::Space(..) | BackupEntry::Rows(_) => {}
         }
     }
     Ok(summary)

@@ -1,15 +1,15 @@
-//! What a store holds, as one file that no engine is needed to read: for backups (docs/design/0011-backup.md).
+//! Backup and restore, using a single file in an engine-independent format (docs/design/0011-backup.md).
 //!
-//! A backup is taken from one consistent view of the engine, while the store serves. It holds the newest version of every
-//! key with its revisions, the leases, fences and positions; not the history, because whoever reads a restored store starts
-//! from a list anyway.
+//! A backup is taken from an engine snapshot while the store keeps serving. It contains the latest version of every key
+//! with its revisions, and the leases, fences and markers. It omits the history, because clients of a restored store
+//! must list again anyway.
 //!
-//! - [`take`]: from a view of an engine to frames, a piece at a time.
-//! - [`file`]: the file's form, its checksums, and their check.
-//! - [`seal`]: the same file under a passphrase.
-//! - [`fill`]: from a file into an empty engine.
-//! - [`extract`]: one space of a file, as a file of its own.
-//! - [`replace`]: from such a file into a running store, in the place of what the space held.
+//! - [`take`]: streams a backup from an engine snapshot.
+//! - [`file`]: the file format and its verification.
+//! - [`seal`]: encryption with a passphrase.
+//! - [`fill`]: restores a full backup into an empty engine.
+//! - [`extract`]: copies one key space into a separate backup.
+//! - [`replace`]: restores one key space into a running store.
 
 pub mod extract;
 pub mod file;
@@ -31,45 +31,45 @@ use std::io;
 pub use crate::keys::KeySpace;
 pub use crate::pb::backup::Head;
 pub use extract::extract;
-pub use file::{FileReader, verify};
-pub use fill::fill;
-pub use replace::{Checked, Replaced};
+pub use file::{BackupReader, verify};
+pub use fill::restore_engine;
+pub use replace::{RestoredSpace, ValidatedBackup};
 pub use seal::{Passphrase, SealedWriter, is_sealed, open};
 pub use take::{Scope, take};
 
-/// Format of backup files that this version writes and reads.
+/// Version of the backup format that this binary writes and reads.
 pub const FORMAT: u32 = 1;
 
-/// What a space in a backup amounts to.
+/// Summary of one key space in a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpaceSummary {
-    /// The space.
+    /// The key space.
     pub space: KeySpace,
-    /// Whether its tenant is gone for good; then it is empty.
+    /// True if the key space was permanently deleted, in which case it is empty.
     pub dropped: bool,
-    /// Keys in it.
+    /// Number of keys.
     pub keys: u64,
-    /// Leases in it.
+    /// Number of leases.
     pub leases: u64,
-    /// Bytes of keys and values.
+    /// Total size of keys and values in bytes.
     pub bytes: u64,
-    /// [`crate::machine::Machine::hash_at`] the revision of the backup.
+    /// Result of [`crate::machine::Machine::hash_at`] at the revision of the backup.
     pub hash: u64,
 }
 
-/// What a backup amounts to.
+/// Summary of a backup.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Summary {
-    /// How it introduces itself.
+    /// The file header.
     pub head: Head,
-    /// Groups and the revisions that they were at.
+    /// The groups in the backup, each with its revision.
     pub groups: Vec<(GroupId, i64)>,
-    /// Its spaces, the registry first.
+    /// The key spaces in the backup, starting with the registry.
     pub spaces: Vec<SpaceSummary>,
 }
 
 impl Summary {
-    /// The checksum over all its spaces: equal for two systems that hold the same.
+    /// Returns a hash of all key spaces. It is equal for two installations with the same contents.
     pub fn hash(&self) -> u64 {
         let mut sum = Fnv::new();
         for space in &self.spaces {
@@ -80,92 +80,93 @@ impl Summary {
         sum.value()
     }
 
-    /// Keys in all spaces.
+    /// Returns the number of keys in all key spaces.
     pub fn keys(&self) -> u64 {
         self.spaces.iter().map(|space| space.keys).sum()
     }
 
-    /// Bytes of all keys and values.
+    /// Returns the total size of all keys and values in bytes.
     pub fn bytes(&self) -> u64 {
         self.spaces.iter().map(|space| space.bytes).sum()
     }
 }
 
-/// Why a backup could not be written, read or used.
+/// Error from writing, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The disk or the connection failed.
-    #[error("a backup cannot be read or written")]
+    #[error("cannot read or write the backup")]
     Io(#[source] io::Error),
-    /// The file is something else.
-    #[error("this is no backup of Hanse: it does not begin like one; give the file that `hanse backup` wrote")]
+    /// The file is not a backup.
+    #[error("the file is not a Hanse backup; use a file written by `hanse backup`")]
     NotABackup,
-    /// A newer program wrote it.
-    #[error("the backup has format {0}, this program knows up to {FORMAT}: use a newer one")]
-    Newer(u32),
-    /// It ends before its end.
-    #[error("the backup is cut short: it ends before its last frame; copy it again or use another one")]
-    CutShort,
-    /// Its content does not match its checksums.
+    /// The file was written by a newer version.
+    #[error("the backup has format {0}, but this version supports only up to format {FORMAT}: use a newer version")]
+    UnsupportedFormat(u32),
+    /// The file ends before its last frame.
+    #[error("the backup is truncated: it ends before its last frame; copy it again or use another one")]
+    Truncated,
+    /// The contents are malformed or do not match their checksums.
     #[error("the backup is damaged: {0}; copy it again or use another one")]
     Damaged(String),
-    /// It is encrypted, and no passphrase was given.
-    #[error("the backup is encrypted: give its passphrase")]
+    /// The file is encrypted, and no passphrase was given.
+    #[error("the backup is encrypted: provide its passphrase")]
     NeedsPassphrase,
-    /// Another passphrase was used when it was made.
+    /// The passphrase does not match the one used for encryption.
     #[error("the passphrase is not the one that the backup was made with")]
     WrongPassphrase,
-    /// The passphrase can be guessed.
+    /// The passphrase is too short to be secure.
     #[error("the passphrase is too short: it needs {} characters or more", seal::PASSPHRASE_MIN)]
     ShortPassphrase,
-    /// It holds one key space, and everything is wanted.
-    #[error(
-        "the backup holds one key space alone, that of tenant {0}; a system is restored from a backup of everything"
-    )]
-    Partial(String),
-    /// Another key space is wanted.
-    #[error("the backup does not hold the key space of tenant {wanted}; it holds {}", listed(.holds))]
-    NotThere {
-        /// The tenant that is wanted.
-        wanted: String,
-        /// Tenants whose key spaces it holds.
-        holds: Vec<String>,
+    /// A full backup is required, but this one contains a single key space.
+    #[error("the backup contains only the key space of tenant {0}; restoring an installation requires a full backup")]
+    NotFullBackup(String),
+    /// The backup does not contain the requested key space.
+    #[error("the backup does not contain the key space of tenant {expected}; it contains {}", format_tenants(.available))]
+    TenantNotFound {
+        /// The requested tenant.
+        expected: String,
+        /// The tenants whose key spaces the backup contains.
+        available: Vec<String>,
     },
-    /// The tenant was deleted for good before the backup was made.
-    #[error("in the backup the key space of tenant {0} is deleted for good; use an older one")]
-    Gone(String),
-    /// The space was closed when the backup was made.
+    /// The key space was permanently deleted before the backup was taken.
+    #[error("the key space of tenant {0} was permanently deleted before this backup was taken; use an older backup")]
+    TenantDropped(String),
+    /// The key space was being restored when the backup was taken.
     #[error(
-        "the backup was made while the key space of tenant {0} was being restored: it holds a part; use another one"
+        "the backup of tenant {0} is incomplete because it was taken while the key space was being restored; use \
+         another backup"
     )]
-    Part(String),
-    /// It was made by another system, or by this one before it was itself restored from an older backup.
-    #[error("the backup is of revision {backup} and this system is at {store}: it is of another system")]
-    Ahead {
+    IncompleteSpace(String),
+    /// The backup's revision is ahead of the store's. It comes from another installation, or from this one before it
+    /// was restored from an older backup.
+    #[error(
+        "the backup is at revision {backup}, but this installation is only at {store}: the backup comes from \
+         another installation"
+    )]
+    RevisionAhead {
         /// Revision of the backup.
         backup: i64,
         /// Revision of the store.
         store: i64,
     },
-    /// The space may not hold so much.
+    /// The backup exceeds the key space's quota.
     #[error("the backup has {keys} keys and {bytes} bytes, more than the tenant's limits allow; raise them first")]
-    OverLimits {
-        /// Keys in the backup.
+    QuotaExceeded {
+        /// Number of keys in the backup.
         keys: u64,
-        /// What they take.
+        /// Storage that the keys need, in bytes.
         bytes: u64,
     },
-    /// What was written is not what the backup holds.
-    #[error(
-        "what was restored differs from the backup in {space}: its hash is {found:016x} and should be {wanted:016x}"
-    )]
-    Differs {
-        /// Space that differs.
+    /// The restored data does not match the backup.
+    #[error("the restored data differs from the backup in {space}: its hash is {found:016x}, expected {expected:016x}")]
+    HashMismatch {
+        /// Description of the key space.
         space: String,
-        /// As restored.
+        /// Hash of the restored data.
         found: u64,
-        /// As backed up.
-        wanted: u64,
+        /// Hash in the backup.
+        expected: u64,
     },
     /// The store failed.
     #[error(transparent)]
@@ -173,32 +174,32 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// Whether the same call may succeed later.
+    /// Returns true if retrying the same call later may succeed.
     pub fn retryable(&self) -> bool {
         match self {
             Self::Store(error) => error.retryable(),
             Self::Io(_)
             | Self::NotABackup
-            | Self::Newer(_)
-            | Self::CutShort
+            | Self::UnsupportedFormat(_)
+            | Self::Truncated
             | Self::Damaged(_)
             | Self::NeedsPassphrase
             | Self::WrongPassphrase
             | Self::ShortPassphrase
-            | Self::Partial(_)
-            | Self::NotThere { .. }
-            | Self::Gone(_)
-            | Self::Part(_)
-            | Self::Ahead { .. }
-            | Self::OverLimits { .. }
-            | Self::Differs { .. } => false,
+            | Self::NotFullBackup(_)
+            | Self::TenantNotFound { .. }
+            | Self::TenantDropped(_)
+            | Self::IncompleteSpace(_)
+            | Self::RevisionAhead { .. }
+            | Self::QuotaExceeded { .. }
+            | Self::HashMismatch { .. } => false,
         }
     }
 
-    /// What a failed read of a file means: an end in the middle is a cut.
-    fn reading(error: io::Error) -> Self {
+    /// Converts a read error. An unexpected end of file means that the backup is truncated.
+    fn from_read_error(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => Self::CutShort,
+            io::ErrorKind::UnexpectedEof => Self::Truncated,
             io::ErrorKind::InvalidData => Self::Damaged(error.to_string()),
             _ => Self::Io(error),
         }
@@ -211,54 +212,56 @@ impl From<crate::engine::EngineError> for BackupError {
     }
 }
 
-/// Names that an error shows.
-const LISTED: usize = 8;
+/// Maximum number of tenants listed in an error message.
+const MAX_LISTED_TENANTS: usize = 8;
 
-/// Some of the tenants whose key spaces a backup holds.
-fn listed(tenants: &[String]) -> String {
-    let shown: Vec<&str> = tenants.iter().take(LISTED).map(String::as_str).collect();
+/// Formats a list of tenants for an error message.
+fn format_tenants(tenants: &[String]) -> String {
+    let shown: Vec<&str> = tenants.iter().take(MAX_LISTED_TENANTS).map(String::as_str).collect();
     match tenants.len() {
-        0 => "none of a tenant".to_owned(),
-        all if all > LISTED => format!("those of {} and {} more", shown.join(", "), all - LISTED),
-        _ => format!("those of {}", shown.join(", ")),
+        0 => "no tenant key spaces".to_owned(),
+        all if all > MAX_LISTED_TENANTS => {
+            format!("tenants {} and {} more", shown.join(", "), all - MAX_LISTED_TENANTS)
+        }
+        _ => format!("tenants {}", shown.join(", ")),
     }
 }
 
-/// Counts a space while its rows go by.
-struct Count {
+/// Accumulates the counts and the hash of a key space's rows.
+struct SpaceTotals {
     keys: u64,
     leases: u64,
     bytes: u64,
-    sum: Fnv,
+    hasher: Fnv,
 }
 
-impl Count {
+impl SpaceTotals {
     const fn new() -> Self {
         Self {
             keys: 0,
             leases: 0,
             bytes: 0,
-            sum: Fnv::new(),
+            hasher: Fnv::new(),
         }
     }
 
-    fn key(&mut self, kv: &KeyValue) {
+    fn add_key(&mut self, kv: &KeyValue) {
         self.keys += 1;
         self.bytes += (kv.key.len() + kv.value.len()) as u64;
-        self.sum.version(&kv.key, &version(kv), &kv.value);
+        self.hasher.add_version(&kv.key, &version_of(kv), &kv.value);
     }
 
-    fn end(&self) -> crate::pb::backup::SpaceEnd {
+    fn to_space_end(&self) -> crate::pb::backup::SpaceEnd {
         crate::pb::backup::SpaceEnd {
             keys: self.keys,
             leases: self.leases,
             bytes: self.bytes,
-            hash: self.sum.value(),
+            hash: self.hasher.value(),
         }
     }
 }
 
-fn version(kv: &KeyValue) -> Version {
+fn version_of(kv: &KeyValue) -> Version {
     Version {
         modified: kv.mod_revision,
         created: kv.create_revision,

@@ -1,10 +1,10 @@
-//! From a file with one space into a running store, in the place of what the space held ([`crate::machine::restore`] says what
-//! each step does there).
+//! Restores one key space into a running store, replacing its contents. See [`crate::machine::restore`] for how each
+//! step is applied.
 //!
-//! Nothing is deleted before the whole file was read and found fit. From then on the space is closed until its content is
-//! that of the file, which its hash says; a restore that breaks off leaves it closed, and the next one begins anew.
+//! Nothing is deleted until the whole file has been validated. The key space then stays closed until its hash matches
+//! the file's contents. An interrupted restore leaves it closed, and the next restore starts from the beginning.
 
-use super::file::{FileReader, Part};
+use super::file::{BackupEntry, BackupReader};
 use super::{BackupError, SpaceSummary};
 use crate::error::StoreError;
 use crate::machine::hash::Fnv;
@@ -19,34 +19,35 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long one step is tried again while the store has no leader or too much to do.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two tries.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Maximum time to retry one step while the store has no leader or is overloaded.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay between retries.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// A file that was read to its end: it holds the space of one tenant.
+/// A validated backup file that contains exactly one tenant's key space.
 #[derive(Debug)]
-pub struct Checked {
+pub struct ValidatedBackup {
     path: PathBuf,
     tenant: String,
     revision: i64,
     space: SpaceSummary,
 }
 
-/// What a space holds after a restore.
+/// Result of restoring a key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Replaced {
-    /// Keys.
+pub struct RestoredSpace {
+    /// Number of restored keys.
     pub keys: u64,
-    /// Leases of the backup.
+    /// Number of restored leases.
     pub leases: u64,
-    /// Bytes of keys and values.
+    /// Total size of keys and values in bytes.
     pub bytes: u64,
-    /// The space's hash in the backup.
+    /// Hash of the key space in the backup.
     pub backup_hash: u64,
-    /// The space's hash now, as members compare it; with other revisions than in the backup.
+    /// Hash of the restored key space, as members compute it. It differs from `backup_hash` because the keys have new
+    /// revisions.
     pub hash: u64,
-    /// The first revision at which the restored space can be read.
+    /// First revision at which the restored key space can be read.
     pub revision: i64,
 }
 
@@ -54,22 +55,30 @@ fn open(path: &Path) -> Result<BufReader<File>, BackupError> {
     File::open(path).map(BufReader::new).map_err(BackupError::Io)
 }
 
-impl Checked {
-    /// Reads a file that is not encrypted, to its end.
+impl ValidatedBackup {
+    /// Reads and validates an unencrypted backup file.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file is damaged, or does not contain exactly the complete key space of `tenant`.
     pub fn new(path: PathBuf, tenant: &str) -> Result<Self, BackupError> {
-        let mut reader = FileReader::new(open(&path)?)?;
+        let mut reader = BackupReader::new(open(&path)?)?;
         let (mut revision, mut spaces) = (0, Vec::new());
-        while let Some(part) = reader.part()? {
-            match part {
-                Part::Group(group) => revision = group.revision,
-                Part::Space(_, head) if head.restore_id != 0 => return Err(BackupError::Part(head.tenant)),
-                Part::Space(..) => {}
-                Part::Rows(rows) => check(&rows, revision)?,
-                Part::SpaceEnd(space) => spaces.push(space),
+        while let Some(entry) = reader.next_entry()? {
+            match entry {
+                BackupEntry::Group(group) => revision = group.revision,
+                BackupEntry::Space(_, head) if head.restore_id != 0 => {
+                    return Err(BackupError::IncompleteSpace(head.tenant));
+                }
+                BackupEntry::Space(..) => {}
+                BackupEntry::Rows(rows) => validate_rows(&rows, revision)?,
+                BackupEntry::SpaceEnd(space) => spaces.push(space),
             }
         }
         match <[SpaceSummary; 1]>::try_from(spaces) {
-            Ok([space]) if space.space.tenant() == tenant && space.dropped => Err(BackupError::Gone(tenant.to_owned())),
+            Ok([space]) if space.space.tenant() == tenant && space.dropped => {
+                Err(BackupError::TenantDropped(tenant.to_owned()))
+            }
             Ok([space]) if space.space.tenant() == tenant => Ok(Self {
                 path,
                 tenant: tenant.to_owned(),
@@ -78,160 +87,164 @@ impl Checked {
             }),
             other => {
                 let spaces = other.map_or_else(|spaces| spaces, Vec::from);
-                let named = spaces.iter().map(|space| space.space.tenant().to_owned());
-                Err(BackupError::NotThere {
-                    wanted: tenant.to_owned(),
-                    holds: named.filter(|tenant| !tenant.is_empty()).collect(),
+                let tenants = spaces.iter().map(|space| space.space.tenant().to_owned());
+                Err(BackupError::TenantNotFound {
+                    expected: tenant.to_owned(),
+                    available: tenants.filter(|tenant| !tenant.is_empty()).collect(),
                 })
             }
         }
     }
 
-    /// Whether the store may take it.
-    fn fits(&self, store: &dyn Store) -> Result<(), BackupError> {
-        let (backup, present) = (self.revision, store.revision());
-        if backup > present {
-            let store = present;
-            return Err(BackupError::Ahead { backup, store });
+    /// Checks the backup against the store's revision and the tenant's quota.
+    fn check_compatible(&self, store: &dyn Store) -> Result<(), BackupError> {
+        let (backup, current) = (self.revision, store.revision());
+        if backup > current {
+            let store = current;
+            return Err(BackupError::RevisionAhead { backup, store });
         }
         let limits = store.machine().limits(&Access::tenant(&*self.tenant))?;
         let (keys, bytes) = (self.space.keys, self.space.bytes);
         let bytes = bytes.saturating_add(keys.saturating_mul(stored_bytes(0, 0)));
-        let over = |limit: u64, wanted: u64| limit != 0 && wanted > limit;
-        if over(limits.keys, keys) || over(limits.bytes, bytes) {
-            return Err(BackupError::OverLimits { keys, bytes });
+        let exceeds = |limit: u64, required: u64| limit != 0 && required > limit;
+        if exceeds(limits.keys, keys) || exceeds(limits.bytes, bytes) {
+            return Err(BackupError::QuotaExceeded { keys, bytes });
         }
         Ok(())
     }
 
-    /// Puts what the file holds in the place of the tenant's space. `id` is random, and `said` hears how many bytes are there.
-    pub async fn replace(
+    /// Replaces the tenant's key space with the contents of the file. `id` must be random. `on_progress` is called with
+    /// the number of bytes restored so far.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the backup is ahead of the store or exceeds the quota, a step fails, or the restored data
+    /// does not match. After the first step, an error leaves the key space closed.
+    pub async fn restore(
         &self,
         store: &dyn Store,
         clock: &dyn Clock,
         id: u64,
-        said: &(dyn Fn(u64) + Send + Sync),
-    ) -> Result<Replaced, BackupError> {
-        self.fits(store)?;
-        let mut steps = Steps {
+        on_progress: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<RestoredSpace, BackupError> {
+        self.check_compatible(store)?;
+        let mut steps = StepRunner {
             store,
             clock,
             tenant: &self.tenant,
             id,
-            next: 0,
+            next_step: 0,
         };
-        steps.go(Step::Begin(RestoreBegin {})).await?;
-        // Leases come last in a file, and keys are attached to them.
+        steps.execute(Step::Begin(RestoreBegin {})).await?;
+        // Leases come last in the file but must exist before their keys, so the file is read twice.
         let mut rows = FileRows::open(&self.path)?;
-        while let Some(piece) = rows.next().await? {
-            if !piece.leases.is_empty() {
-                steps.go(leases(piece)).await?;
+        while let Some(chunk) = rows.next().await? {
+            if !chunk.leases.is_empty() {
+                steps.execute(lease_step(chunk)).await?;
             }
         }
-        let (mut sum, mut bytes) = (Fnv::new(), 0);
+        let (mut hasher, mut bytes) = (Fnv::new(), 0);
         let mut rows = FileRows::open(&self.path)?;
-        while let Some(piece) = rows.next().await? {
-            if piece.keys.is_empty() {
+        while let Some(chunk) = rows.next().await? {
+            if chunk.keys.is_empty() {
                 continue;
             }
-            let keys = piece.keys.clone();
+            let keys = chunk.keys.clone();
             let leases = Vec::new();
-            let revision = steps.go(Step::Rows(RestoreRows { keys, leases })).await?;
-            for kv in &piece.keys {
+            let revision = steps.execute(Step::Rows(RestoreRows { keys, leases })).await?;
+            for kv in &chunk.keys {
                 bytes += (kv.key.len() + kv.value.len()) as u64;
                 let modified = revision;
-                sum.version(
+                hasher.add_version(
                     &kv.key,
                     &Version {
                         modified,
-                        ..super::version(kv)
+                        ..super::version_of(kv)
                     },
                     &kv.value,
                 );
             }
-            said(bytes);
+            on_progress(bytes);
         }
-        self.compare(store, sum.value()).await?;
+        self.verify_hash(store, hasher.value()).await?;
         let keys = self.space.keys;
-        let revision = steps.go(Step::End(RestoreEnd { keys })).await?;
-        Ok(Replaced {
+        let revision = steps.execute(Step::End(RestoreEnd { keys })).await?;
+        Ok(RestoredSpace {
             keys,
             leases: self.space.leases,
             bytes,
             backup_hash: self.space.hash,
-            hash: sum.value(),
+            hash: hasher.value(),
             revision,
         })
     }
 
-    /// Whether what was written is what the file holds. Nobody has seen it yet.
-    async fn compare(&self, store: &dyn Store, wanted: u64) -> Result<(), BackupError> {
+    /// Verifies the hash of the restored data while the key space is still closed.
+    async fn verify_hash(&self, store: &dyn Store, expected: u64) -> Result<(), BackupError> {
         let (machine, access) = (store.machine().clone(), Access::tenant(&*self.tenant));
         let read = tokio::task::spawn_blocking(move || machine.hash_while_closed(&access));
         let found = read.await.unwrap_or(Err(StoreError::Stopped))?.hash;
-        if found == wanted {
+        if found == expected {
             return Ok(());
         }
-        Err(BackupError::Differs {
+        Err(BackupError::HashMismatch {
             space: format!("the key space of tenant {}", self.tenant),
             found,
-            wanted,
+            expected,
         })
     }
 }
 
-/// Refuses rows that no space can have held, before anything is deleted for them.
-fn check(rows: &Rows, revision: i64) -> Result<(), BackupError> {
-    let odd = rows.keys.iter().any(|kv| {
+/// Rejects invalid rows, so that a bad file is detected before anything is deleted.
+fn validate_rows(rows: &Rows, revision: i64) -> Result<(), BackupError> {
+    let invalid = rows.keys.iter().any(|kv| {
         kv.key.is_empty() || kv.mod_revision > revision || !(1..=kv.mod_revision).contains(&kv.create_revision)
     });
-    let odd = odd || rows.leases.iter().any(|lease| lease.id == 0 || lease.ttl_seconds <= 0);
-    match odd {
-        true => Err(BackupError::Damaged(
-            "a key or a lease is such as no store has".to_owned(),
-        )),
+    let invalid = invalid || rows.leases.iter().any(|lease| lease.id == 0 || lease.ttl_seconds <= 0);
+    match invalid {
+        true => Err(BackupError::Damaged("a key or lease has invalid metadata".to_owned())),
         false => Ok(()),
     }
 }
 
-fn leases(piece: Rows) -> Step {
+fn lease_step(chunk: Rows) -> Step {
     let grant = |lease: crate::pb::backup::Lease| LeaseGrant {
         id: lease.id,
         ttl_seconds: lease.ttl_seconds,
     };
     Step::Rows(RestoreRows {
         keys: Vec::new(),
-        leases: piece.leases.into_iter().map(grant).collect(),
+        leases: chunk.leases.into_iter().map(grant).collect(),
     })
 }
 
-/// The steps of a restore, one after the other.
-struct Steps<'a> {
+/// Proposes the steps of a restore in sequence.
+struct StepRunner<'a> {
     store: &'a dyn Store,
     clock: &'a dyn Clock,
     tenant: &'a str,
     id: u64,
-    next: u64,
+    next_step: u64,
 }
 
-impl Steps<'_> {
-    /// Does the next step, and does it again until its fate is known: the store knows a step that it has done.
-    async fn go(&mut self, part: Step) -> Result<i64, BackupError> {
+impl StepRunner<'_> {
+    /// Executes the next step, retrying until its outcome is known. This is safe because steps are idempotent.
+    async fn execute(&mut self, part: Step) -> Result<i64, BackupError> {
         let step = RestoreSpace {
             id: self.id,
-            step: self.next,
+            step: self.next_step,
             part: Some(part),
         };
-        let deadline = self.clock.mono() + PATIENCE;
+        let deadline = self.clock.mono() + RETRY_TIMEOUT;
         loop {
             match self.store.restore(self.tenant, step.clone()).await {
                 Ok(revision) => {
-                    self.next += 1;
+                    self.next_step += 1;
                     return Ok(revision);
                 }
                 Err(error) if error.retryable() && self.clock.mono() < deadline => {
-                    tracing::debug!(tenant = self.tenant, step = step.step, %error, "a step of a restore is tried again");
-                    self.clock.sleep(PAUSE).await;
+                    tracing::debug!(tenant = self.tenant, step = step.step, %error, "retrying restore step");
+                    self.clock.sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -239,14 +252,14 @@ impl Steps<'_> {
     }
 }
 
-/// The rows of a checked file, read beside the runtime.
+/// Reads the rows of a validated file on the blocking thread pool.
 struct FileRows {
-    reader: Option<FileReader<BufReader<File>>>,
+    reader: Option<BackupReader<BufReader<File>>>,
 }
 
 impl FileRows {
     fn open(path: &Path) -> Result<Self, BackupError> {
-        let reader = Some(FileReader::new(open(path)?)?);
+        let reader = Some(BackupReader::new(open(path)?)?);
         Ok(Self { reader })
     }
 
@@ -256,9 +269,9 @@ impl FileRows {
         };
         let read = tokio::task::spawn_blocking(move || {
             let rows = loop {
-                match reader.part()? {
-                    Some(Part::Rows(rows)) => break Some(rows),
-                    Some(Part::Group(_) | Part::Space(..) | Part::SpaceEnd(_)) => {}
+                match reader.next_entry()? {
+                    Some(BackupEntry::Rows(rows)) => break Some(rows),
+                    Some(BackupEntry::Group(_) | BackupEntry::Space(..) | BackupEntry::SpaceEnd(_)) => {}
                     None => break None,
                 }
             };

@@ -1,10 +1,10 @@
 //! A backup file under a passphrase.
 //!
-//! The key is derived by PBKDF2-HMAC-SHA-512 (RFC 8018; the count of rounds is in the file). The content is cut into segments
-//! of 64 KiB, each sealed by AES-256-GCM under a nonce of its number and whether it is the last one (the STREAM construction
-//! of Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO 2015): segments cannot be changed, left out, moved or cut off. The
-//! additional data of each is the file's first part, so that neither salt nor rounds can be exchanged. A file's key is its
-//! own by the random salt, so numbers serve as nonces.
+//! The key is derived by PBKDF2-HMAC-SHA-512 (RFC 8018; the count of rounds is in the file). The content is cut into
+//! segments of 64 KiB, each sealed by AES-256-GCM under a nonce of its number and whether it is the last one (the
+//! STREAM construction of Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO 2015): segments cannot be changed, left out,
+//! moved or cut off. The additional data of each is the file's first part, so that neither salt nor rounds can be
+//! exchanged. A file's key is its own by the random salt, so numbers serve as nonces.
 
 use super::BackupError;
 use super::file::MAGIC;
@@ -222,7 +222,7 @@ pub fn open<'a>(mut input: impl Read + 'a, passphrase: Option<&Passphrase>) -> R
     let mut header = vec![0; MAGIC.len()];
     input.read_exact(&mut header).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => BackupError::NotABackup,
-        _ => BackupError::reading(error),
+        _ => BackupError::from_read_error(error),
     })?;
     if header == MAGIC {
         return Ok(Box::new(io::Cursor::new(header).chain(input)));
@@ -233,10 +233,10 @@ pub fn open<'a>(mut input: impl Read + 'a, passphrase: Option<&Passphrase>) -> R
     header.resize(HEADER, 0);
     input
         .read_exact(&mut header[SEALED_MAGIC.len()..])
-        .map_err(BackupError::reading)?;
+        .map_err(BackupError::from_read_error)?;
     let (version, rest) = (header[8], &header[9..]);
     if version != VERSION {
-        return Err(BackupError::Newer(version.into()));
+        return Err(BackupError::UnsupportedFormat(version.into()));
     }
     let (rounds, rest) = rest.split_at(4);
     let (salt, check) = rest.split_at(SALT);

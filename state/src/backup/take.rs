@@ -1,7 +1,7 @@
-//! From a consistent view of an engine to the bytes of a backup, a piece at a time.
+//! Streams a backup from an engine snapshot, one chunk at a time.
 
-use super::file::Framer;
-use super::{BackupError, Count, Head};
+use super::file::FrameEncoder;
+use super::{BackupError, Head, SpaceTotals};
 use crate::engine::{Cf, Reader};
 use crate::error::StoreError;
 use crate::keys::{self, GroupId, KeySpace};
@@ -12,25 +12,29 @@ use crate::pb::backup::{Group, Lease, Rows, Space as SpaceHead, frame::Frame};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Bytes of rows in one frame; a larger row goes alone.
-const PIECE: usize = 256 * 1024;
+/// Target size of the rows in one frame, in bytes. A frame ends with the row that reaches it.
+const CHUNK_SIZE: usize = 256 * 1024;
 
-/// What to back up.
+/// The data to back up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// All spaces of these groups.
+    /// All key spaces of these groups.
     Groups(Vec<GroupId>),
-    /// One space.
+    /// One key space.
     Space(KeySpace),
 }
 
-/// Takes the next bytes of the file.
+/// Callback that receives the next bytes of the file.
 pub type Emit<'a> = dyn FnMut(Bytes) -> Result<(), BackupError> + 'a;
 
-/// Hands out the bytes of a backup of what `view` shows, which must be a snapshot of the engine. In memory is one piece at a
-/// time. `head` lacks only its format and tenant.
+/// Passes a backup of `view`, which must be an engine snapshot, to `emit`. Only one chunk is in memory at a time. The
+/// format and tenant of `head` are filled in here.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read, `emit` fails, or the single key space to back up is being restored.
 pub fn take(view: &dyn Reader, head: Head, scope: &Scope, emit: &mut Emit<'_>) -> Result<(), BackupError> {
-    let mut out = Framer::new();
+    let mut encoder = FrameEncoder::new();
     let tenant = match scope {
         Scope::Groups(_) => String::new(),
         Scope::Space(space) => space.tenant().to_owned(),
@@ -40,27 +44,27 @@ pub fn take(view: &dyn Reader, head: Head, scope: &Scope, emit: &mut Emit<'_>) -
         tenant,
         ..head
     };
-    emit(out.frame(Frame::Head(head)))?;
+    emit(encoder.frame(Frame::Head(head)))?;
     match scope {
         Scope::Groups(groups) => {
             for group in groups {
-                emit(out.frame(Frame::Group(group_head(view, *group)?)))?;
-                for (name, record) in spaces(view, *group)? {
-                    space(view, &name, &record, &mut out, emit)?;
+                emit(encoder.frame(Frame::Group(group_head(view, *group)?)))?;
+                for (name, record) in list_spaces(view, *group)? {
+                    write_space(view, &name, &record, &mut encoder, emit)?;
                 }
             }
         }
         Scope::Space(name) => {
-            emit(out.frame(Frame::Group(group_head(view, name.group())?)))?;
+            emit(encoder.frame(Frame::Group(group_head(view, name.group())?)))?;
             let raw = view.get(Cf::Meta, &keys::space_meta_key(name))?;
-            let record = raw.map_or_else(|| Ok(Space::fresh_record()), |raw| SpaceRecord::decode(&raw))?;
+            let record = raw.map_or_else(|| Ok(Space::default_record()), |raw| SpaceRecord::decode(&raw))?;
             if record.restore.is_some_and(|restore| !restore.is_done()) {
                 return Err(StoreError::Restoring(name.tenant().to_owned()).into());
             }
-            space(view, name, &record, &mut out, emit)?;
+            write_space(view, name, &record, &mut encoder, emit)?;
         }
     }
-    emit(out.tail())
+    emit(encoder.tail())
 }
 
 fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, BackupError> {
@@ -68,37 +72,37 @@ fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, BackupError> {
         Some(raw) => StateRecord::decode(&raw)?,
         None => StateRecord {
             revision: crate::machine::load::FIRST_REVISION,
-            last_at: 0,
+            clock_millis: 0,
         },
     };
     let marker = view.get(Cf::Meta, &keys::meta_key(group, keys::META_MARKER))?;
     Ok(Group {
         group: group.0,
         revision: state.revision,
-        last_at_millis: state.last_at,
+        last_at_millis: state.clock_millis,
         level: level::load(group, view)?,
         marker: marker.unwrap_or_default(),
     })
 }
 
-/// All spaces of a group: those with a record, and those that only have keys or leases.
-fn spaces(view: &dyn Reader, group: GroupId) -> Result<BTreeMap<KeySpace, SpaceRecord>, BackupError> {
+/// Returns all key spaces of a group, including those that have keys or leases but no record.
+fn list_spaces(view: &dyn Reader, group: GroupId) -> Result<BTreeMap<KeySpace, SpaceRecord>, BackupError> {
     let mut found = BTreeMap::new();
     let from = keys::meta_key(group, keys::META_SPACE);
     let mut cursor = view.cursor(Cf::Meta, &from, &keys::prefix_end(&from))?;
     while let Some((key, value)) = cursor.current() {
         let tenant = key.get(from.len()..).and_then(|raw| std::str::from_utf8(raw).ok());
-        let tenant = tenant.ok_or_else(|| malformed("a space's record"))?;
+        let tenant = tenant.ok_or_else(|| malformed("a key space record"))?;
         found.insert(KeySpace::from_tenant(tenant)?, SpaceRecord::decode(value)?);
         cursor.advance()?;
     }
     for family in [Cf::Key, Cf::Lease] {
         let from = group.prefix();
-        let mut cursor = view.sweep(family, &from, &keys::prefix_end(&from))?;
+        let mut cursor = view.bulk_cursor(family, &from, &keys::prefix_end(&from))?;
         while let Some((key, _)) = cursor.current() {
             let (name, _) = KeySpace::split(key).ok_or_else(|| malformed("a row"))?;
             let next = keys::prefix_end(&name.engine_prefix());
-            found.entry(name).or_insert_with(Space::fresh_record);
+            found.entry(name).or_insert_with(Space::default_record);
             cursor.seek(&next)?;
         }
     }
@@ -109,19 +113,19 @@ fn malformed(what: &str) -> StoreError {
     StoreError::Corrupt(format!("{what} has a malformed key"))
 }
 
-/// Rows of a space on their way out.
-struct Outgoing<'a, 'b> {
+/// Buffers the rows of a key space and emits them in chunks.
+struct RowWriter<'a, 'b> {
     rows: Rows,
     bytes: usize,
-    count: Count,
-    out: &'a mut Framer,
+    totals: SpaceTotals,
+    encoder: &'a mut FrameEncoder,
     emit: &'a mut Emit<'b>,
 }
 
-impl Outgoing<'_, '_> {
-    fn added(&mut self, bytes: usize) -> Result<(), BackupError> {
+impl RowWriter<'_, '_> {
+    fn account(&mut self, bytes: usize) -> Result<(), BackupError> {
         self.bytes += bytes;
-        if self.bytes >= PIECE { self.flush() } else { Ok(()) }
+        if self.bytes >= CHUNK_SIZE { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), BackupError> {
@@ -130,61 +134,61 @@ impl Outgoing<'_, '_> {
         if rows == Rows::default() {
             return Ok(());
         }
-        (self.emit)(self.out.frame(Frame::Rows(rows)))
+        (self.emit)(self.encoder.frame(Frame::Rows(rows)))
     }
 }
 
-fn space(
+fn write_space(
     view: &dyn Reader,
     name: &KeySpace,
     record: &SpaceRecord,
-    out: &mut Framer,
+    encoder: &mut FrameEncoder,
     emit: &mut Emit<'_>,
 ) -> Result<(), BackupError> {
-    let under_way = record.restore.filter(|restore| !restore.is_done());
+    let in_progress = record.restore.filter(|restore| !restore.is_done());
     let head = SpaceHead {
         tenant: name.tenant().to_owned(),
         fence: record.fence,
         limit_bytes: record.limits.bytes,
         limit_keys: record.limits.keys,
         limit_writes_per_second: record.limits.writes_per_second,
-        restore_id: under_way.map_or(0, |restore| restore.id),
-        restore_step: under_way.map_or(0, |restore| restore.step),
-        restore_revision: under_way.map_or(0, |restore| restore.revision),
+        restore_id: in_progress.map_or(0, |restore| restore.id),
+        restore_step: in_progress.map_or(0, |restore| restore.step),
+        restore_revision: in_progress.map_or(0, |restore| restore.revision),
     };
-    emit(out.frame(Frame::Space(head)))?;
-    let mut outgoing = Outgoing {
+    emit(encoder.frame(Frame::Space(head)))?;
+    let mut writer = RowWriter {
         rows: Rows::default(),
         bytes: 0,
-        count: Count::new(),
-        out,
+        totals: SpaceTotals::new(),
+        encoder,
         emit,
     };
     let prefix = name.engine_prefix();
-    newest_versions(view, &prefix, &mut outgoing)?;
-    leases(view, &prefix, &mut outgoing)?;
-    outgoing.flush()?;
-    let end = outgoing.count.end();
-    emit(out.frame(Frame::SpaceEnd(end)))
+    write_latest_versions(view, &prefix, &mut writer)?;
+    write_leases(view, &prefix, &mut writer)?;
+    writer.flush()?;
+    let end = writer.totals.to_space_end();
+    emit(encoder.frame(Frame::SpaceEnd(end)))
 }
 
-fn newest_versions(view: &dyn Reader, prefix: &[u8], to: &mut Outgoing<'_, '_>) -> Result<(), BackupError> {
-    let mut cursor = view.sweep(Cf::Key, prefix, &keys::prefix_end(prefix))?;
-    let mut seen: Option<Bytes> = None;
+fn write_latest_versions(view: &dyn Reader, prefix: &[u8], writer: &mut RowWriter<'_, '_>) -> Result<(), BackupError> {
+    let mut cursor = view.bulk_cursor(Cf::Key, prefix, &keys::prefix_end(prefix))?;
+    let mut last_key: Option<Bytes> = None;
     while let Some((raw_key, raw)) = cursor.current() {
         let split = raw_key.get(prefix.len()..).and_then(keys::split_version_key);
         let (key, modified) = split.ok_or_else(|| malformed("a version"))?;
-        // Newest first: what follows of the same key is history.
-        if seen.as_ref() != Some(&key) {
-            seen = Some(key.clone());
+        // Versions sort newest first, so further versions of the same key are history.
+        if last_key.as_ref() != Some(&key) {
+            last_key = Some(key.clone());
             let version = record::decode_version(raw, modified)?;
             if !version.is_tombstone() {
                 let value = record::version_value(&Bytes::copy_from_slice(raw))?;
                 let kv = record::key_value(key, &version, value);
-                to.count.key(&kv);
+                writer.totals.add_key(&kv);
                 let bytes = kv.key.len() + kv.value.len();
-                to.rows.keys.push(kv);
-                to.added(bytes)?;
+                writer.rows.keys.push(kv);
+                writer.account(bytes)?;
             }
         }
         cursor.advance()?;
@@ -192,18 +196,18 @@ fn newest_versions(view: &dyn Reader, prefix: &[u8], to: &mut Outgoing<'_, '_>) 
     Ok(())
 }
 
-fn leases(view: &dyn Reader, prefix: &[u8], to: &mut Outgoing<'_, '_>) -> Result<(), BackupError> {
+fn write_leases(view: &dyn Reader, prefix: &[u8], writer: &mut RowWriter<'_, '_>) -> Result<(), BackupError> {
     let mut cursor = view.cursor(Cf::Lease, prefix, &keys::prefix_end(prefix))?;
     while let Some((key, value)) = cursor.current() {
         let id = key.get(prefix.len()..).and_then(keys::split_lease_key);
         let LeaseRecord { ttl, deadline } = LeaseRecord::decode(value)?;
-        to.rows.leases.push(Lease {
+        writer.rows.leases.push(Lease {
             id: id.ok_or_else(|| malformed("a lease"))?,
             ttl_seconds: ttl,
             deadline_millis: deadline,
         });
-        to.count.leases += 1;
-        to.added(std::mem::size_of::<Lease>())?;
+        writer.totals.leases += 1;
+        writer.account(std::mem::size_of::<Lease>())?;
         cursor.advance()?;
     }
     Ok(())

@@ -1,9 +1,9 @@
-//! What goes into a backup comes out of it, and nothing else is taken for one.
+//! Tests that backups round-trip and that invalid files are rejected.
 
 use super::*;
 use crate::engine::{MemoryEngine, SharedEngine};
 use crate::machine::Machine;
-use crate::machine::level::LEVEL;
+use crate::machine::level::MAX_LEVEL;
 use crate::machine::limits::limits_command;
 use crate::pb::command::command::Op;
 use crate::pb::command::{Compact, DropSpace, LeaseGrant, SetFence, SetLevel};
@@ -17,7 +17,7 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-const GROUPS: [GroupId; 2] = [GroupId::COUNCIL, GroupId::TENANTS];
+const GROUPS: [GroupId; 2] = [GroupId::MANAGEMENT, GroupId::TENANTS];
 
 fn tenant(name: &str) -> KeySpace {
     KeySpace::Tenant(name.to_owned())
@@ -59,11 +59,11 @@ fn run(machine: &Machine, at: i64, space: &KeySpace, op: Op) {
     let command = Machine::command(at, space, None, op);
     let marker = Bytes::from(format!("marker-{at}"));
     let outcomes = machine.apply(vec![command], Some(marker)).unwrap();
-    let refused = matches!(
+    let rejected = matches!(
         outcomes[0].answer,
         Some(crate::pb::command::outcome::Answer::Refusal(_))
     );
-    assert!(!refused, "{outcomes:?}");
+    assert!(!rejected, "{outcomes:?}");
 }
 
 const LIMITS: StoreLimits = StoreLimits {
@@ -72,13 +72,13 @@ const LIMITS: StoreLimits = StoreLimits {
     writes_per_second: 10,
 };
 
-/// An engine with everything in it that a backup must carry or leave out.
-fn filled() -> SharedEngine {
+/// Returns an engine with every kind of state that a backup must include or omit.
+fn populated_engine() -> SharedEngine {
     let engine: SharedEngine = Arc::new(MemoryEngine::new());
-    let council = Machine::open(GroupId::COUNCIL, Arc::clone(&engine)).unwrap();
+    let management = Machine::open(GroupId::MANAGEMENT, Arc::clone(&engine)).unwrap();
     for n in 0..20 {
         run(
-            &council,
+            &management,
             n,
             &KeySpace::Registry,
             change(vec![put(&format!("/r/{n}"), b"{}", 0)]),
@@ -88,7 +88,7 @@ fn filled() -> SharedEngine {
     let (a, b, gone) = (tenant("a"), tenant("b"), tenant("gone"));
     run(&tenants, 1, &a, Op::LeaseGrant(LeaseGrant { id: 7, ttl_seconds: 60 }));
     for n in 0..300 {
-        // More than one piece, written more than once, some under a lease, some deleted.
+        // Spans several chunks, and includes overwritten, leased and deleted keys.
         let value = vec![u8::try_from(n % 251).unwrap(); 2000];
         let key = format!("k\0{:03}", n % 200);
         run(
@@ -107,7 +107,7 @@ fn filled() -> SharedEngine {
     run(&tenants, 401, &a, Op::Compact(Compact { revision: 100 }));
     run(&tenants, 402, &a, Op::SetFence(SetFence { epoch: 3 }));
     run(&tenants, 403, &b, change(vec![put("k", b"v", 0)]));
-    run(&tenants, 403, &b, Op::SetLevel(SetLevel { level: LEVEL }));
+    run(&tenants, 403, &b, Op::SetLevel(SetLevel { level: MAX_LEVEL }));
     run(&tenants, 403, &b, Op::SetLimits(limits_command(LIMITS)));
     run(&tenants, 404, &gone, change(vec![put("k", b"v", 0)]));
     run(&tenants, 405, &gone, Op::DropSpace(DropSpace {}));
@@ -129,7 +129,7 @@ fn backup(engine: &SharedEngine, scope: &Scope) -> Vec<u8> {
     out
 }
 
-fn everything(engine: &SharedEngine) -> Vec<u8> {
+fn full_backup(engine: &SharedEngine) -> Vec<u8> {
     backup(engine, &Scope::Groups(GROUPS.to_vec()))
 }
 
@@ -144,9 +144,9 @@ async fn read(machine: &Machine, space: &KeySpace, revision: i64) -> Result<crat
 }
 
 #[tokio::test]
-async fn a_restored_store_holds_the_same_under_a_higher_revision_without_history() {
-    let engine = filled();
-    let file = everything(&engine);
+async fn restored_store_has_same_contents_at_higher_revision_without_history() {
+    let engine = populated_engine();
+    let file = full_backup(&engine);
     let summary = verify(file.as_slice()).unwrap();
     let names: Vec<_> = summary
         .spaces
@@ -168,7 +168,7 @@ async fn a_restored_store_holds_the_same_under_a_higher_revision_without_history
     }
 
     let fresh: SharedEngine = Arc::new(MemoryEngine::new());
-    let restored = fill(&fresh, file.as_slice()).unwrap();
+    let restored = restore_engine(&fresh, file.as_slice()).unwrap();
     assert_eq!(restored.summary, summary);
     assert_eq!(restored.markers[&GroupId::TENANTS], "marker-405");
     let after = Machine::open(GroupId::TENANTS, Arc::clone(&fresh)).unwrap();
@@ -180,39 +180,39 @@ async fn a_restored_store_holds_the_same_under_a_higher_revision_without_history
     assert_eq!(old.kvs, new.kvs, "revisions and versions of keys stay");
     let stale = read(&after, &tenant("a"), before.revision()).await.unwrap_err();
     assert!(matches!(stale, StoreError::Compacted { .. }), "{stale}");
-    // Limits, a fence and the end of a tenant survive.
+    // Limits, fences and dropped key spaces are preserved.
     assert_eq!(after.limits(&access(&tenant("b"))), Ok(LIMITS));
-    assert_eq!(after.level(), LEVEL);
+    assert_eq!(after.level(), MAX_LEVEL);
     for (space, epoch) in [("a", 2), ("gone", 99)] {
         let access = access(&tenant(space)).with_epoch(epoch);
         let request = RangeRequest {
             key: Bytes::from_static(b"k"),
             ..Default::default()
         };
-        let refused = after.range(&access, request).await.unwrap_err();
-        assert!(matches!(refused, StoreError::Fenced { .. }), "{refused}");
+        let rejected = after.range(&access, request).await.unwrap_err();
+        assert!(matches!(rejected, StoreError::Fenced { .. }), "{rejected}");
     }
     run(&after, 500, &tenant("a"), change(vec![put("k\x00001", b"new", 0)]));
-    let kept = verify(everything(&fresh).as_slice()).unwrap();
-    assert_eq!(kept.spaces[2..], summary.spaces[2..]);
-    assert_ne!(kept.hash(), summary.hash(), "a change shows in the hash");
+    let second_backup = verify(full_backup(&fresh).as_slice()).unwrap();
+    assert_eq!(second_backup.spaces[2..], summary.spaces[2..]);
+    assert_ne!(second_backup.hash(), summary.hash(), "a change shows in the hash");
 }
 
 #[test]
-fn one_space_can_be_backed_up_alone_but_is_no_system() {
-    let engine = filled();
+fn single_space_backup_cannot_restore_an_installation() {
+    let engine = populated_engine();
     let file = backup(&engine, &Scope::Space(tenant("a")));
     let (part, whole) = (
         verify(file.as_slice()).unwrap(),
-        verify(everything(&engine).as_slice()).unwrap(),
+        verify(full_backup(&engine).as_slice()).unwrap(),
     );
     assert_eq!(part.spaces[0], whole.spaces[1]);
     assert_eq!((part.spaces.len(), part.head.tenant.as_str()), (1, "a"));
-    let refused = fill(&(Arc::new(MemoryEngine::new()) as SharedEngine), file.as_slice()).unwrap_err();
-    assert!(refused.to_string().contains("tenant a"), "{refused}");
+    let rejected = restore_engine(&(Arc::new(MemoryEngine::new()) as SharedEngine), file.as_slice()).unwrap_err();
+    assert!(rejected.to_string().contains("tenant a"), "{rejected}");
 }
 
-fn small() -> Vec<u8> {
+fn small_backup() -> Vec<u8> {
     let engine: SharedEngine = Arc::new(MemoryEngine::new());
     let machine = Machine::open(GroupId::TENANTS, Arc::clone(&engine)).unwrap();
     run(
@@ -227,12 +227,12 @@ fn small() -> Vec<u8> {
         &tenant("t"),
         change(vec![put("key", b"value", 1), put("other", b"", 0)]),
     );
-    everything(&engine)
+    full_backup(&engine)
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_refused() {
-    let file = small();
+fn every_bit_flip_and_truncation_is_rejected() {
+    let file = small_backup();
     verify(file.as_slice()).unwrap();
     for at in 0..file.len() {
         for bit in 0..8 {
@@ -242,9 +242,9 @@ fn every_flipped_bit_and_every_cut_is_refused() {
         }
         let cut = verify(&file[..at]).unwrap_err();
         let expected = if at < file::MAGIC.len() {
-            "no backup"
+            "not a Hanse backup"
         } else {
-            "cut short"
+            "truncated"
         };
         assert!(cut.to_string().contains(expected), "cut at {at}: {cut}");
     }
@@ -252,40 +252,40 @@ fn every_flipped_bit_and_every_cut_is_refused() {
     assert!(verify(longer.as_slice()).is_err());
 }
 
-fn phrase(text: &str) -> Passphrase {
+fn passphrase(text: &str) -> Passphrase {
     Passphrase::new(Zeroizing::new(text.to_owned()))
 }
 
 fn sealed(plain: &[u8]) -> Vec<u8> {
-    let mut writer = SealedWriter::new(Vec::new(), &phrase("correct horse battery\n"), &SeededRng::new(1)).unwrap();
+    let mut writer = SealedWriter::new(Vec::new(), &passphrase("correct horse battery\n"), &SeededRng::new(1)).unwrap();
     writer.write_all(plain).unwrap();
     writer.finish().unwrap()
 }
 
 #[test]
-fn an_encrypted_backup_opens_only_with_its_passphrase_and_undamaged() {
-    let file = sealed(&small());
-    let good = phrase("correct horse battery");
+fn encrypted_backup_requires_passphrase_and_detects_damage() {
+    let file = sealed(&small_backup());
+    let good = passphrase("correct horse battery");
     verify(open(file.as_slice(), Some(&good)).unwrap()).unwrap();
     assert!(
         !file.windows(5).any(|bytes| bytes == b"value"),
         "nothing of it is in the clear"
     );
-    let wrong = open(file.as_slice(), Some(&phrase("correct horse batterx")))
+    let wrong = open(file.as_slice(), Some(&passphrase("correct horse batterx")))
         .err()
         .unwrap();
     assert!(matches!(wrong, BackupError::WrongPassphrase), "{wrong}");
     let none = open(file.as_slice(), None).err().unwrap();
     assert!(matches!(none, BackupError::NeedsPassphrase), "{none}");
-    let judge = |bytes: &[u8]| open(bytes, Some(&good)).and_then(verify);
-    // Each derivation of a key takes its time: a sample of places, all of the first part among them.
+    let open_and_verify = |bytes: &[u8]| open(bytes, Some(&good)).and_then(verify);
+    // Key derivation is slow, so test only a sample of offsets, some of them in the header.
     for at in (8..45).step_by(12).chain((45..file.len()).step_by(71)) {
         let mut bad = file.clone();
         bad[at] ^= 0x10;
-        assert!(judge(&bad).is_err(), "byte {at}");
-        assert!(judge(&file[..at]).is_err(), "cut at {at}");
+        assert!(open_and_verify(&bad).is_err(), "byte {at}");
+        assert!(open_and_verify(&file[..at]).is_err(), "cut at {at}");
     }
-    let short = SealedWriter::new(Vec::new(), &phrase("short"), &SeededRng::new(1))
+    let short = SealedWriter::new(Vec::new(), &passphrase("short"), &SeededRng::new(1))
         .err()
         .unwrap();
     assert!(matches!(short, BackupError::ShortPassphrase), "{short}");
@@ -294,21 +294,21 @@ fn an_encrypted_backup_opens_only_with_its_passphrase_and_undamaged() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(6))]
     #[test]
-    fn segments_of_any_length_come_back(blocks in 0usize..3, more in -2i64..=2, step in 1usize..100_000) {
+    fn encryption_round_trips_at_segment_boundaries(blocks in 0usize..3, more in -2i64..=2, step in 1usize..100_000) {
         let length = usize::try_from(i64::try_from(blocks * 64 * 1024).unwrap() + more).unwrap_or(0);
         let plain: Vec<u8> = (0..length).map(|n| u8::try_from(n % 253).unwrap()).collect();
-        let mut writer = SealedWriter::new(Vec::new(), &phrase("correct horse battery"), &SeededRng::new(2)).unwrap();
+        let mut writer = SealedWriter::new(Vec::new(), &passphrase("correct horse battery"), &SeededRng::new(2)).unwrap();
         writer.write_all(&[]).unwrap();
         for piece in [file::MAGIC.as_slice(), &plain].concat().chunks(step) {
             writer.write_all(piece).unwrap();
         }
         let sealed = writer.finish().unwrap();
         let mut back = Vec::new();
-        let good = phrase("correct horse battery");
+        let good = passphrase("correct horse battery");
         open(sealed.as_slice(), Some(&good)).unwrap().read_to_end(&mut back).unwrap();
         prop_assert_eq!(&back[..8], file::MAGIC);
         prop_assert_eq!(&back[8..], plain.as_slice());
-        // A whole segment less is an end that was never sealed as one.
+        // Truncation at a segment boundary is detected, because that segment was not sealed as the last one.
         if sealed.len() > 64 * 1024 + 16 + 45 {
             let cut = &sealed[..45 + 64 * 1024 + 16];
             let mut sink = Vec::new();

@@ -1,4 +1,4 @@
-//! Short forms of what the cases say often.
+//! Helpers shared by the conformance cases.
 
 use crate::error::StoreError;
 use crate::pb::{self, compare, request_op::Request, response_op::Response};
@@ -9,14 +9,14 @@ use hanse_runtime::clock::{SystemClock, timeout};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest wait for anything that must come.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for any operation that is expected to complete.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One tenant of the store under test.
 pub struct Tenant {
     /// The store.
     pub store: Arc<dyn Store>,
-    /// Access to the tenant's space.
+    /// Access to the tenant's key space.
     pub access: Access,
 }
 
@@ -28,9 +28,9 @@ impl std::fmt::Debug for Tenant {
     }
 }
 
-pub(super) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
+pub(super) async fn with_timeout<F: Future>(what: &str, future: F) -> F::Output {
     let clock = SystemClock::new();
-    let waited = timeout(&clock, PATIENCE, future).await;
+    let waited = timeout(&clock, TIMEOUT, future).await;
     waited.unwrap_or_else(|elapsed| panic!("{what}: {elapsed}"))
 }
 
@@ -78,7 +78,7 @@ pub(super) fn delete_op(key: &str, end: &str) -> pb::RequestOp {
     op(Request::RequestDeleteRange(delete(key, end)))
 }
 
-pub(super) fn mod_is(key: &str, revision: i64) -> pb::Compare {
+pub(super) fn mod_revision_is(key: &str, revision: i64) -> pb::Compare {
     pb::Compare {
         result: compare::CompareResult::Equal.into(),
         target: compare::CompareTarget::Mod.into(),
@@ -106,8 +106,8 @@ pub(super) fn keys(kvs: &[pb::KeyValue]) -> Vec<String> {
         .collect()
 }
 
-/// `key=value@revision` of a put, `-key@revision` of a deletion, with `<value` of the key before.
-pub(super) fn show(event: &pb::Event) -> String {
+/// Formats a put as `key=value` and a delete as `-key`, followed by `<value` if the event has a previous value.
+pub(super) fn format_event(event: &pb::Event) -> String {
     let kv = event.kv.as_ref().unwrap();
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let before = event
@@ -120,7 +120,7 @@ pub(super) fn show(event: &pb::Event) -> String {
     }
 }
 
-pub(super) fn all_from(key: &str, start_revision: i64) -> WatchRequest {
+pub(super) fn watch_from(key: &str, start_revision: i64) -> WatchRequest {
     let (key, range_end) = (bytes(key), bytes("\0"));
     WatchRequest {
         key,
@@ -132,7 +132,7 @@ pub(super) fn all_from(key: &str, start_revision: i64) -> WatchRequest {
 }
 
 impl Tenant {
-    /// A tenant that nobody else uses.
+    /// Creates a handle for the tenant `id`, which no other case may use.
     pub fn new(store: Arc<dyn Store>, id: String) -> Self {
         Self {
             store,
@@ -141,7 +141,7 @@ impl Tenant {
     }
 
     pub(super) async fn try_txn(&self, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
-        soon("transaction", self.store.txn(&self.access, req)).await
+        with_timeout("transaction", self.store.txn(&self.access, req)).await
     }
 
     pub(super) async fn txn(&self, req: pb::TxnRequest) -> pb::TxnResponse {
@@ -149,26 +149,29 @@ impl Tenant {
     }
 
     pub(super) async fn try_range(&self, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
-        soon("range", self.store.range(&self.access, req)).await
+        with_timeout("range", self.store.range(&self.access, req)).await
     }
 
     pub(super) async fn range(&self, req: pb::RangeRequest) -> pb::RangeResponse {
         self.try_range(req).await.unwrap()
     }
 
-    /// Does one operation; answers it and the revision after it.
-    pub(super) async fn one(&self, request: pb::RequestOp) -> (Response, i64) {
-        let answer = self.txn(txn(vec![], vec![request], vec![])).await;
-        let revision = answer.header.unwrap().revision;
-        (answer.responses.into_iter().next().unwrap().response.unwrap(), revision)
+    /// Executes one operation. Returns its response and the resulting revision.
+    pub(super) async fn execute(&self, request: pb::RequestOp) -> (Response, i64) {
+        let response = self.txn(txn(vec![], vec![request], vec![])).await;
+        let revision = response.header.unwrap().revision;
+        (
+            response.responses.into_iter().next().unwrap().response.unwrap(),
+            revision,
+        )
     }
 
     pub(super) async fn put(&self, key: &str, value: &str) -> i64 {
-        self.one(put_op(key, value)).await.1
+        self.execute(put_op(key, value)).await.1
     }
 
     pub(super) async fn delete(&self, key: &str, end: &str) -> i64 {
-        self.one(delete_op(key, end)).await.1
+        self.execute(delete_op(key, end)).await.1
     }
 
     pub(super) async fn get(&self, key: &str) -> Option<pb::KeyValue> {
@@ -176,24 +179,26 @@ impl Tenant {
     }
 
     pub(super) async fn compact(&self, revision: i64) -> Result<i64, StoreError> {
-        soon("compaction", self.store.compact(&self.access, revision)).await
+        with_timeout("compaction", self.store.compact(&self.access, revision)).await
     }
 
-    pub(super) async fn watch(&self, req: WatchRequest) -> Events {
-        let watch = soon("watch", self.store.watch(&self.access, req)).await.unwrap();
-        Events { watch, last: 0 }
+    pub(super) async fn watch(&self, req: WatchRequest) -> CheckedWatch {
+        let watch = with_timeout("watch", self.store.watch(&self.access, req))
+            .await
+            .unwrap();
+        CheckedWatch { watch, last: 0 }
     }
 }
 
-/// A watch whose order is checked as it is read.
-pub(super) struct Events {
+/// A watch that asserts the order of revisions as it is read.
+pub(super) struct CheckedWatch {
     pub(super) watch: Watch,
     last: i64,
 }
 
-impl Events {
+impl CheckedWatch {
     pub(super) async fn item(&mut self) -> Option<WatchItem> {
-        let item = soon("watch event", self.watch.next()).await;
+        let item = with_timeout("watch event", self.watch.next()).await;
         if let Some(WatchItem::Events { revision, events }) = &item {
             assert!(*revision > self.last, "revision {revision} after {}", self.last);
             assert!(!events.is_empty(), "an empty list of events at {revision}");
@@ -205,18 +210,20 @@ impl Events {
         item
     }
 
-    /// The events of the next revision.
+    /// Returns the next revision and its events.
     pub(super) async fn next(&mut self) -> (i64, Vec<String>) {
         loop {
             match self.item().await {
-                Some(WatchItem::Events { revision, events }) => return (revision, events.iter().map(show).collect()),
+                Some(WatchItem::Events { revision, events }) => {
+                    return (revision, events.iter().map(format_event).collect());
+                }
                 Some(WatchItem::Progress { revision }) => assert!(revision >= self.last),
                 other => panic!("{other:?} instead of events"),
             }
         }
     }
 
-    /// The next events one by one, however many revisions they are of.
+    /// Returns the next `count` events, which may span several revisions.
     pub(super) async fn take(&mut self, count: usize) -> Vec<String> {
         let mut all = Vec::new();
         while all.len() < count {

@@ -1,6 +1,8 @@
-//! Reads, writes, transactions, compaction.
+//! Conformance cases for reads, writes, transactions and compaction.
 
-use super::helpers::{Tenant, bytes, delete_op, keys, mod_is, op, put, put_op, range, range_op, soon, txn};
+use super::helpers::{
+    Tenant, bytes, delete_op, keys, mod_revision_is, op, put, put_op, range, range_op, txn, with_timeout,
+};
 use crate::error::StoreError;
 use crate::machine::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use crate::pb::{self, compare, range_request, request_op::Request, response_op::Response};
@@ -17,8 +19,10 @@ pub(super) async fn revisions_and_versions(t: &Tenant) {
         (first, second, 2, 0)
     );
     let nothing = t.delete("missing", "").await;
-    let read = t.one(range_op("a", "")).await.1;
-    let failed = t.txn(txn(vec![mod_is("a", 0)], vec![put_op("a", "x")], vec![])).await;
+    let read = t.execute(range_op("a", "")).await.1;
+    let failed = t
+        .txn(txn(vec![mod_revision_is("a", 0)], vec![put_op("a", "x")], vec![]))
+        .await;
     assert!(!failed.succeeded && failed.responses.is_empty());
     assert_eq!(t.get("a").await.unwrap().mod_revision, second, "{nothing} {read}");
     t.delete("a", "").await;
@@ -26,7 +30,7 @@ pub(super) async fn revisions_and_versions(t: &Tenant) {
     let again = t.put("a", "3").await;
     let kv = t.get("a").await.unwrap();
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (again, again, 1));
-    // One revision for all that a transaction changes.
+    // All changes of a transaction share one revision.
     let both = t
         .txn(txn(vec![], vec![put_op("b", "1"), put_op("c", "1")], vec![]))
         .await;
@@ -57,7 +61,7 @@ pub(super) async fn ranges(t: &Tenant) {
             "{key:?} {end:?}"
         );
     }
-    shapes(t).await;
+    limit_count_and_keys_only(t).await;
     sorted_and_filtered(t, &revisions).await;
     let past = t
         .range(pb::RangeRequest {
@@ -79,8 +83,8 @@ pub(super) async fn ranges(t: &Tenant) {
     assert_eq!((keys(&past.kvs).concat().as_str(), past.count), ("ab", 2));
 }
 
-/// The keys `a` to `d` exist.
-async fn shapes(t: &Tenant) {
+/// Expects the keys `a` to `d` to exist.
+async fn limit_count_and_keys_only(t: &Tenant) {
     let page = t
         .range(pb::RangeRequest {
             limit: 2,
@@ -151,7 +155,7 @@ pub(super) async fn large_ranges(t: &Tenant) {
             .collect();
         t.txn(txn(vec![], puts, vec![])).await;
     }
-    // Several versions of some keys lie between the ones that are wanted.
+    // Add old versions of some keys, which the scan must skip.
     let mut pinned = 0;
     for round in 0..10 {
         for i in (0..600).step_by(50) {
@@ -195,9 +199,9 @@ pub(super) async fn large_ranges(t: &Tenant) {
 pub(super) async fn transactions(t: &Tenant) {
     t.put("a", "1").await;
     let before = t.get("a").await.unwrap();
-    // What is read sees what was written before it, and what is compared is the state before all of it.
+    // Reads see earlier writes of the transaction, but compares see the state before it.
     let nested = txn(
-        vec![mod_is("b", 0)],
+        vec![mod_revision_is("b", 0)],
         vec![put_op("b", "inner")],
         vec![put_op("b", "no")],
     );
@@ -212,47 +216,49 @@ pub(super) async fn transactions(t: &Tenant) {
             ..put("c", "3")
         })),
     ];
-    let answer = t.txn(txn(vec![mod_is("a", before.mod_revision)], ops, vec![])).await;
-    assert!(answer.succeeded);
-    let revision = answer.header.unwrap().revision;
-    let at = |index: usize| answer.responses[index].response.clone().unwrap();
+    let response = t
+        .txn(txn(vec![mod_revision_is("a", before.mod_revision)], ops, vec![]))
+        .await;
+    assert!(response.succeeded);
+    let revision = response.header.unwrap().revision;
+    let at = |index: usize| response.responses[index].response.clone().unwrap();
     let (Response::ResponseRange(inside), Response::ResponseTxn(nested)) = (at(1), at(2)) else {
-        panic!("{answer:?}");
+        panic!("{response:?}");
     };
     assert_eq!(inside.kvs[0].value, "2");
     assert_eq!(inside.kvs[0].mod_revision, revision);
     assert!(nested.succeeded);
     let Response::ResponseRange(both) = at(3) else {
-        panic!("{answer:?}")
+        panic!("{response:?}")
     };
     assert_eq!((keys(&both.kvs).concat().as_str(), both.count), ("ab", 2));
     let Response::ResponseDeleteRange(none) = at(4) else {
-        panic!("{answer:?}")
+        panic!("{response:?}")
     };
     assert_eq!((none.deleted, none.prev_kvs.len()), (0, 0));
     compares(t, revision).await;
     let before = t.get("a").await.unwrap();
-    let kept = pb::PutRequest {
+    let keep_value = pb::PutRequest {
         ignore_value: true,
         prev_kv: true,
         ..put("a", "")
     };
-    let (Response::ResponsePut(answer), _) = t.one(op(Request::RequestPut(kept))).await else {
+    let (Response::ResponsePut(response), _) = t.execute(op(Request::RequestPut(keep_value))).await else {
         panic!()
     };
-    assert_eq!(answer.prev_kv.unwrap(), before);
+    assert_eq!(response.prev_kv.unwrap(), before);
     let after = t.get("a").await.unwrap();
     assert_eq!(
         (after.value.as_ref(), after.version),
         (b"2".as_slice(), before.version + 1)
     );
-    let (Response::ResponseDeleteRange(deleted), _) = t.one(delete_op("a", "c")).await else {
+    let (Response::ResponseDeleteRange(deleted), _) = t.execute(delete_op("a", "c")).await else {
         panic!()
     };
     assert_eq!((deleted.deleted, keys(&deleted.prev_kvs).concat().as_str()), (2, "ab"));
 }
 
-/// `a`, `b` and `c` were changed at `revision`, `a` for the second time.
+/// Expects that `a`, `b` and `c` were written at `revision`, and that `a` is at version 2.
 async fn compares(t: &Tenant, revision: i64) {
     let compare =
         |target: compare::CompareTarget, result: compare::CompareResult, union: compare::TargetUnion, key: &str| {
@@ -300,8 +306,8 @@ async fn compares(t: &Tenant, revision: i64) {
     }
 }
 
-/// The forms that kube-apiserver sends.
-pub(super) async fn kubernetes_forms(t: &Tenant) {
+/// Covers the requests that kube-apiserver sends.
+pub(super) async fn kubernetes_requests(t: &Tenant) {
     let key = "/registry/pods/default/web";
     let empty = t
         .range(pb::RangeRequest {
@@ -310,12 +316,18 @@ pub(super) async fn kubernetes_forms(t: &Tenant) {
         })
         .await;
     assert!(empty.kvs.is_empty() && empty.header.unwrap().revision > 0);
-    let create = || txn(vec![mod_is(key, 0)], vec![put_op(key, "1")], vec![]);
+    let create = || txn(vec![mod_revision_is(key, 0)], vec![put_op(key, "1")], vec![]);
     assert!(t.txn(create()).await.succeeded);
     let again = t.txn(create()).await;
     assert!(!again.succeeded && again.responses.is_empty());
     let at = t.get(key).await.unwrap().mod_revision;
-    let update = |at: i64, value: &str| txn(vec![mod_is(key, at)], vec![put_op(key, value)], vec![range_op(key, "")]);
+    let update = |at: i64, value: &str| {
+        txn(
+            vec![mod_revision_is(key, at)],
+            vec![put_op(key, value)],
+            vec![range_op(key, "")],
+        )
+    };
     assert!(t.txn(update(at, "2")).await.succeeded);
     let stale = t.txn(update(at, "3")).await;
     let Some(Response::ResponseRange(found)) = stale.responses[0].response.clone() else {
@@ -323,10 +335,14 @@ pub(super) async fn kubernetes_forms(t: &Tenant) {
     };
     assert_eq!((stale.succeeded, found.kvs[0].value.as_ref()), (false, b"2".as_slice()));
     let at = found.kvs[0].mod_revision;
-    let delete = txn(vec![mod_is(key, at)], vec![delete_op(key, "")], vec![range_op(key, "")]);
+    let delete = txn(
+        vec![mod_revision_is(key, at)],
+        vec![delete_op(key, "")],
+        vec![range_op(key, "")],
+    );
     assert!(t.txn(delete).await.succeeded);
     assert_eq!(t.get(key).await, None);
-    // The lock on compaction; an else branch must not be empty.
+    // kube-apiserver's compaction lock, which needs a result from the failure branch.
     let version_is = |version: i64| pb::Compare {
         result: compare::CompareResult::Equal.into(),
         target: compare::CompareTarget::Version.into(),
@@ -349,7 +365,7 @@ pub(super) async fn kubernetes_forms(t: &Tenant) {
     assert_eq!((lost.succeeded, found.kvs[0].version), (false, 1));
 }
 
-pub(super) async fn refusals(t: &Tenant) {
+pub(super) async fn invalid_requests(t: &Tenant) {
     let revision = t.put("a", "1").await;
     let future = pb::RangeRequest {
         revision: revision + 1_000_000,
@@ -378,10 +394,10 @@ pub(super) async fn refusals(t: &Tenant) {
         .await,
         Err(StoreError::InvalidSort)
     );
-    refused_transactions(t).await;
+    invalid_transactions(t).await;
 }
 
-async fn refused_transactions(t: &Tenant) {
+async fn invalid_transactions(t: &Tenant) {
     let many = |count: usize| (0..count).map(|i| put_op(&format!("k{i}"), "")).collect::<Vec<_>>();
     let too_large = txn(vec![], vec![put_op("a", &"x".repeat(MAX_REQUEST_BYTES))], vec![]);
     let put_with = |put: pb::PutRequest| txn(vec![], vec![op(Request::RequestPut(put))], vec![]);
@@ -404,7 +420,7 @@ async fn refused_transactions(t: &Tenant) {
             }),
             StoreError::LeaseNotFound,
         ),
-        // Of two faults etcd names the lease.
+        // If both the lease and the key are missing, etcd reports the lease.
         (
             put_with(pb::PutRequest {
                 lease: 4711,
@@ -464,7 +480,9 @@ pub(super) async fn compaction(t: &Tenant) {
     t.compact(revisions[1]).await.unwrap();
     assert_eq!(
         t.compact(revisions[1]).await,
-        Err(StoreError::Compacted { floor: revisions[1] })
+        Err(StoreError::Compacted {
+            compact_revision: revisions[1]
+        })
     );
     let at = |revision: i64, key: &str| pb::RangeRequest {
         revision,
@@ -472,11 +490,13 @@ pub(super) async fn compaction(t: &Tenant) {
     };
     assert_eq!(
         t.try_range(at(revisions[0], "a")).await,
-        Err(StoreError::Compacted { floor: revisions[1] })
+        Err(StoreError::Compacted {
+            compact_revision: revisions[1]
+        })
     );
     assert_eq!(t.range(at(revisions[1], "a")).await.kvs[0].value, "2");
     assert_eq!(t.range(at(gone, "gone")).await.count, 1);
-    // At the floor a tombstone still says that the key is absent.
+    // A tombstone at the compact revision still hides the key.
     t.compact(deleted).await.unwrap();
     assert_eq!(t.range(at(deleted, "gone")).await.count, 0);
     assert_eq!(t.range(at(deleted, "a")).await.kvs[0].value, "3");
@@ -488,13 +508,14 @@ pub(super) async fn compaction(t: &Tenant) {
     );
     assert!(matches!(t.try_txn(inside).await, Err(StoreError::Compacted { .. })));
     assert_eq!(t.get("c").await, None);
-    // A negative revision is none by itself, but in a transaction it is one that was compacted: etcd's way.
+    // As in etcd, a negative revision means the current one in a range request, but counts as compacted inside a
+    // transaction.
     assert_eq!(t.range(at(-1, "a")).await.kvs[0].value, "3");
     let negative = txn(vec![], vec![op(Request::RequestRange(at(-1, "a")))], vec![]);
     assert!(matches!(t.try_txn(negative).await, Err(StoreError::Compacted { .. })));
 }
 
-/// Counters that many tasks raise by comparing and setting lose no increment.
+/// Concurrent compare-and-swap increments of a counter lose no updates.
 pub(super) async fn concurrent_writers(t: &Tenant) {
     const WRITERS: usize = 8;
     const ROUNDS: usize = 25;
@@ -508,7 +529,7 @@ pub(super) async fn concurrent_writers(t: &Tenant) {
                     put_op("counter", &(value + 1).to_string()),
                     put_op(&format!("w{writer}"), &round.to_string()),
                 ];
-                if t.txn(txn(vec![mod_is("counter", now.mod_revision)], ops, vec![]))
+                if t.txn(txn(vec![mod_revision_is("counter", now.mod_revision)], ops, vec![]))
                     .await
                     .succeeded
                 {
@@ -517,7 +538,7 @@ pub(super) async fn concurrent_writers(t: &Tenant) {
             }
         }
     };
-    soon("concurrent writers", futures::future::join_all((0..WRITERS).map(write))).await;
+    with_timeout("concurrent writers", futures::future::join_all((0..WRITERS).map(write))).await;
     let counter = t.get("counter").await.unwrap();
     assert_eq!(counter.value, (WRITERS * ROUNDS).to_string());
     assert_eq!(counter.version, i64::try_from(WRITERS * ROUNDS + 1).unwrap());

@@ -1,17 +1,17 @@
-//! Leases.
+//! Conformance cases for leases.
 
-use super::helpers::{Tenant, all_from, op, put, put_op, soon, txn};
+use super::helpers::{Tenant, op, put, put_op, txn, watch_from, with_timeout};
 use crate::error::StoreError;
 use crate::machine::{MAX_LEASE_TTL, MIN_LEASE_TTL};
 use crate::pb::{self, request_op::Request};
 
 async fn put_with_lease(t: &Tenant, key: &str, lease: i64) -> i64 {
-    t.one(op(Request::RequestPut(pb::PutRequest { lease, ..put(key, "v") })))
+    t.execute(op(Request::RequestPut(pb::PutRequest { lease, ..put(key, "v") })))
         .await
         .1
 }
 
-pub(super) async fn life_of_a_lease(t: &Tenant) {
+pub(super) async fn lifecycle(t: &Tenant) {
     let granted = t.store.lease_grant(&t.access, 0, 600).await.unwrap();
     assert!(granted.id > 0 && granted.ttl == 600);
     let id = granted.id;
@@ -29,9 +29,9 @@ pub(super) async fn life_of_a_lease(t: &Tenant) {
     for key in ["b", "a", "c", "d"] {
         put_with_lease(t, key, id).await;
     }
-    // A put without a lease takes the key off it; ignore_lease keeps it on.
+    // A put without a lease detaches the key, unless `ignore_lease` is set.
     t.put("c", "free").await;
-    t.one(op(Request::RequestPut(pb::PutRequest {
+    t.execute(op(Request::RequestPut(pb::PutRequest {
         ignore_lease: true,
         ..put("b", "kept")
     })))
@@ -45,7 +45,7 @@ pub(super) async fn life_of_a_lease(t: &Tenant) {
     assert!((590..=600).contains(&left.ttl), "{left:?}");
     assert_eq!(t.get("b").await.unwrap().lease, id);
     assert_eq!(t.store.lease_keep_alive(&t.access, id).await.unwrap().ttl, 600);
-    let mut events = t.watch(all_from("\0", 0)).await;
+    let mut events = t.watch(watch_from("\0", 0)).await;
     let revision = t.store.lease_revoke(&t.access, id).await.unwrap();
     assert_eq!(
         events.next().await,
@@ -63,12 +63,12 @@ pub(super) async fn life_of_a_lease(t: &Tenant) {
 
 pub(super) async fn expiry(t: &Tenant) {
     let id = t.store.lease_grant(&t.access, 0, MIN_LEASE_TTL).await.unwrap().id;
-    let mut events = t.watch(all_from("\0", 0)).await;
+    let mut events = t.watch(watch_from("\0", 0)).await;
     put_with_lease(t, "short", id).await;
     t.txn(txn(vec![], vec![put_op("stays", "v")], vec![])).await;
     assert_eq!(events.take(3).await, ["short=v", "stays=v", "-short<v"]);
     assert!(t.get("stays").await.is_some());
-    let gone = soon("lease", t.store.lease_time_to_live(&t.access, id, false))
+    let gone = with_timeout("lease", t.store.lease_time_to_live(&t.access, id, false))
         .await
         .unwrap();
     assert_eq!(gone.ttl, -1);

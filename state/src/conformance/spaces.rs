@@ -1,6 +1,6 @@
-//! Key spaces: apart from each other, fenced, dropped.
+//! Conformance cases for key spaces: isolation, fencing, dropping, restore, alarms and quotas.
 
-use super::helpers::{Tenant, all_from, delete_op, put_op, range, soon, txn};
+use super::helpers::{Tenant, delete_op, put_op, range, txn, watch_from, with_timeout};
 use crate::error::StoreError;
 use crate::pb;
 use crate::pb::command::restore_space::Part;
@@ -10,8 +10,8 @@ use hanse_api::resources::StoreLimits;
 use hanse_runtime::clock::{Clock, SystemClock};
 use std::time::Duration;
 
-pub(super) async fn spaces_are_apart(a: &Tenant, b: &Tenant) {
-    let mut events = b.watch(all_from("\0", 0)).await;
+pub(super) async fn spaces_are_isolated(a: &Tenant, b: &Tenant) {
+    let mut events = b.watch(watch_from("\0", 0)).await;
     let first = a.put("same", "of a").await;
     let second = b.put("same", "of b").await;
     assert!(second > first, "spaces of a group share its revisions");
@@ -19,10 +19,10 @@ pub(super) async fn spaces_are_apart(a: &Tenant, b: &Tenant) {
     assert_eq!(b.get("same").await.unwrap().value, "of b");
     assert_eq!(a.range(range("\0", "\0")).await.count, 1);
     assert_eq!(events.take(1).await, ["same=of b"]);
-    // Each has its own floor, leases and compact_rev_key.
+    // Each key space has its own compact revision, leases and `compact_rev_key`.
     a.put("same", "2").await;
-    let floor = a.put("compact_rev_key", "1").await;
-    a.compact(floor).await.unwrap();
+    let compact_revision = a.put("compact_rev_key", "1").await;
+    a.compact(compact_revision).await.unwrap();
     let past = pb::RangeRequest {
         revision: second,
         ..range("same", "")
@@ -54,7 +54,7 @@ pub(super) async fn fence(t: &Tenant) {
         }
     };
     assert!(write(1).await.is_ok());
-    soon("fence", t.store.set_fence(&id, 3)).await.unwrap();
+    with_timeout("fence", t.store.set_fence(&id, 3)).await.unwrap();
     assert_eq!(
         write(2).await,
         Err(StoreError::Fenced {
@@ -64,7 +64,7 @@ pub(super) async fn fence(t: &Tenant) {
         })
     );
     assert!(write(3).await.is_ok());
-    soon("fence", t.store.set_fence(&id, 2)).await.unwrap();
+    with_timeout("fence", t.store.set_fence(&id, 2)).await.unwrap();
     assert!(write(2).await.is_err(), "a fence only grows");
     let stale = t.access.clone().with_epoch(2);
     assert!(matches!(
@@ -89,8 +89,10 @@ pub(super) async fn fence(t: &Tenant) {
 pub(super) async fn dropped(t: &Tenant) {
     t.put("a", "1").await;
     t.store.lease_grant(&t.access, 8, 600).await.unwrap();
-    let mut events = t.watch(all_from("\0", 0)).await;
-    soon("drop", t.store.drop_space(t.access.space.tenant())).await.unwrap();
+    let mut events = t.watch(watch_from("\0", 0)).await;
+    with_timeout("drop", t.store.drop_space(t.access.space.tenant()))
+        .await
+        .unwrap();
     assert!(matches!(events.item().await, Some(WatchItem::Compacted { .. })));
     let after = t.try_txn(txn(vec![], vec![put_op("a", "2")], vec![])).await;
     assert!(
@@ -104,12 +106,12 @@ pub(super) async fn dropped(t: &Tenant) {
     let host = t.access.clone().with_epoch(u64::MAX - 1);
     let late = t.store.txn(&host, txn(vec![], vec![put_op("a", "3")], vec![])).await;
     assert!(matches!(late, Err(StoreError::Fenced { .. })));
-    soon("drop", t.store.drop_space(t.access.space.tenant()))
+    with_timeout("drop", t.store.drop_space(t.access.space.tenant()))
         .await
         .expect("dropping twice is no error");
 }
 
-/// Does one step of a restore; while the members do not all know it yet, it is tried again.
+/// Executes one restore step, retrying until the group has reached the required feature level.
 async fn restore(t: &Tenant, step: u64, part: Part) -> Result<i64, StoreError> {
     let clock = SystemClock::new();
     let part = Some(part);
@@ -122,13 +124,13 @@ async fn restore(t: &Tenant, step: u64, part: Part) -> Result<i64, StoreError> {
             }
         }
     };
-    soon("a step of a restore", tried).await
+    with_timeout("a step of a restore", tried).await
 }
 
 pub(super) async fn restored(t: &Tenant, other: &Tenant) {
     t.put("old", "1").await;
     let seen = t.put("kept", "1").await;
-    let mut events = t.watch(all_from("\0", 0)).await;
+    let mut events = t.watch(watch_from("\0", 0)).await;
     restore(t, 0, Part::Begin(RestoreBegin {})).await.unwrap();
     let closed = Some(StoreError::Restoring(t.access.space.tenant().to_owned()));
     assert_eq!(t.try_range(range("kept", "")).await.err(), closed);
@@ -136,7 +138,7 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
         t.try_txn(txn(vec![], vec![put_op("a", "2")], vec![])).await.err(),
         closed
     );
-    assert_eq!(t.store.watch(&t.access, all_from("\0", 0)).await.err(), closed);
+    assert_eq!(t.store.watch(&t.access, watch_from("\0", 0)).await.err(), closed);
     other.put("meanwhile", "1").await;
     let kv = pb::KeyValue {
         key: "kept".into(),
@@ -159,7 +161,7 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
     assert_eq!((back.value.as_ref(), back.version), (b"back".as_slice(), 3));
     assert_eq!((back.mod_revision, back.create_revision), (revision, seen));
     assert!(matches!(events.item().await, Some(WatchItem::Compacted { .. })));
-    let mut late = t.watch(all_from("\0", seen + 1)).await;
+    let mut late = t.watch(watch_from("\0", seen + 1)).await;
     assert_eq!(late.item().await, Some(WatchItem::Compacted { revision: opened }));
     let next = t.put("kept", "next").await;
     assert!(next > opened);
@@ -167,30 +169,39 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
 }
 
 pub(super) async fn hashes(a: &Tenant, b: &Tenant) {
-    let empty = soon("hash", a.store.hash(&a.access)).await.unwrap();
+    let empty = with_timeout("hash", a.store.hash(&a.access)).await.unwrap();
     a.put("k", "v").await;
-    let one = soon("hash", a.store.hash(&a.access)).await.unwrap();
+    let one = with_timeout("hash", a.store.hash(&a.access)).await.unwrap();
     assert_ne!(empty.hash, one.hash);
-    assert_eq!(soon("hash", a.store.hash(&a.access)).await.unwrap().hash, one.hash);
-    // Another space does not matter.
+    assert_eq!(
+        with_timeout("hash", a.store.hash(&a.access)).await.unwrap().hash,
+        one.hash
+    );
+    // Writes to another key space do not change the hash.
     b.put("k", "v").await;
-    assert_eq!(soon("hash", a.store.hash(&a.access)).await.unwrap().hash, one.hash);
+    assert_eq!(
+        with_timeout("hash", a.store.hash(&a.access)).await.unwrap().hash,
+        one.hash
+    );
     a.put("k", "w").await;
-    assert_ne!(soon("hash", a.store.hash(&a.access)).await.unwrap().hash, one.hash);
+    assert_ne!(
+        with_timeout("hash", a.store.hash(&a.access)).await.unwrap().hash,
+        one.hash
+    );
 }
 
 pub(super) async fn alarms(a: &Tenant, b: &Tenant) {
     use pb::AlarmType::{None as All, Nospace};
     let set = async |member, kind: pb::AlarmType, raised| {
         let change = a.store.set_alarm(&a.access, member, kind.into(), raised);
-        soon("alarm", change).await.unwrap();
+        with_timeout("alarm", change).await.unwrap();
     };
     a.put("k", "v").await;
     set(1, Nospace, true).await;
     set(2, Nospace, true).await;
     let put = async || a.try_txn(txn(vec![], vec![put_op("k", "v2")], vec![])).await;
     assert_eq!(put().await, Err(StoreError::NoSpace));
-    // Another space of the same group knows nothing of it.
+    // Other key spaces of the group are not affected.
     b.put("k", "v").await;
     assert_eq!(b.store.machine().alarms(&b.access), Ok(vec![]));
     set(1, Nospace, false).await;
@@ -207,8 +218,8 @@ pub(super) async fn limits(a: &Tenant, b: &Tenant) {
             keys,
             writes_per_second: 0,
         };
-        // A store that was just formed has to find out first that all its members know of limits.
-        while let Err(error) = soon("limits", a.store.set_limits(a.access.space.tenant(), limits)).await {
+        // A new store must first confirm that all its members support limits.
+        while let Err(error) = with_timeout("limits", a.store.set_limits(a.access.space.tenant(), limits)).await {
             assert!(matches!(error, StoreError::LevelTooLow { .. }), "{error}");
             SystemClock::new().sleep(Duration::from_millis(50)).await;
         }
@@ -218,12 +229,12 @@ pub(super) async fn limits(a: &Tenant, b: &Tenant) {
             .await
             .map(|_| ())
     };
-    soon("level", set(0, 2)).await;
+    with_timeout("level", set(0, 2)).await;
     assert_eq!(put("a", "1").await, Ok(()));
     assert_eq!(put("b", "1").await, Ok(()));
     assert_eq!(put("c", "1").await, Err(StoreError::NoSpace));
     b.put("c", "of another space").await;
-    // What exists can be changed, and what goes makes room at once, without a compaction or an alarm.
+    // Existing keys can be updated, and a delete frees quota immediately, without a compaction or an alarm.
     assert_eq!(put("a", "a longer one").await, Ok(()));
     assert_eq!(a.store.machine().alarms(&a.access), Ok(vec![]));
     a.try_txn(txn(vec![], vec![delete_op("a", "")], vec![])).await.unwrap();
@@ -233,7 +244,7 @@ pub(super) async fn limits(a: &Tenant, b: &Tenant) {
     }
     let third = a.store.lease_grant(&a.access, 3, 600).await;
     assert_eq!(third, Err(StoreError::NoSpace));
-    // Bytes: what grows beyond is refused, what shrinks is not.
+    // The byte quota rejects only writes that grow the key space.
     let used = a.store.machine().usage(&a.access).unwrap().live_bytes;
     set(used + 10, 0).await;
     assert_eq!(put("c", "10 more bytes!!!").await, Err(StoreError::NoSpace));

@@ -1,7 +1,8 @@
-//! An engine that loses power, for tests: it stops at a chosen write or sync, and tells what a disk may hold then.
+//! A test engine that simulates a power failure at a chosen write or sync, and enumerates the possible disk states
+//! afterwards.
 //!
-//! That is what RocksDB promises of its one write-ahead log: everything up to the last sync, and of what was written after it a
-//! beginning, in whole batches.
+//! It models the guarantee of RocksDB's write-ahead log: everything up to the last sync survives, followed by some
+//! prefix of the later batches.
 
 use super::{Cf, Cursor, Engine, EngineError, MemoryEngine, Reader, WriteBatch};
 use bytes::Bytes;
@@ -11,61 +12,65 @@ use std::ops::RangeInclusive;
 #[derive(Debug, Default)]
 struct Journal {
     batches: Vec<WriteBatch>,
-    /// So many of them survive for sure.
+    /// Number of batches that are guaranteed to survive.
     durable: usize,
-    /// Writes and syncs so far.
+    /// Number of writes and syncs so far.
     calls: usize,
 }
 
-/// The engine.
+/// An in-memory engine that can simulate a power failure.
 #[derive(Debug, Default)]
 pub struct CrashEngine {
     inner: MemoryEngine,
     journal: Mutex<Journal>,
-    /// The write or sync that fails, and with it all later ones; none if nothing does.
-    last: Option<usize>,
+    /// Index of the first write or sync that fails, if any. All later calls fail too.
+    fail_at: Option<usize>,
 }
 
 impl CrashEngine {
-    /// One that works for ever.
+    /// Creates an engine that never fails.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// One whose power fails in its write or sync number `call`, counted from 0.
-    pub fn dying_at(call: usize) -> Self {
+    /// Creates an engine that loses power during the write or sync with the zero-based index `call`.
+    pub fn failing_at(call: usize) -> Self {
         Self {
-            last: Some(call),
+            fail_at: Some(call),
             ..Self::default()
         }
     }
 
-    /// How many writes and syncs there were.
+    /// Returns the number of writes and syncs so far.
     pub fn calls(&self) -> usize {
         self.journal.lock().calls
     }
 
-    /// How many batches may be on the disk after a loss of power now.
-    pub fn survivors(&self) -> RangeInclusive<usize> {
+    /// Returns the possible numbers of batches on disk if the power failed now.
+    pub fn surviving_batches(&self) -> RangeInclusive<usize> {
         let journal = self.journal.lock();
         journal.durable..=journal.batches.len()
     }
 
-    /// What is there at the next start if `kept` batches are: an engine that works, and goes on from there.
-    pub fn after(&self, kept: usize) -> Result<Self, EngineError> {
+    /// Returns a working engine with the state after a restart in which the first `survived` batches were recovered.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if replaying a batch fails.
+    pub fn recover(&self, survived: usize) -> Result<Self, EngineError> {
         let next = Self::new();
-        for batch in self.journal.lock().batches.iter().take(kept) {
+        for batch in self.journal.lock().batches.iter().take(survived) {
             next.write(batch.clone(), true)?;
         }
         next.journal.lock().calls = 0;
         Ok(next)
     }
 
-    /// Counts a call. Once the power has failed there is nothing but errors.
-    fn call(&self, journal: &mut Journal) -> Result<(), EngineError> {
+    /// Counts a call. Fails every call from the power failure on.
+    fn count_call(&self, journal: &mut Journal) -> Result<(), EngineError> {
         let call = journal.calls;
         journal.calls += 1;
-        match self.last {
+        match self.fail_at {
             Some(last) if call >= last => Err(EngineError::Write("the power failed".to_owned())),
             _ => Ok(()),
         }
@@ -89,9 +94,9 @@ impl Reader for CrashEngine {
 impl Engine for CrashEngine {
     fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), EngineError> {
         let mut journal = self.journal.lock();
-        let called = self.call(&mut journal);
-        // What was being written when the power failed may have reached the disk; nobody heard of it.
-        if called.is_ok() || self.last.is_some_and(|last| journal.calls == last + 1) {
+        let called = self.count_call(&mut journal);
+        // The write in progress during the power failure may have reached the disk without being acknowledged.
+        if called.is_ok() || self.fail_at.is_some_and(|last| journal.calls == last + 1) {
             journal.batches.push(batch.clone());
         }
         called?;
@@ -104,7 +109,7 @@ impl Engine for CrashEngine {
 
     fn sync(&self) -> Result<(), EngineError> {
         let mut journal = self.journal.lock();
-        self.call(&mut journal)?;
+        self.count_call(&mut journal)?;
         journal.durable = journal.batches.len();
         Ok(())
     }
@@ -129,19 +134,19 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_survives_and_of_the_rest_a_beginning_may() {
-        let engine = CrashEngine::dying_at(4);
+    fn synced_writes_survive_and_a_prefix_of_the_rest_may() {
+        let engine = CrashEngine::failing_at(4);
         engine.write(batch("a"), false).unwrap();
-        assert_eq!(engine.survivors(), 0..=1);
+        assert_eq!(engine.surviving_batches(), 0..=1);
         engine.sync().unwrap();
         engine.write(batch("b"), true).unwrap();
         engine.write(batch("c"), false).unwrap();
         assert!(engine.write(batch("d"), true).is_err());
         assert!(engine.sync().is_err() && engine.write(batch("e"), true).is_err());
-        assert_eq!(engine.survivors(), 2..=4);
-        for (kept, there) in [(2, 2), (3, 3), (4, 4)] {
-            let next = engine.after(kept).unwrap();
-            assert_eq!(next.scan(Cf::Log, b"", b"", usize::MAX).unwrap().len(), there);
+        assert_eq!(engine.surviving_batches(), 2..=4);
+        for (survived, expected) in [(2, 2), (3, 3), (4, 4)] {
+            let next = engine.recover(survived).unwrap();
+            assert_eq!(next.scan(Cf::Log, b"", b"", usize::MAX).unwrap().len(), expected);
             assert_eq!(next.calls(), 0);
         }
     }

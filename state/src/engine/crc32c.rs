@@ -1,15 +1,15 @@
-//! CRC-32C (RFC 3720, 12.1), and what a wrong one says about the damage.
+//! CRC-32C (RFC 3720, section 12.1), with detection of single-bit errors.
 
 use std::iter::successors;
 
-/// Reflected.
+/// The Castagnoli polynomial in reflected form.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
-/// Bytes that are taken at once ("slicing": Kounavis and Berry, ISCC 2005).
+/// Number of bytes processed per step (slicing-by-16: Kounavis and Berry, ISCC 2005).
 const SLICE: usize = 16;
-/// `[n][byte]`: what `byte` adds to the remainder when `n` bytes follow it.
+/// `TABLES[n][byte]` is the contribution of `byte` to the remainder when `n` bytes follow it.
 static TABLES: [[u32; 256]; SLICE] = tables();
 
-/// One bit of the division.
+/// Performs one bit of the polynomial division.
 const fn step(remainder: u32) -> u32 {
     (remainder >> 1) ^ ((remainder & 1) * POLYNOMIAL)
 }
@@ -29,7 +29,7 @@ const fn tables() -> [[u32; 256]; SLICE] {
     tables
 }
 
-/// The checksum of `bytes` behind others whose checksum is `sum`; that of none is 0.
+/// Extends the checksum `sum` with `bytes`. The checksum of empty input is 0.
 pub(super) fn extend(sum: u32, bytes: &[u8]) -> u32 {
     let (slices, rest) = bytes.as_chunks::<SLICE>();
     let mut remainder = !sum;
@@ -43,9 +43,9 @@ pub(super) fn extend(sum: u32, bytes: &[u8]) -> u32 {
     !remainder
 }
 
-/// Whether turning one bit of the last `bytes` bytes changes their checksum in just the bits of `syndrome`.
-pub(super) fn one_bit_explains(syndrome: u32, bytes: usize) -> bool {
-    // The last bit changes it by the polynomial; each earlier one by what one more step makes of that.
+/// Returns true if flipping one bit in the last `bytes` bytes changes the checksum by exactly `syndrome`.
+pub(super) fn is_single_bit_error(syndrome: u32, bytes: usize) -> bool {
+    // Flipping the last bit changes the checksum by the polynomial. Each earlier bit adds one division step.
     let changes = successors(Some(POLYNOMIAL), |later| Some(step(*later)));
     changes.take(bytes * 8).any(|change| change == syndrome)
 }
@@ -54,9 +54,9 @@ pub(super) fn one_bit_explains(syndrome: u32, bytes: usize) -> bool {
 mod tests {
     use super::*;
 
-    /// Appendix B.4.
+    /// Test vectors from RFC 3720, appendix B.4.
     #[test]
-    fn the_examples_of_the_rfc_hold_however_they_are_cut() {
+    fn rfc_test_vectors_match_at_any_split() {
         let rising = Vec::from_iter(0..32);
         for (bytes, sum) in [
             (vec![0; 32], 0x8a91_36aa),
@@ -70,14 +70,14 @@ mod tests {
     }
 
     #[test]
-    fn one_turned_bit_is_told_from_two() {
+    fn single_bit_error_is_distinguished_from_double() {
         let whole = Vec::from_iter(0..40);
         let explained = |bits: &[usize]| {
             let mut damaged = whole.clone();
             for bit in bits {
                 damaged[bit / 8] ^= 1 << (bit % 8);
             }
-            one_bit_explains(extend(0, &whole) ^ extend(0, &damaged), whole.len())
+            is_single_bit_error(extend(0, &whole) ^ extend(0, &damaged), whole.len())
         };
         for bit in 0..whole.len() * 8 {
             assert!(explained(&[bit]), "{bit}");

@@ -1,30 +1,31 @@
-//! A mark beside RocksDB's list of its files, which says how long that was at least.
+//! Detects truncation of RocksDB's manifest by recording its minimum length in a separate marker file.
 //!
-//! RocksDB takes a list that lacks its end for one that ended there, removes the tables it does not know, and serves what is left.
+//! RocksDB treats a truncated manifest as complete. It deletes the SST files that the manifest no longer lists and
+//! serves the remaining data.
 
 use super::small_file;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The mark, in the store's folder.
-const MARK: &str = "manifest.mark";
-/// Its first line.
+/// Name of the marker file in the store's directory.
+const MARK_FILE: &str = "manifest.mark";
+/// First line of the marker file.
 const HEADER: &str = "hanse manifest mark 1";
-/// Names the list that counts.
-const CURRENT: &str = "CURRENT";
+/// Name of the RocksDB file that points to the active manifest.
+const CURRENT_FILE: &str = "CURRENT";
 
-/// Which list there was, and how long.
+/// Number and length of a manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Mark {
-    /// Its number: a later list has a higher one.
+struct ManifestMark {
+    /// File number. Later manifests have higher numbers.
     number: u64,
     bytes: u64,
 }
 
-/// The list that counts now; none in an empty folder.
-fn current(dir: &Path) -> io::Result<Option<(PathBuf, u64)>> {
-    let name = match fs::read_to_string(dir.join(CURRENT)) {
+/// Returns the path and number of the active manifest, or `None` in an empty directory.
+fn active_manifest(dir: &Path) -> io::Result<Option<(PathBuf, u64)>> {
+    let name = match fs::read_to_string(dir.join(CURRENT_FILE)) {
         Ok(name) => name,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -33,51 +34,59 @@ fn current(dir: &Path) -> io::Result<Option<(PathBuf, u64)>> {
         .trim_end()
         .strip_prefix("MANIFEST-")
         .and_then(|number| number.parse().ok());
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{CURRENT} names no list of files"));
+    let damaged = || {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{CURRENT_FILE} does not name a manifest"),
+        )
+    };
     Ok(Some((dir.join(name.trim_end()), number.ok_or_else(damaged)?)))
 }
 
-fn marked(dir: &Path) -> io::Result<Mark> {
-    let Some(text) = small_file::read(&dir.join(MARK))? else {
-        return Ok(Mark::default());
+fn read_mark(dir: &Path) -> io::Result<ManifestMark> {
+    let Some(text) = small_file::read(&dir.join(MARK_FILE))? else {
+        return Ok(ManifestMark::default());
     };
     let mut lines = text.lines();
-    let known = lines.next() == Some(HEADER);
+    let header_valid = lines.next() == Some(HEADER);
     let mut number = || lines.next()?.parse().ok();
-    let mark = number().zip(number()).map(|(number, bytes)| Mark { number, bytes });
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{MARK} is no mark"));
-    mark.filter(|_| known).ok_or_else(damaged)
+    let mark = number()
+        .zip(number())
+        .map(|(number, bytes)| ManifestMark { number, bytes });
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{MARK_FILE} is malformed"));
+    mark.filter(|_| header_valid).ok_or_else(damaged)
 }
 
-/// Before the store in `dir` is opened: what is wrong with it; nothing if its list is as long as it was.
-pub(super) fn fault(dir: &Path) -> io::Result<Option<String>> {
-    let mark = marked(dir)?;
-    let now = match current(dir)? {
-        Some((path, number)) => Mark {
+/// Returns a description of the damage if the manifest is older or shorter than recorded. Call it before opening the
+/// store in `dir`.
+pub(super) fn detect_truncation(dir: &Path) -> io::Result<Option<String>> {
+    let mark = read_mark(dir)?;
+    let now = match active_manifest(dir)? {
+        Some((path, number)) => ManifestMark {
             number,
             bytes: fs::metadata(path)?.len(),
         },
-        None => Mark::default(),
+        None => ManifestMark::default(),
     };
     Ok((now < mark).then(|| {
         format!(
-            "its list of files is number {} with {} bytes, and was number {} with {} bytes",
+            "its manifest is number {} with {} bytes, but was previously number {} with {} bytes",
             now.number, now.bytes, mark.number, mark.bytes
         )
     }))
 }
 
-/// Notes how long the list is, if that is not known yet.
-pub(super) fn settle(dir: &Path) -> io::Result<()> {
-    let Some((path, number)) = current(dir)? else {
+/// Records the manifest's current number and length, if they have changed.
+pub(super) fn update_mark(dir: &Path) -> io::Result<()> {
+    let Some((path, number)) = active_manifest(dir)? else {
         return Ok(());
     };
     let bytes = fs::metadata(&path)?.len();
-    let now = Mark { number, bytes };
-    if marked(dir).is_ok_and(|mark| mark == now) {
+    let now = ManifestMark { number, bytes };
+    if read_mark(dir).is_ok_and(|mark| mark == now) {
         return Ok(());
     }
-    // What is not on the disk yet may be lost, and would then be missed.
+    // Sync first. Otherwise a power failure could leave the manifest shorter than the recorded length.
     File::open(&path)?.sync_all()?;
-    small_file::write(&dir.join(MARK), &format!("{HEADER}\n{number}\n{bytes}\n"))
+    small_file::write(&dir.join(MARK_FILE), &format!("{HEADER}\n{number}\n{bytes}\n"))
 }

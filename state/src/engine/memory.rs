@@ -1,4 +1,4 @@
-//! An engine that forgets everything when it is dropped: for tests, simulation and measuring what is not storage.
+//! An in-memory engine for tests, simulation, and benchmarks that exclude storage.
 
 use super::{BatchOp, Cf, Cursor, Engine, EngineError, Reader, WriteBatch};
 use bytes::Bytes;
@@ -7,22 +7,22 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-type Family = BTreeMap<Bytes, Bytes>;
+type ColumnFamily = BTreeMap<Bytes, Bytes>;
 
-/// The engine.
+/// An [`Engine`] that keeps all data in memory.
 #[derive(Debug, Default)]
 pub struct MemoryEngine {
-    families: [RwLock<Family>; 5],
+    families: [RwLock<ColumnFamily>; 5],
     syncs: AtomicU64,
 }
 
 impl MemoryEngine {
-    /// An empty engine.
+    /// Creates an empty engine.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How often it was asked to sync.
+    /// Returns the number of syncs so far.
     pub fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
@@ -41,7 +41,7 @@ fn is_empty_range(from: &[u8], to: &[u8]) -> bool {
 }
 
 struct MemoryCursor<'a> {
-    family: &'a RwLock<Family>,
+    family: &'a RwLock<ColumnFamily>,
     from: Bytes,
     to: Bytes,
     current: Option<(Bytes, Bytes)>,
@@ -84,7 +84,7 @@ impl Cursor for MemoryCursor<'_> {
     }
 }
 
-fn cursor<'a>(family: &'a RwLock<Family>, from: &[u8], to: &[u8]) -> Box<dyn Cursor + 'a> {
+fn cursor<'a>(family: &'a RwLock<ColumnFamily>, from: &[u8], to: &[u8]) -> Box<dyn Cursor + 'a> {
     let mut cursor = MemoryCursor {
         family,
         from: Bytes::copy_from_slice(from),
@@ -95,7 +95,7 @@ fn cursor<'a>(family: &'a RwLock<Family>, from: &[u8], to: &[u8]) -> Box<dyn Cur
     Box::new(cursor)
 }
 
-fn last(family: &Family, from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
+fn last(family: &ColumnFamily, from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
     if is_empty_range(from, to) {
         return None;
     }
@@ -118,7 +118,7 @@ impl Reader for MemoryEngine {
 }
 
 struct MemorySnapshot {
-    families: [RwLock<Family>; 5],
+    families: [RwLock<ColumnFamily>; 5],
 }
 
 impl Reader for MemorySnapshot {
@@ -137,7 +137,7 @@ impl Reader for MemorySnapshot {
 
 impl Engine for MemoryEngine {
     fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), EngineError> {
-        // All families at once, in a fixed order, so that a batch is never seen in part.
+        // Lock all column families in a fixed order, so that readers never see a partial batch.
         let mut families = self.families.each_ref().map(RwLock::write);
         for op in batch.ops {
             match op {
@@ -176,7 +176,8 @@ impl Engine for MemoryEngine {
     }
 
     fn size(&self) -> u64 {
-        let bytes = |family: &RwLock<Family>| -> usize { family.read().iter().map(|(k, v)| k.len() + v.len()).sum() };
+        let bytes =
+            |family: &RwLock<ColumnFamily>| -> usize { family.read().iter().map(|(k, v)| k.len() + v.len()).sum() };
         self.families.iter().map(bytes).sum::<usize>() as u64
     }
 }

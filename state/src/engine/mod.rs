@@ -1,17 +1,16 @@
-//! What the store needs of a storage engine: ordered bytes in a few families, atomic batches, one durable order.
+//! The storage engine interface: ordered keys in a few column families, atomic batches, and a single order of
+//! durability.
 //!
-//! One engine serves all groups of a server: their logs, votes and applied state. Writes are recovered after a crash
-//! as a prefix of the order in which they were made, synced or not, so an applied state never runs ahead of the log
-//! entries that it came from.
+//! One engine stores the Raft logs, votes and applied state of all groups of a server. After a crash, the engine
+//! recovers a prefix of all writes, synced or not, so the applied state is never ahead of the log entries that produced
+//! it.
 
-#[cfg(any(test, feature = "testing"))]
 pub mod crash;
 mod crc32c;
 mod manifest;
 pub mod memory;
 pub mod rocks;
 pub mod small_file;
-#[cfg(any(test, feature = "testing"))]
 pub mod suite;
 mod wal;
 pub mod writer;
@@ -23,10 +22,10 @@ pub use memory::MemoryEngine;
 pub use rocks::{RocksEngine, RocksOptions};
 pub use writer::{LogWriter, WriterOptions};
 
-/// An engine that is handed around.
+/// A shared handle to an engine.
 pub type SharedEngine = Arc<dyn Engine>;
 
-/// A family of keys with its own order and tuning.
+/// A column family: a separately ordered and tuned set of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cf {
     /// Raft log entries.
@@ -37,15 +36,15 @@ pub enum Cf {
     Key,
     /// Leases.
     Lease,
-    /// Votes, applied indexes, floors and the like.
+    /// Metadata such as votes, applied indexes and compact revisions.
     Meta,
 }
 
 impl Cf {
-    /// All families.
+    /// All column families.
     pub const ALL: [Self; 5] = [Self::Log, Self::Rev, Self::Key, Self::Lease, Self::Meta];
 
-    /// Name on disk.
+    /// Returns the name used on disk.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -67,34 +66,34 @@ impl Cf {
     }
 }
 
-/// Why storage did not do what was asked. None of these is ever retried: see the module `writer`.
+/// Error from the storage engine. These errors are never retried: see the `writer` module.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     /// The engine could not be opened.
     #[error("cannot open the store at {path}: {detail}")]
     Open {
-        /// Directory.
+        /// Data directory.
         path: String,
-        /// The engine's own words.
+        /// The engine's error message.
         detail: String,
     },
-    /// Its files are there, and are not what was written.
+    /// The engine's files exist but are corrupt.
     #[error(
-        "the store at {path} is damaged: {detail}. What it held must come from the other members, when this one joins them anew without \
-         data, or from a backup"
+        "the store at {path} is damaged: {detail}. Rejoin this member with an empty store to recover its data from \
+         the other members, or restore a backup"
     )]
     Damaged {
-        /// Directory.
+        /// Data directory.
         path: String,
-        /// The engine's own words.
+        /// The engine's error message.
         detail: String,
     },
     /// A read failed.
-    #[error("cannot read from family {family}: {detail}")]
+    #[error("cannot read from column family {family}: {detail}")]
     Read {
-        /// Family.
+        /// Name of the column family.
         family: &'static str,
-        /// The engine's own words.
+        /// The engine's error message.
         detail: String,
     },
     /// A write or a sync failed.
@@ -106,7 +105,7 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// Whether the same call may succeed later: never, because after a failed sync nobody knows what the disk holds.
+    /// Always returns false, because the contents of the disk are unknown after a failed sync.
     pub fn retryable(&self) -> bool {
         match self {
             Self::Open { .. } | Self::Damaged { .. } => false,
@@ -122,11 +121,11 @@ pub enum BatchOp {
     Put(Cf, Bytes, Bytes),
     /// Deletes a key.
     Delete(Cf, Bytes),
-    /// Deletes all keys from the first to before the second.
+    /// Deletes a range of keys. The start is inclusive and the end is exclusive.
     DeleteRange(Cf, Bytes, Bytes),
 }
 
-/// Changes that take effect together, in order.
+/// Changes that are applied atomically and in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     ops: Vec<BatchOp>,
@@ -134,7 +133,7 @@ pub struct WriteBatch {
 }
 
 impl WriteBatch {
-    /// An empty batch.
+    /// Creates an empty batch.
     pub fn new() -> Self {
         Self::default()
     }
@@ -153,7 +152,8 @@ impl WriteBatch {
         self.ops.push(BatchOp::Delete(cf, key));
     }
 
-    /// Deletes all keys from `from` to before `to`. Meant for few large ranges: each one slows reads near it.
+    /// Deletes all keys in `[from, to)`. Use it sparingly and for large ranges, because each range tombstone slows
+    /// nearby reads.
     pub fn delete_range(&mut self, cf: Cf, from: impl Into<Bytes>, to: impl Into<Bytes>) {
         let (from, to) = (from.into(), to.into());
         self.bytes += from.len() + to.len();
@@ -166,46 +166,74 @@ impl WriteBatch {
         self.bytes += other.bytes;
     }
 
-    /// The changes in order.
+    /// Returns the changes in order.
     pub fn ops(&self) -> &[BatchOp] {
         &self.ops
     }
 
-    /// Whether nothing changes.
+    /// Returns true if the batch has no changes.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// Bytes of keys and values.
+    /// Returns the total size of keys and values in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-/// A place in a family, moving upwards. Sees writes made meanwhile or not, unless it came from a snapshot.
+/// Forward iterator over a column family. Unless it comes from a snapshot, it may or may not see concurrent writes.
 pub trait Cursor {
-    /// Key and value here, none at the end.
+    /// Returns the current key and value, or `None` at the end.
     fn current(&self) -> Option<(&[u8], &[u8])>;
-    /// Goes to the next key.
+    /// Moves to the next key.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails.
     fn advance(&mut self) -> Result<(), EngineError>;
-    /// Goes to the first key that is not below `key`.
+    /// Moves to the first key that is greater than or equal to `key`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails.
     fn seek(&mut self, key: &[u8]) -> Result<(), EngineError>;
 }
 
-/// Reads.
+/// Read access to an engine or a snapshot.
 pub trait Reader: Send + Sync {
-    /// The value of a key.
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails.
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
-    /// A cursor at the first key of `[from, to)`; an empty `to` has no end.
+    /// Returns a cursor at the first key in `[from, to)`. An empty `to` means no upper bound.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails.
     fn cursor<'a>(&'a self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Box<dyn Cursor + 'a>, EngineError>;
-    /// The same for who goes through much of it, once: it leaves what is cached alone, and reads ahead.
-    fn sweep<'a>(&'a self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Box<dyn Cursor + 'a>, EngineError> {
+    /// Like [`Reader::cursor`], but for large one-time scans: it reads ahead and does not fill the block cache.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails.
+    fn bulk_cursor<'a>(&'a self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Box<dyn Cursor + 'a>, EngineError> {
         self.cursor(cf, from, to)
     }
-    /// The last key of `[from, to)` and its value.
+    /// Returns the last key in `[from, to)` and its value.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails.
     fn last(&self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Option<(Bytes, Bytes)>, EngineError>;
 
-    /// The first `limit` keys of `[from, to)` and their values.
+    /// Returns the first `limit` keys in `[from, to)` and their values.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails.
     fn scan(&self, cf: Cf, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
         let mut cursor = self.cursor(cf, from, to)?;
         let mut out = Vec::new();
@@ -222,16 +250,30 @@ pub trait Reader: Send + Sync {
 
 /// A storage engine.
 pub trait Engine: Reader + 'static {
-    /// Makes a batch take effect: readable on return; durable on return if `sync`, as is all that was written before.
+    /// Applies a batch, which is readable on return. If `sync` is true, the batch and all earlier writes are also
+    /// durable.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the write or the sync fails.
     fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), EngineError>;
-    /// Makes all that was written before durable.
+    /// Makes all earlier writes durable.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the sync fails.
     fn sync(&self) -> Result<(), EngineError>;
-    /// Notes, where the engine has files, which of them there must be at the next start: to be called now and then.
-    fn settle(&self) -> Result<(), EngineError> {
+    /// Records the length of the engine's manifest, so that truncation is detected at the next startup. Call it
+    /// periodically. Engines without files do nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the record cannot be written.
+    fn mark_manifest(&self) -> Result<(), EngineError> {
         Ok(())
     }
-    /// A view that later writes do not change. Keeps what it sees from being cleaned up: do not hold it long.
+    /// Returns a consistent point-in-time view. It prevents old data from being reclaimed, so drop it promptly.
     fn snapshot<'a>(&'a self) -> Box<dyn Reader + 'a>;
-    /// Bytes on disk.
+    /// Returns the size on disk in bytes.
     fn size(&self) -> u64;
 }

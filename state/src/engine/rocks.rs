@@ -1,7 +1,8 @@
-//! RocksDB: the only file that names it.
+//! The RocksDB engine. No other module uses the `rocksdb` crate.
 //!
-//! One database, one write-ahead log for all families, so that a crash leaves a prefix of what was written. A torn end
-//! of that log was never acknowledged and is dropped; a flipped bit there stops the start (`wal.rs`).
+//! All column families share one database and one write-ahead log (WAL), so a crash leaves a prefix of the writes. A
+//! torn write at the end of the WAL was never acknowledged and is dropped. A flipped bit there prevents startup (see
+//! `wal.rs`).
 
 use super::{BatchOp, Cf, Cursor, Engine, EngineError, Reader, WriteBatch, manifest, wal};
 use bytes::Bytes;
@@ -14,15 +15,16 @@ use rocksdb::{
 use std::path::Path;
 use std::sync::Arc;
 
-/// Sizes; the defaults suit a server of a few gigabytes.
+/// Tuning options. The defaults suit a server with a few gigabytes of memory.
 #[derive(Clone, Copy, Debug)]
 pub struct RocksOptions {
-    /// Bytes of blocks kept in memory, shared by all families.
+    /// Size of the block cache in bytes, shared by all column families.
     pub block_cache: usize,
-    /// Bytes of log files before everything in memory is written out.
+    /// Total WAL size in bytes at which the memtables are flushed.
     pub max_wal: u64,
-    /// Bytes of one family's memtable before it is written out. That begins a new log file, so it is more than a log file can fill: old files are
-    /// written anew in place, and a sync is only as cheap as that where they are as long as the new ones.
+    /// Size in bytes at which a column family's memtable is flushed. A flush starts a new WAL file, so this is larger
+    /// than `max_wal` to keep WAL files the same length. They are recycled, and a sync is only cheap while it
+    /// overwrites existing bytes.
     pub memtable: usize,
 }
 
@@ -36,26 +38,26 @@ impl Default for RocksOptions {
     }
 }
 
-/// Bytes that are read at once by who goes through much.
-const READ_AHEAD: usize = 2 << 20;
+/// Read-ahead size in bytes for bulk scans.
+const READ_AHEAD_BYTES: usize = 2 << 20;
 
-/// Bytes that flushes and compactions write between two syncs.
-const BACKGROUND_SYNC: u64 = 256 << 10;
+/// Number of bytes that flushes and compactions write between syncs.
+const BACKGROUND_SYNC_BYTES: u64 = 256 << 10;
 
-/// For how many seconds files that nothing lies below stay as they are. Each time that somebody had looked at the store as a whole,
-/// RocksDB would write all new ones once more, to save a few bytes of them.
-const LEFT_ALONE: u32 = 24 * 3600;
+/// Delay in seconds before new bottommost files may be compacted. Without it, RocksDB rewrites them each time a
+/// snapshot is released, to save a few bytes.
+const BOTTOMMOST_COMPACTION_DELAY_SECS: u32 = 24 * 3600;
 
-/// What a change takes in a batch besides its key and value: its kind, its family, their lengths.
-const OP_BYTES: usize = 16;
+/// Per-operation overhead in a write batch: the type, the column family and the lengths.
+const OP_OVERHEAD_BYTES: usize = 16;
 
-/// The engine.
+/// An [`Engine`] backed by RocksDB.
 pub struct RocksEngine {
     db: DB,
     sync: WriteOptions,
     no_sync: WriteOptions,
-    /// Held while the mark is written: two writers would share its temporary file.
-    marking: Mutex<()>,
+    /// Serializes updates of the manifest marker, which share one temporary file.
+    mark_lock: Mutex<()>,
 }
 
 impl std::fmt::Debug for RocksEngine {
@@ -71,11 +73,11 @@ fn database_options(options: &RocksOptions) -> Options {
     db.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     db.set_track_and_verify_wals_in_manifest(true);
     db.set_paranoid_checks(true);
-    // What is not synced may wait in memory until the next sync: the order stays, and a write costs no system call.
+    // Buffer unsynced writes in memory until the next sync. Their order is preserved, and they need no system call.
     db.set_manual_wal_flush(true);
-    // What is written in the background goes to the disk bit by bit: all at once, it holds up whoever waits for a sync.
-    db.set_bytes_per_sync(BACKGROUND_SYNC);
-    // Used log files are written anew in place: a sync then has no file size to update.
+    // Sync background writes incrementally. One large sync would delay WAL syncs.
+    db.set_bytes_per_sync(BACKGROUND_SYNC_BYTES);
+    // Recycle WAL files, so that a sync does not have to update the file size.
     db.set_recycle_log_file_num(4);
     db.set_max_total_wal_size(options.max_wal);
     db.set_max_background_jobs(2);
@@ -94,9 +96,9 @@ fn family_options(cf: Cf, options: &RocksOptions, cache: &Cache) -> Result<Optio
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_block_size(16 << 10);
     table.set_format_version(6);
-    // There is no function for it.
-    let left_alone = format!("bottommost_file_compaction_delay={LEFT_ALONE}");
-    let mut family = Options::default().get_options_from_string(left_alone)?;
+    // The `rocksdb` crate has no setter for this option.
+    let delay_option = format!("bottommost_file_compaction_delay={BOTTOMMOST_COMPACTION_DELAY_SECS}");
+    let mut family = Options::default().get_options_from_string(delay_option)?;
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_write_buffer_size(options.memtable);
     family.set_max_write_buffer_number(3);
@@ -104,17 +106,21 @@ fn family_options(cf: Cf, options: &RocksOptions, cache: &Cache) -> Result<Optio
         // Point reads of one version are the store's most frequent read.
         table.set_bloom_filter(10.0, false);
     }
-    // Also what is young and short-lived: what waits for the disk waits for fewer bytes (docs/bench/noisy-neighbour.md).
+    // Compress even short-lived data, so that WAL syncs queue behind fewer bytes (docs/bench/noisy-neighbour.md).
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_block_based_table_factory(&table);
     Ok(family)
 }
 
 impl RocksEngine {
-    /// Opens the store in a directory, making it if it is missing.
+    /// Opens the store in a directory, creating it if needed.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EngineError::Damaged`] if the files are corrupt, and another error if they are locked or inaccessible.
     pub fn open(path: &Path, options: &RocksOptions) -> Result<Self, EngineError> {
-        check_list(path)?;
-        check_log(path)?;
+        check_manifest(path)?;
+        check_wal(path)?;
         let cache = Cache::new_lru_cache(options.block_cache);
         let family = |cf: Cf| {
             let options = family_options(cf, options, &cache)?;
@@ -129,16 +135,16 @@ impl RocksEngine {
             db,
             sync,
             no_sync: WriteOptions::default(),
-            marking: Mutex::default(),
+            mark_lock: Mutex::default(),
         };
-        engine.settle()?;
+        engine.mark_manifest()?;
         Ok(engine)
     }
 
     fn family(&self, cf: Cf) -> Result<Arc<BoundColumnFamily<'_>>, EngineError> {
         let missing = || EngineError::Read {
             family: cf.name(),
-            detail: "the family does not exist".to_owned(),
+            detail: "the column family does not exist".to_owned(),
         };
         self.db.cf_handle(cf.name()).ok_or_else(missing)
     }
@@ -175,25 +181,26 @@ impl RocksEngine {
     }
 }
 
-/// Whether the list of the store's files lacks its end.
-fn check_list(path: &Path) -> Result<(), EngineError> {
-    let detail = match manifest::fault(path) {
+/// Fails if the manifest is truncated.
+fn check_manifest(path: &Path) -> Result<(), EngineError> {
+    let detail = match manifest::detect_truncation(path) {
         Ok(None) => return Ok(()),
-        Ok(Some(fault)) => fault,
+        Ok(Some(damage)) => damage,
         Err(error) => error.to_string(),
     };
     let path = path.display().to_string();
     Err(EngineError::Damaged { path, detail })
 }
 
-/// Whether RocksDB would take damage for the end of the log. Afterwards nobody could tell: it removes the file.
-fn check_log(dir: &Path) -> Result<(), EngineError> {
+/// Fails if the WAL has damage that RocksDB would mistake for its end. This must run before opening, which deletes the
+/// file.
+fn check_wal(dir: &Path) -> Result<(), EngineError> {
     let path = dir.display().to_string();
-    match wal::fault(dir) {
+    match wal::detect_bit_flip(dir) {
         Ok(None) => Ok(()),
         Ok(Some(detail)) => Err(EngineError::Damaged { path, detail }),
         Err(error) => {
-            let detail = format!("its log cannot be read: {error}");
+            let detail = format!("cannot read its write-ahead log: {error}");
             Err(EngineError::Open { path, detail })
         }
     }
@@ -216,9 +223,9 @@ fn read_error(cf: Cf, error: &rocksdb::Error) -> EngineError {
 
 impl Drop for RocksEngine {
     fn drop(&mut self) {
-        if let Err(error) = self.settle() {
-            // The mark from before holds on.
-            tracing::warn!(%error, "the store is closed without it");
+        if let Err(error) = self.mark_manifest() {
+            // The previous marker remains valid.
+            tracing::warn!(%error, "closing the store without updating the manifest marker");
         }
     }
 }
@@ -255,11 +262,11 @@ impl Cursor for RocksCursor<'_> {
     }
 }
 
-/// For a cursor that goes through much, once.
-fn sweeping() -> ReadOptions {
+/// Returns read options for a large one-time scan.
+fn bulk_read_options() -> ReadOptions {
     let mut read = ReadOptions::default();
     read.fill_cache(false);
-    read.set_readahead_size(READ_AHEAD);
+    read.set_readahead_size(READ_AHEAD_BYTES);
     read
 }
 
@@ -291,8 +298,8 @@ impl Reader for RocksEngine {
         start(self.cursor_with(cf, from, to, None, ReadOptions::default())?)
     }
 
-    fn sweep<'a>(&'a self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Box<dyn Cursor + 'a>, EngineError> {
-        start(self.cursor_with(cf, from, to, None, sweeping())?)
+    fn bulk_cursor<'a>(&'a self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Box<dyn Cursor + 'a>, EngineError> {
+        start(self.cursor_with(cf, from, to, None, bulk_read_options())?)
     }
 
     fn last(&self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Option<(Bytes, Bytes)>, EngineError> {
@@ -317,8 +324,8 @@ impl Reader for RocksSnapshot<'_> {
         start(self.engine.cursor_with(cf, from, to, Some(&self.snapshot), read)?)
     }
 
-    fn sweep<'a>(&'a self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Box<dyn Cursor + 'a>, EngineError> {
-        let read = sweeping();
+    fn bulk_cursor<'a>(&'a self, cf: Cf, from: &[u8], to: &[u8]) -> Result<Box<dyn Cursor + 'a>, EngineError> {
+        let read = bulk_read_options();
         start(self.engine.cursor_with(cf, from, to, Some(&self.snapshot), read)?)
     }
 
@@ -337,7 +344,7 @@ impl Engine for RocksEngine {
             self.family(Cf::Lease)?,
             self.family(Cf::Meta)?,
         ];
-        let mut out = rocksdb::WriteBatch::with_capacity_bytes(batch.bytes() + batch.ops().len() * OP_BYTES);
+        let mut out = rocksdb::WriteBatch::with_capacity_bytes(batch.bytes() + batch.ops().len() * OP_OVERHEAD_BYTES);
         for op in batch.ops() {
             match op {
                 BatchOp::Put(cf, key, value) => out.put_cf(&families[cf.index()], key, value),
@@ -361,10 +368,10 @@ impl Engine for RocksEngine {
             .map_err(|error| EngineError::Write(error.to_string()))
     }
 
-    fn settle(&self) -> Result<(), EngineError> {
-        let _alone = self.marking.lock();
-        let settled = manifest::settle(self.db.path());
-        settled.map_err(|error| EngineError::Write(format!("the mark of the list of files: {error}")))
+    fn mark_manifest(&self) -> Result<(), EngineError> {
+        let _guard = self.mark_lock.lock();
+        let result = manifest::update_mark(self.db.path());
+        result.map_err(|error| EngineError::Write(format!("manifest marker: {error}")))
     }
 
     fn snapshot<'a>(&'a self) -> Box<dyn Reader + 'a> {
@@ -376,11 +383,11 @@ impl Engine for RocksEngine {
 
     fn size(&self) -> u64 {
         let property = |name: &str| -> u64 {
-            let of = |cf: Cf| -> Option<u64> {
+            let family_value = |cf: Cf| -> Option<u64> {
                 let family = self.family(cf).ok()?;
                 self.db.property_int_value_cf(&family, name).ok().flatten()
             };
-            Cf::ALL.into_iter().filter_map(of).sum()
+            Cf::ALL.into_iter().filter_map(family_value).sum()
         };
         property("rocksdb.total-sst-files-size") + property("rocksdb.size-all-mem-tables")
     }
@@ -391,9 +398,10 @@ mod tests {
     use super::*;
     use std::fs;
 
-    /// Both Raft groups of a server do so. A mark that is not whole when the process is killed makes its store count as damaged.
+    /// Both Raft groups of a server update the marker. If it were incomplete when the process is killed, the store
+    /// would be reported as damaged.
     #[test]
-    fn threads_that_settle_at_once_leave_a_whole_mark() {
+    fn concurrent_manifest_marks_leave_a_valid_marker() {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
         for _ in 0..20 {
@@ -404,8 +412,8 @@ mod tests {
             std::thread::scope(|threads| {
                 for _ in 0..4 {
                     threads.spawn(|| {
-                        engine.settle().unwrap();
-                        assert_eq!(manifest::fault(dir.path()).unwrap(), None);
+                        engine.mark_manifest().unwrap();
+                        assert_eq!(manifest::detect_truncation(dir.path()).unwrap(), None);
                     });
                 }
             });
@@ -413,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_at_everything_does_not_have_it_written_anew() {
+    fn releasing_a_snapshot_does_not_trigger_compaction() {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
         let put = |key: &'static str| {
@@ -438,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_whose_files_were_changed_is_damaged_and_one_in_use_is_not() {
+    fn corrupt_store_is_reported_as_damaged_and_locked_store_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let open = || RocksEngine::open(dir.path(), &RocksOptions::default());
         let engine = open().unwrap();

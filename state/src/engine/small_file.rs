@@ -1,22 +1,26 @@
-//! Files of a few lines beside the engine, which say what the engine cannot say of itself. They are written whole or not at all, and
-//! their last line is a sum over the others: a bit that flipped is not read.
+//! Small text files that are stored next to the engine, for metadata that the engine cannot protect itself. They are
+//! replaced atomically, and their last line is a checksum of the others.
 
 use hanse_runtime::pki::sha256_hex;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-/// What the last line begins with. Files of earlier versions have none.
-const SUM: &str = "sum ";
+/// Prefix of the checksum line. Files from earlier versions have no such line.
+const CHECKSUM_PREFIX: &str = "sum ";
 
-/// As the last line has it: half of a SHA-256.
-fn sum(text: &str) -> String {
+/// Returns the first half of the SHA-256 of `text`, in hexadecimal.
+fn checksum(text: &str) -> String {
     let mut hex = sha256_hex(text.as_bytes());
     hex.truncate(32);
     hex
 }
 
-/// Makes a rename or removal in the folder of `path` durable.
+/// Syncs the parent directory of `path`, making a rename or removal durable.
+///
+/// # Errors
+///
+/// Returns an error if the directory cannot be opened or synced.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(dir) => File::open(dir)?.sync_all(),
@@ -24,17 +28,26 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Puts `text`, whole lines, in the place of what the file says, durably. For one caller at a time.
+/// Atomically and durably replaces the file with `text`, which must consist of whole lines. Calls for the same path
+/// must not overlap.
+///
+/// # Errors
+///
+/// Returns an error if writing, syncing or renaming fails.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
-    let fresh = path.with_extension("new");
-    let mut file = File::create(&fresh)?;
-    writeln!(file, "{text}{SUM}{}", sum(text))?;
+    let temp_path = path.with_extension("new");
+    let mut file = File::create(&temp_path)?;
+    writeln!(file, "{text}{CHECKSUM_PREFIX}{}", checksum(text))?;
     file.sync_all()?;
-    fs::rename(&fresh, path)?;
+    fs::rename(&temp_path, path)?;
     sync_dir(path)
 }
 
-/// What the file says, without its sum; nothing if it is not there.
+/// Returns the file's contents without the checksum, or `None` if the file does not exist.
+///
+/// # Errors
+///
+/// Returns an error if the file is unreadable, truncated, or fails its checksum.
 pub fn read(path: &Path) -> io::Result<Option<String>> {
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
@@ -44,20 +57,20 @@ pub fn read(path: &Path) -> io::Result<Option<String>> {
     let damaged = || {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            "its end is missing, or its sum is of something else",
+            "the file is truncated or its checksum does not match",
         )
     };
     let lines = text.strip_suffix('\n').ok_or_else(damaged)?;
     let last = lines.rfind('\n').map_or(0, |before| before + 1);
-    let Some(found) = lines[last..].strip_prefix(SUM) else {
-        return if text.contains(SUM) {
+    let Some(found) = lines[last..].strip_prefix(CHECKSUM_PREFIX) else {
+        return if text.contains(CHECKSUM_PREFIX) {
             Err(damaged())
         } else {
             Ok(Some(text))
         };
     };
-    let whole = found == sum(&text[..last]);
-    whole.then(|| Some(text[..last].to_owned())).ok_or_else(damaged)
+    let valid = found == checksum(&text[..last]);
+    valid.then(|| Some(text[..last].to_owned())).ok_or_else(damaged)
 }
 
 #[cfg(test)]
@@ -65,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_flipped_bit_and_no_missing_end_changes_what_a_file_says() {
+    fn bit_flips_and_truncation_never_yield_wrong_contents() {
         const TEXT: &str = "a mark 1\n4096\n";
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("small");
@@ -84,9 +97,9 @@ mod tests {
                 );
             }
         };
-        for place in 0..good.len() * 8 {
+        for bit in 0..good.len() * 8 {
             let mut flipped = good.clone();
-            flipped[place / 8] ^= 1 << (place % 8);
+            flipped[bit / 8] ^= 1 << (bit % 8);
             check(&flipped);
         }
         for end in TEXT.len()..good.len() {

@@ -1,4 +1,4 @@
-//! What every engine must do; run against each of them.
+//! Conformance tests that every [`Engine`] implementation must pass.
 
 #![expect(clippy::unwrap_used, reason = "this is test code that other crates run")]
 
@@ -91,7 +91,7 @@ fn deletions(engine: &dyn Engine) {
     batch.delete(Cf::Key, Bytes::from_static(b"missing"));
     batch.delete_range(Cf::Key, Bytes::from_static(b"c"), Bytes::from_static(b"e"));
     batch.delete_range(Cf::Key, Bytes::from_static(b"e"), Bytes::from_static(b"b"));
-    // Later changes of a batch win.
+    // Later changes in a batch override earlier ones.
     put(&mut batch, Cf::Key, "d", "again");
     put(&mut batch, Cf::Key, "f", "6");
     batch.delete(Cf::Key, Bytes::from_static(b"f"));

@@ -1,46 +1,50 @@
-//! Tells a flipped bit near the end of RocksDB's write-ahead log from a write that was not finished.
+//! Distinguishes a flipped bit near the end of RocksDB's write-ahead log (WAL) from a torn write.
 //!
-//! RocksDB takes the first record with a wrong checksum for the log's end and drops it with all that follows. What lies behind the end
-//! says nothing, for log files are used again. The checksum does: a CRC is linear, so how it is wrong shows whether one bit explains it.
+//! RocksDB treats the first record with a bad checksum as the end of the log, and drops it and everything after it. The
+//! bytes after that record prove nothing, because WAL files are recycled. The checksum does: a CRC is linear, so the
+//! mismatch shows whether a single flipped bit explains it.
 //!
-//! The bit is not put right. A torn record of `n` bits looks the same in `n` of 2^32 cases, and would then be served. One that lacks just
-//! a byte or two at a sector's edge may also differ in one bit from what lay there: the start is then refused without need.
+//! The bit is not corrected. A torn record of `n` bits looks like a single-bit error with probability `n` / 2^32, and
+//! would then be served. A torn record that lacks only a byte or two at a sector boundary may also differ in exactly
+//! one bit, in which case startup fails unnecessarily.
 //!
-//! Format: "Write Ahead Log File Format" in RocksDB's wiki, the recyclable records. The tests read what RocksDB itself wrote.
+//! The format is that of recyclable records in "Write Ahead Log File Format" in the RocksDB wiki. The tests use files
+//! written by RocksDB itself.
 
 use super::crc32c;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// No record crosses a multiple of this; zeros fill what is too short for a header.
-const BLOCK: usize = 32 << 10;
-/// Checksum (4 bytes), length of the payload (2), type (1), number of the log (4).
-const HEADER: usize = 11;
-/// The checksum covers the header from here on, and the payload.
-const COVERED: usize = 6;
-/// Checksums are stored rotated, and this is added.
-const MASK: u32 = 0xa282_ead8;
-/// Files are read, the newest first, until so many bytes were whole. Whatever is older than a moment is missed by those who wrote it.
-const RECENT: usize = 32 << 20;
+/// Block size. Records never cross a block boundary, and a remainder too short for a header is padded with zeros.
+const BLOCK_SIZE: usize = 32 << 10;
+/// Size of a record header: checksum (4 bytes), payload length (2), type (1) and log number (4).
+const HEADER_SIZE: usize = 11;
+/// Offset in the header where the checksummed data starts. It extends to the end of the payload.
+const CHECKSUM_START: usize = 6;
+/// Constant that RocksDB adds to the rotated checksum before storing it.
+const CHECKSUM_MASK_DELTA: u32 = 0xa282_ead8;
+/// Files are checked newest first until this many valid bytes have been read. The loss of older writes is detected by
+/// other checks.
+const MAX_CHECKED_BYTES: usize = 32 << 20;
 
-/// Where the whole records of a file end, and why.
+/// The offset at which a file's valid records end, and the reason.
 #[derive(Debug, PartialEq, Eq)]
-enum End {
-    /// Nothing follows, or something that may never have been written.
-    Open(usize),
-    /// What follows is whole but for one bit.
-    Flipped(usize),
+enum LogEnd {
+    /// The end of the file, or data that may never have been completely written.
+    Clean(usize),
+    /// A record that is valid except for one flipped bit.
+    BitFlip(usize),
 }
 
-/// Before the store in `dir` is opened: where its log has a flipped bit, if it has one.
-pub(super) fn fault(dir: &Path) -> io::Result<Option<String>> {
-    let mut whole = 0;
-    for (number, path) in logs(dir)?.into_iter().rev() {
-        match end(File::open(&path)?, number)? {
-            End::Open(bytes) if whole + bytes >= RECENT => break,
-            End::Open(bytes) => whole += bytes,
-            End::Flipped(at) => {
+/// Returns the location of a flipped bit in the WAL, if there is one. Call it before opening the store in `dir`.
+pub(super) fn detect_bit_flip(dir: &Path) -> io::Result<Option<String>> {
+    let mut valid_bytes = 0;
+    for (number, path) in wal_files(dir)?.into_iter().rev() {
+        match find_end(File::open(&path)?, number)? {
+            LogEnd::Clean(bytes) if valid_bytes + bytes >= MAX_CHECKED_BYTES => break,
+            LogEnd::Clean(bytes) => valid_bytes += bytes,
+            LogEnd::BitFlip(at) => {
                 let path = path.display();
                 return Ok(Some(format!("a bit is flipped in the record at byte {at} of {path}")));
             }
@@ -49,8 +53,8 @@ pub(super) fn fault(dir: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// The log files with their numbers, the oldest first.
-fn logs(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+/// Returns the WAL files with their numbers, oldest first.
+fn wal_files(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -65,61 +69,64 @@ fn logs(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(logs)
 }
 
-fn end(mut file: impl Read, log: u64) -> io::Result<End> {
-    let mut block = Vec::with_capacity(BLOCK);
+fn find_end(mut file: impl Read, log: u64) -> io::Result<LogEnd> {
+    let mut block = Vec::with_capacity(BLOCK_SIZE);
     let mut at = 0;
-    // RocksDB stops at that too. It is written with the next record, so only that one shows that it was written at all.
+    // RocksDB also stops at corrupt padding. Padding is written with the next record, so it counts only if that record
+    // is valid.
     let mut flipped_padding = None;
     loop {
         block.clear();
-        file.by_ref().take(BLOCK as u64).read_to_end(&mut block)?;
+        file.by_ref().take(BLOCK_SIZE as u64).read_to_end(&mut block)?;
         let mut rest = block.as_slice();
         while let Some((header, after)) = rest.split_first_chunk() {
-            let length = match check(*header, after, log) {
-                Some(Checked { length, syndrome: 0 }) => length,
-                _ if lacks_one_bit(*header, after, log) => return Ok(End::Flipped(at)),
-                _ => return Ok(End::Open(at)),
+            let length = match check_record(*header, after, log) {
+                Some(RecordCheck { length, syndrome: 0 }) => length,
+                _ if has_single_bit_error(*header, after, log) => return Ok(LogEnd::BitFlip(at)),
+                _ => return Ok(LogEnd::Clean(at)),
             };
             if let Some(padding) = flipped_padding {
-                return Ok(End::Flipped(padding));
+                return Ok(LogEnd::BitFlip(padding));
             }
             rest = &after[length..];
-            at += HEADER + length;
+            at += HEADER_SIZE + length;
         }
-        if block.len() < BLOCK {
-            return Ok(End::Open(at));
+        if block.len() < BLOCK_SIZE {
+            return Ok(LogEnd::Clean(at));
         }
         flipped_padding = (rest.iter().map(|byte| byte.count_ones()).sum::<u32>() == 1).then_some(at);
         at += rest.len();
     }
 }
 
-struct Checked {
-    /// Bytes of the payload.
+struct RecordCheck {
+    /// Payload length in bytes.
     length: usize,
-    /// The bits in which the stored checksum differs from the right one.
+    /// XOR of the stored and the computed checksum.
     syndrome: u32,
 }
 
-/// Nothing if the header is of another log, or names more bytes than there are.
-fn check(header: [u8; HEADER], after: &[u8], log: u64) -> Option<Checked> {
+/// Checks a record. Returns `None` if the header belongs to another log or its length exceeds the available bytes.
+fn check_record(header: [u8; HEADER_SIZE], after: &[u8], log: u64) -> Option<RecordCheck> {
     let [c0, c1, c2, c3, l0, l1, _, number @ ..] = header;
     let length = usize::from(u16::from_le_bytes([l0, l1]));
     let payload = after.get(..length).filter(|_| log.to_le_bytes().starts_with(&number))?;
-    let stored = u32::from_le_bytes([c0, c1, c2, c3]).wrapping_sub(MASK).rotate_left(15);
-    let syndrome = stored ^ crc32c::extend(crc32c::extend(0, &header[COVERED..]), payload);
-    Some(Checked { length, syndrome })
+    let stored = u32::from_le_bytes([c0, c1, c2, c3])
+        .wrapping_sub(CHECKSUM_MASK_DELTA)
+        .rotate_left(15);
+    let syndrome = stored ^ crc32c::extend(crc32c::extend(0, &header[CHECKSUM_START..]), payload);
+    Some(RecordCheck { length, syndrome })
 }
 
-/// Whether a record would be whole with one of its bits turned.
-fn lacks_one_bit(header: [u8; HEADER], after: &[u8], log: u64) -> bool {
+/// Returns true if flipping one bit would make the record valid.
+fn has_single_bit_error(header: [u8; HEADER_SIZE], after: &[u8], log: u64) -> bool {
     let in_header = |bit: usize| {
-        let mut turned = header;
-        turned[bit / 8] ^= 1 << (bit % 8);
-        check(turned, after, log).is_some_and(|checked| checked.syndrome == 0)
+        let mut flipped = header;
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        check_record(flipped, after, log).is_some_and(|checked| checked.syndrome == 0)
     };
-    let in_payload = |checked: Checked| crc32c::one_bit_explains(checked.syndrome, checked.length);
-    (0..HEADER * 8).any(in_header) || check(header, after, log).is_some_and(in_payload)
+    let in_payload = |checked: RecordCheck| crc32c::is_single_bit_error(checked.syndrome, checked.length);
+    (0..HEADER_SIZE * 8).any(in_header) || check_record(header, after, log).is_some_and(in_payload)
 }
 
 #[cfg(test)]
@@ -130,10 +137,10 @@ mod tests {
 
     const SECTOR: usize = 512;
 
-    /// The log of one life of the store in `dir`, in which values of these sizes were written.
-    fn written(dir: &Path, sizes: &[usize]) -> (u64, Vec<u8>) {
+    /// Opens the store in `dir`, writes values of the given sizes, and returns the WAL's number and contents.
+    fn write_wal(dir: &Path, sizes: &[usize]) -> (u64, Vec<u8>) {
         let engine = RocksEngine::open(dir, &RocksOptions::default()).unwrap();
-        let (number, path) = logs(dir).unwrap().pop().unwrap();
+        let (number, path) = wal_files(dir).unwrap().pop().unwrap();
         let rng = SeededRng::new(number);
         for size in sizes {
             let mut value = vec![0; *size];
@@ -146,21 +153,21 @@ mod tests {
     }
 
     #[test]
-    fn any_bit_of_headers_payloads_and_padding_is_found() {
-        let fresh = |sizes: &[usize]| written(tempfile::tempdir().unwrap().path(), sizes);
-        let besides = fresh(&[20_000]).1.len() - 20_000;
-        let padding = HEADER - 1;
-        let (number, mut log) = fresh(&[BLOCK - besides - padding, 0, 40]);
-        assert_eq!(log[BLOCK - padding..BLOCK], [0; HEADER - 1]);
-        assert_eq!(end(&log[..], number).unwrap(), End::Open(log.len()));
-        let bits = (0..(HEADER + 1) * 8).chain((BLOCK - padding - 1) * 8..log.len() * 8);
-        // As in a file that is used again.
+    fn bit_flip_in_header_payload_or_padding_is_detected() {
+        let fresh = |sizes: &[usize]| write_wal(tempfile::tempdir().unwrap().path(), sizes);
+        let overhead = fresh(&[20_000]).1.len() - 20_000;
+        let padding = HEADER_SIZE - 1;
+        let (number, mut log) = fresh(&[BLOCK_SIZE - overhead - padding, 0, 40]);
+        assert_eq!(log[BLOCK_SIZE - padding..BLOCK_SIZE], [0; HEADER_SIZE - 1]);
+        assert_eq!(find_end(&log[..], number).unwrap(), LogEnd::Clean(log.len()));
+        let bits = (0..(HEADER_SIZE + 1) * 8).chain((BLOCK_SIZE - padding - 1) * 8..log.len() * 8);
+        // Simulate stale data in a recycled file.
         log.extend([0x5a; 100]);
         for bit in bits {
             log[bit / 8] ^= 1 << (bit % 8);
-            let found = end(&log[..], number).unwrap();
+            let found = find_end(&log[..], number).unwrap();
             assert!(
-                matches!(found, End::Flipped(at) if at <= bit / 8),
+                matches!(found, LogEnd::BitFlip(at) if at <= bit / 8),
                 "bit {bit}: {found:?}"
             );
             log[bit / 8] ^= 1 << (bit % 8);
@@ -168,11 +175,11 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_reached_the_disk_in_part_are_no_damage() {
+    fn torn_writes_are_not_reported_as_damage() {
         let dir = tempfile::tempdir().unwrap();
         let sizes = [100, 3000, 700, 40_000, 20, 900];
-        let (_, older) = written(dir.path(), &[sizes, sizes].concat());
-        let (number, log) = written(dir.path(), &sizes);
+        let (_, older) = write_wal(dir.path(), &[sizes, sizes].concat());
+        let (number, log) = write_wal(dir.path(), &sizes);
         for before in [vec![0; older.len()], older] {
             for from in (0..log.len()).step_by(SECTOR) {
                 let to = (from + SECTOR).min(log.len());
@@ -185,9 +192,9 @@ mod tests {
                     ),
                 ];
                 for (what, torn) in cases {
-                    let found = end(&torn[..], number).unwrap();
+                    let found = find_end(&torn[..], number).unwrap();
                     assert!(
-                        matches!(found, End::Open(at) if at <= from),
+                        matches!(found, LogEnd::Clean(at) if at <= from),
                         "{what} at {from}: {found:?}"
                     );
                 }

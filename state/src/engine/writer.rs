@@ -1,32 +1,32 @@
-//! One thread that makes writes durable: it drains its queue into one batch, syncs once, then answers in order.
+//! Group commit: one thread merges queued writes into a batch, syncs once, and then completes the requests in order.
 //!
-//! Requests that arrive while a sync runs share the next one, so throughput grows with load while a lone request
-//! waits for one sync only. Log entries, votes and `LocalStore`'s commits all go through it, in one order.
+//! Requests that arrive during a sync share the next one, so throughput grows with load while a single request waits
+//! for only one sync. Log entries, votes and `LocalStore` commits all go through this writer, in one order.
 //!
-//! Fail-stop: after one failed write or sync nobody knows what the disk holds, so nothing is retried and every later
-//! request is refused until the process is started anew.
+//! The writer is fail-stop. After a failed write or sync the contents of the disk are unknown, so nothing is retried
+//! and all later requests fail until the process is restarted.
 
 use super::{EngineError, SharedEngine, WriteBatch};
-use crate::meters::WriterMeters;
+use crate::meters::WriterMetrics;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::sync::{mpsc, oneshot};
 
-/// Called on the writer's thread once the batch is durable or failed: must not block.
-pub type Done = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
+/// Callback that runs on the writer thread when a batch is durable or has failed. It must not block.
+pub type WriteCallback = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
 
-/// Called on the writer's thread after each sync, when everybody who waited for it was answered: must not block.
-pub type AfterSync = Box<dyn Fn() + Send>;
+/// Hook that runs on the writer thread after each sync, once all its requests have completed. It must not block.
+pub type AfterSyncHook = Box<dyn Fn() + Send>;
 
-/// Bounds of the writer.
+/// Limits of the writer.
 #[derive(Clone, Copy, Debug)]
 pub struct WriterOptions {
-    /// Requests that may wait; a further one waits for room.
+    /// Maximum number of queued requests. Further requests wait for capacity.
     pub queue: usize,
-    /// Requests that share one sync.
+    /// Maximum number of requests that share one sync.
     pub max_requests: usize,
-    /// Bytes that share one sync; a single larger request goes alone.
+    /// Batch size in bytes at which no more requests are added to a sync.
     pub max_bytes: usize,
 }
 
@@ -40,31 +40,31 @@ impl Default for WriterOptions {
     }
 }
 
-struct Request {
+struct WriteRequest {
     batch: WriteBatch,
-    done: Done,
+    done: WriteCallback,
 }
 
-/// Handle to the writer's thread. Dropping the last clone waits until the thread has finished its queue and ended.
+/// Handle to the writer thread. Dropping the last clone blocks until the thread has drained its queue and exited.
 #[derive(Clone)]
 pub struct LogWriter {
-    queue: mpsc::Sender<Request>,
-    failed: Arc<Mutex<Option<EngineError>>>,
+    queue: mpsc::Sender<WriteRequest>,
+    failure: Arc<Mutex<Option<EngineError>>>,
     engine: SharedEngine,
-    meters: Arc<WriterMeters>,
-    after_sync: Arc<Mutex<Vec<AfterSync>>>,
-    // Last, because fields are dropped in order: who waits for the thread must have let go of the queue.
-    thread: Arc<Thread>,
+    metrics: Arc<WriterMetrics>,
+    after_sync: Arc<Mutex<Vec<AfterSyncHook>>>,
+    // Must be the last field: the queue has to be dropped before the thread is joined.
+    thread: Arc<WriterThread>,
 }
 
-/// The writer's thread, joined when the last handle goes: it holds the engine, and a process that exits while another thread closes
-/// RocksDB aborts in RocksDB's own destructors.
-struct Thread(Mutex<Option<JoinHandle<()>>>);
+/// The writer thread, which is joined when the last handle is dropped. The thread owns the engine, and a process that
+/// exits while another thread is closing RocksDB aborts in RocksDB's destructors.
+struct WriterThread(Mutex<Option<JoinHandle<()>>>);
 
-impl Thread {
+impl WriterThread {
     fn join(&self) {
         let thread = self.0.lock().take();
-        // The last handle may be one that a callback held, on that very thread.
+        // A callback may drop the last handle on the writer thread, which must not join itself.
         let other = thread.filter(|thread| thread.thread().id() != std::thread::current().id());
         if other.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the log writer's thread panicked");
@@ -72,7 +72,7 @@ impl Thread {
     }
 }
 
-impl Drop for Thread {
+impl Drop for WriterThread {
     fn drop(&mut self) {
         self.join();
     }
@@ -87,19 +87,23 @@ impl std::fmt::Debug for LogWriter {
 }
 
 impl LogWriter {
-    /// Starts the thread.
+    /// Starts the writer thread.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the thread cannot be spawned.
     pub fn start(engine: SharedEngine, options: WriterOptions) -> Result<Self, EngineError> {
         let (queue, requests) = mpsc::channel(options.queue);
-        let failed = Arc::new(Mutex::new(None));
-        let meters = Arc::new(WriterMeters::default());
+        let failure = Arc::new(Mutex::new(None));
+        let metrics = Arc::new(WriterMetrics::default());
         let after_sync = Arc::default();
         let worker = Worker {
             engine: engine.clone(),
-            meters: Arc::clone(&meters),
+            metrics: Arc::clone(&metrics),
             after_sync: Arc::clone(&after_sync),
             requests,
             options,
-            failed: failed.clone(),
+            failure: failure.clone(),
         };
         let thread = std::thread::Builder::new()
             .name("log-writer".to_owned())
@@ -107,123 +111,135 @@ impl LogWriter {
             .map_err(|error| EngineError::Stopped(format!("cannot start the log writer's thread: {error}")))?;
         Ok(Self {
             queue,
-            failed,
+            failure,
             engine,
-            meters,
+            metrics,
             after_sync,
-            thread: Arc::new(Thread(Mutex::new(Some(thread)))),
+            thread: Arc::new(WriterThread(Mutex::new(Some(thread)))),
         })
     }
 
-    /// The engine that it writes to.
+    /// Returns the underlying engine.
     pub fn engine(&self) -> &SharedEngine {
         &self.engine
     }
 
-    /// What it counts of itself.
-    pub fn meters(&self) -> &Arc<WriterMeters> {
-        &self.meters
+    /// Returns the writer's metrics.
+    pub fn metrics(&self) -> &Arc<WriterMetrics> {
+        &self.metrics
     }
 
-    /// Calls `look` after each sync from now on.
-    pub fn after_sync(&self, look: AfterSync) {
-        self.after_sync.lock().push(look);
+    /// Registers `hook` to run after every sync.
+    pub fn after_sync(&self, hook: AfterSyncHook) {
+        self.after_sync.lock().push(hook);
     }
 
-    /// Queues a batch; `done` is called, in the order of submission, when it is durable or has failed. Waits while the
-    /// queue is full. An empty batch is a barrier: what was written to the engine before is durable with it.
-    pub async fn submit(&self, batch: WriteBatch, done: Done) {
+    /// Queues a batch, waiting while the queue is full. `done` is called, in submission order, when the batch is
+    /// durable or has failed. An empty batch acts as a barrier that makes all earlier engine writes durable.
+    pub async fn submit(&self, batch: WriteBatch, done: WriteCallback) {
         match self.queue.reserve().await {
-            Ok(room) => room.send(Request { batch, done }),
-            Err(_) => done(Err(self.why_stopped())),
+            Ok(permit) => permit.send(WriteRequest { batch, done }),
+            Err(_) => done(Err(self.stop_reason())),
         }
     }
 
-    /// The same for a thread that may block.
-    pub fn submit_blocking(&self, batch: WriteBatch, done: Done) {
-        if let Err(mpsc::error::SendError(request)) = self.queue.blocking_send(Request { batch, done }) {
-            (request.done)(Err(self.why_stopped()));
+    /// Blocking version of [`LogWriter::submit`].
+    pub fn submit_blocking(&self, batch: WriteBatch, done: WriteCallback) {
+        if let Err(mpsc::error::SendError(request)) = self.queue.blocking_send(WriteRequest { batch, done }) {
+            (request.done)(Err(self.stop_reason()));
         }
     }
 
     /// Queues a batch and waits until it is durable.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this or an earlier write failed, or the writer has stopped.
     pub async fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
-        let (done, wait) = oneshot::channel();
-        let done: Done = Box::new(move |result| {
-            // A caller that went away no longer wants the answer.
+        let (done, receiver) = oneshot::channel();
+        let done: WriteCallback = Box::new(move |result| {
+            // The caller may have cancelled the request.
             done.send(result).ok();
         });
         self.submit(batch, done).await;
-        wait.await.unwrap_or_else(|_| Err(self.why_stopped()))
+        receiver.await.unwrap_or_else(|_| Err(self.stop_reason()))
     }
 
-    /// Makes the batch readable at once and calls `done` when it is durable: the form that a Raft log wants. The
-    /// order among such appends is the caller's.
-    pub async fn append(&self, batch: WriteBatch, done: Done) -> Result<(), EngineError> {
+    /// Makes the batch readable immediately and calls `done` when it is durable, as a Raft log requires. The caller is
+    /// responsible for ordering concurrent appends.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error, without calling `done`, if this or an earlier write failed.
+    pub async fn append(&self, batch: WriteBatch, done: WriteCallback) -> Result<(), EngineError> {
         self.check()?;
         self.engine.write(batch, false)?;
         self.submit(WriteBatch::new(), done).await;
         Ok(())
     }
 
-    /// Whether writes are still taken.
+    /// Checks that the writer still accepts writes.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if an earlier write failed.
     pub fn check(&self) -> Result<(), EngineError> {
-        match &*self.failed.lock() {
+        match &*self.failure.lock() {
             Some(error) => Err(error.clone()),
             None => Ok(()),
         }
     }
 
-    /// Waits until everything queued is durable and the thread has ended, once every other clone is gone. Blocks.
+    /// Blocks until all other clones are dropped, all queued writes are durable, and the thread has exited.
     pub fn close(self) {
         let Self { queue, thread, .. } = self;
         drop(queue);
         thread.join();
     }
 
-    fn why_stopped(&self) -> EngineError {
-        let failed = self.failed.lock().clone();
-        failed.unwrap_or_else(|| EngineError::Stopped("the log writer has ended".to_owned()))
+    fn stop_reason(&self) -> EngineError {
+        let failure = self.failure.lock().clone();
+        failure.unwrap_or_else(|| EngineError::Stopped("the log writer has stopped".to_owned()))
     }
 }
 
 struct Worker {
     engine: SharedEngine,
-    meters: Arc<WriterMeters>,
-    after_sync: Arc<Mutex<Vec<AfterSync>>>,
-    requests: mpsc::Receiver<Request>,
+    metrics: Arc<WriterMetrics>,
+    after_sync: Arc<Mutex<Vec<AfterSyncHook>>>,
+    requests: mpsc::Receiver<WriteRequest>,
     options: WriterOptions,
-    failed: Arc<Mutex<Option<EngineError>>>,
+    failure: Arc<Mutex<Option<EngineError>>>,
 }
 
 impl Worker {
     fn run(mut self) {
         while let Some(first) = self.requests.blocking_recv() {
             let mut batch = first.batch;
-            let mut waiting = vec![first.done];
-            while waiting.len() < self.options.max_requests && batch.bytes() < self.options.max_bytes {
+            let mut callbacks = vec![first.done];
+            while callbacks.len() < self.options.max_requests && batch.bytes() < self.options.max_bytes {
                 match self.requests.try_recv() {
                     Ok(next) => {
                         batch.append(next.batch);
-                        waiting.push(next.done);
+                        callbacks.push(next.done);
                     }
                     Err(_) => break,
                 }
             }
-            self.meters.requests.add(waiting.len() as u64);
+            self.metrics.requests.add(callbacks.len() as u64);
             let result = self.write(batch);
-            for done in waiting {
+            for done in callbacks {
                 done(result.clone());
             }
-            self.after_sync.lock().iter().for_each(|look| look());
+            self.after_sync.lock().iter().for_each(|hook| hook());
         }
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
-        if let Some(error) = &*self.failed.lock() {
+        if let Some(error) = &*self.failure.lock() {
             return Err(error.clone());
         }
-        let WriterMeters { stopwatch, sync, .. } = self.meters.as_ref();
+        let WriterMetrics { stopwatch, sync, .. } = self.metrics.as_ref();
         let result = stopwatch.time(sync, || {
             if batch.is_empty() {
                 self.engine.sync()
@@ -232,8 +248,8 @@ impl Worker {
             }
         });
         if let Err(error) = &result {
-            tracing::error!(%error, "storage failed, no more writes are taken until this process is started anew");
-            *self.failed.lock() = Some(EngineError::Stopped(error.to_string()));
+            tracing::error!(%error, "storage failed; all writes are rejected until this process is restarted");
+            *self.failure.lock() = Some(EngineError::Stopped(error.to_string()));
         }
         result
     }

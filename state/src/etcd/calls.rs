@@ -1,12 +1,12 @@
-//! Counts calls by method and outcome, under the names that etcd's gRPC library gives them.
+//! gRPC server metrics by method and status code, under the same names as in etcd.
 //!
-//! Labels come from a fixed table, never from what a caller sends, so there is a bounded number of them and counting takes no
+//! Labels come from a fixed table and never from the request, so their cardinality is bounded and counting needs no
 //! lock.
 
 use super::Service;
 use super::deadline::Deadline;
-use super::portions::{Portions, Shelf};
-use super::wording::as_etcd_says;
+use super::portions::{ChunkedBody, ResponseBuffer};
+use super::wording::to_etcd_status;
 use crate::store::Access;
 use bytes::Bytes;
 use hanse_runtime::meter::{Family, Kind};
@@ -20,21 +20,21 @@ use tonic::server::NamedService;
 use tonic::{Code, Status};
 
 const UNARY: &str = "unary";
-const SERVER: &str = "server_stream";
-const BIDI: &str = "bidi_stream";
+const SERVER_STREAM: &str = "server_stream";
+const BIDI_STREAM: &str = "bidi_stream";
 
-/// Service, method, type.
+/// Service name, method name and RPC type of every counted method.
 const METHODS: &[(&str, &str, &str)] = &[
     ("etcdserverpb.KV", "Range", UNARY),
-    ("etcdserverpb.KV", "RangeStream", SERVER),
+    ("etcdserverpb.KV", "RangeStream", SERVER_STREAM),
     ("etcdserverpb.KV", "Put", UNARY),
     ("etcdserverpb.KV", "DeleteRange", UNARY),
     ("etcdserverpb.KV", "Txn", UNARY),
     ("etcdserverpb.KV", "Compact", UNARY),
-    ("etcdserverpb.Watch", "Watch", BIDI),
+    ("etcdserverpb.Watch", "Watch", BIDI_STREAM),
     ("etcdserverpb.Lease", "LeaseGrant", UNARY),
     ("etcdserverpb.Lease", "LeaseRevoke", UNARY),
-    ("etcdserverpb.Lease", "LeaseKeepAlive", BIDI),
+    ("etcdserverpb.Lease", "LeaseKeepAlive", BIDI_STREAM),
     ("etcdserverpb.Lease", "LeaseTimeToLive", UNARY),
     ("etcdserverpb.Lease", "LeaseLeases", UNARY),
     ("etcdserverpb.Cluster", "MemberAdd", UNARY),
@@ -47,7 +47,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("etcdserverpb.Maintenance", "Defragment", UNARY),
     ("etcdserverpb.Maintenance", "Hash", UNARY),
     ("etcdserverpb.Maintenance", "HashKV", UNARY),
-    ("etcdserverpb.Maintenance", "Snapshot", SERVER),
+    ("etcdserverpb.Maintenance", "Snapshot", SERVER_STREAM),
     ("etcdserverpb.Maintenance", "MoveLeader", UNARY),
     ("etcdserverpb.Maintenance", "Downgrade", UNARY),
     ("v3lockpb.Lock", "Lock", UNARY),
@@ -55,13 +55,13 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("v3electionpb.Election", "Campaign", UNARY),
     ("v3electionpb.Election", "Proclaim", UNARY),
     ("v3electionpb.Election", "Leader", UNARY),
-    ("v3electionpb.Election", "Observe", SERVER),
+    ("v3electionpb.Election", "Observe", SERVER_STREAM),
     ("v3electionpb.Election", "Resign", UNARY),
     ("grpc.health.v1.Health", "Check", UNARY),
-    ("grpc.health.v1.Health", "Watch", SERVER),
+    ("grpc.health.v1.Health", "Watch", SERVER_STREAM),
 ];
 
-/// Names of the codes, by number.
+/// Names of the gRPC status codes, indexed by code.
 const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -83,38 +83,38 @@ const CODES: [&str; 17] = [
 ];
 
 #[derive(Debug, Default)]
-struct Method {
+struct MethodCounters {
     started: AtomicU64,
     handled: [AtomicU64; CODES.len()],
 }
 
-/// The calls of the doors that share it.
+/// Counters of gRPC calls. Several listeners can share one instance.
 #[derive(Debug)]
-pub struct CallMeters {
-    methods: Vec<Method>,
+pub struct GrpcMetrics {
+    methods: Vec<MethodCounters>,
 }
 
-impl Default for CallMeters {
+impl Default for GrpcMetrics {
     fn default() -> Self {
         Self {
-            methods: METHODS.iter().map(|_| Method::default()).collect(),
+            methods: METHODS.iter().map(|_| MethodCounters::default()).collect(),
         }
     }
 }
 
-impl CallMeters {
-    fn handled(&self, method: usize, code: Code) {
+impl GrpcMetrics {
+    fn record_handled(&self, method: usize, code: Code) {
         let handled = self.methods.get(method).map(|method| &method.handled);
         if let Some(count) = handled.and_then(|handled| handled.get(code as usize)) {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// As they are shown: methods that were called, with the codes that they were answered with.
-    pub fn families(&self) -> [Family; 2] {
-        let help = "Calls that came in.";
+    /// Returns the metric families to export. Methods and codes that have not occurred are omitted.
+    pub fn metric_families(&self) -> [Family; 2] {
+        let help = "Number of RPCs started on the server.";
         let mut started = Family::new("grpc_server_started_total", help, Kind::Counter);
-        let help = "Calls that ended, by code; watches and the like when they end.";
+        let help = "Number of RPCs completed on the server, by status code. Streams are counted when they end.";
         let mut handled = Family::new("grpc_server_handled_total", help, Kind::Counter);
         for ((service, method, kind), counts) in METHODS.iter().zip(&self.methods) {
             let labels = || {
@@ -141,14 +141,14 @@ impl CallMeters {
     }
 }
 
-/// A service whose calls are counted.
+/// Middleware that counts calls, enforces their deadlines and sends large responses in chunks.
 #[derive(Clone)]
-pub(super) struct Counted<S> {
+pub(super) struct Instrumented<S> {
     inner: S,
     service: Arc<Service>,
 }
 
-impl<S> Counted<S> {
+impl<S> Instrumented<S> {
     pub(super) fn new(inner: S, service: &Arc<Service>) -> Self {
         Self {
             inner,
@@ -156,27 +156,27 @@ impl<S> Counted<S> {
         }
     }
 
-    /// Where a call's long answer waits for its reader. Streams have bounds of their own.
-    fn shelf(&self, method: usize, access: Option<&Access>) -> Option<Shelf> {
+    /// Returns the buffer for a large unary response. Streaming methods have their own limits.
+    fn response_buffer(&self, method: usize, access: Option<&Access>) -> Option<ResponseBuffer> {
         METHODS.get(method).filter(|method| method.2 == UNARY)?;
-        let unread = self.service.store.machine().unread(access?)?;
-        Some(Shelf {
-            unread,
+        let pending = self.service.store.machine().pending_responses(access?)?;
+        Some(ResponseBuffer {
+            pending,
             clock: Arc::clone(&self.service.clock),
         })
     }
 }
 
-impl<S: NamedService> NamedService for Counted<S> {
+impl<S: NamedService> NamedService for Instrumented<S> {
     const NAME: &'static str = S::NAME;
 }
 
-fn method_of(path: &str) -> Option<usize> {
+fn method_index(path: &str) -> Option<usize> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
-    METHODS.iter().position(|known| (known.0, known.1) == (service, method))
+    METHODS.iter().position(|entry| (entry.0, entry.1) == (service, method))
 }
 
-impl<S> tower::Service<http::Request<Body>> for Counted<S>
+impl<S> tower::Service<http::Request<Body>> for Instrumented<S>
 where
     S: tower::Service<http::Request<Body>, Response = http::Response<Body>>,
     S::Future: Send + 'static,
@@ -190,73 +190,73 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let method = method_of(request.uri().path());
-        let shelf = method.and_then(|method| self.shelf(method, request.extensions().get()));
-        let deadline = Deadline::of(request.headers(), &self.service.clock);
-        let answer = self.inner.call(request);
+        let method = method_index(request.uri().path());
+        let buffer = method.and_then(|method| self.response_buffer(method, request.extensions().get()));
+        let deadline = Deadline::from_headers(request.headers(), &self.service.clock);
+        let result = self.inner.call(request);
         let Some(method) = method else {
-            return Box::pin(answer);
+            return Box::pin(result);
         };
-        let meters = &self.service.calls;
-        if let Some(counts) = meters.methods.get(method) {
+        let metrics = &self.service.grpc_metrics;
+        if let Some(counts) = metrics.methods.get(method) {
             counts.started.fetch_add(1, Ordering::Relaxed);
         }
-        let mut call = Call {
-            meters: Some(Arc::clone(meters)),
+        let mut call = CallGuard {
+            metrics: Some(Arc::clone(metrics)),
             method,
         };
         Box::pin(async move {
-            let answer = match deadline {
-                Ok(deadline) => deadline.wait(answer).await,
+            let result = match deadline {
+                Ok(deadline) => deadline.wait(result).await,
                 Err(malformed) => Err(malformed),
             };
-            let response = match answer {
+            let response = match result {
                 Ok(response) => response?,
                 Err(status) => {
                     call.end(status.code());
                     return Ok(status.into_http());
                 }
             };
-            // An error without a body has its code in the head.
+            // A trailers-only error response has its status in the headers.
             if let Some(status) = Status::from_header_map(response.headers()) {
-                let reworded = as_etcd_says(&status);
-                call.end(reworded.as_ref().unwrap_or(&status).code());
-                return Ok(reworded.map_or(response, Status::into_http));
+                let translated = to_etcd_status(&status);
+                call.end(translated.as_ref().unwrap_or(&status).code());
+                return Ok(translated.map_or(response, Status::into_http));
             }
             Ok(response.map(|body| {
-                let body = Portions::new(body, shelf);
-                Body::new(CountedBody { body, call })
+                let body = ChunkedBody::new(body, buffer);
+                Body::new(InstrumentedBody { body, call })
             }))
         })
     }
 }
 
-/// A call that goes on; one that is dropped was given up by the caller.
-struct Call {
-    meters: Option<Arc<CallMeters>>,
+/// A call in flight. If it is dropped before it ends, it is counted as cancelled.
+struct CallGuard {
+    metrics: Option<Arc<GrpcMetrics>>,
     method: usize,
 }
 
-impl Call {
+impl CallGuard {
     fn end(&mut self, code: Code) {
-        if let Some(meters) = self.meters.take() {
-            meters.handled(self.method, code);
+        if let Some(metrics) = self.metrics.take() {
+            metrics.record_handled(self.method, code);
         }
     }
 }
 
-impl Drop for Call {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         self.end(Code::Cancelled);
     }
 }
 
-struct CountedBody {
-    body: Portions,
-    call: Call,
+struct InstrumentedBody {
+    body: ChunkedBody,
+    call: CallGuard,
 }
 
-impl HttpBody for CountedBody {
+impl HttpBody for InstrumentedBody {
     type Data = Bytes;
     type Error = Status;
 

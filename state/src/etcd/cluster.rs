@@ -1,14 +1,14 @@
-//! `etcdserverpb.Cluster`: the members, and changes of them where the caller is an operator.
+//! The `etcdserverpb.Cluster` service: the member list, and membership changes for administrators.
 
-use super::{MemberChange, MemberRefused, Service};
+use super::{MemberChange, MemberChangeError, Service};
 use crate::pb::{self, cluster_server::Cluster};
 use tonic::{Request, Response, Status};
 
-/// Name of the one member that clients without an operator see.
+/// Name of the single member that non-admin clients see.
 const MEMBER_NAME: &str = "hanse";
 
 impl Service {
-    /// Without a revision, as etcd has it in these answers.
+    /// Returns a header without a revision, as etcd does for this service.
     fn cluster_header(&self) -> pb::ResponseHeader {
         pb::ResponseHeader {
             revision: 0,
@@ -17,10 +17,12 @@ impl Service {
     }
 
     async fn change_members(&self, change: MemberChange) -> Result<(Option<pb::Member>, Vec<pb::Member>), Status> {
-        let Some(operator) = &self.operator else {
-            return Err(Status::permission_denied("hanse: members are the operators' business"));
+        let Some(admin) = &self.admin else {
+            return Err(Status::permission_denied(
+                "hanse: membership changes require admin access",
+            ));
         };
-        operator.change_members(change).await.map_err(MemberRefused::status)
+        admin.change_members(change).await.map_err(MemberChangeError::status)
     }
 }
 
@@ -93,12 +95,12 @@ impl Cluster for Service {
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         self.access(&request)?;
         let header = self.cluster_header();
-        let members = match &self.operator {
-            Some(operator) => {
-                let members = operator.members(request.into_inner().linearizable).await;
+        let members = match &self.admin {
+            Some(admin) => {
+                let members = admin.members(request.into_inner().linearizable).await;
                 members.map_err(|error| error.status())?
             }
-            // Clients are not to find other members by themselves: whoever took their call in does.
+            // Tenant clients must not discover other members, because the tunnel routes their requests.
             None => vec![pb::Member {
                 id: header.member_id,
                 name: MEMBER_NAME.to_owned(),

@@ -1,7 +1,7 @@
-//! How many clients may be connected. Each takes one of the files that a process may have open, and an engine that gets none for its next
-//! table stops the server: so some are kept from clients, as etcd does.
+//! Limits the number of client connections. Each one uses a file descriptor, and the server stops if the engine cannot
+//! open a file. Some descriptors are therefore reserved, as in etcd.
 
-use super::wire::AnyWire;
+use super::wire::BoxedConnection;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -12,67 +12,70 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Files for everything else: tables and logs of the engine, other servers, agents.
-const KEPT: u64 = 1024;
-/// Connections where the system allows next to no files.
-const FEWEST: u64 = 64;
-/// Connections at most.
-const MOST: u64 = 1 << 20;
+/// File descriptors reserved for the engine and for connections to other servers and agents.
+const RESERVED_FDS: u64 = 1024;
+/// Lower bound of the connection limit, for systems with a very low descriptor limit.
+const MIN_CONNECTIONS: u64 = 64;
+/// Upper bound of the connection limit.
+const MAX_CONNECTIONS: u64 = 1 << 20;
 
-/// Places for the clients of all doors of this process.
-static PLACES: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
-    let places = places(open_files());
-    tracing::debug!(places, "connections of clients are limited");
-    Arc::new(Semaphore::new(places))
+/// Connection permits, shared by all etcd listeners of this process.
+static CONNECTION_PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
+    let max_connections = connection_limit(raise_open_file_limit());
+    tracing::debug!(max_connections, "limiting client connections");
+    Arc::new(Semaphore::new(max_connections))
 });
 
-/// How many files this process may have open, after asking for as many as it can get.
-fn open_files() -> u64 {
+/// Tries to raise the soft limit on open files to the hard limit, and returns the resulting limit.
+fn raise_open_file_limit() -> u64 {
     let mut limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);
     limit.current = limit.maximum;
     match setrlimit(Resource::Nofile, limit) {
         Ok(()) => limit.maximum.unwrap_or(u64::MAX),
         Err(error) => {
-            tracing::debug!(%error, "the limit of open files stays as it is");
+            tracing::debug!(%error, "cannot raise the limit on open files");
             current
         }
     }
 }
 
-/// Half of the files, or all but those that are kept.
-fn places(files: u64) -> usize {
-    let places = files.saturating_sub(KEPT).max(files / 2).clamp(FEWEST, MOST);
-    usize::try_from(places).unwrap_or(usize::MAX)
+/// Returns the connection limit: all unreserved descriptors, but at least half of `files`.
+fn connection_limit(files: u64) -> usize {
+    let max_connections = files
+        .saturating_sub(RESERVED_FDS)
+        .max(files / 2)
+        .clamp(MIN_CONNECTIONS, MAX_CONNECTIONS);
+    usize::try_from(max_connections).unwrap_or(usize::MAX)
 }
 
-/// Takes connections one by one as there are places; further clients wait in the kernel.
-pub(super) fn placed(accepted: BoxStream<'static, AnyWire>) -> BoxStream<'static, AnyWire> {
+/// Accepts connections only while permits are available. Further clients wait in the kernel's backlog.
+pub(super) fn limit_connections(accepted: BoxStream<'static, BoxedConnection>) -> BoxStream<'static, BoxedConnection> {
     futures::stream::unfold(accepted, |mut accepted| async move {
         // The semaphore is never closed.
-        let place = Arc::clone(&PLACES).acquire_owned().await.ok()?;
-        let wire = accepted.next().await?;
-        let placed: AnyWire = Box::new(Placed { wire, _place: place });
-        Some((placed, accepted))
+        let permit = Arc::clone(&CONNECTION_PERMITS).acquire_owned().await.ok()?;
+        let conn = accepted.next().await?;
+        let limited: BoxedConnection = Box::new(LimitedConnection { conn, _permit: permit });
+        Some((limited, accepted))
     })
     .boxed()
 }
 
-/// A connection with its place.
-struct Placed {
-    wire: AnyWire,
-    _place: OwnedSemaphorePermit,
+/// A connection that owns a permit.
+struct LimitedConnection {
+    conn: BoxedConnection,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl AsyncRead for Placed {
+impl AsyncRead for LimitedConnection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_read(cx, buffer)
+        Pin::new(&mut self.conn).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Placed {
+impl AsyncWrite for LimitedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.wire).poll_write(cx, bytes)
+        Pin::new(&mut self.conn).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -80,19 +83,19 @@ impl AsyncWrite for Placed {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.wire).poll_write_vectored(cx, parts)
+        Pin::new(&mut self.conn).poll_write_vectored(cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.wire.is_write_vectored()
+        self.conn.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_flush(cx)
+        Pin::new(&mut self.conn).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_shutdown(cx)
+        Pin::new(&mut self.conn).poll_shutdown(cx)
     }
 }
 
@@ -101,15 +104,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_never_get_all_files() {
-        for (files, wanted) in [
+    fn connection_limit_reserves_file_descriptors() {
+        for (files, expected) in [
             (16, 64),
             (1024, 512),
             (4096, 3072),
             (1 << 19, (1 << 19) - 1024),
             (u64::MAX, 1 << 20),
         ] {
-            assert_eq!(places(files), wanted, "of {files}");
+            assert_eq!(connection_limit(files), expected, "of {files}");
         }
     }
 }

@@ -1,26 +1,26 @@
-//! How long a caller waits for its answer, by the header `grpc-timeout` (gRPC over HTTP/2, "Requests"): a caller that is gone without a
-//! word leaves nothing at work here.
+//! Enforces the `grpc-timeout` header ("Requests" in the gRPC over HTTP/2 specification), so that work stops even if
+//! the client disappears without resetting the stream.
 
 use hanse_runtime::clock::{SharedClock, timeout};
 use http::HeaderMap;
 use std::time::Duration;
 use tonic::Status;
 
-const HEADER: &str = "grpc-timeout";
-const MOST_DIGITS: usize = 8;
+const TIMEOUT_HEADER: &str = "grpc-timeout";
+const MAX_DIGITS: usize = 8;
 
-/// The time that a caller gives a call.
+/// The timeout that the client set for a call.
 pub(super) struct Deadline {
     clock: SharedClock,
     limit: Option<Duration>,
 }
 
 impl Deadline {
-    /// What the headers of a call say; refused in the words of etcd's gRPC library if that is no time.
-    pub(super) fn of(headers: &HeaderMap, clock: &SharedClock) -> Result<Self, Status> {
-        let value = headers.get(HEADER);
+    /// Reads the timeout from the request headers. A malformed value is rejected with the same message as in grpc-go.
+    pub(super) fn from_headers(headers: &HeaderMap, clock: &SharedClock) -> Result<Self, Status> {
+        let value = headers.get(TIMEOUT_HEADER);
         let limit = value.map(|value| {
-            let limit = value.to_str().ok().and_then(decoded);
+            let limit = value.to_str().ok().and_then(parse_timeout);
             limit.ok_or_else(|| Status::internal(format!("malformed grpc-timeout: {value:?}")))
         });
         Ok(Self {
@@ -29,20 +29,20 @@ impl Deadline {
         })
     }
 
-    /// Waits for the head of an answer. Streams go on after it until the caller resets them.
-    pub(super) async fn wait<T>(&self, answer: impl Future<Output = T>) -> Result<T, Status> {
+    /// Waits for the response headers within the timeout. After that, a stream continues until the client resets it.
+    pub(super) async fn wait<T>(&self, response: impl Future<Output = T>) -> Result<T, Status> {
         let Some(limit) = self.limit else {
-            return Ok(answer.await);
+            return Ok(response.await);
         };
-        let answer = timeout(self.clock.as_ref(), limit, answer).await;
-        answer.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
+        let response = timeout(self.clock.as_ref(), limit, response).await;
+        response.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
     }
 }
 
-/// One to eight digits and a unit.
-fn decoded(text: &str) -> Option<Duration> {
+/// Parses a timeout: one to eight digits followed by a unit.
+fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    if digits.len() > MOST_DIGITS || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+    if digits.len() > MAX_DIGITS || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
     }
     let count: u32 = digits.parse().ok()?;
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_the_protocol_writes_them() {
+    fn parses_grpc_timeout_values() {
         for (text, expected) in [
             ("99999999H", Some(Duration::from_secs(99_999_999 * 3600))),
             ("2M", Some(Duration::from_secs(120))),
@@ -79,7 +79,7 @@ mod tests {
             ("123456789S", None),
             ("5é", None),
         ] {
-            assert_eq!(decoded(text), expected, "{text}");
+            assert_eq!(parse_timeout(text), expected, "{text}");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! An address at which key spaces are served: gRPC and etcd's HTTP pages on one TCP port or unix socket, in the clear or by TLS.
+//! The etcd listener. It serves gRPC and etcd's HTTP endpoints on one TCP port or Unix socket, with or without TLS.
 
-use super::calls::CallMeters;
-use super::connections::placed;
+use super::calls::GrpcMetrics;
+use super::connections::limit_connections;
 use super::serving::serve;
-use super::wire::{Listener, accepted, protected};
-use super::{Operator, Service};
+use super::wire::{ListenSocket, accept_connections, accept_tls};
+use super::{ClusterAdmin, Service};
 use crate::store::{Access, Store};
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -20,16 +20,16 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// Why a door could not be opened, or closed by itself.
+/// Error from starting a listener.
 #[derive(Debug, thiserror::Error)]
-pub enum DoorError {
-    /// Certificate, key or authority cannot be used.
-    #[error("the certificate for clients cannot be used")]
+pub enum ListenerError {
+    /// The certificate, key or CA is invalid.
+    #[error("invalid TLS configuration for the etcd listener")]
     Tls(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-impl DoorError {
-    /// Whether opening it again may succeed without a change.
+impl ListenerError {
+    /// Returns true if retrying without a configuration change may succeed.
     pub const fn retryable(&self) -> bool {
         match self {
             Self::Tls(_) => false,
@@ -37,39 +37,39 @@ impl DoorError {
     }
 }
 
-impl From<PkiError> for DoorError {
+impl From<PkiError> for ListenerError {
     fn from(error: PkiError) -> Self {
         Self::Tls(Box::new(error))
     }
 }
 
-impl From<rustls::Error> for DoorError {
+impl From<rustls::Error> for ListenerError {
     fn from(error: rustls::Error) -> Self {
         Self::Tls(Box::new(error))
     }
 }
 
-/// Certificates of a door, PEM.
+/// TLS configuration of a listener, in PEM format.
 #[derive(Clone)]
-pub struct DoorTls {
+pub struct ListenerTls {
     /// Certificate chain of this server.
     pub cert: String,
-    /// Its key.
+    /// Private key of this server.
     pub key: String,
-    /// Authority of those who may call; none: callers need no certificate.
+    /// CA that issues client certificates. If `None`, clients do not need a certificate.
     pub ca: Option<String>,
-    /// Certificates of that authority that are refused nevertheless.
+    /// Revoked client certificates.
     pub revoked: Option<RevocationList>,
 }
 
-impl fmt::Debug for DoorTls {
+impl fmt::Debug for ListenerTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DoorTls(..)")
+        f.write_str("ListenerTls(..)")
     }
 }
 
-impl DoorTls {
-    fn acceptor(&self) -> Result<TlsAcceptor, DoorError> {
+impl ListenerTls {
+    fn acceptor(&self) -> Result<TlsAcceptor, ListenerError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let config =
             ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
@@ -81,7 +81,7 @@ impl DoorTls {
                     roots.add(authority)?;
                 }
                 let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-                config.with_client_cert_verifier(verifier.map_err(|error| DoorError::Tls(Box::new(error)))?)
+                config.with_client_cert_verifier(verifier.map_err(|error| ListenerError::Tls(Box::new(error)))?)
             }
         };
         let mut config = config.with_single_cert(load_certs(&self.cert)?, load_key(&self.key)?)?;
@@ -90,81 +90,104 @@ impl DoorTls {
     }
 }
 
-/// What a door offers beyond the store itself.
+/// Optional features of a listener.
 #[derive(Clone, Debug, Default)]
-pub struct DoorSettings {
-    /// Bytes that the keys of the space and their history may take before this member raises the alarm; none: no limit.
+pub struct ListenerSettings {
+    /// Maximum size of the key space's keys and history in bytes, above which this member raises the NOSPACE alarm.
+    /// `None` means unlimited.
     pub quota: Option<u64>,
-    /// Where a snapshot is gathered before it is sent; none: there are no snapshots.
+    /// Directory in which snapshots are written before they are sent. `None` disables snapshots.
     pub spool: Option<PathBuf>,
-    /// Shows the pages for probes and scrapers, and takes no calls.
-    pub pages_only: bool,
-    /// Counts the calls; doors of one member share it, as each shows them all.
-    pub calls: Arc<CallMeters>,
+    /// If true, serves only the health and metrics endpoints, and no gRPC.
+    pub metrics_only: bool,
+    /// gRPC metrics. The listeners of a member share them, so that each one exports the totals.
+    pub grpc_metrics: Arc<GrpcMetrics>,
 }
 
-/// Says by his certificate what is open to a client.
+/// Maps a client certificate to the key space that the client may access.
 #[async_trait]
-pub trait Doorkeeper: fmt::Debug + Send + Sync {
-    /// The key space that it is for, or for people why it is for none. The certificate's chain and time are checked.
-    async fn admit(&self, certificate: &CertificateDer<'_>) -> Result<Access, String>;
+pub trait ClientAuthorizer: fmt::Debug + Send + Sync {
+    /// Returns the access that `certificate` grants. Its chain and validity period have already been verified.
+    ///
+    /// # Errors
+    ///
+    /// Returns a human-readable reason if the certificate grants no access.
+    async fn authorize(&self, certificate: &CertificateDer<'_>) -> Result<Access, String>;
 }
 
-/// What is open to those who come in.
+/// Determines which key space a client may access.
 #[derive(Clone, Debug)]
-pub enum Entry {
-    /// One key space, to everybody.
-    One(Access),
-    /// To each his own. Only for doors whose TLS asks for certificates.
-    ByCertificate(Arc<dyn Doorkeeper>),
+pub enum AccessPolicy {
+    /// All clients access the same key space.
+    Fixed(Access),
+    /// The client certificate determines the key space. Requires TLS with client authentication.
+    ByCertificate(Arc<dyn ClientAuthorizer>),
 }
 
-/// An address at which key spaces are served to whoever may connect.
+/// An endpoint that serves the etcd API.
 #[derive(Debug)]
-pub struct Door {
-    /// Takes connections.
-    pub listener: Listener,
-    /// How they are protected; none: in the clear.
-    pub tls: Option<DoorTls>,
-    /// What is open to those who come in.
-    pub entry: Entry,
-    /// The cluster behind it, if they may see and change that.
-    pub operator: Option<Arc<dyn Operator>>,
-    /// What else they find.
-    pub settings: DoorSettings,
+pub struct EtcdListener {
+    /// The socket that accepts connections.
+    pub socket: ListenSocket,
+    /// TLS configuration, or `None` for plaintext.
+    pub tls: Option<ListenerTls>,
+    /// Determines which key space each client may access.
+    pub access_policy: AccessPolicy,
+    /// Enables listing and changing the members and transferring leadership.
+    pub admin: Option<Arc<dyn ClusterAdmin>>,
+    /// Optional features.
+    pub settings: ListenerSettings,
 }
 
-impl Door {
-    /// Serves until `end` completes and the calls in flight, watches among them, have ended.
-    pub async fn serve(self, store: Arc<dyn Store>, end: impl Future<Output = ()>) -> Result<(), DoorError> {
+impl EtcdListener {
+    /// Serves until `shutdown` completes and all calls in flight, including watches, have ended.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the TLS configuration is invalid, or if it is missing and the policy needs client
+    /// certificates.
+    pub async fn serve(self, store: Arc<dyn Store>, shutdown: impl Future<Output = ()>) -> Result<(), ListenerError> {
         let clock = SystemClock::shared();
-        let tls = self.tls.as_ref().map(DoorTls::acceptor).transpose()?;
-        let service = Service::new(store, Arc::clone(&clock), self.operator, self.settings);
-        let plain = placed(accepted(self.listener, Arc::clone(&clock)));
-        let clients = match (tls, self.entry) {
-            (None, Entry::One(access)) => plain.map(move |wire| (wire, Ok(access.clone()))).boxed(),
-            (None, Entry::ByCertificate(_)) => return Err(DoorError::Tls("nobody shows a certificate here".into())),
-            (Some(acceptor), entry) => protected(plain, acceptor, (self.tls.and_then(|tls| tls.revoked), entry), clock),
+        let tls = self.tls.as_ref().map(ListenerTls::acceptor).transpose()?;
+        let service = Service::new(store, Arc::clone(&clock), self.admin, self.settings);
+        let plain = limit_connections(accept_connections(self.socket, Arc::clone(&clock)));
+        let clients = match (tls, self.access_policy) {
+            (None, AccessPolicy::Fixed(access)) => plain.map(move |conn| (conn, Ok(access.clone()))).boxed(),
+            (None, AccessPolicy::ByCertificate(_)) => {
+                return Err(ListenerError::Tls(
+                    "authorization by client certificate requires TLS".into(),
+                ));
+            }
+            (Some(acceptor), access_policy) => accept_tls(
+                plain,
+                acceptor,
+                (self.tls.and_then(|tls| tls.revoked), access_policy),
+                clock,
+            ),
         };
-        serve(clients, service, end).await;
+        serve(clients, service, shutdown).await;
         Ok(())
     }
 }
 
-/// Serves one key space in the clear on a listener, until `end` completes. For tests, measurements and a unix-like
-/// trust in whoever can connect: there is no authentication.
+/// Serves one key space in plaintext and without authentication until `shutdown` completes. Intended for tests,
+/// benchmarks, and setups in which every client that can connect is trusted.
+///
+/// # Errors
+///
+/// Forwards errors from [`EtcdListener::serve`].
 pub async fn serve_plain(
     listener: TcpListener,
     store: Arc<dyn Store>,
     access: Access,
-    end: impl Future<Output = ()>,
-) -> Result<(), DoorError> {
-    let door = Door {
-        listener: listener.into(),
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ListenerError> {
+    let etcd_listener = EtcdListener {
+        socket: listener.into(),
         tls: None,
-        entry: Entry::One(access),
-        operator: None,
-        settings: DoorSettings::default(),
+        access_policy: AccessPolicy::Fixed(access),
+        admin: None,
+        settings: ListenerSettings::default(),
     };
-    door.serve(store, end).await
+    etcd_listener.serve(store, shutdown).await
 }

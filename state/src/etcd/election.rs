@@ -1,6 +1,7 @@
-//! `v3electionpb.Election`: elections for clients that do not wait in line by themselves. Who is first in line leads.
+//! The `v3electionpb.Election` service: server-side leader election. The first candidate in the wait queue is the
+//! leader.
 
-use super::{Service, queue, refused};
+use super::{Service, queue, to_status};
 use crate::error::StoreError;
 use crate::pb;
 use crate::pb::election::election_server::Election;
@@ -16,7 +17,7 @@ use futures::stream::{BoxStream, StreamExt};
 use std::collections::VecDeque;
 use tonic::{Request, Response, Status};
 
-fn required(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
+fn require_leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
@@ -42,19 +43,23 @@ impl Election for Service {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
         let access = self.access(&request)?;
         let CampaignRequest { name, lease, value } = request.into_inner();
-        let lease = self.session(&access, lease).await?;
-        let place = self.join(&access, queue::prefix(&name), lease, value.clone()).await?;
-        if place.value.as_ref().is_some_and(|before| *before != value) {
-            let put = put(&place.key, value, place.lease);
-            let changed = self.if_held(&access, &place.key, place.revision, put).await?;
+        let lease = self.session_lease(&access, lease).await?;
+        let waiter = self
+            .enqueue(&access, queue::prefix(&name), lease, value.clone())
+            .await?;
+        if waiter.value.as_ref().is_some_and(|before| *before != value) {
+            let put = put(&waiter.key, value, waiter.lease);
+            let changed = self
+                .execute_if_owner(&access, &waiter.key, waiter.revision, put)
+                .await?;
             changed.ok_or_else(expired)?;
         }
-        let mut held = self.turn(&access, &place).await?.ok_or_else(expired)?;
-        self.complete(&mut held.header);
+        let mut held = self.wait_until_first(&access, &waiter).await?.ok_or_else(expired)?;
+        self.fill_header(&mut held.header);
         let leader = LeaderKey {
             name,
-            key: place.key,
-            rev: place.revision,
+            key: waiter.key,
+            rev: waiter.revision,
             lease,
         };
         Ok(Response::new(CampaignResponse {
@@ -66,15 +71,19 @@ impl Election for Service {
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
         let access = self.access(&request)?;
         let ProclaimRequest { leader, value } = request.into_inner();
-        let LeaderKey { key, rev, lease, .. } = required(leader)?;
-        let header = self.if_held(&access, &key, rev, put(&key, value, lease)).await?;
+        let LeaderKey { key, rev, lease, .. } = require_leader_key(leader)?;
+        let header = self
+            .execute_if_owner(&access, &key, rev, put(&key, value, lease))
+            .await?;
         let header = Some(header.ok_or_else(not_leader)?);
         Ok(Response::new(ProclaimResponse { header }))
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         let access = self.access(&request)?;
-        let found = self.first(&access, &queue::prefix(&request.into_inner().name)).await?;
+        let found = self
+            .first_waiter(&access, &queue::prefix(&request.into_inner().name))
+            .await?;
         let Some(kv) = found.kvs.into_iter().next() else {
             return Err(Status::unknown("election: no leader"));
         };
@@ -93,7 +102,7 @@ impl Election for Service {
             access,
             prefix: queue::prefix(&request.into_inner().name),
             leader: None,
-            told: VecDeque::new(),
+            pending: VecDeque::new(),
             ended: false,
         };
         let leaders = futures::stream::unfold(observer, |mut observer| async move {
@@ -109,26 +118,26 @@ impl Election for Service {
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
         let access = self.access(&request)?;
-        let LeaderKey { key, rev, .. } = required(request.into_inner().leader)?;
+        let LeaderKey { key, rev, .. } = require_leader_key(request.into_inner().leader)?;
         let delete = Op::RequestDeleteRange(pb::DeleteRangeRequest {
             key: key.clone(),
             ..Default::default()
         });
-        let header = self.if_held(&access, &key, rev, delete).await?;
-        // Who does not lead any more has nothing to give up.
+        let header = self.execute_if_owner(&access, &key, rev, delete).await?;
+        // Resigning is a no-op for a candidate that has already lost its key.
         let header = header.or_else(|| Some(self.store.header()));
         Ok(Response::new(ResignResponse { header }))
     }
 }
 
-/// Follows who leads and what they proclaim.
+/// State of an `UpdateStatus` stream, which reports the leader and its proclaimed values.
 struct Observer {
     service: Service,
     access: Access,
     prefix: Bytes,
-    /// Changes of the leader's key, while it leads.
+    /// Watch on the current leader's key.
     leader: Option<Watch>,
-    told: VecDeque<LeaderResponse>,
+    pending: VecDeque<LeaderResponse>,
     ended: bool,
 }
 
@@ -140,52 +149,52 @@ impl Observer {
             start_revision: from,
             ..Default::default()
         };
-        self.service.store.watch(&self.access, request).await.map_err(refused)
+        self.service.store.watch(&self.access, request).await.map_err(to_status)
     }
 
     async fn next(&mut self) -> Result<LeaderResponse, Status> {
         loop {
-            if let Some(told) = self.told.pop_front() {
-                return Ok(told);
+            if let Some(pending) = self.pending.pop_front() {
+                return Ok(pending);
             }
             match &mut self.leader {
                 Some(watch) => match watch.next().await {
-                    Some(WatchItem::Events { revision, events }) => self.changed(revision, events),
+                    Some(WatchItem::Events { revision, events }) => self.handle_events(revision, events),
                     Some(WatchItem::Progress { .. }) => {}
                     Some(WatchItem::Compacted { .. }) => self.leader = None,
-                    Some(WatchItem::Lagged) | None => return Err(refused(StoreError::Stopped)),
+                    Some(WatchItem::Lagged) | None => return Err(to_status(StoreError::Stopped)),
                 },
-                None => self.look().await?,
+                None => self.find_leader().await?,
             }
         }
     }
 
-    fn changed(&mut self, revision: i64, events: Vec<pb::Event>) {
+    fn handle_events(&mut self, revision: i64, events: Vec<pb::Event>) {
         for event in events {
             if event.r#type == i32::from(pb::event::EventType::Delete) {
                 self.leader = None;
                 return;
             }
             let header = self.service.header_at(revision);
-            self.told.push_back(LeaderResponse { header, kv: event.kv });
+            self.pending.push_back(LeaderResponse { header, kv: event.kv });
         }
     }
 
-    /// Finds the leader, or waits for a change in the line.
-    async fn look(&mut self) -> Result<(), Status> {
-        let found = self.service.first(&self.access, &self.prefix).await?;
+    /// Finds the current leader. If there is none, waits for a change in the queue.
+    async fn find_leader(&mut self) -> Result<(), Status> {
+        let found = self.service.first_waiter(&self.access, &self.prefix).await?;
         let from = found.header.as_ref().map_or(0, |header| header.revision) + 1;
         let Some(kv) = found.kvs.into_iter().next() else {
             let end = crate::keys::prefix_end(&self.prefix).into();
             let mut watch = self.watch(self.prefix.clone(), end, from).await?;
-            // Whatever comes, the line is looked at anew; a watch that was cut yields an item too.
+            // Any event, including a compaction, makes the caller read the queue again.
             return match watch.next().await {
-                Some(WatchItem::Lagged) | None => Err(refused(StoreError::Stopped)),
+                Some(WatchItem::Lagged) | None => Err(to_status(StoreError::Stopped)),
                 Some(_) => Ok(()),
             };
         };
         self.leader = Some(self.watch(kv.key.clone(), Bytes::new(), from).await?);
-        self.told.push_back(LeaderResponse {
+        self.pending.push_back(LeaderResponse {
             header: found.header,
             kv: Some(kv),
         });

@@ -1,8 +1,9 @@
-//! Where the calls of one HTTP/2 connection run: short ones in the task of the connection itself.
+//! An HTTP/2 executor that runs short calls inside their connection's task.
 //!
-//! A task for each call moves between threads with all that it shares with its connection, and wakes that for each answer. Here the answers
-//! of one batch of the log wake it once, and leave together (docs/bench/profile.md). Calls that go on, and those beyond a few, get tasks of
-//! their own: a busy stream does not keep its connection from reading, and a client with a single connection has more than one processor.
+//! With one task per call, the state shared with the connection moves between threads, and every response wakes the
+//! connection. Here, all responses from one log batch wake it once and are sent together (docs/bench/profile.md).
+//! Long-running calls, and calls beyond a small limit, get their own tasks. A busy stream therefore cannot stop its
+//! connection from reading, and a client with one connection can use several CPUs.
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -15,46 +16,48 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// Most calls in a connection's task.
-const CALLS: usize = 32;
-/// Most turns that a call has there. A write takes two, and one more each if it waits for its request or for its turn.
-const TURNS: usize = 4;
+/// Maximum number of calls that run in a connection's task.
+const MAX_INLINE_CALLS: usize = 32;
+/// Maximum number of polls before a call moves to its own task. A write needs two, plus one each if it waits for its
+/// request body or for flow control.
+const MAX_INLINE_POLLS: usize = 4;
 
 type Call = BoxFuture<'static, ()>;
 
-/// Takes new calls from a connection, which bounds them by its streams.
+/// Collects new calls from a connection. Their number is bounded by the connection's stream limit.
 #[derive(Clone, Default)]
-pub(super) struct Intake(Arc<Mutex<Vec<Call>>>);
+pub(super) struct InlineExecutor(Arc<Mutex<Vec<Call>>>);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Intake {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
     fn execute(&self, call: F) {
-        // A panic, which its hook has told of, resets the stream of this call and no other.
+        // A panic, which the panic hook has already reported, resets only this call's stream.
         let call = AssertUnwindSafe(call).catch_unwind().map(drop);
         self.0.lock().push(call.boxed());
     }
 }
 
-/// The calls in the task of one connection. They go on only during [`Running::poll`], and end with this.
+/// The calls that run in one connection's task. They make progress only in [`InlineCalls::poll`], and are cancelled
+/// when this value is dropped.
 #[derive(Default)]
-pub(super) struct Running {
-    intake: Intake,
-    calls: FuturesUnordered<Short>,
+pub(super) struct InlineCalls {
+    executor: InlineExecutor,
+    calls: FuturesUnordered<InlineCall>,
 }
 
-impl Running {
-    pub(super) fn intake(&self) -> Intake {
-        self.intake.clone()
+impl InlineCalls {
+    pub(super) fn executor(&self) -> InlineExecutor {
+        self.executor.clone()
     }
 
-    /// Gives a connection its turn, and its calls theirs.
+    /// Polls the connection and its calls.
     pub(super) fn poll<C: Future>(&mut self, connection: Pin<&mut C>, context: &mut Context<'_>) -> Poll<C::Output> {
-        // First, so that the connection finds their answers.
+        // Poll the calls first, so that the connection can send their responses.
         self.poll_calls(context);
         let done = connection.poll(context);
-        let mut new = std::mem::take(&mut *self.intake.0.lock()).into_iter();
-        let room = CALLS - self.calls.len();
-        self.calls.extend(new.by_ref().take(room).map(Short::new));
-        new.for_each(apart);
+        let mut new = std::mem::take(&mut *self.executor.0.lock()).into_iter();
+        let capacity = MAX_INLINE_CALLS - self.calls.len();
+        self.calls.extend(new.by_ref().take(capacity).map(InlineCall::new));
+        new.for_each(spawn_call);
         self.poll_calls(context);
         done
     }
@@ -64,31 +67,31 @@ impl Running {
     }
 }
 
-fn apart(call: Call) {
+fn spawn_call(call: Call) {
     TokioExecutor::new().execute(call);
 }
 
-/// A call until it is done, or has turned out to be a long one.
-struct Short {
+/// Runs a call until it completes or exceeds [`MAX_INLINE_POLLS`], in which case it is spawned.
+struct InlineCall {
     call: Option<Call>,
-    turns: usize,
+    polls: usize,
 }
 
-impl Short {
+impl InlineCall {
     fn new(call: Call) -> Self {
         let call = Some(call);
-        Self { call, turns: 0 }
+        Self { call, polls: 0 }
     }
 }
 
-impl Future for Short {
+impl Future for InlineCall {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        self.turns += 1;
-        let long = self.turns > TURNS;
+        self.polls += 1;
+        let long = self.polls > MAX_INLINE_POLLS;
         if let Some(call) = self.call.take_if(|_| long) {
-            apart(call);
+            spawn_call(call);
         }
         let call = self.call.as_mut();
         call.map_or(Poll::Ready(()), |call| call.poll_unpin(context))
@@ -102,39 +105,40 @@ mod tests {
     use tokio::sync::oneshot;
     use tokio::task::{try_id, yield_now};
 
-    /// Calls that come at once and take so many turns each; one of none panics. Whether each ended in its connection's task.
-    async fn ended_inside(turns: &[usize]) -> Vec<Option<bool>> {
-        let mut running = Running::default();
-        let (intake, own) = (running.intake(), try_id());
-        let call = |&turns: &usize| {
-            let (answer, answered) = oneshot::channel();
-            intake.execute(async move {
-                assert!(turns > 0, "as it was asked to");
-                for _ in 1..turns {
+    /// Starts calls that each need the given number of polls, where 0 means a panic. Returns whether each one finished
+    /// in the connection's task.
+    async fn finished_inline(polls: &[usize]) -> Vec<Option<bool>> {
+        let mut inline_calls = InlineCalls::default();
+        let (executor, task_id) = (inline_calls.executor(), try_id());
+        let call = |&polls: &usize| {
+            let (sender, receiver) = oneshot::channel();
+            executor.execute(async move {
+                assert!(polls > 0, "as it was asked to");
+                for _ in 1..polls {
                     yield_now().await;
                 }
-                answer.send(try_id() == own).unwrap();
+                sender.send(try_id() == task_id).unwrap();
             });
-            answered.map(Result::ok)
+            receiver.map(Result::ok)
         };
-        let mut connection = std::pin::pin!(async { join_all(turns.iter().map(call)).await });
-        poll_fn(|context| running.poll(connection.as_mut(), context)).await
+        let mut connection = std::pin::pin!(async { join_all(polls.iter().map(call)).await });
+        poll_fn(|context| inline_calls.poll(connection.as_mut(), context)).await
     }
 
     #[tokio::test]
-    async fn a_call_that_goes_on_gets_a_task_of_its_own() {
-        let ended = ended_inside(&[1, TURNS, TURNS + 1, 100]).await;
+    async fn long_running_call_is_spawned() {
+        let ended = finished_inline(&[1, MAX_INLINE_POLLS, MAX_INLINE_POLLS + 1, 100]).await;
         assert_eq!(ended, [true, true, false, false].map(Some));
     }
 
     #[tokio::test]
-    async fn calls_beyond_a_few_get_tasks_of_their_own() {
-        let wanted = Vec::from_iter((0..2 * CALLS).map(|n| Some(n < CALLS)));
-        assert_eq!(ended_inside(&[2; 2 * CALLS]).await, wanted);
+    async fn calls_beyond_the_inline_limit_are_spawned() {
+        let expected = Vec::from_iter((0..2 * MAX_INLINE_CALLS).map(|n| Some(n < MAX_INLINE_CALLS)));
+        assert_eq!(finished_inline(&[2; 2 * MAX_INLINE_CALLS]).await, expected);
     }
 
     #[tokio::test]
-    async fn a_panic_ends_one_call_only() {
-        assert_eq!(ended_inside(&[2, 0, 2]).await, [Some(true), None, Some(true)]);
+    async fn panic_affects_only_its_own_call() {
+        assert_eq!(finished_inline(&[2, 0, 2]).await, [Some(true), None, Some(true)]);
     }
 }

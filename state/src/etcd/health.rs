@@ -1,4 +1,4 @@
-//! `grpc.health.v1.Health`.
+//! The `grpc.health.v1.Health` service.
 
 use super::Service;
 use crate::pb::health::health_check_response::ServingStatus;
@@ -7,11 +7,11 @@ use futures::stream::{BoxStream, StreamExt};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// How often a watched status is looked at.
-const LOOK: Duration = Duration::from_secs(1);
+/// Polling interval of a health watch.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Service {
-    fn serving(&self) -> ServingStatus {
+    fn serving_status(&self) -> ServingStatus {
         if self.store.has_leader() {
             ServingStatus::Serving
         } else {
@@ -22,25 +22,25 @@ impl Service {
 
 #[tonic::async_trait]
 impl Health for Service {
-    /// Healthy is who hears of a leader; as with etcd, the name of the service does not matter.
+    /// Reports `SERVING` if this member is in contact with a leader. As in etcd, the service name is ignored.
     async fn check(&self, _request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         Ok(Response::new(HealthCheckResponse {
-            status: self.serving().into(),
+            status: self.serving_status().into(),
         }))
     }
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
-    /// The status now, and whenever it has changed.
+    /// Streams the current status and every later change.
     async fn watch(&self, _request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let statuses = futures::stream::unfold((self.clone(), None), |(service, told)| async move {
+        let statuses = futures::stream::unfold((self.clone(), None), |(service, last_sent)| async move {
             loop {
-                let status = service.serving();
-                if told != Some(status) {
-                    let answer = HealthCheckResponse { status: status.into() };
-                    return Some((Ok(answer), (service, Some(status))));
+                let status = service.serving_status();
+                if last_sent != Some(status) {
+                    let response = HealthCheckResponse { status: status.into() };
+                    return Some((Ok(response), (service, Some(status))));
                 }
-                service.clock.sleep(LOOK).await;
+                service.clock.sleep(POLL_INTERVAL).await;
             }
         });
         Ok(Response::new(statuses.boxed()))

@@ -1,47 +1,47 @@
-//! `etcdserverpb.KV`.
+//! The `etcdserverpb.KV` service.
 
-use super::{Service, range_stream, refused};
-use crate::machine::{check_delete, check_put, check_range, check_txn, growth, is_serializable};
+use super::{Service, range_stream, to_status};
+use crate::machine::{check_delete, check_put, check_range, check_txn, is_serializable, max_growth};
 use crate::pb::{self, kv_server::Kv, request_op, response_op};
 use crate::store::Access;
 use std::time::Duration;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-/// In the head of an answer to a serializable read: for how many milliseconds this member has heard of no leader.
-const AGE: &str = "hanse-age-ms";
+/// Response header of serializable reads: the number of milliseconds since this member last heard from a leader.
+const AGE_HEADER: &str = "hanse-age-ms";
 
-/// An answer, with the age of what it was read from if that may be behind.
-fn aged<T>(answer: T, age: Option<Duration>) -> Response<T> {
-    let mut answer = Response::new(answer);
+/// Builds a response, with the age header if the data may be stale.
+fn response_with_age<T>(response: T, age: Option<Duration>) -> Response<T> {
+    let mut response = Response::new(response);
     if let Some(age) = age {
         let age = MetadataValue::from(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        answer.metadata_mut().insert(AGE, age);
+        response.metadata_mut().insert(AGE_HEADER, age);
     }
-    answer
+    response
 }
 
 impl Service {
-    /// How old a read may be that asks nobody else. To be taken before it: what comes meanwhile can only make it newer.
-    fn age(&self, serializable: bool) -> Option<Duration> {
-        serializable.then(|| self.store.silence())
+    /// Returns the staleness of a serializable read. Call it before the read, because the data can only get fresher.
+    fn read_age(&self, serializable: bool) -> Option<Duration> {
+        serializable.then(|| self.store.staleness())
     }
 
-    /// Does one operation as a transaction of its own.
-    async fn single(&self, access: &Access, op: request_op::Request) -> Result<response_op::Response, Status> {
+    /// Executes one operation as a transaction.
+    async fn execute_single(&self, access: &Access, op: request_op::Request) -> Result<response_op::Response, Status> {
         let op = pb::RequestOp { request: Some(op) };
         let txn = pb::TxnRequest {
             success: vec![op],
             ..Default::default()
         };
-        self.check_room(access, growth(&txn)).await?;
-        let answer = self.store.txn(access, txn).await.map_err(refused)?;
-        let response = answer
+        self.check_quota(access, max_growth(&txn)).await?;
+        let txn_response = self.store.txn(access, txn).await.map_err(to_status)?;
+        let response = txn_response
             .responses
             .into_iter()
             .next()
             .and_then(|response| response.response);
-        response.ok_or_else(|| Status::internal("hanse: a transaction of one operation has no answer"))
+        response.ok_or_else(|| Status::internal("hanse: a single-operation transaction returned no response"))
     }
 }
 
@@ -50,14 +50,14 @@ impl Kv for Service {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let access = self.access(&request)?;
         let request = request.into_inner();
-        check_range(&request).map_err(refused)?;
-        let age = self.age(request.serializable);
-        let mut answer = self.store.range(&access, request).await.map_err(refused)?;
-        self.complete(&mut answer.header);
-        Ok(aged(answer, age))
+        check_range(&request).map_err(to_status)?;
+        let age = self.read_age(request.serializable);
+        let mut response = self.store.range(&access, request).await.map_err(to_status)?;
+        self.fill_header(&mut response.header);
+        Ok(response_with_age(response, age))
     }
 
-    type RangeStreamStream = range_stream::Parts;
+    type RangeStreamStream = range_stream::RangeChunks;
 
     async fn range_stream(
         &self,
@@ -65,21 +65,27 @@ impl Kv for Service {
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let access = self.access(&request)?;
         let request = request.into_inner();
-        check_range(&request).map_err(refused)?;
-        let age = self.age(request.serializable);
-        Ok(aged(range_stream::parts(self.clone(), access, request)?, age))
+        check_range(&request).map_err(to_status)?;
+        let age = self.read_age(request.serializable);
+        Ok(response_with_age(
+            range_stream::stream_range(self.clone(), access, request)?,
+            age,
+        ))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let access = self.access(&request)?;
         let request = request.into_inner();
-        check_put(&request).map_err(refused)?;
-        match self.single(&access, request_op::Request::RequestPut(request)).await? {
-            response_op::Response::ResponsePut(mut answer) => {
-                self.complete(&mut answer.header);
-                Ok(Response::new(answer))
+        check_put(&request).map_err(to_status)?;
+        match self
+            .execute_single(&access, request_op::Request::RequestPut(request))
+            .await?
+        {
+            response_op::Response::ResponsePut(mut response) => {
+                self.fill_header(&mut response.header);
+                Ok(Response::new(response))
             }
-            _ => Err(Status::internal("hanse: a put was not answered as one")),
+            _ => Err(Status::internal("hanse: unexpected response type for a put")),
         }
     }
 
@@ -89,28 +95,28 @@ impl Kv for Service {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let access = self.access(&request)?;
         let request = request.into_inner();
-        check_delete(&request).map_err(refused)?;
+        check_delete(&request).map_err(to_status)?;
         match self
-            .single(&access, request_op::Request::RequestDeleteRange(request))
+            .execute_single(&access, request_op::Request::RequestDeleteRange(request))
             .await?
         {
-            response_op::Response::ResponseDeleteRange(mut answer) => {
-                self.complete(&mut answer.header);
-                Ok(Response::new(answer))
+            response_op::Response::ResponseDeleteRange(mut response) => {
+                self.fill_header(&mut response.header);
+                Ok(Response::new(response))
             }
-            _ => Err(Status::internal("hanse: a deletion was not answered as one")),
+            _ => Err(Status::internal("hanse: unexpected response type for a delete")),
         }
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let access = self.access(&request)?;
         let request = request.into_inner();
-        check_txn(&request).map_err(refused)?;
-        self.check_room(&access, growth(&request)).await?;
-        let age = self.age(is_serializable(&request));
-        let mut answer = self.store.txn(&access, request).await.map_err(refused)?;
-        self.complete(&mut answer.header);
-        Ok(aged(answer, age))
+        check_txn(&request).map_err(to_status)?;
+        self.check_quota(&access, max_growth(&request)).await?;
+        let age = self.read_age(is_serializable(&request));
+        let mut response = self.store.txn(&access, request).await.map_err(to_status)?;
+        self.fill_header(&mut response.header);
+        Ok(response_with_age(response, age))
     }
 
     async fn compact(
@@ -119,12 +125,16 @@ impl Kv for Service {
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let access = self.access(&request)?;
         let pb::CompactionRequest {
-            revision: floor,
+            revision: compact_revision,
             physical,
         } = request.into_inner();
-        let revision = self.store.compact(&access, floor).await.map_err(refused)?;
+        let revision = self.store.compact(&access, compact_revision).await.map_err(to_status)?;
         if physical {
-            self.store.machine().pruned(&access, floor).await.map_err(refused)?;
+            self.store
+                .machine()
+                .wait_until_pruned(&access, compact_revision)
+                .await
+                .map_err(to_status)?;
         }
         Ok(Response::new(pb::CompactionResponse {
             header: self.header_at(revision),

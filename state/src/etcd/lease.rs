@@ -1,6 +1,6 @@
-//! `etcdserverpb.Lease`.
+//! The `etcdserverpb.Lease` service.
 
-use super::{Service, refused, room};
+use super::{Service, room, to_status};
 use crate::pb::{self, lease_server::Lease};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -14,10 +14,10 @@ impl Lease for Service {
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let access = self.access(&request)?;
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
-        self.check_room(&access, room::LEASE_BYTES).await?;
-        let mut answer = self.store.lease_grant(&access, id, ttl).await.map_err(refused)?;
-        self.complete(&mut answer.header);
-        Ok(Response::new(answer))
+        self.check_quota(&access, room::LEASE_BYTES).await?;
+        let mut response = self.store.lease_grant(&access, id, ttl).await.map_err(to_status)?;
+        self.fill_header(&mut response.header);
+        Ok(Response::new(response))
     }
 
     async fn lease_revoke(
@@ -29,7 +29,7 @@ impl Lease for Service {
             .store
             .lease_revoke(&access, request.into_inner().id)
             .await
-            .map_err(refused)?;
+            .map_err(to_status)?;
         Ok(Response::new(pb::LeaseRevokeResponse {
             header: self.header_at(revision),
         }))
@@ -43,17 +43,17 @@ impl Lease for Service {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let access = self.access(&request)?;
         let service = self.clone();
-        // One after the other: the client asks again only after an answer, so there is nothing to buffer.
-        let answers = request.into_inner().then(move |request| {
+        // Requests are handled sequentially. The client waits for each response, so no buffering is needed.
+        let responses = request.into_inner().then(move |request| {
             let (service, access) = (service.clone(), access.clone());
             async move {
                 let id = request?.id;
-                let mut answer = service.store.lease_keep_alive(&access, id).await.map_err(refused)?;
-                service.complete(&mut answer.header);
-                Ok(answer)
+                let mut response = service.store.lease_keep_alive(&access, id).await.map_err(to_status)?;
+                service.fill_header(&mut response.header);
+                Ok(response)
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn lease_time_to_live(
@@ -62,13 +62,13 @@ impl Lease for Service {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let access = self.access(&request)?;
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let mut answer = self
+        let mut response = self
             .store
             .lease_time_to_live(&access, id, keys)
             .await
-            .map_err(refused)?;
-        self.complete(&mut answer.header);
-        Ok(Response::new(answer))
+            .map_err(to_status)?;
+        self.fill_header(&mut response.header);
+        Ok(Response::new(response))
     }
 
     async fn lease_leases(
@@ -76,7 +76,7 @@ impl Lease for Service {
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let access = self.access(&request)?;
-        let ids = self.store.leases(&access).await.map_err(refused)?;
+        let ids = self.store.leases(&access).await.map_err(to_status)?;
         let leases = ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();
         let header = self.header_at(self.store.revision());
         Ok(Response::new(pb::LeaseLeasesResponse { header, leases }))

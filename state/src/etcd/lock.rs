@@ -1,6 +1,6 @@
-//! `v3lockpb.Lock`: locks for clients that do not wait in line by themselves.
+//! The `v3lockpb.Lock` service: server-side distributed locks.
 
-use super::{Service, queue, refused};
+use super::{Service, queue, to_status};
 use crate::machine::check_delete;
 use crate::pb;
 use crate::pb::lock::lock_server::Lock;
@@ -13,14 +13,14 @@ impl Lock for Service {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let access = self.access(&request)?;
         let LockRequest { name, lease } = request.into_inner();
-        let lease = self.session(&access, lease).await?;
-        let place = self.join(&access, queue::prefix(&name), lease, Bytes::new()).await?;
-        let held = self.turn(&access, &place).await?;
+        let lease = self.session_lease(&access, lease).await?;
+        let waiter = self.enqueue(&access, queue::prefix(&name), lease, Bytes::new()).await?;
+        let held = self.wait_until_first(&access, &waiter).await?;
         let mut held = held.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
-        self.complete(&mut held.header);
+        self.fill_header(&mut held.header);
         Ok(Response::new(LockResponse {
             header: held.header,
-            key: place.key,
+            key: waiter.key,
         }))
     }
 
@@ -31,8 +31,8 @@ impl Lock for Service {
             key: key.clone(),
             ..Default::default()
         };
-        check_delete(&delete).map_err(refused)?;
-        let header = self.leave(&access, key).await?;
+        check_delete(&delete).map_err(to_status)?;
+        let header = self.dequeue(&access, key).await?;
         Ok(Response::new(UnlockResponse { header }))
     }
 }

@@ -1,13 +1,13 @@
-//! `etcdserverpb.Maintenance`: as much as tells a client that it talks to a healthy store.
+//! The `etcdserverpb.Maintenance` service: status, alarms, hashes, snapshots and leadership transfer.
 
-use super::{STORAGE_VERSION, Service, VERSION, refused, snapshot};
+use super::{STORAGE_VERSION, Service, VERSION, snapshot, to_status};
 use crate::pb::{self, alarm_request::AlarmAction, maintenance_server::Maintenance};
 use crate::store::Role;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// etcd's checksums have 32 bits.
-fn folded(hash: u64) -> u32 {
+/// Folds a 64-bit hash into the 32 bits that etcd's API uses.
+fn fold_hash(hash: u64) -> u32 {
     let folded = (hash >> 32) ^ (hash & u64::from(u32::MAX));
     u32::try_from(folded).unwrap_or(u32::MAX)
 }
@@ -22,22 +22,22 @@ impl Maintenance for Service {
             alarm,
         } = request.into_inner();
         let machine = self.store.machine();
-        let named = pb::AlarmMember { member_id, alarm };
+        let requested = pb::AlarmMember { member_id, alarm };
         let alarms = match AlarmAction::try_from(action) {
             Ok(AlarmAction::Activate) if alarm != i32::from(pb::AlarmType::None) => {
                 let set = self.store.set_alarm(&access, member_id, alarm, true);
-                set.await.map_err(refused)?;
-                vec![named]
+                set.await.map_err(to_status)?;
+                vec![requested]
             }
             Ok(AlarmAction::Deactivate) => {
-                let raised = machine.alarms(&access).map_err(refused)?.contains(&named);
+                let raised = machine.alarms(&access).map_err(to_status)?.contains(&requested);
                 let set = self.store.set_alarm(&access, member_id, alarm, false);
-                set.await.map_err(refused)?;
-                if raised { vec![named] } else { Vec::new() }
+                set.await.map_err(to_status)?;
+                if raised { vec![requested] } else { Vec::new() }
             }
             Ok(AlarmAction::Get) => {
-                self.catch_up(&access).await?;
-                let mut alarms = machine.alarms(&access).map_err(refused)?;
+                self.read_barrier(&access).await?;
+                let mut alarms = machine.alarms(&access).map_err(to_status)?;
                 let all = alarm == i32::from(pb::AlarmType::None);
                 alarms.retain(|one| all || one.alarm == alarm);
                 alarms
@@ -54,17 +54,17 @@ impl Maintenance for Service {
         let access = self.access(&request)?;
         let status = self.store.status();
         let machine = self.store.machine();
-        let usage = machine.usage(&access).map_err(refused)?;
+        let usage = machine.usage(&access).map_err(to_status)?;
         let used = usage.bytes;
         let quota = self.settings.quota.unwrap_or(usage.limits.bytes);
-        // What the whole server holds is no business of a tenant.
-        let size = self.operator.as_ref().map_or(used, |_| status.db_size.max(used));
+        // Do not reveal the size of the whole server's database to a tenant.
+        let size = self.admin.as_ref().map_or(used, |_| status.db_size.max(used));
         let number = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let mut errors = Vec::new();
         if status.leader.is_none() {
             errors.push("etcdserver: no leader".to_owned());
         }
-        for pb::AlarmMember { member_id, alarm } in machine.alarms(&access).map_err(refused)? {
+        for pb::AlarmMember { member_id, alarm } in machine.alarms(&access).map_err(to_status)? {
             let kind = pb::AlarmType::try_from(alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
             errors.push(format!("memberID:{member_id} alarm:{kind}"));
         }
@@ -86,10 +86,10 @@ impl Maintenance for Service {
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         let access = self.access(&request)?;
-        let found = self.store.hash(&access).await.map_err(refused)?;
+        let found = self.store.hash(&access).await.map_err(to_status)?;
         Ok(Response::new(pb::HashResponse {
             header: self.header_at(found.revision),
-            hash: folded(found.hash),
+            hash: fold_hash(found.hash),
         }))
     }
 
@@ -98,23 +98,26 @@ impl Maintenance for Service {
         let revision = request.into_inner().revision;
         let machine = Arc::clone(self.store.machine());
         let work = tokio::task::spawn_blocking(move || machine.hash_at(&access, revision));
-        let found = work.await.unwrap_or(Err(crate::StoreError::Stopped)).map_err(refused)?;
+        let found = work
+            .await
+            .unwrap_or(Err(crate::StoreError::Stopped))
+            .map_err(to_status)?;
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.store.header()),
-            hash: folded(found.hash),
-            compact_revision: found.floor,
+            hash: fold_hash(found.hash),
+            compact_revision: found.compact_revision,
             hash_revision: found.revision,
         }))
     }
 
-    type SnapshotStream = snapshot::Blobs;
+    type SnapshotStream = snapshot::SnapshotChunks;
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let access = self.access(&request)?;
         Ok(Response::new(self.take_snapshot(access).await?))
     }
 
-    /// The engine gives space back by itself, so there is nothing left to do for it here.
+    /// Does nothing, because the engine reclaims space automatically.
     async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
@@ -129,13 +132,13 @@ impl Maintenance for Service {
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         self.access(&request)?;
-        let Some(operator) = &self.operator else {
+        let Some(admin) = &self.admin else {
             return Err(Status::permission_denied(
-                "hanse: leadership is the operators' business",
+                "hanse: leadership transfer requires admin access",
             ));
         };
         let to = request.into_inner().target_id;
-        operator.move_leader(to).await.map_err(super::MoveRefused::status)?;
+        admin.move_leader(to).await.map_err(super::MoveLeaderError::status)?;
         let header = Some(self.store.header());
         Ok(Response::new(pb::MoveLeaderResponse { header }))
     }

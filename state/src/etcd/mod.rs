@@ -1,7 +1,7 @@
-//! The etcd v3 API on top of any [`Store`]: what an unmodified kube-apiserver, etcdctl or client library speaks.
+//! The etcd v3 API on top of any [`Store`], for unmodified kube-apiserver, etcdctl and client libraries.
 //!
-//! Which key space a call means is not in the call: whoever takes it in (the tunnel, an operators' port) puts an
-//! [`Access`] into the request's extensions. Without one every call is refused.
+//! A request does not name its key space. The transport (the tunnel or an admin listener) inserts an [`Access`] into
+//! the request's extensions, and requests without one are rejected.
 
 mod calls;
 mod cluster;
@@ -30,11 +30,13 @@ mod watches;
 mod wire;
 mod wording;
 
-pub use calls::CallMeters;
-pub use door::{Door, DoorError, DoorSettings, DoorTls, Doorkeeper, Entry, serve_plain};
-pub use operator::{MemberChange, MemberFault, MemberRefused, MoveRefused, Operator};
+pub use calls::GrpcMetrics;
+pub use door::{
+    AccessPolicy, ClientAuthorizer, EtcdListener, ListenerError, ListenerSettings, ListenerTls, serve_plain,
+};
+pub use operator::{ClusterAdmin, MemberChange, MemberChangeError, MemberErrorKind, MoveLeaderError};
 pub use services::Services;
-pub use wire::Listener;
+pub use wire::ListenSocket;
 
 use crate::pb;
 use crate::store::{Access, Store};
@@ -44,60 +46,61 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tonic::{Request, Status};
 
-/// Largest message that is taken in: etcd's largest request and its overhead of 512 KiB.
-pub const MAX_MESSAGE_IN: usize = crate::machine::MAX_REQUEST_BYTES + 512 * 1024;
-/// Largest message that is sent: lists are as long as they are; clients take up to 2 GiB.
-pub const MAX_MESSAGE_OUT: usize = i32::MAX as usize;
-/// Version that clients see. Neighbours of it lack features that kube-apiserver looks for, or have more than this
-/// service has.
+/// Maximum size of a received message: etcd's maximum request size plus its 512 KiB of overhead.
+pub const MAX_RECV_MESSAGE_SIZE: usize = crate::machine::MAX_REQUEST_BYTES + 512 * 1024;
+/// Maximum size of a sent message. Range responses are unbounded, and clients accept up to 2 GiB.
+pub const MAX_SEND_MESSAGE_SIZE: usize = i32::MAX as usize;
+/// The etcd version reported to clients. Older versions lack features that kube-apiserver checks for, and newer ones
+/// imply features that are not implemented here.
 pub const VERSION: &str = "3.6.11";
-/// Format of stored data that clients see; goes with [`VERSION`].
+/// The storage version reported to clients. It corresponds to [`VERSION`].
 const STORAGE_VERSION: &str = "3.6.0";
 
-/// The service; one value serves all calls.
+/// State shared by all etcd gRPC handlers.
 #[derive(Clone)]
 pub(crate) struct Service {
     store: Arc<dyn Store>,
     clock: SharedClock,
-    operator: Option<Arc<dyn Operator>>,
-    settings: Arc<DoorSettings>,
-    calls: Arc<CallMeters>,
-    /// Places for snapshots.
-    snapshots: Arc<Semaphore>,
-    /// Held by who compacts a space for the sake of its limits.
-    compacting: Arc<tokio::sync::Mutex<()>>,
+    admin: Option<Arc<dyn ClusterAdmin>>,
+    settings: Arc<ListenerSettings>,
+    grpc_metrics: Arc<GrpcMetrics>,
+    /// Limits the number of concurrent snapshots.
+    snapshot_permits: Arc<Semaphore>,
+    /// Held while a key space is automatically compacted to limit its history.
+    compaction_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Service {
     fn new(
         store: Arc<dyn Store>,
         clock: SharedClock,
-        operator: Option<Arc<dyn Operator>>,
-        settings: DoorSettings,
+        admin: Option<Arc<dyn ClusterAdmin>>,
+        settings: ListenerSettings,
     ) -> Self {
         Self {
             store,
             clock,
-            operator,
-            calls: Arc::clone(&settings.calls),
+            admin,
+            grpc_metrics: Arc::clone(&settings.grpc_metrics),
             settings: Arc::new(settings),
-            snapshots: Arc::new(Semaphore::new(snapshot::AT_A_TIME)),
-            compacting: Arc::default(),
+            snapshot_permits: Arc::new(Semaphore::new(snapshot::MAX_CONCURRENT_SNAPSHOTS)),
+            compaction_lock: Arc::default(),
         }
     }
 
-    /// Whose call it is.
+    /// Returns the caller's [`Access`]. Fails if there is none, or if the request requires a leader and there is none.
     fn access<T>(&self, request: &Request<T>) -> Result<Access, Status> {
         let access = request.extensions().get::<Access>().cloned();
-        let access = access.ok_or_else(|| Status::permission_denied("hanse: no key space is open to this caller"))?;
-        if wants_leader(request) && !self.store.has_leader() {
+        let access =
+            access.ok_or_else(|| Status::permission_denied("hanse: the client has no access to any key space"))?;
+        if requires_leader(request) && !self.store.has_leader() {
             return Err(crate::StoreError::NoLeader.status());
         }
         Ok(access)
     }
 
-    /// Completes a header that has a revision only.
-    fn complete(&self, header: &mut Option<pb::ResponseHeader>) {
+    /// Fills in a response header in which only the revision is set.
+    fn fill_header(&self, header: &mut Option<pb::ResponseHeader>) {
         let mut full = self.store.header();
         if let Some(header) = header {
             full.revision = header.revision;
@@ -105,9 +108,9 @@ impl Service {
         *header = Some(full);
     }
 
-    /// Returns when this member has applied what was committed before.
-    async fn catch_up(&self, access: &Access) -> Result<(), Status> {
-        self.store.range(access, nothing()).await.map_err(refused)?;
+    /// Waits until this member has applied everything that was committed before the call.
+    async fn read_barrier(&self, access: &Access) -> Result<(), Status> {
+        self.store.range(access, probe_request()).await.map_err(to_status)?;
         Ok(())
     }
 
@@ -119,13 +122,13 @@ impl Service {
     }
 }
 
-/// Whether the caller would rather be refused than served by a member without a leader.
-fn wants_leader<T>(request: &Request<T>) -> bool {
+/// Returns true if the request has etcd's `hasleader` metadata, so it must fail on a member without a leader.
+fn requires_leader<T>(request: &Request<T>) -> bool {
     request.metadata().get("hasleader").is_some_and(|value| value == "true")
 }
 
-/// A read that finds next to nothing.
-fn nothing() -> pb::RangeRequest {
+/// Returns a minimal range request, used as a read barrier or a health probe.
+fn probe_request() -> pb::RangeRequest {
     pb::RangeRequest {
         key: Bytes::from_static(&[0]),
         count_only: true,
@@ -133,23 +136,23 @@ fn nothing() -> pb::RangeRequest {
     }
 }
 
-fn refused(error: crate::StoreError) -> Status {
+fn to_status(error: crate::StoreError) -> Status {
     error.status()
 }
 
-/// The services, to be called with HTTP requests that have an [`Access`] among their extensions.
+/// Returns the etcd gRPC services. Every request must have an [`Access`] in its extensions.
 pub fn services(store: Arc<dyn Store>) -> Services {
-    services_with(store, SystemClock::shared())
+    services_with_clock(store, SystemClock::shared())
 }
 
-/// The same, and what counts its calls.
-pub fn counted_services(store: Arc<dyn Store>) -> (Services, Arc<CallMeters>) {
-    let service = Service::new(store, SystemClock::shared(), None, DoorSettings::default());
-    let calls = Arc::clone(&service.calls);
-    (Services::new(service), calls)
+/// Like [`services`], but also returns the gRPC metrics.
+pub fn services_with_metrics(store: Arc<dyn Store>) -> (Services, Arc<GrpcMetrics>) {
+    let service = Service::new(store, SystemClock::shared(), None, ListenerSettings::default());
+    let grpc_metrics = Arc::clone(&service.grpc_metrics);
+    (Services::new(service), grpc_metrics)
 }
 
-/// The same by a clock of the caller's.
-pub fn services_with(store: Arc<dyn Store>, clock: SharedClock) -> Services {
-    Services::new(Service::new(store, clock, None, DoorSettings::default()))
+/// Like [`services`], but with a custom clock.
+pub fn services_with_clock(store: Arc<dyn Store>, clock: SharedClock) -> Services {
+    Services::new(Service::new(store, clock, None, ListenerSettings::default()))
 }

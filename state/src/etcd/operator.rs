@@ -1,5 +1,5 @@
-//! What the calls of operators (members, leadership) need beyond a store. A tenant's connection has no operator: it sees one
-//! member, the server that took its call in.
+//! The interface for administrative etcd calls: membership changes and leadership transfer. Tenant connections have no
+//! [`ClusterAdmin`] and see only one member, the server that handles their request.
 
 use crate::StoreError;
 use crate::pb;
@@ -9,25 +9,26 @@ use std::fmt;
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};
 
-/// Key of the answer's metadata under which a refused change of the members says more than etcd's words do.
-const REASON: &str = "hanse-reason";
+/// Response metadata key that gives a detailed reason for a rejected membership change, in addition to etcd's fixed
+/// message.
+const REASON_HEADER: &str = "hanse-reason";
 
-/// Why leadership was not handed over.
+/// Error from a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MoveRefused {
-    /// Only the leader can. Ask it.
-    #[error("this member does not lead; ask the leader")]
+pub enum MoveLeaderError {
+    /// This member is not the leader.
+    #[error("this member is not the leader; send the request to the leader")]
     NotLeader,
-    /// Nobody of that id may lead.
-    #[error("no voting member has that id")]
+    /// The target is not a voting member.
+    #[error("no voting member has that ID")]
     BadTransferee,
-    /// The other did not take over in time.
-    #[error("the other member did not take over in time; look who leads and try again")]
+    /// The target did not become the leader in time.
+    #[error("the leadership transfer timed out; check which member is the leader and try again")]
     Timeout,
 }
 
-impl MoveRefused {
-    /// Whether the same call may succeed later without a change.
+impl MoveLeaderError {
+    /// Returns true if retrying the same call later may succeed.
     pub const fn retryable(self) -> bool {
         match self {
             Self::Timeout => true,
@@ -35,7 +36,7 @@ impl MoveRefused {
         }
     }
 
-    /// In etcd's words.
+    /// Converts the error to etcd's gRPC status.
     pub(crate) fn status(self) -> Status {
         match self {
             Self::NotLeader => Status::failed_precondition("etcdserver: not leader"),
@@ -45,131 +46,147 @@ impl MoveRefused {
     }
 }
 
-/// Why the members were not changed, in the cases that etcd knows.
+/// The reasons for rejecting a membership change that etcd defines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberFault {
-    /// There is no such member.
+pub enum MemberErrorKind {
+    /// The member does not exist.
     NotFound,
-    /// The id is in use.
+    /// The member ID is already in use.
     IdExists,
-    /// The URL is another member's.
+    /// Another member already has the peer URL.
     UrlExists,
-    /// No URL that can be used.
+    /// The peer URLs are invalid.
     BadUrls,
-    /// Only learners are promoted.
+    /// Only a learner can be promoted.
     NotLearner,
-    /// The learner does not have the data yet.
+    /// The learner has not caught up with the leader.
     NotReady,
-    /// There are as many learners as there may be.
+    /// The maximum number of learners has been reached.
     TooManyLearners,
-    /// Too many of the voters that there would be were never started.
+    /// Too few voters of the new configuration have been started.
     NotEnoughStarted,
-    /// Too many of the voters that there would be do not answer.
+    /// Too few voters of the new configuration are reachable.
     Unhealthy,
 }
 
-/// A change of the members that was not made.
+/// Error from a membership change.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum MemberRefused {
-    /// It is not allowed, now or ever.
+pub enum MemberChangeError {
+    /// The change is not allowed, either temporarily or permanently.
     #[error("{reason}")]
-    Fault {
-        /// The case.
-        fault: MemberFault,
-        /// What exactly is wrong, and what to do.
+    Rejected {
+        /// The corresponding etcd error.
+        kind: MemberErrorKind,
+        /// Details of the problem and its remedy.
         reason: String,
     },
-    /// It could not be made.
-    #[error("the members could not be changed")]
+    /// The store failed to apply the change.
+    #[error("cannot change the membership")]
     Store(#[from] StoreError),
 }
 
-impl MemberRefused {
-    /// A case with its reason.
-    pub fn fault(fault: MemberFault, reason: impl fmt::Display) -> Self {
+impl MemberChangeError {
+    /// Creates a [`MemberChangeError::Rejected`].
+    pub fn rejected(kind: MemberErrorKind, reason: impl fmt::Display) -> Self {
         let reason = reason.to_string();
-        Self::Fault { fault, reason }
+        Self::Rejected { kind, reason }
     }
 
-    /// Whether the same call may succeed later without a change.
+    /// Returns true if retrying the same call later may succeed.
     pub fn retryable(&self) -> bool {
         match self {
-            Self::Fault { fault, .. } => match fault {
-                MemberFault::NotReady | MemberFault::NotEnoughStarted | MemberFault::Unhealthy => true,
-                MemberFault::NotFound | MemberFault::IdExists | MemberFault::UrlExists | MemberFault::BadUrls => false,
-                MemberFault::NotLearner | MemberFault::TooManyLearners => false,
+            Self::Rejected { kind, .. } => match kind {
+                MemberErrorKind::NotReady | MemberErrorKind::NotEnoughStarted | MemberErrorKind::Unhealthy => true,
+                MemberErrorKind::NotFound
+                | MemberErrorKind::IdExists
+                | MemberErrorKind::UrlExists
+                | MemberErrorKind::BadUrls => false,
+                MemberErrorKind::NotLearner | MemberErrorKind::TooManyLearners => false,
             },
             Self::Store(error) => error.retryable(),
         }
     }
 
-    /// In etcd's words, which clients go by; the reason goes with them.
+    /// Converts the error to etcd's gRPC status, which clients match on. The detailed reason is attached as metadata.
     pub(crate) fn status(self) -> Status {
-        let (fault, reason) = match self {
-            Self::Fault { fault, reason } => (fault, reason),
+        let (kind, reason) = match self {
+            Self::Rejected { kind, reason } => (kind, reason),
             Self::Store(error) => return error.status(),
         };
-        let mut status = match fault {
-            MemberFault::NotFound => Status::not_found("etcdserver: member not found"),
-            MemberFault::IdExists => Status::failed_precondition("etcdserver: member ID already exist"),
-            MemberFault::UrlExists => Status::failed_precondition("etcdserver: Peer URLs already exists"),
-            MemberFault::BadUrls => Status::invalid_argument("etcdserver: given member URLs are invalid"),
-            MemberFault::NotLearner => Status::failed_precondition("etcdserver: can only promote a learner member"),
-            MemberFault::NotReady => Status::failed_precondition(
+        let mut status = match kind {
+            MemberErrorKind::NotFound => Status::not_found("etcdserver: member not found"),
+            MemberErrorKind::IdExists => Status::failed_precondition("etcdserver: member ID already exist"),
+            MemberErrorKind::UrlExists => Status::failed_precondition("etcdserver: Peer URLs already exists"),
+            MemberErrorKind::BadUrls => Status::invalid_argument("etcdserver: given member URLs are invalid"),
+            MemberErrorKind::NotLearner => Status::failed_precondition("etcdserver: can only promote a learner member"),
+            MemberErrorKind::NotReady => Status::failed_precondition(
                 "etcdserver: can only promote a learner member which is in sync with leader",
             ),
-            MemberFault::TooManyLearners => {
+            MemberErrorKind::TooManyLearners => {
                 Status::failed_precondition("etcdserver: too many learner members in cluster")
             }
-            MemberFault::NotEnoughStarted => {
+            MemberErrorKind::NotEnoughStarted => {
                 Status::failed_precondition("etcdserver: re-configuration failed due to not enough started members")
             }
-            MemberFault::Unhealthy => Status::unavailable("etcdserver: unhealthy cluster"),
+            MemberErrorKind::Unhealthy => Status::unavailable("etcdserver: unhealthy cluster"),
         };
         if let Ok(reason) = reason.parse::<MetadataValue<Ascii>>() {
-            status.metadata_mut().insert(REASON, reason);
+            status.metadata_mut().insert(REASON_HEADER, reason);
         }
         status
     }
 }
 
-/// A change of the members as etcd's API has it.
+/// A membership change requested through the etcd API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A new member.
+    /// Adds a member.
     Add {
-        /// Where the others are to reach it.
+        /// URLs at which peers reach the member.
         peer_urls: Vec<String>,
-        /// Whether it is to follow only.
+        /// If true, the member joins as a learner.
         learner: bool,
     },
-    /// A member leaves for good.
+    /// Permanently removes a member.
     Remove(u64),
-    /// A member is reached elsewhere.
+    /// Changes a member's peer URLs.
     Update {
-        /// Its id.
+        /// ID of the member.
         id: u64,
-        /// Where.
+        /// The new peer URLs.
         peer_urls: Vec<String>,
     },
-    /// A learner gets a vote.
+    /// Promotes a learner to a voter.
     Promote(u64),
 }
 
-/// A cluster that its operators may see and change.
+/// Administrative operations on the Raft cluster behind a store.
 #[async_trait]
-pub trait Operator: fmt::Debug + Send + Sync + 'static {
-    /// All members with their URLs, in the order of their ids; as the leader knows them if it is to be `linearizable`.
+pub trait ClusterAdmin: fmt::Debug + Send + Sync + 'static {
+    /// Returns all members with their URLs, ordered by ID. If `linearizable` is true, the list is as current as the
+    /// leader's.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the membership cannot be read, for example because there is no leader.
     async fn members(&self, linearizable: bool) -> Result<Vec<pb::Member>, StoreError>;
-    /// Changes the members. Answers the member that it was about, if there is such a one afterwards, and all.
+    /// Applies a membership change. Returns the affected member, if it still exists, and the new member list.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the change is rejected or cannot be committed.
     async fn change_members(
         &self,
         change: MemberChange,
-    ) -> Result<(Option<pb::Member>, Vec<pb::Member>), MemberRefused>;
-    /// Hands leadership over from this member to another.
-    async fn move_leader(&self, to: u64) -> Result<(), MoveRefused>;
-    /// What is counted of the member beside the store.
-    fn families(&self) -> Vec<Family> {
+    ) -> Result<(Option<pb::Member>, Vec<pb::Member>), MemberChangeError>;
+    /// Transfers leadership from this member to the member `to`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this member is not the leader, the target is not a voter, or the transfer times out.
+    async fn move_leader(&self, to: u64) -> Result<(), MoveLeaderError>;
+    /// Returns additional metrics of the member, beyond those of the store.
+    fn metric_families(&self) -> Vec<Family> {
         Vec::new()
     }
 }

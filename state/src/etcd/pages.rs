@@ -1,5 +1,5 @@
-//! What etcd shows to probes, scrapers and people beside gRPC, on the same port: `/health`, `/livez`, `/readyz`, `/version` and
-//! `/metrics`, over HTTP/1.1 and HTTP/2.
+//! etcd's HTTP endpoints: `/health`, `/livez`, `/readyz`, `/version` and `/metrics`. They are served on the gRPC port,
+//! over HTTP/1.1 and HTTP/2.
 
 use super::{STORAGE_VERSION, Service, Services, VERSION, metrics};
 use crate::pb::{self, AlarmType};
@@ -14,8 +14,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::body::Body;
 
-/// How long a check waits for a read; etcd's request timeout at its default election timeout.
-const CHECK_LIMIT: Duration = Duration::from_secs(7);
+/// Timeout of a health check's read. It equals etcd's request timeout at the default election timeout.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(7);
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -23,27 +23,27 @@ const METRICS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4
 
 type Response = http::Response<Body>;
 
-/// The pages that one client finds.
-pub(super) struct Pages {
+/// The HTTP endpoints for one client's key space.
+pub(super) struct HttpEndpoints {
     pub(super) service: Service,
     pub(super) access: Access,
 }
 
-/// gRPC services with pages in front, open to whoever comes in.
+/// Routes an authorized client's requests to the HTTP endpoints or the gRPC services.
 #[derive(Clone)]
-pub(super) struct WithPages {
-    pages: Arc<Pages>,
-    calls: Services,
+pub(super) struct EtcdRouter {
+    endpoints: Arc<HttpEndpoints>,
+    grpc: Services,
 }
 
-impl WithPages {
-    pub(super) fn new(calls: Services, pages: Pages) -> Self {
-        let pages = Arc::new(pages);
-        Self { pages, calls }
+impl EtcdRouter {
+    pub(super) fn new(grpc: Services, endpoints: HttpEndpoints) -> Self {
+        let endpoints = Arc::new(endpoints);
+        Self { endpoints, grpc }
     }
 }
 
-impl tower::Service<http::Request<Body>> for WithPages {
+impl tower::Service<http::Request<Body>> for EtcdRouter {
     type Response = Response;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response, Infallible>>;
@@ -53,36 +53,37 @@ impl tower::Service<http::Request<Body>> for WithPages {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let alone = self.pages.service.settings.pages_only;
-        // etcd's port for metrics has no version, either.
-        let page = Page::of(request.uri().path()).filter(|page| !alone || *page != Page::Version);
-        // Calls of gRPC are always POST, and their paths have a dot in the service's name.
-        if request.method() == Method::POST && page.is_none() && !alone {
-            request.extensions_mut().insert(self.pages.access.clone());
-            return self.calls.call(request);
+        let metrics_only = self.endpoints.service.settings.metrics_only;
+        // Like etcd's metrics listener, a metrics-only listener has no `/version`.
+        let endpoint = Endpoint::from_path(request.uri().path())
+            .filter(|endpoint| !metrics_only || *endpoint != Endpoint::Version);
+        // gRPC calls always use POST. Their paths contain a dot, so they never match an endpoint.
+        if request.method() == Method::POST && endpoint.is_none() && !metrics_only {
+            request.extensions_mut().insert(self.endpoints.access.clone());
+            return self.grpc.call(request);
         }
-        let (pages, method) = (Arc::clone(&self.pages), request.method().clone());
+        let (endpoints, method) = (Arc::clone(&self.endpoints), request.method().clone());
         let query = request.uri().query().unwrap_or_default().to_owned();
         let work = async move {
-            Ok(match page {
-                None => answer(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_owned()),
-                Some(_) if method != Method::GET && method != Method::HEAD => not_allowed(),
-                Some(page) => pages.show(page, &query).await,
+            Ok(match endpoint {
+                None => text_response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_owned()),
+                Some(_) if method != Method::GET && method != Method::HEAD => method_not_allowed(),
+                Some(endpoint) => endpoints.serve(endpoint, &query).await,
             })
         };
         work.boxed()
     }
 }
 
-fn answer(status: StatusCode, kind: HeaderValue, text: String) -> Response {
+fn text_response(status: StatusCode, content_type: HeaderValue, text: String) -> Response {
     let mut response = Response::new(Body::new(text));
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }
 
-fn not_allowed() -> Response {
-    let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".to_owned());
+fn method_not_allowed() -> Response {
+    let mut response = text_response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".to_owned());
     response
         .headers_mut()
         .insert(header::ALLOW, HeaderValue::from_static("GET"));
@@ -90,15 +91,15 @@ fn not_allowed() -> Response {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Page {
+enum Endpoint {
     Health,
     Version,
     Metrics,
-    /// Some checks, and what etcd's page of this path is for.
+    /// `/livez`, `/readyz` or one of their subpaths, with the checks to run.
     Checks(&'static [Check]),
 }
 
-/// One check of `/livez` and `/readyz`.
+/// An individual check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     DataCorruption,
@@ -107,8 +108,8 @@ enum Check {
     NonLearner,
 }
 
-const LIVE: &[Check] = &[Check::SerializableRead];
-const READY: &[Check] = &[
+const LIVENESS_CHECKS: &[Check] = &[Check::SerializableRead];
+const READINESS_CHECKS: &[Check] = &[
     Check::DataCorruption,
     Check::SerializableRead,
     Check::LinearizableRead,
@@ -126,19 +127,19 @@ impl Check {
     }
 }
 
-impl Page {
-    fn of(path: &str) -> Option<Self> {
+impl Endpoint {
+    fn from_path(path: &str) -> Option<Self> {
         match path {
             "/health" => return Some(Self::Health),
             "/version" => return Some(Self::Version),
             "/metrics" => return Some(Self::Metrics),
-            "/livez" => return Some(Self::Checks(LIVE)),
-            "/readyz" => return Some(Self::Checks(READY)),
+            "/livez" => return Some(Self::Checks(LIVENESS_CHECKS)),
+            "/readyz" => return Some(Self::Checks(READINESS_CHECKS)),
             _ => {}
         }
         let (checks, name) = match path.split_once("z/")? {
-            ("/live", name) => (LIVE, name),
-            ("/ready", name) => (READY, name),
+            ("/live", name) => (LIVENESS_CHECKS, name),
+            ("/ready", name) => (READINESS_CHECKS, name),
             _ => return None,
         };
         let at = checks.iter().position(|check| check.name() == name)?;
@@ -146,89 +147,89 @@ impl Page {
     }
 }
 
-/// The values that a query gives for a name; they are plain words, so nothing is decoded.
-fn values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> + 'a {
+/// Returns the values of a query parameter. They are plain words, so percent-decoding is not needed.
+fn query_values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> + 'a {
     query.split('&').filter_map(move |pair| match pair.split_once('=') {
         Some((key, value)) => (key == name).then_some(value),
         None => (pair == name).then_some(""),
     })
 }
 
-impl Pages {
-    async fn show(&self, page: Page, query: &str) -> Response {
-        match page {
-            Page::Health => self.health(query).await,
-            Page::Version => {
+impl HttpEndpoints {
+    async fn serve(&self, endpoint: Endpoint, query: &str) -> Response {
+        match endpoint {
+            Endpoint::Health => self.health(query).await,
+            Endpoint::Version => {
                 let text = format!(
                     "{{\"etcdserver\":\"{VERSION}\",\"etcdcluster\":\"{STORAGE_VERSION}\",\"storage\":\"{STORAGE_VERSION}\"}}"
                 );
-                answer(StatusCode::OK, JSON, text)
+                text_response(StatusCode::OK, JSON, text)
             }
-            Page::Metrics => answer(StatusCode::OK, METRICS, metrics::text(&self.service, &self.access)),
-            Page::Checks(checks) => self.checks(checks, query).await,
+            Endpoint::Metrics => text_response(StatusCode::OK, METRICS, metrics::render(&self.service, &self.access)),
+            Endpoint::Checks(checks) => self.run_checks(checks, query).await,
         }
     }
 
-    /// etcd's oldest probe. Its JSON comes as text, as etcd's does when nobody sets another type.
+    /// Serves the legacy `/health` endpoint. As in etcd, the JSON body has a plain text content type.
     async fn health(&self, query: &str) -> Response {
-        let serializable = values(query, "serializable").any(|value| value == "true");
-        let excluded: Vec<&str> = values(query, "exclude").collect();
-        let fault = match self.alarm(|kind| !excluded.contains(&kind.as_str_name())) {
+        let serializable = query_values(query, "serializable").any(|value| value == "true");
+        let excluded: Vec<&str> = query_values(query, "exclude").collect();
+        let error = match self.find_alarm(|kind| !excluded.contains(&kind.as_str_name())) {
             Some(kind) => Some(format!("ALARM {}", kind.as_str_name())),
             None if !serializable && !self.service.store.has_leader() => Some("RAFT NO LEADER".to_owned()),
             None => self
-                .read(serializable)
+                .check_read(serializable)
                 .await
                 .err()
-                .map(|fault| format!("RANGE ERROR:{fault}")),
+                .map(|error| format!("RANGE ERROR:{error}")),
         };
-        match fault {
-            None => answer(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#.to_owned()),
-            Some(fault) => {
-                // Texts of our own errors have no character that JSON would want escaped but the quotes of some.
-                let fault = fault.replace('\\', "\\\\").replace('"', "\\\"");
-                let text = format!("{{\"health\":\"false\",\"reason\":\"{fault}\"}}\n");
-                answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
+        match error {
+            None => text_response(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#.to_owned()),
+            Some(error) => {
+                // Quotes and backslashes are the only characters in our error messages that JSON must escape.
+                let error = error.replace('\\', "\\\\").replace('"', "\\\"");
+                let text = format!("{{\"health\":\"false\",\"reason\":\"{error}\"}}\n");
+                text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
             }
         }
     }
 
-    async fn checks(&self, checks: &[Check], query: &str) -> Response {
+    async fn run_checks(&self, checks: &[Check], query: &str) -> Response {
         let mut text = String::new();
         let mut failed = false;
         for check in checks {
             let name = check.name();
-            // A page of one check shows that one whatever is excluded.
-            if checks.len() > 1 && values(query, "exclude").any(|value| value == name) {
+            // A request for a single check ignores `exclude`.
+            if checks.len() > 1 && query_values(query, "exclude").any(|value| value == name) {
                 continue;
             }
-            match self.check(*check).await {
+            match self.run_check(*check).await {
                 Ok(()) => text.push_str(&format!("[+]{name} ok\n")),
-                Err(fault) => {
+                Err(error) => {
                     failed = true;
-                    text.push_str(&format!("[-]{name} failed: {fault}\n"));
+                    text.push_str(&format!("[-]{name} failed: {error}\n"));
                 }
             }
         }
         if failed {
-            return answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, text + "\n");
+            return text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text + "\n");
         }
-        let shown = if values(query, "verbose").next().is_some() {
+        let shown = if query_values(query, "verbose").next().is_some() {
             text
         } else {
             String::new()
         };
-        answer(StatusCode::OK, TEXT, shown + "ok\n")
+        text_response(StatusCode::OK, TEXT, shown + "ok\n")
     }
 
-    async fn check(&self, check: Check) -> Result<(), String> {
+    async fn run_check(&self, check: Check) -> Result<(), String> {
         match check {
-            Check::DataCorruption => match self.alarm(|kind| kind == AlarmType::Corrupt) {
+            Check::DataCorruption => match self.find_alarm(|kind| kind == AlarmType::Corrupt) {
                 Some(_) => Err("alarm activated: CORRUPT".to_owned()),
                 None => Ok(()),
             },
-            Check::SerializableRead => self.read(true).await,
-            Check::LinearizableRead => self.read(false).await,
+            Check::SerializableRead => self.check_read(true).await,
+            Check::LinearizableRead => self.check_read(false).await,
             Check::NonLearner if self.service.store.status().role == Role::Learner => {
                 Err("not supported for learner".to_owned())
             }
@@ -236,20 +237,20 @@ impl Pages {
         }
     }
 
-    fn alarm(&self, wanted: impl Fn(AlarmType) -> bool) -> Option<AlarmType> {
+    fn find_alarm(&self, predicate: impl Fn(AlarmType) -> bool) -> Option<AlarmType> {
         let alarms = self.service.store.machine().alarms(&self.access).unwrap_or_default();
         let kinds = alarms.iter().filter_map(|alarm| AlarmType::try_from(alarm.alarm).ok());
-        kinds.into_iter().find(|kind| wanted(*kind))
+        kinds.into_iter().find(|kind| predicate(*kind))
     }
 
-    /// Whether keys can be read; which ones does not matter.
-    async fn read(&self, serializable: bool) -> Result<(), String> {
+    /// Checks that a read succeeds. The result of the read is irrelevant.
+    async fn check_read(&self, serializable: bool) -> Result<(), String> {
         let request = pb::RangeRequest {
             serializable,
-            ..super::nothing()
+            ..super::probe_request()
         };
         let read = self.service.store.range(&self.access, request);
-        match timeout(self.service.clock.as_ref(), CHECK_LIMIT, read).await {
+        match timeout(self.service.clock.as_ref(), CHECK_TIMEOUT, read).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(error.status().message().to_owned()),
             Err(elapsed) => Err(elapsed.to_string()),
@@ -262,11 +263,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_and_queries_are_etcds() {
-        assert_eq!(Page::of("/health"), Some(Page::Health));
-        assert_eq!(Page::of("/readyz"), Some(Page::Checks(READY)));
+    fn paths_and_queries_match_etcd() {
+        assert_eq!(Endpoint::from_path("/health"), Some(Endpoint::Health));
+        assert_eq!(Endpoint::from_path("/readyz"), Some(Endpoint::Checks(READINESS_CHECKS)));
         let one = &[Check::LinearizableRead];
-        assert_eq!(Page::of("/readyz/linearizable_read"), Some(Page::Checks(one)));
+        assert_eq!(
+            Endpoint::from_path("/readyz/linearizable_read"),
+            Some(Endpoint::Checks(one))
+        );
         for path in [
             "/",
             "/livez/linearizable_read",
@@ -274,11 +278,14 @@ mod tests {
             "/healthz",
             "/etcdserverpb.KV/Range",
         ] {
-            assert_eq!(Page::of(path), None, "{path}");
+            assert_eq!(Endpoint::from_path(path), None, "{path}");
         }
         let query = "verbose&exclude=NOSPACE&exclude=CORRUPT";
-        assert_eq!(values(query, "exclude").collect::<Vec<_>>(), ["NOSPACE", "CORRUPT"]);
-        assert_eq!(values(query, "verbose").count(), 1);
-        assert_eq!(values(query, "serializable").count(), 0);
+        assert_eq!(
+            query_values(query, "exclude").collect::<Vec<_>>(),
+            ["NOSPACE", "CORRUPT"]
+        );
+        assert_eq!(query_values(query, "verbose").count(), 1);
+        assert_eq!(query_values(query, "serializable").count(), 0);
     }
 }

@@ -1,30 +1,30 @@
-//! A line of waiting clients in the store, as etcd's clients make it: each has a key of its own below a prefix, attached to
-//! its lease, and it is the turn of who came first. Locks and elections are both this, so that clients that call these services
-//! and clients that do it by themselves stand in one line.
+//! The wait queue behind locks and elections, compatible with etcd's `concurrency` package. Each waiter has a key under
+//! a common prefix, attached to its lease, and the key with the lowest create revision is first. Clients of these
+//! services can therefore share a queue with clients that implement the recipe themselves.
 
-use super::{Service, refused};
+use super::{Service, to_status};
 use crate::error::StoreError;
 use crate::pb::{self, compare, range_request, request_op::Request, response_op::Response};
 use crate::store::{Access, WatchItem, WatchRequest};
 use bytes::Bytes;
 use tonic::Status;
 
-/// Time to live in seconds of a lease that is made for a caller who has none; etcd's.
+/// TTL in seconds of the lease that is created for a client without one. Same as in etcd.
 const SESSION_TTL: i64 = 60;
 
-/// A place in a line.
+/// A client's entry in a wait queue.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct Waiter {
     pub(super) prefix: Bytes,
     pub(super) key: Bytes,
     pub(super) lease: i64,
-    /// Revision that created the key.
+    /// Create revision of the key.
     pub(super) revision: i64,
-    /// The value there, if the place was taken before.
+    /// The existing value, if the client was already in the queue.
     pub(super) value: Option<Bytes>,
 }
 
-/// What the keys of a line start with.
+/// Returns the key prefix of the queue `name`.
 pub(super) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
@@ -33,7 +33,7 @@ fn op(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// Whether a key was created at a revision; 0: does not exist.
+/// Returns a compare that succeeds if the key was created at `revision`. Revision 0 means that it does not exist.
 fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: compare::CompareResult::Equal.into(),
@@ -51,8 +51,8 @@ fn get(key: &Bytes) -> pb::RequestOp {
     }))
 }
 
-fn first_kv(answer: &pb::TxnResponse) -> Option<&pb::KeyValue> {
-    match answer.responses.first()?.response.as_ref()? {
+fn first_kv(response: &pb::TxnResponse) -> Option<&pb::KeyValue> {
+    match response.responses.first()?.response.as_ref()? {
         Response::ResponseRange(range) => range.kvs.first(),
         Response::ResponsePut(_) | Response::ResponseDeleteRange(_) | Response::ResponseTxn(_) => None,
     }
@@ -63,17 +63,23 @@ fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
 }
 
 impl Service {
-    /// The lease of a caller, or a new one.
-    pub(super) async fn session(&self, access: &Access, lease: i64) -> Result<i64, Status> {
+    /// Returns `lease`, or grants a new lease if it is 0.
+    pub(super) async fn session_lease(&self, access: &Access, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
         }
         let granted = self.store.lease_grant(access, 0, SESSION_TTL).await;
-        Ok(granted.map_err(refused)?.id)
+        Ok(granted.map_err(to_status)?.id)
     }
 
-    /// Gets in line; whoever is in it by this lease keeps the place.
-    pub(super) async fn join(&self, access: &Access, prefix: Bytes, lease: i64, value: Bytes) -> Result<Place, Status> {
+    /// Adds a waiter to the queue. If the lease already has an entry, it keeps its position.
+    pub(super) async fn enqueue(
+        &self,
+        access: &Access,
+        prefix: Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Waiter, Status> {
         let key: Bytes = [prefix.as_ref(), format!("{lease:x}").as_bytes()].concat().into();
         let put = pb::PutRequest {
             key: key.clone(),
@@ -86,12 +92,12 @@ impl Service {
             success: vec![op(Request::RequestPut(put))],
             failure: vec![get(&key)],
         };
-        self.check_room(access, crate::machine::growth(&txn)).await?;
-        let answer = self.store.txn(access, txn).await.map_err(refused)?;
-        let before = first_kv(&answer);
-        let revision = before.map_or(revision(answer.header.as_ref()), |kv| kv.create_revision);
+        self.check_quota(access, crate::machine::max_growth(&txn)).await?;
+        let response = self.store.txn(access, txn).await.map_err(to_status)?;
+        let before = first_kv(&response);
+        let revision = before.map_or(revision(response.header.as_ref()), |kv| kv.create_revision);
         let value = before.map(|kv| kv.value.clone());
-        Ok(Place {
+        Ok(Waiter {
             prefix,
             key,
             lease,
@@ -100,58 +106,67 @@ impl Service {
         })
     }
 
-    /// Waits until nobody is in line before the place. Answers the place's key as it is then, none if its lease ended.
+    /// Waits until `waiter` is first in the queue. Returns its current key, or `None` if its lease has expired.
     ///
-    /// A caller who goes away keeps the place until the lease ends, and finds it again by the same lease.
-    pub(super) async fn turn(&self, access: &Access, place: &Place) -> Result<Option<pb::RangeResponse>, Status> {
+    /// A client that disconnects keeps its position until the lease expires, and can resume with the same lease.
+    pub(super) async fn wait_until_first(
+        &self,
+        access: &Access,
+        waiter: &Waiter,
+    ) -> Result<Option<pb::RangeResponse>, Status> {
         let before = pb::RangeRequest {
-            key: place.prefix.clone(),
-            range_end: crate::keys::prefix_end(&place.prefix).into(),
+            key: waiter.prefix.clone(),
+            range_end: crate::keys::prefix_end(&waiter.prefix).into(),
             limit: 1,
             keys_only: true,
-            max_create_revision: place.revision - 1,
+            max_create_revision: waiter.revision - 1,
             sort_order: range_request::SortOrder::Descend.into(),
             sort_target: range_request::SortTarget::Create.into(),
             ..Default::default()
         };
         loop {
-            let answer = self.store.range(access, before.clone()).await.map_err(refused)?;
-            let Some(ahead) = answer.kvs.into_iter().next() else {
+            let response = self.store.range(access, before.clone()).await.map_err(to_status)?;
+            let Some(predecessor) = response.kvs.into_iter().next() else {
                 break;
             };
-            let from = revision(answer.header.as_ref()) + 1;
-            self.deleted(access, ahead.key, from).await?;
+            let from = revision(response.header.as_ref()) + 1;
+            self.wait_for_delete(access, predecessor.key, from).await?;
         }
-        let own = pb::RangeRequest {
-            key: place.key.clone(),
+        let own_key = pb::RangeRequest {
+            key: waiter.key.clone(),
             ..Default::default()
         };
-        let own = self.store.range(access, own).await.map_err(refused)?;
-        Ok(Some(own).filter(|own| own.kvs.first().is_some_and(|kv| kv.create_revision == place.revision)))
+        let own_key = self.store.range(access, own_key).await.map_err(to_status)?;
+        Ok(Some(own_key).filter(|own_key| {
+            own_key
+                .kvs
+                .first()
+                .is_some_and(|kv| kv.create_revision == waiter.revision)
+        }))
     }
 
-    /// Waits until a key is deleted at a revision or later.
-    async fn deleted(&self, access: &Access, key: Bytes, from: i64) -> Result<(), Status> {
+    /// Waits until `key` is deleted at revision `from` or later.
+    async fn wait_for_delete(&self, access: &Access, key: Bytes, from: i64) -> Result<(), Status> {
         let request = WatchRequest {
             key,
             start_revision: from,
             no_put: true,
             ..Default::default()
         };
-        let mut watch = self.store.watch(access, request).await.map_err(refused)?;
+        let mut watch = self.store.watch(access, request).await.map_err(to_status)?;
         loop {
             match watch.next().await {
                 Some(WatchItem::Events { .. }) => return Ok(()),
                 Some(WatchItem::Progress { .. }) => {}
-                // The caller looks at the line anew.
+                // The caller reads the queue again.
                 Some(WatchItem::Compacted { .. }) => return Ok(()),
-                Some(WatchItem::Lagged) | None => return Err(refused(StoreError::Stopped)),
+                Some(WatchItem::Lagged) | None => return Err(to_status(StoreError::Stopped)),
             }
         }
     }
 
-    /// Who is first in a line, with the revision at which that was so.
-    pub(super) async fn first(&self, access: &Access, prefix: &Bytes) -> Result<pb::RangeResponse, Status> {
+    /// Returns the first key in the queue, with the revision of the read.
+    pub(super) async fn first_waiter(&self, access: &Access, prefix: &Bytes) -> Result<pb::RangeResponse, Status> {
         let request = pb::RangeRequest {
             key: prefix.clone(),
             range_end: crate::keys::prefix_end(prefix).into(),
@@ -160,13 +175,14 @@ impl Service {
             sort_target: range_request::SortTarget::Create.into(),
             ..Default::default()
         };
-        let mut answer = self.store.range(access, request).await.map_err(refused)?;
-        self.complete(&mut answer.header);
-        Ok(answer)
+        let mut response = self.store.range(access, request).await.map_err(to_status)?;
+        self.fill_header(&mut response.header);
+        Ok(response)
     }
 
-    /// Does something with the key of a place, if it is still that place's. Answers the header, none if it is not.
-    pub(super) async fn if_held(
+    /// Executes `request` if `key` still has the create revision `revision`. Returns the response header, or `None` if
+    /// the compare failed.
+    pub(super) async fn execute_if_owner(
         &self,
         access: &Access,
         key: &Bytes,
@@ -178,14 +194,14 @@ impl Service {
             success: vec![op(request)],
             failure: Vec::new(),
         };
-        self.check_room(access, crate::machine::growth(&txn)).await?;
-        let mut answer = self.store.txn(access, txn).await.map_err(refused)?;
-        self.complete(&mut answer.header);
-        Ok(answer.header.filter(|_| answer.succeeded))
+        self.check_quota(access, crate::machine::max_growth(&txn)).await?;
+        let mut response = self.store.txn(access, txn).await.map_err(to_status)?;
+        self.fill_header(&mut response.header);
+        Ok(response.header.filter(|_| response.succeeded))
     }
 
-    /// Leaves a line. Answers the header of the deletion.
-    pub(super) async fn leave(&self, access: &Access, key: Bytes) -> Result<Option<pb::ResponseHeader>, Status> {
+    /// Removes `key` from its queue. Returns the header of the delete response.
+    pub(super) async fn dequeue(&self, access: &Access, key: Bytes) -> Result<Option<pb::ResponseHeader>, Status> {
         let delete = pb::DeleteRangeRequest {
             key,
             ..Default::default()
@@ -194,8 +210,8 @@ impl Service {
             success: vec![op(Request::RequestDeleteRange(delete))],
             ..Default::default()
         };
-        let mut answer = self.store.txn(access, txn).await.map_err(refused)?;
-        self.complete(&mut answer.header);
-        Ok(answer.header)
+        let mut response = self.store.txn(access, txn).await.map_err(to_status)?;
+        self.fill_header(&mut response.header);
+        Ok(response.header)
     }
 }

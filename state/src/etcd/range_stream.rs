@@ -1,6 +1,7 @@
-//! `KV.RangeStream` (etcd 3.7): a long list in parts, all of one revision, so that neither side holds it as a whole.
+//! `KV.RangeStream` (etcd 3.7): streams a large range in chunks at a single revision, so that neither side has to
+//! buffer all of it.
 
-use super::{Service, refused};
+use super::{Service, to_status};
 use crate::pb::{self, range_request::SortOrder, range_request::SortTarget};
 use crate::store::Access;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -8,28 +9,33 @@ use futures::stream::{BoxStream, StreamExt};
 use prost::Message;
 use tonic::Status;
 
-/// The answers of one call.
-pub(super) type Parts = BoxStream<'static, Result<pb::RangeStreamResponse, Status>>;
+/// The response stream of one call.
+pub(super) type RangeChunks = BoxStream<'static, Result<pb::RangeStreamResponse, Status>>;
 
-/// Keys in the first part; etcd's.
-const FIRST_PART: i64 = 10;
-/// Bytes that a part is to have, within half and double; etcd's.
-const PART_BYTES: usize = crate::machine::MAX_REQUEST_BYTES;
+/// Number of keys in the first chunk. Same as in etcd.
+const FIRST_CHUNK_KEYS: i64 = 10;
+/// Target chunk size in bytes, within a factor of two. Same as in etcd.
+const TARGET_CHUNK_BYTES: usize = crate::machine::MAX_REQUEST_BYTES;
 
-struct List {
+struct RangeStreamState {
     service: Service,
     access: Access,
-    /// What is still to be read; its limit is that of the next part.
+    /// The remaining range. Its limit is the size of the next chunk.
     request: pb::RangeRequest,
-    /// Keys that may still be sent.
-    left: i64,
-    /// Keys in the whole range and the revision of the store, as the first part found them.
-    found: Option<(i64, i64)>,
+    /// Number of keys that the client's limit still allows.
+    remaining: i64,
+    /// Total number of keys in the range and the store's revision, as of the first chunk.
+    totals: Option<(i64, i64)>,
     ended: bool,
 }
 
-/// Starts a list. Order and filters need the whole list at once, so they are refused, as by etcd.
-pub(super) fn parts(service: Service, access: Access, mut request: pb::RangeRequest) -> Result<Parts, Status> {
+/// Starts streaming a range. As in etcd, custom sort orders and revision filters are rejected because they need the
+/// whole range.
+pub(super) fn stream_range(
+    service: Service,
+    access: Access,
+    mut request: pb::RangeRequest,
+) -> Result<RangeChunks, Status> {
     let ascending =
         request.sort_target == i32::from(SortTarget::Key) && request.sort_order == i32::from(SortOrder::Ascend);
     if request.sort_order != i32::from(SortOrder::None) && !ascending {
@@ -44,73 +50,76 @@ pub(super) fn parts(service: Service, access: Access, mut request: pb::RangeRequ
     if bounds.iter().any(|bound| *bound != 0) {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
-    let left = if request.limit > 0 { request.limit } else { i64::MAX };
-    request.limit = FIRST_PART.min(left);
-    let list = List {
+    let remaining = if request.limit > 0 { request.limit } else { i64::MAX };
+    request.limit = FIRST_CHUNK_KEYS.min(remaining);
+    let state = RangeStreamState {
         service,
         access,
         request,
-        left,
-        found: None,
+        remaining,
+        totals: None,
         ended: false,
     };
-    let parts = futures::stream::unfold(list, |mut list| async move {
-        if list.ended {
+    let chunks = futures::stream::unfold(state, |mut state| async move {
+        if state.ended {
             return None;
         }
-        let part = list.next().await;
-        list.ended |= part.is_err();
-        Some((part, list))
+        let chunk = state.next().await;
+        state.ended |= chunk.is_err();
+        Some((chunk, state))
     });
-    Ok(parts.boxed())
+    Ok(chunks.boxed())
 }
 
-impl List {
+impl RangeStreamState {
     async fn read(&self) -> Result<pb::RangeResponse, Status> {
         let read = self.service.store.range(&self.access, self.request.clone());
-        read.await.map_err(refused)
+        read.await.map_err(to_status)
     }
 
     async fn next(&mut self) -> Result<pb::RangeStreamResponse, Status> {
-        let mut answer = self.read().await?;
-        if answer.more && self.left > self.request.limit && self.request.sort_target != i32::from(SortTarget::Key) {
-            // What fits one part has the order of its target, as etcd's has. The others are by key: etcd sorts each of them, goes on after
-            // its last key all the same, and so leaves keys out.
+        let mut response = self.read().await?;
+        if response.more
+            && self.remaining > self.request.limit
+            && self.request.sort_target != i32::from(SortTarget::Key)
+        {
+            // As in etcd, a result that fits in one chunk is sorted by its sort target. Larger results are ordered by
+            // key here. etcd sorts each chunk and continues after its last key, which skips keys.
             self.request.sort_target = SortTarget::Key.into();
-            answer = self.read().await?;
+            response = self.read().await?;
         }
-        let now = answer.header.as_ref().map_or(0, |header| header.revision);
-        let (count, revision) = *self.found.get_or_insert((answer.count, now));
+        let now = response.header.as_ref().map_or(0, |header| header.revision);
+        let (count, revision) = *self.totals.get_or_insert((response.count, now));
         if self.request.revision == 0 {
             self.request.revision = revision;
         }
-        // What this member has read once it has; nobody need be asked again how far it must be.
+        // This member has applied the revision, so later chunks do not need a linearizable read.
         self.request.serializable = true;
-        self.left -= i64::try_from(answer.kvs.len()).unwrap_or(i64::MAX);
-        let last = answer.kvs.last().map(|kv| kv.key.clone());
-        match last.filter(|_| answer.more && self.left > 0) {
+        self.remaining -= i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
+        let last = response.kvs.last().map(|kv| kv.key.clone());
+        match last.filter(|_| response.more && self.remaining > 0) {
             Some(last) => {
-                self.request.key = after(&last);
-                self.request.limit = next_limit(self.request.limit, answer.encoded_len()).min(self.left);
-                answer = pb::RangeResponse {
-                    kvs: answer.kvs,
+                self.request.key = key_after(&last);
+                self.request.limit = next_limit(self.request.limit, response.encoded_len()).min(self.remaining);
+                response = pb::RangeResponse {
+                    kvs: response.kvs,
                     ..Default::default()
                 };
             }
             None => {
                 self.ended = true;
-                answer.header = self.service.header_at(revision);
-                answer.count = count;
+                response.header = self.service.header_at(revision);
+                response.count = count;
             }
         }
         Ok(pb::RangeStreamResponse {
-            range_response: Some(answer),
+            range_response: Some(response),
         })
     }
 }
 
-/// The first key after another.
-fn after(key: &[u8]) -> Bytes {
+/// Returns the smallest key that is greater than `key`.
+fn key_after(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);
@@ -119,8 +128,8 @@ fn after(key: &[u8]) -> Bytes {
 
 fn next_limit(limit: i64, bytes: usize) -> i64 {
     let next = match bytes {
-        _ if bytes < PART_BYTES / 2 => limit.saturating_mul(2),
-        _ if bytes > PART_BYTES * 2 => limit / 2,
+        _ if bytes < TARGET_CHUNK_BYTES / 2 => limit.saturating_mul(2),
+        _ if bytes > TARGET_CHUNK_BYTES * 2 => limit / 2,
         _ => limit,
     };
     next.max(1)
@@ -131,12 +140,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_grow_and_shrink_towards_their_size() {
+    fn chunk_limit_adapts_towards_target_size() {
         assert_eq!(next_limit(10, 100), 20);
-        assert_eq!(next_limit(10, PART_BYTES), 10);
-        assert_eq!(next_limit(10, 3 * PART_BYTES), 5);
-        assert_eq!(next_limit(1, 3 * PART_BYTES), 1);
+        assert_eq!(next_limit(10, TARGET_CHUNK_BYTES), 10);
+        assert_eq!(next_limit(10, 3 * TARGET_CHUNK_BYTES), 5);
+        assert_eq!(next_limit(1, 3 * TARGET_CHUNK_BYTES), 1);
         assert_eq!(next_limit(i64::MAX, 0), i64::MAX);
-        assert_eq!(after(b"a"), Bytes::from_static(b"a\0"));
+        assert_eq!(key_after(b"a"), Bytes::from_static(b"a\0"));
     }
 }

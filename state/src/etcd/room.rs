@@ -1,32 +1,33 @@
-//! The quota: who would exceed it is refused, and an alarm makes all members refuse what grows until an operator has made room
-//! and disarmed it.
+//! Quota enforcement. A write that would exceed the quota is rejected and raises the NOSPACE alarm. All members then
+//! reject writes that add data until an administrator frees space and disarms the alarm.
 //!
-//! etcd measures the file of its database, which never shrinks without defragmentation. Here the bytes of the keys and their
-//! history count, so compaction alone makes room.
+//! etcd measures its database file, which shrinks only through defragmentation. This store counts the bytes of keys and
+//! history, so compaction alone frees space.
 //!
-//! A space with limits of its own needs nobody: what exists is counted where commands are applied, and its history is compacted
-//! here when there is too much of it. It must not be left to the tenant, whose kube-apiserver writes a key before it compacts.
+//! A key space with its own limits needs no administrator. The state machine enforces the limits on live data, and this
+//! module compacts the history when it grows too large. That cannot be left to the tenant, because kube-apiserver must
+//! write a key before it compacts.
 
-use super::{Service, refused};
+use super::{Service, to_status};
 use crate::error::StoreError;
-use crate::machine::limits::HISTORY;
+use crate::machine::limits::MAX_HISTORY_FACTOR;
 use crate::pb::AlarmType;
 use crate::store::{Access, SpaceUsage};
 use tonic::Status;
 
-/// Bytes that a lease counts for; etcd's.
+/// Number of bytes that a lease counts against the quota. Same as in etcd.
 pub(super) const LEASE_BYTES: u64 = 64;
 
 impl Service {
-    /// Refuses what would exceed the quota.
-    pub(super) async fn check_room(&self, access: &Access, growth: u64) -> Result<(), Status> {
+    /// Rejects a write of `growth` bytes if it would exceed the quota.
+    pub(super) async fn check_quota(&self, access: &Access, growth: u64) -> Result<(), Status> {
         if growth == 0 {
             return Ok(());
         }
         let machine = self.store.machine();
-        let usage = machine.usage(access).map_err(refused)?;
+        let usage = machine.usage(access).map_err(to_status)?;
         if usage.limits.bytes > 0 {
-            self.bound_history(access, &usage, growth).await?;
+            self.limit_history(access, &usage, growth).await?;
         }
         let Some(quota) = self.settings.quota else {
             return Ok(());
@@ -36,37 +37,39 @@ impl Service {
         }
         let member = self.store.header().member_id;
         let kind = AlarmType::Nospace.into();
-        let raised = machine.alarms(access).map_err(refused)?;
+        let raised = machine.alarms(access).map_err(to_status)?;
         if !raised
             .iter()
             .any(|alarm| alarm.member_id == member && alarm.alarm == kind)
         {
-            tracing::warn!(used = usage.bytes, quota, "the quota is used up: raising the alarm");
+            tracing::warn!(used = usage.bytes, quota, "quota exceeded; raising the NOSPACE alarm");
             if let Err(error) = self.store.set_alarm(access, member, kind, true).await {
-                // The write is refused all the same, and the next one raises it.
-                tracing::warn!(%error, "the alarm could not be raised");
+                // The write is still rejected, and the next one tries to raise the alarm again.
+                tracing::warn!(%error, "cannot raise the NOSPACE alarm");
             }
         }
-        Err(refused(StoreError::NoSpace))
+        Err(to_status(StoreError::NoSpace))
     }
 
-    /// Compacts a space that has much history, and refuses growth while there is too much of it because members are still busy
-    /// removing it.
-    async fn bound_history(&self, access: &Access, usage: &SpaceUsage, growth: u64) -> Result<(), Status> {
+    /// Compacts the key space when its history reaches half of the limit. Rejects growth beyond the limit until pruning
+    /// has caught up.
+    async fn limit_history(&self, access: &Access, usage: &SpaceUsage, growth: u64) -> Result<(), Status> {
         let history = usage.bytes.saturating_sub(usage.live_bytes);
-        let most = usage.limits.bytes.saturating_mul(HISTORY);
-        if history > most / 2 {
+        let max_history = usage.limits.bytes.saturating_mul(MAX_HISTORY_FACTOR);
+        if history > max_history / 2 {
             self.compact_history(access).await;
         }
-        if history.saturating_add(growth) > most {
-            return Err(refused(StoreError::NoSpace));
+        if history.saturating_add(growth) > max_history {
+            return Err(to_status(StoreError::NoSpace));
         }
         Ok(())
     }
 
-    /// One compaction after the other: while one is not through, another would not help.
+    /// Compacts to the current revision, unless the previous compaction is still being applied or pruned.
     async fn compact_history(&self, access: &Access) {
-        let Ok(_only) = self.compacting.try_lock() else { return };
+        let Ok(_guard) = self.compaction_lock.try_lock() else {
+            return;
+        };
         let machine = self.store.machine();
         if !machine.is_pruned(access).unwrap_or(false) {
             return;
@@ -76,10 +79,10 @@ impl Service {
             Ok(_) => tracing::info!(
                 space = access.space.tenant(),
                 revision,
-                "compacted: it had much history"
+                "compacted the key space to limit its history"
             ),
-            // Whoever writes next tries again.
-            Err(error) => tracing::debug!(space = access.space.tenant(), %error, "not compacted"),
+            // The next write retries.
+            Err(error) => tracing::debug!(space = access.space.tenant(), %error, "automatic compaction failed"),
         }
     }
 }

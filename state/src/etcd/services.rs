@@ -1,7 +1,7 @@
-//! Finds the service that a call names.
+//! Routes gRPC requests to the etcd services.
 
-use super::calls::Counted;
-use super::{MAX_MESSAGE_IN, MAX_MESSAGE_OUT, Service};
+use super::calls::Instrumented;
+use super::{MAX_RECV_MESSAGE_SIZE, MAX_SEND_MESSAGE_SIZE, Service};
 use crate::pb::election::election_server::{self, ElectionServer};
 use crate::pb::health::health_server::{self, HealthServer};
 use crate::pb::lock::lock_server::{self, LockServer};
@@ -20,21 +20,21 @@ use tonic::Status;
 use tonic::body::Body;
 use watch_server::WatchServer;
 
-/// The services, to be called with HTTP requests that have an [`Access`](crate::Access) among their extensions.
+/// The etcd gRPC services. Every request must have an [`Access`](crate::Access) in its extensions.
 ///
-/// Each call takes a clone of its own, so they are behind one pointer.
+/// Each call clones this value, so the services share a single `Arc`.
 #[derive(Clone)]
-pub struct Services(Arc<Named>);
+pub struct Services(Arc<ServiceTable>);
 
-struct Named {
-    kv: Counted<KvServer<Service>>,
-    watch: Counted<WatchServer<Service>>,
-    lease: Counted<LeaseServer<Service>>,
-    maintenance: Counted<MaintenanceServer<Service>>,
-    cluster: Counted<ClusterServer<Service>>,
-    lock: Counted<LockServer<Service>>,
-    election: Counted<ElectionServer<Service>>,
-    health: Counted<HealthServer<Service>>,
+struct ServiceTable {
+    kv: Instrumented<KvServer<Service>>,
+    watch: Instrumented<WatchServer<Service>>,
+    lease: Instrumented<LeaseServer<Service>>,
+    maintenance: Instrumented<MaintenanceServer<Service>>,
+    cluster: Instrumented<ClusterServer<Service>>,
+    lock: Instrumented<LockServer<Service>>,
+    election: Instrumented<ElectionServer<Service>>,
+    health: Instrumented<HealthServer<Service>>,
 }
 
 impl fmt::Debug for Services {
@@ -48,15 +48,15 @@ impl Services {
         let service = Arc::new(service);
         macro_rules! server {
             ($server:ident) => {
-                Counted::new(
+                Instrumented::new(
                     $server::from_arc(Arc::clone(&service))
-                        .max_decoding_message_size(MAX_MESSAGE_IN)
-                        .max_encoding_message_size(MAX_MESSAGE_OUT),
+                        .max_decoding_message_size(MAX_RECV_MESSAGE_SIZE)
+                        .max_encoding_message_size(MAX_SEND_MESSAGE_SIZE),
                     &service,
                 )
             };
         }
-        Self(Arc::new(Named {
+        Self(Arc::new(ServiceTable {
             kv: server!(KvServer),
             watch: server!(WatchServer),
             lease: server!(LeaseServer),
@@ -69,7 +69,7 @@ impl Services {
     }
 }
 
-fn service_of(path: &str) -> Option<&str> {
+fn service_name(path: &str) -> Option<&str> {
     let (service, _) = path.strip_prefix('/')?.split_once('/')?;
     Some(service)
 }
@@ -84,7 +84,7 @@ impl tower::Service<http::Request<Body>> for Services {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let Named {
+        let ServiceTable {
             kv,
             watch,
             lease,
@@ -94,7 +94,7 @@ impl tower::Service<http::Request<Body>> for Services {
             election,
             health,
         } = self.0.as_ref();
-        match service_of(request.uri().path()) {
+        match service_name(request.uri().path()) {
             Some(kv_server::SERVICE_NAME) => kv.clone().call(request),
             Some(watch_server::SERVICE_NAME) => watch.clone().call(request),
             Some(lease_server::SERVICE_NAME) => lease.clone().call(request),

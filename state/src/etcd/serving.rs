@@ -1,11 +1,11 @@
-//! Serves HTTP on the connections of a door.
+//! Serves HTTP on a listener's connections.
 //!
-//! Not by tonic's own server: that writes each frame of each answer by itself, and what costs most of a small call is the system
-//! calls at both ends.
+//! tonic's server is not used because it writes each response frame separately, and system calls dominate the cost of
+//! small requests.
 
-use super::executor::{Intake, Running};
-use super::pages::{Pages, WithPages};
-use super::wire::{AnyWire, Client};
+use super::executor::{InlineCalls, InlineExecutor};
+use super::pages::{EtcdRouter, HttpEndpoints};
+use super::wire::{AcceptedClient, BoxedConnection};
 use super::{Service, Services};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -25,85 +25,94 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service as _;
 
-/// HTTP/2 streams that one connection may have open: each watch of a client may be one.
+/// Maximum number of concurrent HTTP/2 streams per connection. A client may use one stream per watch.
 const MAX_STREAMS: u32 = 1 << 20;
-/// Window of a connection and of a stream: a list answer must not wait for round trips.
-const WINDOW: u32 = 4 << 20;
-/// Silent clients are asked whether they are still there: one whose machine is gone would keep its watches for ever.
-const KEEPALIVE: Duration = Duration::from_secs(60);
-/// For the answer.
+/// HTTP/2 flow-control window of connections and streams. It is large so that range responses do not wait for round
+/// trips.
+const WINDOW_SIZE: u32 = 4 << 20;
+/// Interval of keep-alive pings to idle clients. Without them, the watches of a crashed host would stay open forever.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+/// Timeout for the response to a keep-alive ping.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn http(intake: Intake) -> auto::Builder<Intake> {
-    let mut builder = auto::Builder::new(intake);
+fn http_builder(executor: InlineExecutor) -> auto::Builder<InlineExecutor> {
+    let mut builder = auto::Builder::new(executor);
     builder.http1().timer(TokioTimer::new());
     builder
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
-        .initial_stream_window_size(WINDOW)
-        .initial_connection_window_size(WINDOW)
-        .keep_alive_interval(KEEPALIVE)
+        .initial_stream_window_size(WINDOW_SIZE)
+        .initial_connection_window_size(WINDOW_SIZE)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
     builder
 }
 
-/// Serves until `end` completes and the calls in flight, watches among them, have ended.
-pub(super) async fn serve(mut clients: BoxStream<'static, Client>, service: Service, end: impl Future<Output = ()>) {
+/// Serves until `shutdown` completes and all calls in flight, including watches, have ended.
+pub(super) async fn serve(
+    mut clients: BoxStream<'static, AcceptedClient>,
+    service: Service,
+    shutdown: impl Future<Output = ()>,
+) {
     let calls = Services::new(service.clone());
     let connections = Supervisor::default();
     let closing = CancellationToken::new();
-    // Connections close too if this future is given up.
+    // Also close the connections if this future is dropped.
     let _close = closing.clone().drop_guard();
-    // Nothing is ever sent: it is closed when the last connection has gone.
-    let (open, mut all_gone) = mpsc::channel::<Infallible>(1);
-    tokio::pin!(end);
+    // Nothing is sent on this channel. It closes when the last connection ends.
+    let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
+    tokio::pin!(shutdown);
     loop {
-        let (wire, access) = tokio::select! {
-            () = &mut end => break,
+        let (conn, access) = tokio::select! {
+            () = &mut shutdown => break,
             client = clients.next() => match client {
                 Some(client) => client,
                 None => break,
             },
         };
         let service = service.clone();
-        let calls = access.map(|access| WithPages::new(calls.clone(), Pages { service, access }));
-        let (open, served) = (open.clone(), connection(wire, calls, closing.clone()));
-        connections.spawn(TaskKind::Request, "a client's connection", async move {
+        let calls = access.map(|access| EtcdRouter::new(calls.clone(), HttpEndpoints { service, access }));
+        let (open, served) = (open.clone(), serve_client(conn, calls, closing.clone()));
+        connections.spawn(TaskKind::Request, "etcd client connection", async move {
             let _open = open;
             if let Err(error) = served.await {
-                // Clients go away at any time; that is no fault of ours.
-                tracing::debug!(error, "a client's connection ended");
+                // Clients may disconnect at any time, so this is not a server error.
+                tracing::debug!(error, "client connection ended");
             }
             Ok(())
         });
     }
     drop((clients, open));
     closing.cancel();
-    all_gone.recv().await;
+    all_closed.recv().await;
 }
 
-/// Serves one client; one to whom nothing is open hears why in answer to whatever he asks.
-async fn connection(wire: AnyWire, calls: Result<WithPages, String>, closing: CancellationToken) -> Result<(), String> {
-    let (stream, cork) = Cork::pair(wire);
+/// Serves one connection. If the client is not authorized, every request fails with the reason.
+async fn serve_client(
+    conn: BoxedConnection,
+    router: Result<EtcdRouter, String>,
+    closing: CancellationToken,
+) -> Result<(), String> {
+    let (stream, cork) = Cork::pair(conn);
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let calls = calls.clone();
+        let router = router.clone();
         async move {
-            match calls {
-                Ok(mut calls) => calls.call(request.map(Body::new)).await,
-                Err(fault) => Ok(Status::permission_denied(format!("hanse: {fault}")).into_http()),
+            match router {
+                Ok(mut router) => router.call(request.map(Body::new)).await,
+                Err(reason) => Ok(Status::permission_denied(format!("hanse: {reason}")).into_http()),
             }
         }
     });
-    let mut running = Running::default();
-    let http = http(running.intake());
+    let mut inline_calls = InlineCalls::default();
+    let http = http_builder(inline_calls.executor());
     let served = http.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(served);
-    let mut both = poll_fn(|context| running.poll(served.as_mut(), context));
+    let mut both = poll_fn(|context| inline_calls.poll(served.as_mut(), context));
     if let Some(done) = closing.run_until_cancelled(cork.drive(Pin::new(&mut both))).await {
         return done;
     }
     served.as_mut().graceful_shutdown();
-    let mut both = poll_fn(|context| running.poll(served.as_mut(), context));
+    let mut both = poll_fn(|context| inline_calls.poll(served.as_mut(), context));
     cork.drive(Pin::new(&mut both)).await
 }

@@ -1,12 +1,13 @@
-//! `Maintenance.Snapshot`: the space as an etcd database, with the checksum that etcd's tools look for at its end.
+//! `Maintenance.Snapshot`: exports a key space as an etcd database, followed by the checksum that etcd's tools expect.
 //!
-//! `etcdutl snapshot status` and `restore` take it, so what is kept here can go on in an etcd. It is gathered in a file first,
-//! because the start of the format says where its end is; the file has no name and is gone with the call.
+//! `etcdutl snapshot status` and `restore` accept the result, so the data can be migrated to etcd. The snapshot is
+//! first written to a file, because the format's header depends on its total size. The file is unlinked, so it
+//! disappears when the call ends.
 
 use super::{STORAGE_VERSION, Service};
 use crate::bolt::{BoltWriter, Tree};
 use crate::error::StoreError;
-use crate::machine::export::Item;
+use crate::machine::export::ExportItem;
 use crate::pb;
 use crate::store::Access;
 use aws_lc_rs::digest::{Context, SHA256};
@@ -22,10 +23,10 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
-/// Snapshots that may be under way at a time on one door: each takes as much disk as the space.
-pub(super) const AT_A_TIME: usize = 2;
-/// Bytes in one message.
-const BLOB: usize = 256 << 10;
+/// Maximum number of concurrent snapshots per listener. Each one needs as much disk space as the key space.
+pub(super) const MAX_CONCURRENT_SNAPSHOTS: usize = 2;
+/// Number of snapshot bytes in one message.
+const BLOB_SIZE: usize = 256 << 10;
 /// Buckets that etcd expects to exist.
 const EMPTY_BUCKETS: [&str; 7] = [
     "alarm",
@@ -37,20 +38,20 @@ const EMPTY_BUCKETS: [&str; 7] = [
     "members_removed",
 ];
 
-/// The answers of one call.
-pub(super) type Blobs = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
+/// The response stream of one call.
+pub(super) type SnapshotChunks = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
 
-/// Tells files of one process apart while they have names.
-static NUMBER: AtomicU64 = AtomicU64::new(0);
+/// Counter that makes temporary file names unique within the process.
+static NEXT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
 
-/// Where etcd would be in its log.
+/// The Raft position recorded in the snapshot.
 #[derive(Clone, Copy)]
-struct Place {
+struct RaftPosition {
     index: u64,
     term: u64,
 }
 
-/// A lease as etcd stores it.
+/// A lease in etcd's storage format.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct StoredLease {
     #[prost(int64, tag = "1")]
@@ -60,104 +61,104 @@ struct StoredLease {
 }
 
 impl Service {
-    /// Gathers a snapshot, then answers what sends it.
-    pub(super) async fn take_snapshot(&self, access: Access) -> Result<Blobs, Status> {
-        let Some(folder) = self.settings.spool.clone() else {
-            return Err(Status::permission_denied(
-                "hanse: snapshots are the operators' business",
-            ));
+    /// Writes a snapshot to a temporary file and returns the stream that sends it.
+    pub(super) async fn take_snapshot(&self, access: Access) -> Result<SnapshotChunks, Status> {
+        let Some(dir) = self.settings.spool.clone() else {
+            return Err(Status::permission_denied("hanse: snapshots require admin access"));
         };
-        let permit = Arc::clone(&self.snapshots).try_acquire_owned();
+        let permit = Arc::clone(&self.snapshot_permits).try_acquire_owned();
         let permit = permit.map_err(|_| StoreError::Overloaded.status())?;
         let status = self.store.status();
-        let place = Place {
+        let position = RaftPosition {
             index: status.applied_index,
             term: status.term,
         };
         let machine = Arc::clone(self.store.machine());
         let work = tokio::task::spawn_blocking(move || {
-            let file = nameless(&folder)?;
-            write(file, place, &mut |emit| machine.export(&access, emit))
+            let file = create_unlinked_file(&dir)?;
+            write_database(file, position, &mut |emit| machine.export(&access, emit))
         });
-        let written = work.await.unwrap_or(Err(io::Error::other("the work was cut short")));
+        let written = work
+            .await
+            .unwrap_or(Err(io::Error::other("the snapshot task was cancelled")));
         let (file, length) = written.map_err(|error| {
-            tracing::error!(%error, "a snapshot could not be gathered");
-            Status::internal(format!("hanse: the snapshot could not be gathered: {error}"))
+            tracing::error!(%error, "cannot create snapshot");
+            Status::internal(format!("hanse: cannot create the snapshot: {error}"))
         })?;
         tracing::info!(bytes = length, "sending a snapshot");
-        let sending = Sending {
+        let sender = SnapshotSender {
             header: Some(self.store.header()),
             file: tokio::fs::File::from_std(file),
-            left: length,
+            remaining: length,
             digest: Context::new(&SHA256),
-            step: Step::Blobs,
+            phase: SendPhase::Data,
             _permit: permit,
         };
-        let blobs = futures::stream::unfold(sending, |mut sending| async move {
-            let blob = sending.next().await?;
-            Some((blob, sending))
+        let blobs = futures::stream::unfold(sender, |mut sender| async move {
+            let blob = sender.next().await?;
+            Some((blob, sender))
         });
         Ok(blobs.boxed())
     }
 }
 
-/// A file that is gone when it is closed.
-fn nameless(folder: &Path) -> io::Result<File> {
-    fs::create_dir_all(folder)?;
-    let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-    let path = folder.join(format!("snapshot-{}-{number}.tmp", std::process::id()));
+/// Creates an unlinked file, which is deleted when it is closed.
+fn create_unlinked_file(dir: &Path) -> io::Result<File> {
+    fs::create_dir_all(dir)?;
+    let number = NEXT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed);
+    let path = dir.join(format!("snapshot-{}-{number}.tmp", std::process::id()));
     let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
     fs::remove_file(&path)?;
     Ok(file)
 }
 
-/// What writes itself item by item.
-type Source<'a> = dyn FnMut(&mut crate::machine::export::Emit<'_>) -> Result<(), StoreError> + 'a;
+/// A function that emits the contents of a key space, item by item.
+type ExportSource<'a> = dyn FnMut(&mut crate::machine::export::Emit<'_>) -> Result<(), StoreError> + 'a;
 
-/// Writes an etcd database; answers the file, at its start, and its length.
-fn write(file: File, place: Place, source: &mut Source<'_>) -> io::Result<(File, u64)> {
+/// Writes an etcd database. Returns the file, rewound to its start, and its length.
+fn write_database(file: File, position: RaftPosition, source: &mut ExportSource<'_>) -> io::Result<(File, u64)> {
     let mut bolt = BoltWriter::new(BufWriter::new(file))?;
-    let (mut keys, mut leases) = (bolt.tree(), bolt.tree());
+    let (mut keys, mut leases) = (bolt.start_bucket(), bolt.start_bucket());
     let mut compacted = -1;
     source(&mut |item| {
         let put = |bolt: &mut _, tree: &mut Tree, key: &[u8], value| {
             tree.push(bolt, key, value)
-                .map_err(|error| StoreError::Storage(format!("a snapshot cannot be written: {error}")))
+                .map_err(|error| StoreError::Storage(format!("cannot write the snapshot: {error}")))
         };
         match item {
-            Item::Head { floor, .. } => {
-                compacted = floor;
+            ExportItem::Head { compact_revision, .. } => {
+                compacted = compact_revision;
                 Ok(())
             }
-            Item::Change { sub, kv, deleted } => {
+            ExportItem::Change { sub, kv, deleted } => {
                 let mut key = revision_key(kv.mod_revision, sub);
                 if !deleted {
                     return put(&mut bolt, &mut keys, &key, kv.encode_to_vec());
                 }
                 key.push(b't');
-                let bare = pb::KeyValue {
+                let tombstone = pb::KeyValue {
                     key: kv.key,
                     ..Default::default()
                 };
-                put(&mut bolt, &mut keys, &key, bare.encode_to_vec())
+                put(&mut bolt, &mut keys, &key, tombstone.encode_to_vec())
             }
-            Item::Lease { id, ttl } => {
+            ExportItem::Lease { id, ttl } => {
                 let lease = StoredLease { id, ttl }.encode_to_vec();
                 put(&mut bolt, &mut leases, &id.to_be_bytes(), lease)
             }
         }
     })
     .map_err(io::Error::other)?;
-    bolt.bucket("key", keys)?;
-    bolt.bucket("lease", leases)?;
-    let mut meta = bolt.tree();
-    for (name, value) in meta_records(place, compacted) {
+    bolt.finish_bucket("key", keys)?;
+    bolt.finish_bucket("lease", leases)?;
+    let mut meta = bolt.start_bucket();
+    for (name, value) in meta_records(position, compacted) {
         meta.push(&mut bolt, name.as_bytes(), value)?;
     }
-    bolt.bucket("meta", meta)?;
+    bolt.finish_bucket("meta", meta)?;
     for name in EMPTY_BUCKETS {
-        let empty = bolt.tree();
-        bolt.bucket(name, empty)?;
+        let empty = bolt.start_bucket();
+        bolt.finish_bucket(name, empty)?;
     }
     let (mut out, length) = bolt.finish()?;
     out.flush()?;
@@ -166,7 +167,7 @@ fn write(file: File, place: Place, source: &mut Source<'_>) -> io::Result<(File,
     Ok((file, length))
 }
 
-/// A revision as etcd's keys have it.
+/// Encodes a revision as a key of etcd's `key` bucket.
 fn revision_key(main: i64, sub: u32) -> Vec<u8> {
     let mut key = main.to_be_bytes().to_vec();
     key.push(b'_');
@@ -174,69 +175,69 @@ fn revision_key(main: i64, sub: u32) -> Vec<u8> {
     key
 }
 
-/// In ascending order of their names.
-fn meta_records(place: Place, compacted: i64) -> Vec<(&'static str, Vec<u8>)> {
-    let mut records = vec![("consistent_index", place.index.to_be_bytes().to_vec())];
+/// Returns the records of the `meta` bucket, sorted by name.
+fn meta_records(position: RaftPosition, compacted: i64) -> Vec<(&'static str, Vec<u8>)> {
+    let mut records = vec![("consistent_index", position.index.to_be_bytes().to_vec())];
     if compacted > 0 {
         records.push(("finishedCompactRev", revision_key(compacted, 0)));
         records.push(("scheduledCompactRev", revision_key(compacted, 0)));
     }
     records.push(("storageVersion", STORAGE_VERSION.as_bytes().to_vec()));
-    records.push(("term", place.term.to_be_bytes().to_vec()));
+    records.push(("term", position.term.to_be_bytes().to_vec()));
     records
 }
 
-enum Step {
-    Blobs,
-    Sum,
+enum SendPhase {
+    Data,
+    Checksum,
     Ended,
 }
 
-struct Sending {
-    /// For the first answer.
+struct SnapshotSender {
+    /// Sent only with the first response.
     header: Option<pb::ResponseHeader>,
     file: tokio::fs::File,
-    left: u64,
+    remaining: u64,
     digest: Context,
-    step: Step,
+    phase: SendPhase,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Sending {
+impl SnapshotSender {
     async fn next(&mut self) -> Option<Result<pb::SnapshotResponse, Status>> {
-        let blob = match self.step {
-            Step::Ended => return None,
-            Step::Sum => {
-                self.step = Step::Ended;
+        let blob = match self.phase {
+            SendPhase::Ended => return None,
+            SendPhase::Checksum => {
+                self.phase = SendPhase::Ended;
                 let digest = std::mem::replace(&mut self.digest, Context::new(&SHA256));
                 Bytes::copy_from_slice(digest.finish().as_ref())
             }
-            Step::Blobs => match self.blob().await {
+            SendPhase::Data => match self.read_blob().await {
                 Ok(blob) => blob,
                 Err(error) => {
-                    self.step = Step::Ended;
+                    self.phase = SendPhase::Ended;
                     return Some(Err(Status::internal(format!(
-                        "hanse: the snapshot could not be read: {error}"
+                        "hanse: cannot read the snapshot: {error}"
                     ))));
                 }
             },
         };
         Some(Ok(pb::SnapshotResponse {
             header: self.header.take(),
-            remaining_bytes: self.left,
+            remaining_bytes: self.remaining,
             blob,
             version: STORAGE_VERSION.to_owned(),
         }))
     }
 
-    async fn blob(&mut self) -> io::Result<Bytes> {
-        let size = usize::try_from(self.left).unwrap_or(BLOB).min(BLOB);
+    async fn read_blob(&mut self) -> io::Result<Bytes> {
+        let size = usize::try_from(self.remaining).unwrap_or(BLOB_SIZE).min(BLOB_SIZE);
         let mut blob = vec![0; size];
         self.file.read_exact(&mut blob).await?;
-        self.left -= size as u64;
+        self.remaining -= size as u64;
         self.digest.update(&blob);
-        if self.left == 0 {
-            self.step = Step::Sum;
+        if self.remaining == 0 {
+            self.phase = SendPhase::Checksum;
         }
         Ok(blob.into())
     }

@@ -1,11 +1,11 @@
-//! `etcdserverpb.Watch`: one stream of requests and answers that carries many watches.
+//! The `etcdserverpb.Watch` service. One bidirectional stream multiplexes many watches.
 //!
-//! Everything that is to be sent goes through one queue, and a watch counts as up to date only when what it yielded
-//! before is in that queue: so a progress answer never overtakes an event.
+//! All responses go through one queue, and a watch counts as synced only when all its earlier events are in that queue.
+//! A progress response therefore never overtakes an event.
 
-use super::watches::{Tagged, Watches};
-use super::wording::as_etcd_says;
-use super::{Service, refused, wants_leader};
+use super::watches::{TaggedItem, WatchSet};
+use super::wording::to_etcd_status;
+use super::{Service, requires_leader, to_status};
 use crate::StoreError;
 use crate::pb::{self, watch_request::RequestUnion, watch_server::Watch as WatchApi};
 use crate::store::{Access, WatchItem, WatchRequest};
@@ -17,21 +17,22 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Watches of one stream; the space they look at has a limit of its own. kube-apiserver has one for each resource.
+/// Maximum number of watches per stream. The key space has a separate limit. kube-apiserver uses one watch per
+/// resource.
 const MAX_WATCHES: usize = 20_000;
-/// Revisions of one watch that go into one answer.
-const MAX_JOINED: usize = 128;
-/// Bytes of events from which an answer is sent off or, if the client wants it so, cut into fragments.
+/// Maximum number of revisions of one watch that are batched into one response.
+const MAX_BATCHED_REVISIONS: usize = 128;
+/// Size of events in bytes at which a response is sent or, if the client requested it, split into fragments.
 const FRAGMENT_BYTES: usize = crate::machine::MAX_REQUEST_BYTES;
-/// How often a stream that depends on a leader looks whether there is one.
-const LEADER_ROUND: Duration = Duration::from_secs(1);
-/// Rounds without a leader after which such a stream ends.
-const LEADERLESS_ROUNDS: u32 = 3;
-/// How often a new stream that depends on a leader looks for one before it is refused, and the time between: 1.5 s, the longest
+/// Interval at which a stream that requires a leader checks for one.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of consecutive checks without a leader after which such a stream fails.
+const MAX_LEADERLESS_CHECKS: u32 = 3;
+/// Number of checks and the delay between them while a new stream waits for a leader. The total of 1.5 s is the longest
 /// that an election should take.
-const ELECTION_LOOKS: (u32, Duration) = (60, Duration::from_millis(25));
-/// Id in answers that belong to no watch.
-const NO_WATCH: i64 = -1;
+const LEADER_WAIT: (u32, Duration) = (60, Duration::from_millis(25));
+/// Watch ID of responses that do not belong to a watch.
+const INVALID_WATCH_ID: i64 = -1;
 
 #[tonic::async_trait]
 impl WatchApi for Service {
@@ -41,36 +42,37 @@ impl WatchApi for Service {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let needs_leader = wants_leader(&request);
+        let needs_leader = requires_leader(&request);
         if needs_leader {
-            self.let_election_end().await;
+            self.wait_for_leader().await;
         }
         let access = self.access(&request)?;
-        let session = Session {
+        let session = WatchSession {
             service: self.clone(),
             access,
             requests: request.into_inner(),
-            watches: Watches::default(),
+            watches: WatchSet::default(),
             out: VecDeque::new(),
             needs_leader,
-            leaderless: 0,
-            round: self.clock.sleep(LEADER_ROUND),
+            leaderless_checks: 0,
+            leader_check: self.clock.sleep(LEADER_CHECK_INTERVAL),
             ended: false,
         };
-        let answers = futures::stream::unfold(session, |mut session| async move {
-            let answer = session.next().await?;
-            Some((answer, session))
+        let responses = futures::stream::unfold(session, |mut session| async move {
+            let response = session.next().await?;
+            Some((response, session))
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 }
 
 impl Service {
-    /// The watches of a killed leader come to the others at once. etcd's members go on believing in that leader for a second; ours
-    /// are in the election just then. A refusal would make kube-apiserver list everything anew.
-    async fn let_election_end(&self) {
-        let (looks, pause) = ELECTION_LOOKS;
-        for _ in 0..looks {
+    /// Waits briefly for a leader to be elected. When a leader dies, its clients reconnect to the other members
+    /// immediately. etcd's members still report the old leader for a second, but ours are already campaigning.
+    /// Rejecting the watch would make kube-apiserver list everything again.
+    async fn wait_for_leader(&self) {
+        let (attempts, pause) = LEADER_WAIT;
+        for _ in 0..attempts {
             if self.store.has_leader() {
                 return;
             }
@@ -79,54 +81,54 @@ impl Service {
     }
 }
 
-struct Session {
+struct WatchSession {
     service: Service,
     access: Access,
     requests: Streaming<pb::WatchRequest>,
-    watches: Watches,
+    watches: WatchSet,
     out: VecDeque<Result<pb::WatchResponse, Status>>,
     needs_leader: bool,
-    leaderless: u32,
-    round: BoxFuture<'static, ()>,
+    leaderless_checks: u32,
+    leader_check: BoxFuture<'static, ()>,
     ended: bool,
 }
 
-impl Session {
+impl WatchSession {
     async fn next(&mut self) -> Option<Result<pb::WatchResponse, Status>> {
         loop {
-            if let Some(answer) = self.out.pop_front() {
-                self.ended |= answer.is_err();
-                return Some(answer);
+            if let Some(response) = self.out.pop_front() {
+                self.ended |= response.is_err();
+                return Some(response);
             }
             if self.ended {
                 return None;
             }
             tokio::select! {
                 request = self.requests.next() => match request {
-                    Some(Ok(request)) => self.request(request).await,
-                    // Too large a request; else the client is gone, or its connection is.
-                    Some(Err(status)) => self.out.push_back(Err(as_etcd_says(&status)?)),
+                    Some(Ok(request)) => self.handle_request(request).await,
+                    // Report an oversized request. Any other error means that the client or its connection is gone.
+                    Some(Err(status)) => self.out.push_back(Err(to_etcd_status(&status)?)),
                     None => return None,
                 },
-                Some(tagged) = self.watches.next() => self.items(tagged),
-                () = &mut self.round, if self.needs_leader => self.look_for_leader(),
+                Some(tagged) = self.watches.next() => self.handle_item(tagged),
+                () = &mut self.leader_check, if self.needs_leader => self.check_leader(),
             }
         }
     }
 
-    fn look_for_leader(&mut self) {
-        self.round = self.service.clock.sleep(LEADER_ROUND);
-        self.leaderless = if self.service.store.has_leader() {
+    fn check_leader(&mut self) {
+        self.leader_check = self.service.clock.sleep(LEADER_CHECK_INTERVAL);
+        self.leaderless_checks = if self.service.store.has_leader() {
             0
         } else {
-            self.leaderless + 1
+            self.leaderless_checks + 1
         };
-        if self.leaderless >= LEADERLESS_ROUNDS {
+        if self.leaderless_checks >= MAX_LEADERLESS_CHECKS {
             self.out.push_back(Err(StoreError::NoLeader.status()));
         }
     }
 
-    async fn request(&mut self, request: pb::WatchRequest) {
+    async fn handle_request(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
@@ -135,8 +137,8 @@ impl Session {
                     let header = self.service.header_at(revision);
                     self.push(pb::WatchResponse {
                         header,
-                        watch_id: NO_WATCH,
-                        ..empty()
+                        watch_id: INVALID_WATCH_ID,
+                        ..empty_response()
                     });
                 }
             }
@@ -151,41 +153,41 @@ impl Session {
                 header,
                 watch_id,
                 canceled: true,
-                ..empty()
+                ..empty_response()
             });
         }
     }
 
-    fn push(&mut self, answer: pb::WatchResponse) {
-        self.out.push_back(Ok(answer));
+    fn push(&mut self, response: pb::WatchResponse) {
+        self.out.push_back(Ok(response));
     }
 
-    fn refuse(&mut self, reason: impl Into<String>) {
+    fn reject_create(&mut self, reason: impl Into<String>) {
         let header = Some(self.service.store.header());
         let cancel_reason = reason.into();
-        let answer = pb::WatchResponse {
+        let response = pb::WatchResponse {
             header,
-            watch_id: NO_WATCH,
+            watch_id: INVALID_WATCH_ID,
             created: true,
             canceled: true,
-            ..empty()
+            ..empty_response()
         };
         self.push(pb::WatchResponse {
             cancel_reason,
-            ..answer
+            ..response
         });
     }
 
     async fn create(&mut self, create: pb::WatchCreateRequest) {
         let request = match watch_request(&create) {
             Ok(request) => request,
-            Err(reason) => return self.refuse(reason),
+            Err(reason) => return self.reject_create(reason),
         };
         if self.watches.len() >= MAX_WATCHES {
-            return self.refuse(StoreError::Overloaded.status().message());
+            return self.reject_create(StoreError::Overloaded.status().message());
         }
-        let Some(id) = self.watches.free_id(create.watch_id) else {
-            return self.refuse("mvcc: duplicate watch ID provided on the WatchStream");
+        let Some(id) = self.watches.allocate_id(create.watch_id) else {
+            return self.reject_create("mvcc: duplicate watch ID provided on the WatchStream");
         };
         match self.service.store.watch(&self.access, request).await {
             Ok(watch) => {
@@ -194,68 +196,68 @@ impl Session {
                     header,
                     watch_id: id,
                     created: true,
-                    ..empty()
+                    ..empty_response()
                 });
                 self.watches.insert(id, watch, create.fragment);
             }
             Err(error @ (StoreError::Fenced { .. } | StoreError::WrongGroup { .. } | StoreError::InvalidTenant(_))) => {
-                self.out.push_back(Err(refused(error)));
+                self.out.push_back(Err(to_status(error)));
             }
-            Err(error) => self.refuse(error.status().message()),
+            Err(error) => self.reject_create(error.status().message()),
         }
     }
 
-    fn items(&mut self, tagged: Tagged) {
-        let Tagged { id, fragment, item } = tagged;
+    fn handle_item(&mut self, tagged: TaggedItem) {
+        let TaggedItem { id, fragment, item } = tagged;
         match item {
-            WatchItem::Events { revision, events } => self.events(id, fragment, revision, events),
+            WatchItem::Events { revision, events } => self.batch_events(id, fragment, revision, events),
             WatchItem::Progress { revision } => {
                 let header = self.service.header_at(revision);
                 self.push(pb::WatchResponse {
                     header,
                     watch_id: id,
-                    ..empty()
+                    ..empty_response()
                 });
             }
             WatchItem::Compacted { revision } => {
                 self.watches.remove(id);
                 let header = Some(self.service.store.header());
-                // The revision is the reason: etcd gives no other.
-                let answer = pb::WatchResponse {
+                // As in etcd, the compact revision is the only reason given.
+                let response = pb::WatchResponse {
                     header,
                     watch_id: id,
                     canceled: true,
-                    ..empty()
+                    ..empty_response()
                 };
                 self.push(pb::WatchResponse {
                     compact_revision: revision,
-                    ..answer
+                    ..response
                 });
             }
-            // The end of the whole stream lets the client's library go on by itself, with all its watches, from
-            // where each of them was; a cancelled watch would not.
+            // End the whole stream. The client library then resumes all its watches automatically, which it does not do
+            // for a cancelled watch.
             WatchItem::Lagged => self.out.push_back(Err(StoreError::Stopped.status())),
         }
     }
 
-    fn events(&mut self, id: i64, fragment: bool, mut revision: i64, mut events: Vec<pb::Event>) {
-        let mut bytes = size(&events);
-        for _ in 1..MAX_JOINED {
+    fn batch_events(&mut self, id: i64, fragment: bool, mut revision: i64, mut events: Vec<pb::Event>) {
+        let mut bytes = encoded_size(&events);
+        for _ in 1..MAX_BATCHED_REVISIONS {
             if bytes >= FRAGMENT_BYTES {
                 break;
             }
-            match self.watches.ready(id) {
+            match self.watches.try_next(id) {
                 Some(WatchItem::Events {
                     revision: next,
                     events: mut more,
                 }) => {
-                    bytes += size(&more);
+                    bytes += encoded_size(&more);
                     events.append(&mut more);
                     revision = next;
                 }
                 Some(other) => {
-                    self.answer(id, fragment, revision, events, bytes);
-                    return self.items(Tagged {
+                    self.send_events(id, fragment, revision, events, bytes);
+                    return self.handle_item(TaggedItem {
                         id,
                         fragment,
                         item: other,
@@ -264,62 +266,65 @@ impl Session {
                 None => break,
             }
         }
-        self.answer(id, fragment, revision, events, bytes);
+        self.send_events(id, fragment, revision, events, bytes);
     }
 
-    fn answer(&mut self, id: i64, fragment: bool, revision: i64, events: Vec<pb::Event>, bytes: usize) {
+    fn send_events(&mut self, id: i64, fragment: bool, revision: i64, events: Vec<pb::Event>, bytes: usize) {
         let header = self.service.header_at(revision);
         if !fragment || bytes < FRAGMENT_BYTES {
             return self.push(pb::WatchResponse {
                 header,
                 watch_id: id,
                 events,
-                ..empty()
+                ..empty_response()
             });
         }
-        let mut part = Vec::new();
+        let mut chunk = Vec::new();
         let mut bytes = 0;
-        let mut parts = Vec::new();
+        let mut chunks = Vec::new();
         for event in events {
             let len = event.encoded_len();
-            if bytes + len >= FRAGMENT_BYTES && !part.is_empty() {
-                parts.push(std::mem::take(&mut part));
+            if bytes + len >= FRAGMENT_BYTES && !chunk.is_empty() {
+                chunks.push(std::mem::take(&mut chunk));
                 bytes = 0;
             }
             bytes += len;
-            part.push(event);
+            chunk.push(event);
         }
-        for events in parts {
+        for events in chunks {
             self.push(pb::WatchResponse {
                 header,
                 watch_id: id,
                 fragment: true,
                 events,
-                ..empty()
+                ..empty_response()
             });
         }
         self.push(pb::WatchResponse {
             header,
             watch_id: id,
-            events: part,
-            ..empty()
+            events: chunk,
+            ..empty_response()
         });
     }
 }
 
-fn empty() -> pb::WatchResponse {
+fn empty_response() -> pb::WatchResponse {
     pb::WatchResponse::default()
 }
 
-fn size(events: &[pb::Event]) -> usize {
+fn encoded_size(events: &[pb::Event]) -> usize {
     events.iter().map(Message::encoded_len).sum()
 }
 
-/// What a client asks for, or why it cannot be had.
+/// Converts a create request, or returns the reason for rejecting it.
 fn watch_request(create: &pb::WatchCreateRequest) -> Result<WatchRequest, String> {
     use pb::watch_create_request::FilterType;
     if create.start_revision < 0 {
-        return Err(StoreError::Compacted { floor: 0 }.status().message().to_owned());
+        return Err(StoreError::Compacted { compact_revision: 0 }
+            .status()
+            .message()
+            .to_owned());
     }
     let key = if create.key.is_empty() {
         Bytes::from_static(&[0])
@@ -338,6 +343,6 @@ fn watch_request(create: &pb::WatchCreateRequest) -> Result<WatchRequest, String
         prev_kv: create.prev_kv,
         no_put: filters(FilterType::Noput),
         no_delete: filters(FilterType::Nodelete),
-        progress: create.progress_notify,
+        progress_notify: create.progress_notify,
     })
 }

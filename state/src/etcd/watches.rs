@@ -1,4 +1,4 @@
-//! The watches of one stream: polled together, found by id, and dropped while others go on.
+//! The set of watches on one gRPC stream. They are polled together and can be looked up or removed by ID.
 
 use crate::store::WatchItem;
 use crate::watch::Watch;
@@ -10,8 +10,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// An item and the watch that it is of.
-pub(crate) struct Tagged {
+/// A watch item, tagged with the watch that produced it.
+pub(crate) struct TaggedItem {
     pub(crate) id: i64,
     pub(crate) fragment: bool,
     pub(crate) item: WatchItem,
@@ -23,22 +23,22 @@ struct Slot {
     waker: Option<Waker>,
 }
 
-struct Member {
+struct TaggedWatch {
     id: i64,
     fragment: bool,
     slot: Arc<Mutex<Slot>>,
 }
 
-impl Stream for Member {
-    type Item = Tagged;
+impl Stream for TaggedWatch {
+    type Item = TaggedItem;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Tagged>> {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<TaggedItem>> {
         let mut slot = self.slot.lock();
         let Some(watch) = slot.watch.as_mut() else {
             return Poll::Ready(None);
         };
         match watch.poll_next_unpin(context) {
-            Poll::Ready(item) => Poll::Ready(item.map(|item| Tagged {
+            Poll::Ready(item) => Poll::Ready(item.map(|item| TaggedItem {
                 id: self.id,
                 fragment: self.fragment,
                 item,
@@ -51,23 +51,23 @@ impl Stream for Member {
     }
 }
 
-/// The watches.
+/// The watches of one stream.
 #[derive(Default)]
-pub(crate) struct Watches {
+pub(crate) struct WatchSet {
     slots: HashMap<i64, Arc<Mutex<Slot>>>,
-    members: SelectAll<Member>,
+    streams: SelectAll<TaggedWatch>,
     next_id: i64,
 }
 
-impl Watches {
+impl WatchSet {
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// The id that a new watch gets: the client's if it is free, or with 0 the next free one.
-    pub(crate) fn free_id(&mut self, wanted: i64) -> Option<i64> {
-        if wanted != 0 {
-            return (!self.slots.contains_key(&wanted)).then_some(wanted);
+    /// Returns the ID for a new watch: `requested` if it is unused, or the next unused ID if `requested` is 0.
+    pub(crate) fn allocate_id(&mut self, requested: i64) -> Option<i64> {
+        if requested != 0 {
+            return (!self.slots.contains_key(&requested)).then_some(requested);
         }
         while self.slots.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -82,41 +82,42 @@ impl Watches {
             waker: None,
         }));
         self.slots.insert(id, slot.clone());
-        self.members.push(Member { id, fragment, slot });
+        self.streams.push(TaggedWatch { id, fragment, slot });
     }
 
-    /// Drops a watch; false if there is none of this id.
+    /// Removes a watch. Returns false if the ID is unknown.
     pub(crate) fn remove(&mut self, id: i64) -> bool {
         let Some(slot) = self.slots.remove(&id) else {
             return false;
         };
         let mut slot = slot.lock();
         slot.watch = None;
-        // Lets the member be polled once more and so be forgotten.
+        // Wake the stream, so that it ends and `SelectAll` drops it.
         if let Some(waker) = slot.waker.take() {
             waker.wake();
         }
         true
     }
 
-    /// The next item of any watch; none when there is no watch.
-    pub(crate) async fn next(&mut self) -> Option<Tagged> {
-        self.members.next().await
+    /// Returns the next item of any watch, or `None` if there are no watches.
+    pub(crate) async fn next(&mut self) -> Option<TaggedItem> {
+        self.streams.next().await
     }
 
-    /// What a watch has at hand without waiting.
-    pub(crate) fn ready(&self, id: i64) -> Option<WatchItem> {
+    /// Returns the next item of a watch if one is available without waiting.
+    pub(crate) fn try_next(&self, id: i64) -> Option<WatchItem> {
         let slot = self.slots.get(&id)?;
         slot.lock().watch.as_mut()?.next().now_or_never().flatten()
     }
 
-    /// The revision up to which every watch has yielded everything; none if one has not, or if there is none.
+    /// Returns the revision up to which all watches have delivered their events. Returns `None` if any watch has
+    /// pending events, or if there are no watches.
     pub(crate) fn progress(&self) -> Option<i64> {
-        let mut least = None;
+        let mut min_revision = None;
         for slot in self.slots.values() {
             let revision = slot.lock().watch.as_ref()?.progress()?;
-            least = Some(least.map_or(revision, |least: i64| least.min(revision)));
+            min_revision = Some(min_revision.map_or(revision, |min_revision: i64| min_revision.min(revision)));
         }
-        least
+        min_revision
     }
 }

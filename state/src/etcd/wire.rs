@@ -1,11 +1,11 @@
-//! Connections of clients, whatever they come in by: TCP or a unix socket, in the clear or by TLS.
+//! Client transports: TCP or Unix sockets, with or without TLS.
 
-use super::door::Entry;
+use super::door::AccessPolicy;
 use crate::store::Access;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::revocation::{Holder, RevocationList};
+use hanse_runtime::revocation::{RevocationCheck, RevocationList};
 use rustls::pki_types::CertificateDer;
 use std::io;
 use std::path::Path;
@@ -18,82 +18,83 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// For the TLS handshake of a client.
+/// Timeout of a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// TLS handshakes at a time; further clients wait in the kernel.
-const HANDSHAKES: usize = 256;
-/// What a listener waits after a failure, such as too many open files, before it tries again.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of concurrent TLS handshakes. Further clients wait in the kernel's backlog.
+const MAX_CONCURRENT_HANDSHAKES: usize = 256;
+/// Delay before accepting again after an error, such as too many open files.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Where a door takes connections.
+/// A socket that accepts client connections.
 #[derive(Debug)]
-pub enum Listener {
-    /// A port.
+pub enum ListenSocket {
+    /// A TCP socket.
     Tcp(TcpListener),
-    /// A file: open to those who may write to it.
+    /// A Unix socket. Its file permissions control access.
     Unix(UnixListener),
 }
 
-impl From<TcpListener> for Listener {
+impl From<TcpListener> for ListenSocket {
     fn from(listener: TcpListener) -> Self {
         Self::Tcp(listener)
     }
 }
 
-impl From<UnixListener> for Listener {
+impl From<UnixListener> for ListenSocket {
     fn from(listener: UnixListener) -> Self {
         Self::Unix(listener)
     }
 }
 
-/// One connection. Its kind costs a call through a pointer for each read and write, and saves a copy of the whole server for each kind.
-pub(super) trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A client connection. Dynamic dispatch costs an indirect call per read and write, but avoids compiling the server
+/// once per transport.
+pub(super) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Of any kind.
-pub(super) type AnyWire = Box<dyn Wire>;
+/// A connection of any transport.
+pub(super) type BoxedConnection = Box<dyn Connection>;
 
-/// A connection, and what is open to who came in by it; or why nothing is, which he is told.
-pub(super) type Client = (AnyWire, Result<Access, String>);
+/// A connection with its access, or with the reason for denying access, which is returned to the client.
+pub(super) type AcceptedClient = (BoxedConnection, Result<Access, String>);
 
-impl Listener {
-    /// Where it listens, for people.
+impl ListenSocket {
+    /// Returns the local address for display.
     pub fn address(&self) -> String {
         let address = match self {
             Self::Tcp(listener) => listener.local_addr().map(|address| address.to_string()),
             Self::Unix(listener) => listener.local_addr().map(|address| {
-                let path = address.as_pathname().unwrap_or(Path::new("a socket without a name"));
+                let path = address.as_pathname().unwrap_or(Path::new("unnamed socket"));
                 path.display().to_string()
             }),
         };
-        address.unwrap_or_else(|error| format!("an address that is not known ({error})"))
+        address.unwrap_or_else(|error| format!("unknown address ({error})"))
     }
 
-    fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<AnyWire>> {
+    fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<BoxedConnection>> {
         match self {
             Self::Tcp(listener) => listener.poll_accept(context).map(|accepted| {
                 let (stream, _) = accepted?;
                 stream.set_nodelay(true)?;
-                Ok(Box::new(stream) as AnyWire)
+                Ok(Box::new(stream) as BoxedConnection)
             }),
             Self::Unix(listener) => {
                 let accepted = listener.poll_accept(context);
-                accepted.map(|accepted| accepted.map(|(stream, _)| Box::new(stream) as AnyWire))
+                accepted.map(|accepted| accepted.map(|(stream, _)| Box::new(stream) as BoxedConnection))
             }
         }
     }
 }
 
-/// Connections, for ever: a failure to accept one passes or is the operator's to see in the log.
-pub(super) fn accepted(listener: Listener, clock: SharedClock) -> BoxStream<'static, AnyWire> {
+/// Returns an endless stream of accepted connections. Errors are logged and retried.
+pub(super) fn accept_connections(listener: ListenSocket, clock: SharedClock) -> BoxStream<'static, BoxedConnection> {
     futures::stream::unfold((listener, clock), |(listener, clock)| async move {
         loop {
             match std::future::poll_fn(|context| listener.poll_accept(context)).await {
-                Ok(wire) => return Some((wire, (listener, clock))),
+                Ok(conn) => return Some((conn, (listener, clock))),
                 Err(error) => {
-                    tracing::warn!(%error, "a client's connection could not be accepted");
-                    clock.sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "cannot accept client connection");
+                    clock.sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -101,31 +102,32 @@ pub(super) fn accepted(listener: Listener, clock: SharedClock) -> BoxStream<'sta
     .boxed()
 }
 
-/// The connections that finish their handshake, but for those by a revoked certificate; a slow one holds up no other.
-pub(super) fn protected(
-    plain: BoxStream<'static, AnyWire>,
+/// Performs TLS handshakes concurrently, and yields the connections that complete one with a certificate that is not
+/// revoked.
+pub(super) fn accept_tls(
+    plain: BoxStream<'static, BoxedConnection>,
     acceptor: TlsAcceptor,
-    (revoked, entry): (Option<RevocationList>, Entry),
+    (revoked, policy): (Option<RevocationList>, AccessPolicy),
     clock: SharedClock,
-) -> BoxStream<'static, Client> {
-    let handshake = move |wire: AnyWire| {
+) -> BoxStream<'static, AcceptedClient> {
+    let handshake = move |conn: BoxedConnection| {
         let (acceptor, clock) = (acceptor.clone(), Arc::clone(&clock));
-        let (revoked, entry) = (revoked.clone(), entry.clone());
+        let (revoked, policy) = (revoked.clone(), policy.clone());
         async move {
-            let done = timeout(clock.as_ref(), HANDSHAKE_TIMEOUT, acceptor.accept(wire)).await;
+            let done = timeout(clock.as_ref(), HANDSHAKE_TIMEOUT, acceptor.accept(conn)).await;
             match done {
                 Ok(Ok(stream)) => {
                     let certificates = stream.get_ref().1.peer_certificates();
-                    let own = certificates.and_then(<[_]>::first).cloned();
-                    let access = opened(entry, own).await;
-                    Some((admitted(stream, revoked.as_ref())?, access))
+                    let leaf = certificates.and_then(<[_]>::first).cloned();
+                    let access = authorize_client(policy, leaf).await;
+                    Some((enforce_revocation(stream, revoked.as_ref())?, access))
                 }
                 Ok(Err(error)) => {
-                    tracing::debug!(%error, "a client's TLS handshake failed");
+                    tracing::debug!(%error, "client TLS handshake failed");
                     None
                 }
                 Err(elapsed) => {
-                    tracing::debug!(%elapsed, "a client's TLS handshake took too long");
+                    tracing::debug!(%elapsed, "client TLS handshake timed out");
                     None
                 }
             }
@@ -133,66 +135,69 @@ pub(super) fn protected(
     };
     plain
         .map(handshake)
-        .buffer_unordered(HANDSHAKES)
+        .buffer_unordered(MAX_CONCURRENT_HANDSHAKES)
         .filter_map(std::future::ready)
         .boxed()
 }
 
-/// What is open to who shows this certificate.
-async fn opened(entry: Entry, certificate: Option<CertificateDer<'static>>) -> Result<Access, String> {
-    let keeper = match entry {
-        Entry::One(access) => return Ok(access),
-        Entry::ByCertificate(keeper) => keeper,
+/// Returns the access that the policy grants to a client with this certificate.
+async fn authorize_client(
+    policy: AccessPolicy,
+    certificate: Option<CertificateDer<'static>>,
+) -> Result<Access, String> {
+    let authorizer = match policy {
+        AccessPolicy::Fixed(access) => return Ok(access),
+        AccessPolicy::ByCertificate(authorizer) => authorizer,
     };
-    let admitted = match certificate {
-        Some(certificate) => keeper.admit(&certificate).await,
-        None => Err("a certificate is needed".to_owned()),
+    let result = match certificate {
+        Some(certificate) => authorizer.authorize(&certificate).await,
+        None => Err("a client certificate is required".to_owned()),
     };
-    admitted.inspect_err(|fault| tracing::warn!(fault, "a client was refused"))
+    result.inspect_err(|error| tracing::warn!(error, "rejected client"))
 }
 
-fn admitted(stream: TlsStream<AnyWire>, revoked: Option<&RevocationList>) -> Option<AnyWire> {
+fn enforce_revocation(stream: TlsStream<BoxedConnection>, revoked: Option<&RevocationList>) -> Option<BoxedConnection> {
     let Some(list) = revoked else {
         return Some(Box::new(stream));
     };
-    let holder = list.holder(stream.get_ref().1.peer_certificates().unwrap_or_default());
+    let holder = list.check_for(stream.get_ref().1.peer_certificates().unwrap_or_default());
     if holder.is_revoked() {
-        tracing::warn!(%holder, "a client was refused: its certificate was revoked");
+        tracing::warn!(%holder, "rejected client: its certificate is revoked");
         return None;
     }
-    Some(Box::new(Guarded { stream, holder }))
+    Some(Box::new(RevocableStream { stream, holder }))
 }
 
-/// Breaks when the certificate by which it was opened is revoked.
-struct Guarded {
-    stream: TlsStream<AnyWire>,
-    holder: Holder,
+/// A TLS connection that fails as soon as the client's certificate is revoked.
+struct RevocableStream {
+    stream: TlsStream<BoxedConnection>,
+    holder: RevocationCheck,
 }
 
-impl Guarded {
-    fn open(self: Pin<&mut Self>) -> io::Result<Pin<&mut TlsStream<AnyWire>>> {
-        let own = self.get_mut();
-        if own.holder.is_revoked() {
-            let holder = &own.holder;
-            tracing::warn!(%holder, "a client's connection is cut: its certificate was revoked");
+impl RevocableStream {
+    fn checked_stream(self: Pin<&mut Self>) -> io::Result<Pin<&mut TlsStream<BoxedConnection>>> {
+        let this = self.get_mut();
+        if this.holder.is_revoked() {
+            let holder = &this.holder;
+            tracing::warn!(%holder, "closing client connection: its certificate was revoked");
             return Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 "the client's certificate was revoked",
             ));
         }
-        Ok(Pin::new(&mut own.stream))
+        Ok(Pin::new(&mut this.stream))
     }
 }
 
-impl AsyncRead for Guarded {
+impl AsyncRead for RevocableStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.open()?.poll_read(cx, buf)
+        self.checked_stream()?.poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Guarded {
+impl AsyncWrite for RevocableStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.open()?.poll_write(cx, buf)
+        self.checked_stream()?.poll_write(cx, buf)
     }
 
     fn poll_write_vectored(
@@ -200,7 +205,7 @@ impl AsyncWrite for Guarded {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.open()?.poll_write_vectored(cx, bufs)
+        self.checked_stream()?.poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {

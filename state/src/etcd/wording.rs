@@ -1,10 +1,10 @@
-//! What the gRPC library refuses by itself, with the code and in the words that etcd's has for it: clients tell by those what to do.
+//! Translates errors that tonic generates into the codes and messages that etcd returns, because clients match on them.
 
 use crate::error::StoreError;
 use tonic::{Code, Status};
 
-/// The same refusal as etcd's clients know it; none if it is no refusal of the library, or etcd's has the same.
-pub(super) fn as_etcd_says(status: &Status) -> Option<Status> {
+/// Returns etcd's equivalent of an error that tonic generated, or `None` if no translation is needed.
+pub(super) fn to_etcd_status(status: &Status) -> Option<Status> {
     match status.code() {
         Code::OutOfRange => {
             let sizes = status
@@ -14,7 +14,7 @@ pub(super) fn as_etcd_says(status: &Status) -> Option<Status> {
             let text = format!("grpc: received message larger than max ({found} vs. {limit})");
             Some(Status::resource_exhausted(text))
         }
-        // Nothing but transactions can be so deep.
+        // Only nested transactions can reach the recursion limit.
         Code::Internal if status.message().contains("recursion limit reached") => Some(StoreError::TooManyOps.status()),
         _ => None,
     }
@@ -25,14 +25,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_of_other_makers_stay_as_they_are() {
+    fn other_errors_are_not_translated() {
         for status in [
-            StoreError::Compacted { floor: 1 }.status(),
+            StoreError::Compacted { compact_revision: 1 }.status(),
             StoreError::LeaseTtlTooLarge.status(),
             Status::internal("hanse: x"),
             Status::cancelled("the client is gone"),
         ] {
-            assert!(as_etcd_says(&status).is_none(), "{status}");
+            assert!(to_etcd_status(&status).is_none(), "{status}");
         }
     }
 }

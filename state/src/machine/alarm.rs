@@ -1,29 +1,28 @@
-//! Alarms of a key space: part of the replicated state, so that every member refuses the same writes from the same log
-//! entry on.
+//! Alarms of a key space. They are replicated state, so all members start rejecting writes at the same log entry.
 //!
-//! As with etcd: no space left refuses what grows and lets reads, deletions and compactions go on, so that space can be
-//! made; a corrupt member refuses every change that a client asks for.
+//! As in etcd, NOSPACE rejects writes that add data, but allows reads, deletes and compactions so that space can be
+//! freed. CORRUPT rejects all client writes.
 
 use crate::error::StoreError;
 use crate::machine::index::stored_bytes;
 use crate::machine::record::Alarm;
 use crate::machine::space::Space;
-use crate::machine::{Machine, growth, restore};
+use crate::machine::{Machine, max_growth, restore};
 use crate::pb::command::{SetAlarm, command::Op};
 use crate::pb::{self, AlarmType};
 use crate::store::{Access, SpaceUsage};
 
-/// Alarms of one space: two for each member of the largest group that makes sense.
+/// Maximum number of alarms per key space: two for each member of the largest practical group.
 const MAX_ALARMS: usize = 64;
 
-/// Whether a client asks for a change, and whether for one that grows.
-fn asks(op: &Op) -> (bool, bool) {
+/// Returns whether `op` is a client write, and whether it may add data.
+fn classify(op: &Op) -> (bool, bool) {
     match op {
-        Op::Txn(txn) => (true, growth(txn) > 0),
+        Op::Txn(txn) => (true, max_growth(txn) > 0),
         Op::AuditedTxn(_) => (true, true),
         Op::LeaseGrant(_) => (true, true),
         Op::Compact(_) | Op::LeaseRevoke(_) => (true, false),
-        Op::RestoreSpace(restore) => (true, !restore::ends(restore)),
+        Op::RestoreSpace(restore) => (true, !restore::is_last_step(restore)),
         Op::LeaseKeepAlive(_)
         | Op::ExpireLeases(_)
         | Op::ExtendLeases(_)
@@ -35,20 +34,20 @@ fn asks(op: &Op) -> (bool, bool) {
     }
 }
 
-/// Whether a command may take more room than there was before.
-pub fn grows(op: &Op) -> bool {
-    asks(op).1
+/// Returns true if a command may increase storage usage.
+pub fn may_grow(op: &Op) -> bool {
+    classify(op).1
 }
 
-/// Whether an alarm forbids what a client asks for.
+/// Rejects `op` if an active alarm forbids it.
 pub(crate) fn check(space: &Space, op: &Op) -> Result<(), StoreError> {
     let alarms = space.alarms.lock();
     if alarms.is_empty() {
         return Ok(());
     }
     let raised = |kind: AlarmType| alarms.iter().any(|alarm| alarm.kind == i32::from(kind));
-    let (changes, grows) = asks(op);
-    if changes && raised(AlarmType::Corrupt) {
+    let (is_write, grows) = classify(op);
+    if is_write && raised(AlarmType::Corrupt) {
         return Err(StoreError::CorruptAlarm);
     }
     if grows && raised(AlarmType::Nospace) {
@@ -57,14 +56,14 @@ pub(crate) fn check(space: &Space, op: &Op) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Does a change of alarms; false if nothing changed.
+/// Raises or disarms alarms. Returns false if nothing changed.
 pub(crate) fn set(space: &Space, change: &SetAlarm) -> Result<bool, StoreError> {
     let mut alarms = space.alarms.lock();
     let SetAlarm { member, kind, raised } = *change;
     if !raised {
         let before = alarms.len();
-        let every = kind == i32::from(AlarmType::None);
-        alarms.retain(|alarm| alarm.member != member || !(every || alarm.kind == kind));
+        let all_kinds = kind == i32::from(AlarmType::None);
+        alarms.retain(|alarm| alarm.member != member || !(all_kinds || alarm.kind == kind));
         return Ok(alarms.len() != before);
     }
     if alarms.len() >= MAX_ALARMS {
@@ -73,26 +72,34 @@ pub(crate) fn set(space: &Space, change: &SetAlarm) -> Result<bool, StoreError> 
     Ok(alarms.insert(Alarm { member, kind }))
 }
 
-/// Bytes that a put adds at most.
+/// Returns the maximum number of bytes that a put adds.
 pub(crate) fn put_bytes(put: &pb::PutRequest) -> u64 {
     stored_bytes(put.key.len(), put.value.len())
 }
 
 impl Machine {
-    /// The space's alarms, by member.
+    /// Returns the active alarms of the key space, ordered by member.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible.
     pub fn alarms(&self, access: &Access) -> Result<Vec<pb::AlarmMember>, StoreError> {
-        let space = self.space_of(access)?;
+        let space = self.resolve_space(access)?;
         let alarms = space.alarms.lock();
-        let of = |alarm: &Alarm| pb::AlarmMember {
+        let to_proto = |alarm: &Alarm| pb::AlarmMember {
             member_id: alarm.member,
             alarm: alarm.kind,
         };
-        Ok(alarms.iter().map(of).collect())
+        Ok(alarms.iter().map(to_proto).collect())
     }
 
-    /// How much the space holds here. Cheap.
+    /// Returns the storage usage of the key space on this member. This is cheap.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible.
     pub fn usage(&self, access: &Access) -> Result<SpaceUsage, StoreError> {
-        Ok(self.space_of(access)?.usage())
+        Ok(self.resolve_space(access)?.usage())
     }
 }
 
@@ -113,7 +120,7 @@ mod tests {
         )
     }
 
-    fn lower(space: &Space, member: u64, kind: AlarmType) -> bool {
+    fn disarm(space: &Space, member: u64, kind: AlarmType) -> bool {
         let kind = kind.into();
         set(
             space,
@@ -135,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn without_space_what_grows_is_refused_and_nothing_else() {
+    fn nospace_alarm_rejects_only_growth() {
         use crate::pb::request_op::Request;
-        let space = Space::new(KeySpace::Registry, Space::fresh_record());
+        let space = Space::new(KeySpace::Registry, Space::default_record());
         let put = txn(Request::RequestPut(pb::PutRequest::default()));
         let nested = txn(Request::RequestTxn(pb::TxnRequest {
             failure: vec![pb::RequestOp {
@@ -158,14 +165,14 @@ mod tests {
         assert!(all[3..].iter().all(|op| check(&space, op).is_ok()));
         assert_eq!(raise(&space, 2, AlarmType::Corrupt), Ok(true));
         assert!(all.iter().all(|op| check(&space, op) == Err(StoreError::CorruptAlarm)));
-        assert!(!lower(&space, 1, AlarmType::Corrupt), "the other member's alarm");
-        assert!(lower(&space, 2, AlarmType::None) && lower(&space, 1, AlarmType::Nospace));
+        assert!(!disarm(&space, 1, AlarmType::Corrupt), "the other member's alarm");
+        assert!(disarm(&space, 2, AlarmType::None) && disarm(&space, 1, AlarmType::Nospace));
         assert!(all.iter().all(|op| check(&space, op).is_ok()));
     }
 
     #[test]
     fn alarms_are_bounded() {
-        let space = Space::new(KeySpace::Registry, Space::fresh_record());
+        let space = Space::new(KeySpace::Registry, Space::default_record());
         for member in 0..MAX_ALARMS as u64 {
             assert_eq!(raise(&space, member, AlarmType::Nospace), Ok(true));
         }

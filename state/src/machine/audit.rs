@@ -1,6 +1,7 @@
-//! Bounds of audited transactions. How events are chained is said in [`hanse_api::audit`]; where, in
-//! [`crate::machine::txn`]: when the command is applied, because only there the order is known, and so that writers need
-//! not agree on an end of the chain before.
+//! Size limits of audited transactions.
+//!
+//! `hanse_api::audit` defines the hash chain. [`crate::machine::txn`] appends events to it when a command is applied.
+//! Only then is their order known, and writers do not have to agree on the chain head in advance.
 
 use crate::error::StoreError;
 use crate::keys::KeySpace;
@@ -9,19 +10,24 @@ use crate::pb;
 use crate::pb::command::AuditedTxn;
 use prost::Message as _;
 
-/// Events of one transaction.
+/// Maximum number of audit events per transaction.
 pub const MAX_EVENTS: usize = 64;
-/// Bytes of one event.
+/// Maximum size of one audit event in bytes.
 pub const MAX_EVENT_BYTES: usize = 16 * 1024;
 
-/// Checks and puts together an audited transaction, before it is proposed.
+/// Builds and validates an audited transaction before it is proposed.
+///
+/// # Errors
+///
+/// Returns an error if the transaction is invalid or the events exceed the limits.
 pub fn check_audited(txn: pb::TxnRequest, events: Vec<String>) -> Result<AuditedTxn, StoreError> {
     let audited = AuditedTxn { txn: Some(txn), events };
     check(&KeySpace::Registry, &audited)?;
     Ok(audited)
 }
 
-/// Refuses what is too large, or not of the registry: tenants' writes are audited by their own API servers.
+/// Rejects audited transactions that are too large or outside the registry. Tenants' writes are audited by their own
+/// API servers.
 pub(crate) fn check(space: &KeySpace, audited: &AuditedTxn) -> Result<(), StoreError> {
     if *space != KeySpace::Registry {
         return Err(StoreError::InvalidTenant(space.tenant().to_owned()));

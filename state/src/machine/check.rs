@@ -1,4 +1,4 @@
-//! What is wrong with a request, whatever the state: etcd's checks, in etcd's order.
+//! Stateless request validation. The checks and their order match etcd's.
 
 use super::{MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS};
 use crate::error::StoreError;
@@ -9,7 +9,11 @@ use bytes::Bytes;
 use prost::Message;
 use std::collections::HashSet;
 
-/// Checks a range request.
+/// Validates a range request.
+///
+/// # Errors
+///
+/// Returns an error if the key is empty or a sort option is unknown.
 pub fn check_range(req: &pb::RangeRequest) -> Result<(), StoreError> {
     if req.key.is_empty() {
         return Err(StoreError::EmptyKey);
@@ -22,7 +26,11 @@ pub fn check_range(req: &pb::RangeRequest) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Checks a put request.
+/// Validates a put request.
+///
+/// # Errors
+///
+/// Returns an error if the key is empty, or a value or lease is given together with its `ignore_*` flag.
 pub fn check_put(req: &pb::PutRequest) -> Result<(), StoreError> {
     if req.key.is_empty() {
         return Err(StoreError::EmptyKey);
@@ -36,7 +44,11 @@ pub fn check_put(req: &pb::PutRequest) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Checks a delete request.
+/// Validates a delete request.
+///
+/// # Errors
+///
+/// Returns an error if the key is empty.
 pub fn check_delete(req: &pb::DeleteRangeRequest) -> Result<(), StoreError> {
     if req.key.is_empty() {
         Err(StoreError::EmptyKey)
@@ -45,18 +57,22 @@ pub fn check_delete(req: &pb::DeleteRangeRequest) -> Result<(), StoreError> {
     }
 }
 
-/// Checks a transaction.
+/// Validates a transaction.
+///
+/// # Errors
+///
+/// Returns an error if it is too large, has too many operations or an invalid one, or modifies a key twice.
 pub fn check_txn(req: &pb::TxnRequest) -> Result<(), StoreError> {
     if req.encoded_len() > MAX_REQUEST_BYTES {
         return Err(StoreError::TooLarge);
     }
     check_ops(req, MAX_TXN_OPS, MAX_TXN_DEPTH)?;
-    changed_keys(&req.success)?;
-    changed_keys(&req.failure)?;
+    write_set(&req.success)?;
+    write_set(&req.failure)?;
     Ok(())
 }
 
-/// Whether a transaction can change nothing, whichever way its compares turn out.
+/// Returns true if neither branch of the transaction writes.
 pub fn is_read_only(req: &pb::TxnRequest) -> bool {
     let reads = |op: &pb::RequestOp| match &op.request {
         Some(Request::RequestRange(_)) | None => true,
@@ -66,27 +82,27 @@ pub fn is_read_only(req: &pb::TxnRequest) -> bool {
     req.success.iter().chain(&req.failure).all(reads)
 }
 
-/// Whether a transaction only reads, and may do that from what this member has applied: each of its ranges says so. As in etcd, one
-/// with another one in it may not.
+/// Returns true if all operations of the transaction are serializable range requests. As in etcd, a nested transaction
+/// is never serializable.
 pub fn is_serializable(req: &pb::TxnRequest) -> bool {
     let local = |op: &pb::RequestOp| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable);
     req.success.iter().chain(&req.failure).all(local)
 }
 
-/// Bytes that a transaction adds at most, whichever way its compares turn out; 0 only if it has no put at all.
-pub fn growth(req: &pb::TxnRequest) -> u64 {
-    let of = |op: &pb::RequestOp| match &op.request {
+/// Returns the maximum number of bytes that either branch of the transaction adds. It is 0 only if there is no put.
+pub fn max_growth(req: &pb::TxnRequest) -> u64 {
+    let op_growth = |op: &pb::RequestOp| match &op.request {
         Some(Request::RequestPut(put)) => put_bytes(put),
-        Some(Request::RequestTxn(txn)) => growth(txn),
+        Some(Request::RequestTxn(txn)) => max_growth(txn),
         Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
     };
-    let branch = |ops: &[pb::RequestOp]| ops.iter().map(of).sum::<u64>();
+    let branch = |ops: &[pb::RequestOp]| ops.iter().map(op_growth).sum::<u64>();
     branch(&req.success).max(branch(&req.failure))
 }
 
-fn check_ops(req: &pb::TxnRequest, left: usize, deeper: usize) -> Result<(), StoreError> {
-    let most = req.compare.len().max(req.success.len()).max(req.failure.len());
-    let left = left.checked_sub(most).ok_or(StoreError::TooManyOps)?;
+fn check_ops(req: &pb::TxnRequest, remaining_ops: usize, remaining_depth: usize) -> Result<(), StoreError> {
+    let op_count = req.compare.len().max(req.success.len()).max(req.failure.len());
+    let remaining_ops = remaining_ops.checked_sub(op_count).ok_or(StoreError::TooManyOps)?;
     if req.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(StoreError::EmptyKey);
     }
@@ -95,9 +111,9 @@ fn check_ops(req: &pb::TxnRequest, left: usize, deeper: usize) -> Result<(), Sto
             Some(Request::RequestRange(range)) => check_range(range)?,
             Some(Request::RequestPut(put)) => check_put(put)?,
             Some(Request::RequestDeleteRange(delete)) => check_delete(delete)?,
-            Some(Request::RequestTxn(_)) if deeper == 0 => return Err(StoreError::TooManyOps),
-            Some(Request::RequestTxn(txn)) => check_ops(txn, left, deeper - 1)?,
-            // etcd answers so to an operation without content.
+            Some(Request::RequestTxn(_)) if remaining_depth == 0 => return Err(StoreError::TooManyOps),
+            Some(Request::RequestTxn(txn)) => check_ops(txn, remaining_ops, remaining_depth - 1)?,
+            // etcd returns this error for an empty operation.
             None => return Err(StoreError::KeyNotFound),
         }
     }
@@ -105,12 +121,12 @@ fn check_ops(req: &pb::TxnRequest, left: usize, deeper: usize) -> Result<(), Sto
 }
 
 #[derive(Default)]
-struct Changed {
+struct WriteSet {
     puts: HashSet<Bytes>,
     deletes: Vec<KeyRange>,
 }
 
-impl Changed {
+impl WriteSet {
     fn put(&mut self, key: &Bytes) -> Result<(), StoreError> {
         if self.deleted(key) || !self.puts.insert(key.clone()) {
             return Err(StoreError::DuplicateKey);
@@ -123,10 +139,10 @@ impl Changed {
     }
 }
 
-/// Refuses a list of operations that puts a key twice or puts and deletes it. The branches of one nested transaction
-/// may do what excludes each other, because only one of them runs.
-fn changed_keys(ops: &[pb::RequestOp]) -> Result<Changed, StoreError> {
-    let mut all = Changed::default();
+/// Rejects operations that put a key twice, or both put and delete it. The two branches of a nested transaction may
+/// conflict with each other, because only one of them runs.
+fn write_set(ops: &[pb::RequestOp]) -> Result<WriteSet, StoreError> {
+    let mut all = WriteSet::default();
     for op in ops {
         if let Some(Request::RequestDeleteRange(delete)) = &op.request {
             all.deletes.push(KeyRange::new(&delete.key, &delete.range_end));
@@ -136,8 +152,8 @@ fn changed_keys(ops: &[pb::RequestOp]) -> Result<Changed, StoreError> {
         let Some(Request::RequestTxn(txn)) = &op.request else {
             continue;
         };
-        let then = changed_keys(&txn.success)?;
-        let otherwise = changed_keys(&txn.failure)?;
+        let then = write_set(&txn.success)?;
+        let otherwise = write_set(&txn.failure)?;
         for key in &then.puts {
             all.put(key)?;
         }
@@ -200,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_changes_twice() {
+    fn duplicate_keys_are_rejected() {
         assert_eq!(check(vec![put("a"), put("b")]), Ok(()));
         assert_eq!(check(vec![put("a"), put("a")]), Err(StoreError::DuplicateKey));
         assert_eq!(check(vec![put("b"), delete("a", "c")]), Err(StoreError::DuplicateKey));
@@ -216,10 +232,10 @@ mod tests {
         );
     }
 
-    /// What a log holds and cannot read again stops every member, at each start anew.
+    /// A logged command that cannot be decoded would stop every member, again at every restart.
     #[test]
-    fn whatever_is_taken_in_can_be_read_again_from_the_log() {
-        let within = |depth: usize| {
+    fn deepest_valid_txn_can_be_decoded_from_the_log() {
+        let nested_txn = |depth: usize| {
             let innermost = vec![put("a"), delete("b", "c")];
             let success = (0..depth).fold(innermost, |inner, _| vec![nested(inner, vec![])]);
             pb::TxnRequest {
@@ -227,9 +243,9 @@ mod tests {
                 ..Default::default()
             }
         };
-        let txn = within(MAX_TXN_DEPTH);
+        let txn = nested_txn(MAX_TXN_DEPTH);
         assert_eq!(check_txn(&txn), Ok(()));
-        assert_eq!(check_txn(&within(MAX_TXN_DEPTH + 1)), Err(StoreError::TooManyOps));
+        assert_eq!(check_txn(&nested_txn(MAX_TXN_DEPTH + 1)), Err(StoreError::TooManyOps));
         let audited = command::AuditedTxn {
             txn: Some(txn.clone()),
             events: vec!["{}".to_owned()],

@@ -1,4 +1,4 @@
-//! Reads that may block, a few at a time, whoever asks for them and whether or not anybody comes for the result.
+//! A bounded pool for blocking reads. Reads make progress even if their results are never polled.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -7,29 +7,31 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Reads at a time.
-const HANDS: usize = 16;
+/// Maximum number of concurrent reads.
+const MAX_WORKERS: usize = 16;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Those who do the reads: threads of the runtime, for as long as there is something to do.
+/// Runs reads on tokio's blocking threads. A worker exits when the queue is empty.
 #[derive(Default)]
-pub(crate) struct Crew(Mutex<Jobs>);
+pub(crate) struct ReadPool(Mutex<PoolState>);
 
 #[derive(Default)]
-struct Jobs {
-    waiting: VecDeque<Job>,
-    busy: usize,
+struct PoolState {
+    queue: VecDeque<Job>,
+    workers: usize,
 }
 
-impl fmt::Debug for Crew {
+impl fmt::Debug for ReadPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Crew").field("busy", &self.0.lock().busy).finish()
+        f.debug_struct("ReadPool")
+            .field("busy", &self.0.lock().workers)
+            .finish()
     }
 }
 
-impl Crew {
-    /// Does `read` when its turn has come, unless nobody waits for it any more. Each waits for those before it.
+impl ReadPool {
+    /// Queues `read` in FIFO order. It is skipped if the receiver has been dropped by the time it would start.
     pub(crate) fn run<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce() -> T + Send + 'static,
@@ -37,33 +39,33 @@ impl Crew {
         let (sender, result) = oneshot::channel();
         let job = move || {
             if !sender.is_closed() {
-                // Whoever went away meanwhile wants it no more.
+                // The receiver may have been dropped during the read.
                 sender.send(read()).ok();
             }
         };
         let mut jobs = self.0.lock();
-        jobs.waiting.push_back(Box::new(job));
-        if jobs.busy < HANDS {
-            jobs.busy += 1;
-            let crew = Arc::clone(self);
-            tokio::task::spawn_blocking(move || crew.work());
+        jobs.queue.push_back(Box::new(job));
+        if jobs.workers < MAX_WORKERS {
+            jobs.workers += 1;
+            let pool = Arc::clone(self);
+            tokio::task::spawn_blocking(move || pool.work());
         }
         result
     }
 
     fn work(&self) {
-        while let Some(job) = self.next() {
+        while let Some(job) = self.next_job() {
             if catch_unwind(AssertUnwindSafe(job)).is_err() {
                 tracing::error!("a read of past events panicked");
             }
         }
     }
 
-    /// None: there is nothing to do, and who asked has left.
-    fn next(&self) -> Option<Job> {
+    /// Returns the next job. If there is none, unregisters the calling worker, which must then exit.
+    fn next_job(&self) -> Option<Job> {
         let mut jobs = self.0.lock();
-        let job = jobs.waiting.pop_front();
-        jobs.busy -= usize::from(job.is_none());
+        let job = jobs.queue.pop_front();
+        jobs.workers -= usize::from(job.is_none());
         job
     }
 }
@@ -74,33 +76,33 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[tokio::test]
-    async fn all_reads_are_done_and_never_too_many_at_a_time() {
-        let (crew, now, most) = (
-            Arc::<Crew>::default(),
+    async fn all_reads_complete_within_the_concurrency_limit() {
+        let (pool, active, peak) = (
+            Arc::<ReadPool>::default(),
             Arc::<AtomicUsize>::default(),
             Arc::<AtomicUsize>::default(),
         );
         let read = |number: usize| {
-            let (now, most) = (Arc::clone(&now), Arc::clone(&most));
-            crew.run(move || {
-                most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            let (active, peak) = (Arc::clone(&active), Arc::clone(&peak));
+            pool.run(move || {
+                peak.fetch_max(active.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 std::thread::yield_now();
-                now.fetch_sub(1, Ordering::SeqCst);
+                active.fetch_sub(1, Ordering::SeqCst);
                 assert_ne!(number, 7, "one fails");
                 number
             })
         };
         let results: Vec<_> = (0..500).map(read).collect();
         for (number, result) in results.into_iter().enumerate() {
-            // Nobody comes for some.
+            // Drop some of the receivers.
             if number % 3 == 0 {
                 drop(result);
             } else {
                 assert_eq!(result.await.ok(), (number != 7).then_some(number));
             }
         }
-        let most = most.load(Ordering::SeqCst);
-        assert!((1..=HANDS).contains(&most), "{most} at a time");
-        assert_eq!(crew.run(|| 1).await, Ok(1));
+        let peak = peak.load(Ordering::SeqCst);
+        assert!((1..=MAX_WORKERS).contains(&peak), "{peak} at a time");
+        assert_eq!(pool.run(|| 1).await, Ok(1));
     }
 }

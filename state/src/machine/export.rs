@@ -1,4 +1,4 @@
-//! Everything that a space holds, in the order of its revisions: for snapshots that leave this store.
+//! Exports the contents of a key space in revision order, for snapshots in etcd's format.
 
 use crate::engine::{Cf, Reader};
 use crate::error::StoreError;
@@ -10,59 +10,67 @@ use crate::pb;
 use crate::store::Access;
 use bytes::Bytes;
 
-/// One thing that a space holds.
+/// An item of an export.
 #[derive(Debug)]
-pub enum Item {
-    /// How far the rest goes; comes first.
+pub enum ExportItem {
+    /// The revisions that the export covers. Always the first item.
     Head {
-        /// Revision that everything is of.
+        /// Revision of the export.
         revision: i64,
-        /// Oldest readable revision; -1 before the first compaction.
-        floor: i64,
+        /// Oldest readable revision, or -1 before the first compaction.
+        compact_revision: i64,
     },
-    /// A change that can still be read, in ascending order of revision and place.
+    /// A change that has not been compacted. Changes are ordered by revision and sub-revision.
     Change {
-        /// Its place among the changes of its revision.
+        /// Sub-revision: the position among the changes of its revision.
         sub: u32,
-        /// The key as it became; without a value, of a deletion only key and `mod_revision`.
+        /// The key after the change. For a deletion, only `key` and `mod_revision` are set.
         kv: pb::KeyValue,
-        /// Whether it was deleted.
+        /// True if the key was deleted.
         deleted: bool,
     },
-    /// A lease; after the changes.
+    /// A lease. Leases follow the changes.
     Lease {
-        /// Its id.
+        /// Lease ID.
         id: i64,
-        /// Its whole time to live in seconds.
+        /// Granted TTL in seconds.
         ttl: i64,
     },
 }
 
-/// Takes one item after the other.
-pub type Emit<'a> = dyn FnMut(Item) -> Result<(), StoreError> + 'a;
+/// Callback that receives the items of an export.
+pub type Emit<'a> = dyn FnMut(ExportItem) -> Result<(), StoreError> + 'a;
 
 impl Machine {
-    /// Hands out all that the space holds now. Later writes and compactions change nothing of it. Reads everything, one value
-    /// at a time; in memory are only the keys that were last changed before the floor.
+    /// Passes the current contents of the key space to `emit`, unaffected by concurrent writes and compactions. Values
+    /// are read one at a time. Only the keys last modified before the compact revision are buffered.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible, the engine cannot be read, or `emit` fails.
     pub fn export(&self, access: &Access, emit: &mut Emit<'_>) -> Result<(), StoreError> {
-        let space = self.space_of(access)?;
-        let (revision, floor, view) = loop {
-            let _gate = self.shared.gate.read();
-            let mark = space.opened()?;
-            // In this order: what is published is in the view, and what was pruned from the view is below the floor.
+        let space = self.resolve_space(access)?;
+        let (revision, compact_revision, view) = loop {
+            let _guard = self.shared.install_lock.read();
+            let generation = space.begin_read()?;
+            // The order matters: the snapshot contains every published revision, and anything pruned from it is below
+            // the compact revision.
             let revision = self.shared.revision();
             let view = self.shared.engine.snapshot();
-            let floor = space.floor();
-            space.still_open(mark)?;
-            if floor <= revision {
-                break (revision, floor, view);
+            let compact_revision = space.compact_revision();
+            space.validate_read(generation)?;
+            if compact_revision <= revision {
+                break (revision, compact_revision, view);
             }
         };
         let view = view.as_ref();
-        emit(Item::Head { revision, floor })?;
-        old_versions(view, &space, floor, emit)?;
-        changes(view, &space, floor.max(0), revision, emit)?;
-        leases(view, &space, emit)
+        emit(ExportItem::Head {
+            revision,
+            compact_revision,
+        })?;
+        export_base_versions(view, &space, compact_revision, emit)?;
+        export_changes(view, &space, compact_revision.max(0), revision, emit)?;
+        export_leases(view, &space, emit)
     }
 }
 
@@ -77,30 +85,36 @@ fn load(view: &dyn Reader, space: &Space, key: Bytes, revision: i64) -> Result<p
     Ok(record::key_value(key, &version, record::version_value(&raw)?))
 }
 
-/// What was present just before the floor: its events are gone, so it is gathered by key and put in order.
-fn old_versions(view: &dyn Reader, space: &Space, floor: i64, emit: &mut Emit<'_>) -> Result<(), StoreError> {
-    let mut present: Vec<(i64, Bytes)> = Vec::new();
-    let mut cursor = view.sweep(Cf::Key, &space.prefix, &keys::prefix_end(&space.prefix))?;
-    let mut decided: Option<Bytes> = None;
+/// Emits the versions that were live just before the compact revision. Their events have been pruned, so they are
+/// collected by key and then sorted.
+fn export_base_versions(
+    view: &dyn Reader,
+    space: &Space,
+    compact_revision: i64,
+    emit: &mut Emit<'_>,
+) -> Result<(), StoreError> {
+    let mut live: Vec<(i64, Bytes)> = Vec::new();
+    let mut cursor = view.bulk_cursor(Cf::Key, &space.prefix, &keys::prefix_end(&space.prefix))?;
+    let mut last_key: Option<Bytes> = None;
     while let Some((raw_key, value)) = cursor.current() {
         let split = raw_key.get(space.prefix.len()..).and_then(keys::split_version_key);
         let (key, modified) = split.ok_or_else(|| StoreError::Corrupt("a version has a malformed key".to_owned()))?;
-        // Newest first: the first below the floor is the one that counts.
-        if modified < floor && decided.as_ref() != Some(&key) {
+        // Versions sort newest first, so the first one below the compact revision is the live one.
+        if modified < compact_revision && last_key.as_ref() != Some(&key) {
             if !record::decode_version(value, modified)?.is_tombstone() {
-                present.push((modified, key.clone()));
+                live.push((modified, key.clone()));
             }
-            decided = Some(key);
+            last_key = Some(key);
         }
         cursor.advance()?;
     }
-    present.sort();
+    live.sort();
     let (mut last, mut sub) = (0, 0);
-    for (revision, key) in present {
+    for (revision, key) in live {
         sub = if revision == last { sub + 1 } else { 0 };
         last = revision;
         let kv = load(view, space, key, revision)?;
-        emit(Item::Change {
+        emit(ExportItem::Change {
             sub,
             kv,
             deleted: false,
@@ -109,9 +123,15 @@ fn old_versions(view: &dyn Reader, space: &Space, floor: i64, emit: &mut Emit<'_
     Ok(())
 }
 
-fn changes(view: &dyn Reader, space: &Space, from: i64, upto: i64, emit: &mut Emit<'_>) -> Result<(), StoreError> {
+fn export_changes(
+    view: &dyn Reader,
+    space: &Space,
+    from: i64,
+    up_to: i64,
+    emit: &mut Emit<'_>,
+) -> Result<(), StoreError> {
     let start = keys::event_key(&space.prefix, from, 0);
-    let end = keys::event_key(&space.prefix, upto + 1, 0);
+    let end = keys::event_key(&space.prefix, up_to + 1, 0);
     let mut cursor = view.cursor(Cf::Rev, &start, &end)?;
     while let Some((key, value)) = cursor.current() {
         let split = key.get(space.prefix.len()..).and_then(keys::split_event_key);
@@ -127,19 +147,19 @@ fn changes(view: &dyn Reader, space: &Space, from: i64, upto: i64, emit: &mut Em
         } else {
             load(view, space, key, revision)?
         };
-        emit(Item::Change { sub, kv, deleted })?;
+        emit(ExportItem::Change { sub, kv, deleted })?;
         cursor.advance()?;
     }
     Ok(())
 }
 
-fn leases(view: &dyn Reader, space: &Space, emit: &mut Emit<'_>) -> Result<(), StoreError> {
+fn export_leases(view: &dyn Reader, space: &Space, emit: &mut Emit<'_>) -> Result<(), StoreError> {
     let mut cursor = view.cursor(Cf::Lease, &space.prefix, &keys::prefix_end(&space.prefix))?;
     while let Some((key, value)) = cursor.current() {
         let id = key.get(space.prefix.len()..).and_then(keys::split_lease_key);
         let id = id.ok_or_else(|| StoreError::Corrupt("a lease has a malformed key".to_owned()))?;
         let LeaseRecord { ttl, .. } = LeaseRecord::decode(value)?;
-        emit(Item::Lease { id, ttl })?;
+        emit(ExportItem::Lease { id, ttl })?;
         cursor.advance()?;
     }
     Ok(())

@@ -1,21 +1,21 @@
-//! A checksum over all that can still be read or watched, on which members must agree.
+//! Hashes of a key space's contents, used to check that members are consistent.
 
 use crate::error::StoreError;
-use crate::machine::index::{KeyRange, Version, kept};
+use crate::machine::index::{KeyRange, Version, retained};
 use crate::machine::view::View;
 use crate::machine::{Machine, read, space::Space};
 use crate::pb;
 use crate::store::{Access, SpaceHash};
 use bytes::Bytes;
 
-/// FNV-1a: stable over versions and machines, and no secret depends on it.
+/// The FNV-1a hash. It is stable across versions and platforms, and is not used for security.
 pub(crate) struct Fnv(u64);
 
-const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
 impl Fnv {
     pub(crate) const fn new() -> Self {
-        Self(OFFSET)
+        Self(FNV_OFFSET_BASIS)
     }
 
     pub(crate) const fn value(&self) -> u64 {
@@ -28,78 +28,94 @@ impl Fnv {
         }
     }
 
-    fn number(&mut self, number: i64) {
+    fn add_i64(&mut self, number: i64) {
         self.add(&number.to_be_bytes());
     }
 
-    /// Adds one version of a key. The sum of a space takes its keys in ascending order.
-    pub(crate) fn version(&mut self, key: &[u8], version: &Version, value: &[u8]) {
-        self.number(i64::try_from(key.len()).unwrap_or(i64::MAX));
+    /// Hashes one version of a key. Keys must be added in ascending order.
+    pub(crate) fn add_version(&mut self, key: &[u8], version: &Version, value: &[u8]) {
+        self.add_i64(i64::try_from(key.len()).unwrap_or(i64::MAX));
         self.add(key);
         for number in [version.modified, version.created, version.version, version.lease] {
-            self.number(number);
+            self.add_i64(number);
         }
         self.add(value);
     }
 }
 
-/// How often a sum starts over because what it read was compacted meanwhile.
-const TRIES: usize = 8;
+/// Maximum number of attempts when concurrent compactions invalidate the read.
+const MAX_ATTEMPTS: usize = 8;
 
 impl Machine {
-    /// The checksum of a space. Reads everything in it.
+    /// Hashes all versions that can still be read or watched. This reads the whole key space.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible or is compacted during the computation.
     pub fn hash(&self, access: &Access) -> Result<SpaceHash, StoreError> {
-        let space = self.space_of(access)?;
-        let _gate = self.shared.gate.read();
-        let floor = space.floor();
+        let space = self.resolve_space(access)?;
+        let _guard = self.shared.install_lock.read();
+        let compact_revision = space.compact_revision();
         let revision = self.revision();
-        let versions = collect(&space, floor, revision);
+        let versions = retained_versions(&space, compact_revision, revision);
         let view = View {
             engine: self.shared.engine.as_ref(),
             space: &space,
             pending: None,
             at: revision,
             revision,
-            floor,
+            compact_revision,
         };
-        let mut sum = Fnv::new();
+        let mut hasher = Fnv::new();
         for (key, version) in versions {
             match view.value(&key, &version)? {
-                Some(value) => sum.version(&key, &version, &value),
-                // Pruned meanwhile: whoever compares sees another floor and asks again.
-                None => return Err(StoreError::Compacted { floor: space.floor() }),
+                Some(value) => hasher.add_version(&key, &version, &value),
+                // The version was pruned concurrently. The caller can retry with the new compact revision.
+                None => {
+                    return Err(StoreError::Compacted {
+                        compact_revision: space.compact_revision(),
+                    });
+                }
             }
         }
         Ok(SpaceHash {
-            hash: sum.value(),
+            hash: hasher.value(),
             revision,
-            floor,
+            compact_revision,
         })
     }
 }
 
 impl Machine {
-    /// The checksum of what a read at `revision` (0: now) finds. Compactions up to that revision do not change it, so members
-    /// agree whatever they have compacted and pruned.
+    /// Hashes the keys that are live at `revision`, where 0 means the current revision. Compactions up to that revision
+    /// do not affect the result, so members agree regardless of their pruning progress.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible, or the revision is compacted or in the future.
     pub fn hash_at(&self, access: &Access, revision: i64) -> Result<SpaceHash, StoreError> {
-        let space = self.space_of(access)?;
-        let mark = space.opened()?;
-        let sum = self.sum_at(&space, revision);
-        space.still_open(mark)?;
-        sum
+        let space = self.resolve_space(access)?;
+        let generation = space.begin_read()?;
+        let result = self.hash_space_at(&space, revision);
+        space.validate_read(generation)?;
+        result
     }
 
-    /// The checksum of what a space holds now, also while a restore keeps it closed.
+    /// Hashes the currently live keys, even while the key space is closed for a restore.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the caller is fenced or the engine cannot be read.
     pub fn hash_while_closed(&self, access: &Access) -> Result<SpaceHash, StoreError> {
-        let space = self.space_of(access)?;
-        self.sum_at(&space, 0)
+        let space = self.resolve_space(access)?;
+        self.hash_space_at(&space, 0)
     }
 
-    fn sum_at(&self, space: &Space, revision: i64) -> Result<SpaceHash, StoreError> {
-        let _gate = self.shared.gate.read();
-        for _ in 0..TRIES {
-            let view = read::view(&self.shared, space);
-            let at = view.revision_of(&pb::RangeRequest {
+    fn hash_space_at(&self, space: &Space, revision: i64) -> Result<SpaceHash, StoreError> {
+        let _guard = self.shared.install_lock.read();
+        for _ in 0..MAX_ATTEMPTS {
+            let view = read::published_view(&self.shared, space);
+            let at = view.read_revision(&pb::RangeRequest {
                 revision,
                 ..Default::default()
             })?;
@@ -111,40 +127,42 @@ impl Machine {
                     .map(|(key, version)| (Bytes::copy_from_slice(key), *version))
                     .collect()
             };
-            if let Some(hash) = sum_of(&view, &hits)?
-                && space.floor() <= at
+            if let Some(hash) = hash_versions(&view, &hits)?
+                && space.compact_revision() <= at
             {
                 return Ok(SpaceHash {
                     hash,
                     revision: at,
-                    floor: view.floor,
+                    compact_revision: view.compact_revision,
                 });
             }
         }
-        Err(StoreError::Compacted { floor: space.floor() })
+        Err(StoreError::Compacted {
+            compact_revision: space.compact_revision(),
+        })
     }
 }
 
-/// None: a version was compacted away meanwhile.
-fn sum_of(view: &View<'_>, hits: &[(Bytes, Version)]) -> Result<Option<u64>, StoreError> {
-    let mut sum = Fnv::new();
+/// Hashes the given versions. Returns `None` if one of them was pruned concurrently.
+fn hash_versions(view: &View<'_>, hits: &[(Bytes, Version)]) -> Result<Option<u64>, StoreError> {
+    let mut hasher = Fnv::new();
     for (key, version) in hits {
         let Some(value) = view.value(key, version)? else {
             return Ok(None);
         };
-        sum.version(key, version, &value);
+        hasher.add_version(key, version, &value);
     }
-    Ok(Some(sum.value()))
+    Ok(Some(hasher.value()))
 }
 
-fn collect(space: &Space, floor: i64, revision: i64) -> Vec<(Bytes, Version)> {
+fn retained_versions(space: &Space, compact_revision: i64, revision: i64) -> Vec<(Bytes, Version)> {
     let index = space.index.read();
     let published = |(key, versions): (&[u8], &[Version])| {
-        let seen = versions
+        let visible = versions
             .iter()
             .position(|version| version.modified > revision)
             .unwrap_or(versions.len());
-        kept(&versions[..seen], floor)
+        retained(&versions[..visible], compact_revision)
             .iter()
             .map(|version| (Bytes::copy_from_slice(key), *version))
             .collect::<Vec<_>>()

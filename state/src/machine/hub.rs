@@ -1,19 +1,20 @@
-//! Hands every published change to the watches of its space.
+//! Delivers published changes to the watchers of a key space.
 //!
-//! A watch has a bounded queue. While its reader keeps up, it is fed from memory; one that falls behind loses its queue
-//! and replays from the engine, so a slow reader costs neither memory nor anybody else's time, and misses nothing. It
-//! is cut only when what it has not seen yet was compacted.
+//! A synced watcher receives events from a bounded in-memory queue. If the queue overflows, it is discarded and the
+//! watcher becomes unsynced: it replays events from the engine until it has caught up. A slow watcher therefore uses
+//! bounded memory, delays no other watcher and misses no events. It is cancelled only if events that it has not seen
+//! are compacted.
 //!
-//! The revision that readers see is published under the lock of the hub, together with the events: whoever holds the
-//! lock and finds a queue empty knows that its watch has everything up to the published revision.
+//! A revision is published and its events are queued under the same lock. So while that lock is held, an empty queue
+//! means that the watcher has every event up to the published revision.
 
 use crate::error::StoreError;
 use crate::keys::KeySpace;
 use crate::machine::Shared;
-use crate::machine::crew::Crew;
+use crate::machine::crew::ReadPool;
 use crate::machine::index::{KeyRange, Version};
-use crate::machine::replay::{self, Chunk};
-use crate::machine::shelf::{Place, Shelf, Taken};
+use crate::machine::replay::{self, ReplayChunk};
+use crate::machine::shelf::{ChunkHandle, ReplayCache, TakeResult};
 use crate::machine::space::Space;
 use crate::pb;
 use crate::store::{WatchItem, WatchRequest};
@@ -28,30 +29,32 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use tokio::sync::oneshot;
 
-/// Revisions that wait for one watch.
-const QUEUE_COMMITS: usize = 1024;
-/// Bytes that wait for one watch; they are shared with other watches of the same change.
-const QUEUE_BYTES: usize = 8 << 20;
-/// Bytes that wait for all watches of a space. When there are more, everybody who has not taken his at once replays.
-const QUEUED_BYTES: usize = 256 << 20;
-/// What a queue takes for each revision in it.
-const QUEUED: usize = size_of::<Queued>();
-/// Watches of a tenant. Each change of a key is handed to all that want it, before the next change of anybody.
-const TENANT_WATCHES: usize = 20_000;
-/// Watches of the registry, in which others than our own control plane may keep whole clusters.
-const REGISTRY_WATCHES: usize = 100_000;
-/// Revisions that a reader takes out of its queue at a time.
-const TAKE: usize = 64;
+/// Maximum number of revisions queued for one watcher.
+const MAX_QUEUED_COMMITS: usize = 1024;
+/// Maximum number of bytes queued for one watcher. Watchers share the memory of each change.
+const MAX_QUEUED_BYTES_PER_WATCHER: usize = 8 << 20;
+/// Maximum number of bytes queued for all watchers of a key space. Above it, every watcher with a non-empty queue
+/// becomes unsynced.
+const MAX_QUEUED_BYTES_PER_SPACE: usize = 256 << 20;
+/// Size of one queue entry in bytes.
+const QUEUE_ENTRY_SIZE: usize = size_of::<QueueEntry>();
+/// Maximum number of watchers per tenant. It bounds the fan-out of a change, which delays later changes of all tenants.
+const MAX_TENANT_WATCHERS: usize = 20_000;
+/// Maximum number of watchers of the registry. It is higher because the registry may also store the data of whole
+/// external clusters.
+const MAX_REGISTRY_WATCHERS: usize = 100_000;
+/// Maximum number of revisions that a watcher dequeues at a time.
+const DEQUEUE_BATCH_SIZE: usize = 64;
 
-/// One change of one key.
+/// A change to one key.
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) kv: pb::KeyValue,
     pub(crate) deleted: bool,
-    /// The version before.
+    /// The previous version of the key.
     pub(crate) previous: Option<Version>,
-    /// The version before with its value, read when the first watch wants it.
-    loaded: OnceLock<pb::KeyValue>,
+    /// The previous version with its value, loaded when the first watcher needs it.
+    previous_kv: OnceLock<pb::KeyValue>,
 }
 
 impl Change {
@@ -60,15 +63,15 @@ impl Change {
             kv,
             deleted,
             previous,
-            loaded: OnceLock::new(),
+            previous_kv: OnceLock::new(),
         }
     }
 
-    /// With the value before at hand.
+    /// Sets the previous value, if the caller has already loaded it.
     pub(crate) fn with_previous(self, kv: Option<pb::KeyValue>) -> Self {
         if let Some(kv) = kv {
-            // A fresh cell is empty, so this cannot fail.
-            self.loaded.set(kv).ok();
+            // The cell is still empty, so this cannot fail.
+            self.previous_kv.set(kv).ok();
         }
         self
     }
@@ -79,20 +82,20 @@ impl Change {
 pub(crate) struct Commit {
     pub(crate) revision: i64,
     pub(crate) changes: Vec<Change>,
-    /// What waits for watches because of it.
-    queued: OnceLock<QueuedBytes>,
+    /// Accounts for the memory that this commit uses in watcher queues.
+    queued: OnceLock<QueuedBytesGuard>,
 }
 
-/// Counts for as long as a queue, or who took from one, has a revision.
+/// Counts a commit's bytes against the key space's total until the last reference to the commit is dropped.
 #[derive(Debug)]
-struct QueuedBytes {
-    all: Arc<AtomicUsize>,
-    own: usize,
+struct QueuedBytesGuard {
+    total: Arc<AtomicUsize>,
+    size: usize,
 }
 
-impl Drop for QueuedBytes {
+impl Drop for QueuedBytesGuard {
     fn drop(&mut self) {
-        self.all.fetch_sub(self.own, Ordering::Relaxed);
+        self.total.fetch_sub(self.size, Ordering::Relaxed);
     }
 }
 
@@ -115,24 +118,24 @@ impl Commit {
 }
 
 #[derive(Debug)]
-enum Queued {
+enum QueueEntry {
     Commit(Arc<Commit>),
     Progress(i64),
 }
 
 #[derive(Debug, Default)]
 struct Inbox {
-    queue: VecDeque<Queued>,
+    queue: VecDeque<QueueEntry>,
     bytes: usize,
-    /// The queue was full or the state was replaced: the reader must replay.
-    behind: bool,
-    /// The reader reads from the engine what it missed.
+    /// True if the queue overflowed or the state was replaced, so that the watcher must replay from the engine.
+    unsynced: bool,
+    /// True while the watcher replays missed events from the engine.
     replaying: bool,
     closed: Option<WatchItem>,
-    /// Something was queued since the last tick.
+    /// True if an event was queued since the last progress notification round.
     active: bool,
-    /// Where its watcher is among those of the same range.
-    place: usize,
+    /// Position of the watcher among the watchers of the same range.
+    position: usize,
     waker: Option<Waker>,
 }
 
@@ -143,114 +146,121 @@ impl Inbox {
         }
     }
 
-    fn fall_behind(&mut self) {
+    fn mark_unsynced(&mut self) {
         self.queue = VecDeque::new();
         self.bytes = 0;
-        self.behind = true;
+        self.unsynced = true;
         self.wake();
     }
 
-    /// Lets go of what waits, if anything does.
-    fn give_up(&mut self) {
+    /// Discards the queue and marks the watcher as unsynced, unless the queue is empty.
+    fn shed_queue(&mut self) {
         if !self.queue.is_empty() {
-            self.fall_behind();
+            self.mark_unsynced();
         }
     }
 
     fn push(&mut self, commit: &Arc<Commit>, bytes: usize) {
         self.active = true;
-        if self.behind || self.closed.is_some() {
+        if self.unsynced || self.closed.is_some() {
             return;
         }
-        if self.queue.len() >= QUEUE_COMMITS || self.bytes + bytes > QUEUE_BYTES && !self.queue.is_empty() {
-            self.fall_behind();
+        if self.queue.len() >= MAX_QUEUED_COMMITS
+            || self.bytes + bytes > MAX_QUEUED_BYTES_PER_WATCHER && !self.queue.is_empty()
+        {
+            self.mark_unsynced();
             return;
         }
         self.bytes += bytes;
-        self.queue.push_back(Queued::Commit(commit.clone()));
+        self.queue.push_back(QueueEntry::Commit(commit.clone()));
         self.wake();
     }
 }
 
 #[derive(Debug)]
 struct Watcher {
-    progress: bool,
+    progress_notify: bool,
     inbox: Arc<Mutex<Inbox>>,
 }
 
-/// How watches are doing.
+/// Statistics of a set of watchers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct WatcherStats {
     pub(crate) watches: u64,
-    /// Those that do not keep up, or have not yet caught up.
-    pub(crate) slow: u64,
-    /// What waits for their readers.
-    pub(crate) waiting: u64,
-    /// What was handed to them since the start.
+    /// Number of unsynced watchers.
+    pub(crate) unsynced: u64,
+    /// Number of queued revisions.
+    pub(crate) pending: u64,
+    /// Number of events sent to watchers since startup.
     pub(crate) events: u64,
 }
 
-impl std::iter::Sum for Counts {
+impl std::iter::Sum for WatcherStats {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |sum, one| Self {
             watches: sum.watches + one.watches,
-            slow: sum.slow + one.slow,
-            waiting: sum.waiting + one.waiting,
+            unsynced: sum.unsynced + one.unsynced,
+            pending: sum.pending + one.pending,
             events: sum.events + one.events,
         })
     }
 }
 
-/// As they are shown.
-pub(crate) fn families(counts: Counts) -> [Family; 4] {
+/// Returns the metric families to export.
+pub(crate) fn metric_families(stats: WatcherStats) -> [Family; 4] {
     [
-        Family::gauge("etcd_debugging_mvcc_watcher_total", "Watches.", counts.watches),
+        Family::gauge(
+            "etcd_debugging_mvcc_watcher_total",
+            "Number of watchers.",
+            stats.watches,
+        ),
         Family::gauge(
             "etcd_debugging_mvcc_slow_watcher_total",
-            "Watches that do not keep up and read from the engine.",
-            counts.slow,
+            "Number of unsynced watchers, which replay events from the engine.",
+            stats.unsynced,
         ),
         Family::gauge(
             "etcd_debugging_mvcc_pending_events_total",
-            "Revisions that wait for the readers of watches.",
-            counts.waiting,
+            "Number of revisions queued for watchers.",
+            stats.pending,
         ),
         Family::counter(
             "etcd_debugging_mvcc_events_total",
-            "Changes that were handed to watches.",
-            counts.events,
+            "Number of events sent to watchers.",
+            stats.events,
         ),
     ]
 }
 
-/// The watches of one space, by range: those that watch the same range are matched once.
+/// The watchers of one key space. They are grouped by key range, so that each range is matched only once.
 #[derive(Debug, Default)]
-pub(crate) struct Hub {
-    watchers: Mutex<Watchers>,
-    /// Bytes that wait for watches.
+pub(crate) struct WatchDispatcher {
+    watchers: Mutex<WatcherGroup>,
+    /// Number of bytes queued for all watchers.
     queued: Arc<AtomicUsize>,
-    /// What is read again for those that begin in the past or fell behind.
-    pub(crate) shelf: Arc<Shelf>,
-    /// Reads that.
-    crew: Arc<Crew>,
+    /// Events that were read from the engine for unsynced watchers.
+    pub(crate) replay_cache: Arc<ReplayCache>,
+    /// Reads events from the engine for unsynced watchers.
+    read_pool: Arc<ReadPool>,
 }
 
 #[derive(Debug, Default)]
-struct Watchers {
+struct WatcherGroup {
     ranges: HashMap<KeyRange, Vec<Watcher>>,
     count: usize,
-    /// Changes that were handed to a watch since the start, once for each watch.
+    /// Number of events sent since startup, counted once per watcher.
     events: u64,
 }
 
-impl Watchers {
+impl WatcherGroup {
     fn all(&self) -> impl Iterator<Item = &Watcher> {
         self.ranges.values().flatten()
     }
 }
 
-impl Hub {
-    /// Makes a revision visible by `publish` and queues its changes, as one step for every watch.
+impl WatchDispatcher {
+    /// Calls `publish` to make the revision visible and queues its changes, atomically from the watchers' point of
+    /// view.
     pub(crate) fn dispatch(&self, commit: &Arc<Commit>, publish: impl FnOnce()) {
         let mut watchers = self.watchers.lock();
         publish();
@@ -259,52 +269,52 @@ impl Hub {
         }
         let bytes = commit.bytes();
         let mut queues = 0;
-        let Watchers { ranges, events, .. } = &mut *watchers;
-        for (range, members) in ranges {
-            let wanted = commit.changes.iter().filter(|change| range.contains(&change.kv.key));
-            let wanted = wanted.count();
-            if wanted > 0 {
-                *events += (wanted * members.len()) as u64;
-                queues += members.len();
-                for watcher in members {
+        let WatcherGroup { ranges, events, .. } = &mut *watchers;
+        for (range, range_watchers) in ranges {
+            let matching = commit.changes.iter().filter(|change| range.contains(&change.kv.key));
+            let matching = matching.count();
+            if matching > 0 {
+                *events += (matching * range_watchers.len()) as u64;
+                queues += range_watchers.len();
+                for watcher in range_watchers {
                     watcher.inbox.lock().push(commit, bytes);
                 }
             }
         }
         if queues > 0 {
-            let own = bytes + queues * QUEUED;
-            let all = Arc::clone(&self.queued);
-            let before = all.fetch_add(own, Ordering::Relaxed);
-            // A revision is dispatched once.
-            commit.queued.set(QueuedBytes { all, own }).ok();
-            if before + own > QUEUED_BYTES {
-                watchers.all().for_each(|watcher| watcher.inbox.lock().give_up());
+            let size = bytes + queues * QUEUE_ENTRY_SIZE;
+            let total = Arc::clone(&self.queued);
+            let before = total.fetch_add(size, Ordering::Relaxed);
+            // Each commit is dispatched only once, so this cannot fail.
+            commit.queued.set(QueuedBytesGuard { total, size }).ok();
+            if before + size > MAX_QUEUED_BYTES_PER_SPACE {
+                watchers.all().for_each(|watcher| watcher.inbox.lock().shed_queue());
             }
         }
     }
 
-    /// Tells idle watches that asked for it how far the store is.
-    pub(crate) fn tick(&self, shared: &Shared) {
+    /// Sends progress notifications to idle watchers that requested them.
+    pub(crate) fn notify_progress(&self, shared: &Shared) {
         let watchers = self.watchers.lock();
         let revision = shared.revision();
-        for watcher in watchers.all().filter(|watcher| watcher.progress) {
+        for watcher in watchers.all().filter(|watcher| watcher.progress_notify) {
             let mut inbox = watcher.inbox.lock();
-            if !inbox.active && !inbox.behind && inbox.closed.is_none() && inbox.queue.is_empty() {
-                inbox.queue.push_back(Queued::Progress(revision));
+            if !inbox.active && !inbox.unsynced && inbox.closed.is_none() && inbox.queue.is_empty() {
+                inbox.queue.push_back(QueueEntry::Progress(revision));
                 inbox.wake();
             }
             inbox.active = false;
         }
     }
 
-    /// Lets every watch replay: what was queued may not be what is stored.
-    pub(crate) fn replay_all(&self) {
+    /// Marks all watchers as unsynced, because their queues may no longer match the stored state.
+    pub(crate) fn mark_all_unsynced(&self) {
         for watcher in self.watchers.lock().all() {
-            watcher.inbox.lock().fall_behind();
+            watcher.inbox.lock().mark_unsynced();
         }
     }
 
-    /// Ends every watch.
+    /// Ends all watches with the item `last`.
     pub(crate) fn close(&self, last: &WatchItem) {
         for watcher in self.watchers.lock().all() {
             let mut inbox = watcher.inbox.lock();
@@ -313,102 +323,109 @@ impl Hub {
         }
     }
 
-    /// None: there are as many watches as there may be.
-    fn join(&self, range: &KeyRange, progress: bool, most: usize, shared: &Shared) -> Option<(Arc<Mutex<Inbox>>, i64)> {
+    /// Registers a watcher. Returns its inbox and the current revision, or `None` if there are already `limit`
+    /// watchers.
+    fn register(
+        &self,
+        range: &KeyRange,
+        progress_notify: bool,
+        limit: usize,
+        shared: &Shared,
+    ) -> Option<(Arc<Mutex<Inbox>>, i64)> {
         let mut watchers = self.watchers.lock();
-        if watchers.count >= most {
+        if watchers.count >= limit {
             return None;
         }
         watchers.count += 1;
-        let members = watchers.ranges.entry(range.clone()).or_default();
+        let range_watchers = watchers.ranges.entry(range.clone()).or_default();
         let inbox = Inbox {
-            place: members.len(),
+            position: range_watchers.len(),
             ..Inbox::default()
         };
         let inbox = Arc::new(Mutex::new(inbox));
-        members.push(Watcher {
-            progress,
+        range_watchers.push(Watcher {
+            progress_notify,
             inbox: inbox.clone(),
         });
         Some((inbox, shared.revision()))
     }
 
-    /// Starts queueing again for a watch that fell behind; answers up to where it must replay.
-    fn rejoin(&self, inbox: &Mutex<Inbox>, shared: &Shared) -> i64 {
+    /// Resumes queueing for an unsynced watcher. Returns the revision up to which it must replay.
+    fn resume_queueing(&self, inbox: &Mutex<Inbox>, shared: &Shared) -> i64 {
         let _watchers = self.watchers.lock();
         let mut inbox = inbox.lock();
         inbox.queue = VecDeque::new();
         inbox.bytes = 0;
-        inbox.behind = false;
+        inbox.unsynced = false;
         shared.revision()
     }
 
-    /// How its watches are doing.
-    pub(crate) fn counts(&self) -> Counts {
+    /// Returns statistics of the watchers.
+    pub(crate) fn stats(&self) -> WatcherStats {
         let watchers = self.watchers.lock();
         let one = |watcher: &Watcher| {
             let inbox = watcher.inbox.lock();
-            Counts {
+            WatcherStats {
                 watches: 1,
-                slow: u64::from(inbox.behind || inbox.replaying),
-                waiting: inbox.queue.len() as u64,
+                unsynced: u64::from(inbox.unsynced || inbox.replaying),
+                pending: inbox.queue.len() as u64,
                 events: 0,
             }
         };
-        let counts: Counts = watchers.all().map(one).sum();
-        Counts {
+        let stats: WatcherStats = watchers.all().map(one).sum();
+        WatcherStats {
             events: watchers.events,
-            ..counts
+            ..stats
         }
     }
 
-    /// Number of watches.
+    /// Returns the number of watchers.
     pub(crate) fn len(&self) -> usize {
         self.watchers.lock().count
     }
 
-    /// Takes no longer the more others there are: a client may leave with thousands of watches at once.
-    fn leave(&self, range: &KeyRange, inbox: &Mutex<Inbox>) {
+    /// Unregisters a watcher in constant time, because a client may close thousands of watches at once.
+    fn unregister(&self, range: &KeyRange, inbox: &Mutex<Inbox>) {
         let mut watchers = self.watchers.lock();
-        let Some(members) = watchers.ranges.get_mut(range) else {
+        let Some(range_watchers) = watchers.ranges.get_mut(range) else {
             return;
         };
-        let place = inbox.lock().place;
-        members.swap_remove(place);
-        if let Some(moved) = members.get(place) {
-            moved.inbox.lock().place = place;
+        let position = inbox.lock().position;
+        range_watchers.swap_remove(position);
+        if let Some(moved) = range_watchers.get(position) {
+            moved.inbox.lock().position = position;
         }
-        if members.is_empty() {
+        if range_watchers.is_empty() {
             watchers.ranges.remove(range);
         }
         watchers.count -= 1;
     }
 }
 
-/// Past events on their way to a reader.
+/// The replay of past events to an unsynced watcher.
 struct Replay {
-    /// The revision up to which they are read, in one go or several.
-    upto: i64,
-    go: Go,
+    /// Last revision to replay. Reaching it may take several chunks.
+    up_to: i64,
+    state: ReplayState,
 }
 
-enum Go {
-    Reading(oneshot::Receiver<Chunk>),
-    /// They wait, and the next go begins at `next`.
-    Read {
-        items: Place,
+enum ReplayState {
+    Reading(oneshot::Receiver<ReplayChunk>),
+    /// A chunk is ready in the replay cache. The next chunk starts at revision `next`.
+    Ready {
+        items: ChunkHandle,
         next: i64,
     },
 }
 
-/// The reader's end of a watch.
+/// The consumer's end of a watch.
 pub(crate) struct Subscription {
     shared: Arc<Shared>,
     space: Arc<Space>,
     range: KeyRange,
     request: WatchRequest,
     inbox: Arc<Mutex<Inbox>>,
-    /// First revision that is not yet yielded or in `ready`.
+    /// First revision that has been neither yielded nor added to `ready`.
     next: i64,
     ready: VecDeque<WatchItem>,
     replay: Option<Replay>,
@@ -416,19 +433,21 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    /// Joins the space's watches. Answers the revision at which it did.
+    /// Registers a watcher in the key space. Also returns the revision at which it was registered.
     pub(crate) fn new(
         shared: Arc<Shared>,
         space: Arc<Space>,
         request: WatchRequest,
     ) -> Result<(i64, Self), StoreError> {
         let range = KeyRange::new(&request.key, &request.range_end);
-        let most = match space.name {
-            KeySpace::Registry => REGISTRY_WATCHES,
-            KeySpace::Tenant(_) => TENANT_WATCHES,
+        let limit = match space.name {
+            KeySpace::Registry => MAX_REGISTRY_WATCHERS,
+            KeySpace::Tenant(_) => MAX_TENANT_WATCHERS,
         };
-        let joined = space.hub.join(&range, request.progress, most, &shared);
-        let (inbox, created) = joined.ok_or(StoreError::Overloaded)?;
+        let registered = space
+            .dispatcher
+            .register(&range, request.progress_notify, limit, &shared);
+        let (inbox, created) = registered.ok_or(StoreError::Overloaded)?;
         let next = if request.start_revision > 0 {
             request.start_revision
         } else {
@@ -450,19 +469,19 @@ impl Subscription {
         Ok((created, this))
     }
 
-    fn replay_to(&mut self, upto: i64) {
+    fn replay_to(&mut self, up_to: i64) {
         self.replay = None;
-        if self.next < self.space.floor() {
+        if self.next < self.space.compact_revision() {
             return self.end(WatchItem::Compacted {
-                revision: self.space.floor(),
+                revision: self.space.compact_revision(),
             });
         }
-        if self.next <= upto {
+        if self.next <= up_to {
             let (shared, space) = (self.shared.clone(), self.space.clone());
             let (range, request, from) = (self.range.clone(), self.request.clone(), self.next);
-            let read = move || replay::chunk(&shared, &space, &range, &request, from, upto);
-            let go = Go::Reading(self.space.hub.crew.run(read));
-            self.replay = Some(Replay { upto, go });
+            let read = move || replay::read_chunk(&shared, &space, &range, &request, from, up_to);
+            let state = ReplayState::Reading(self.space.dispatcher.read_pool.run(read));
+            self.replay = Some(Replay { up_to, state });
         }
         self.inbox.lock().replaying = self.replay.is_some();
     }
@@ -474,63 +493,65 @@ impl Subscription {
         self.inbox.lock().replaying = false;
     }
 
-    /// Goes on with a replay. It may have come to its end.
+    /// Advances the replay by one step, which may complete it.
     fn poll_replay(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(Replay { upto, go }) = &mut self.replay else {
+        let Some(Replay { up_to, state }) = &mut self.replay else {
             return Poll::Ready(());
         };
-        let upto = *upto;
-        match go {
-            Go::Reading(work) => match ready!(Pin::new(work).poll(context)) {
-                Ok(Chunk::Items { items, next }) => *go = Go::Read { items, next },
-                Ok(Chunk::Compacted { floor }) => self.end(WatchItem::Compacted { revision: floor }),
-                // Failed or cancelled at the end of the process: another member can go on.
-                Ok(Chunk::Failed) | Err(_) => self.end(WatchItem::Lagged),
+        let up_to = *up_to;
+        match state {
+            ReplayState::Reading(work) => match ready!(Pin::new(work).poll(context)) {
+                Ok(ReplayChunk::Items { items, next }) => *state = ReplayState::Ready { items, next },
+                Ok(ReplayChunk::Compacted { compact_revision }) => self.end(WatchItem::Compacted {
+                    revision: compact_revision,
+                }),
+                // The read failed or was cancelled at shutdown. The client can resume on another member.
+                Ok(ReplayChunk::Failed) | Err(_) => self.end(WatchItem::Lagged),
             },
-            Go::Read { items, next } => match items.take() {
-                Taken::Item(item) => {
+            ReplayState::Ready { items, next } => match items.take() {
+                TakeResult::Item(item) => {
                     if let WatchItem::Events { revision, .. } = &item {
                         self.next = revision + 1;
                     }
                     self.ready.push_back(item);
                 }
-                Taken::Nothing => {
+                TakeResult::Exhausted => {
                     self.next = *next;
-                    self.replay_to(upto);
+                    self.replay_to(up_to);
                 }
-                Taken::Gone => self.replay_to(upto),
+                TakeResult::Evicted => self.replay_to(up_to),
             },
         }
         Poll::Ready(())
     }
 
-    /// Takes from the inbox. False: there is nothing, and the waker is kept.
-    fn take(&mut self, context: &Context<'_>) -> bool {
+    /// Processes pending items of the inbox. If there are none, stores the waker and returns false.
+    fn drain_inbox(&mut self, context: &Context<'_>) -> bool {
         let mut inbox = self.inbox.lock();
         if let Some(last) = inbox.closed.take() {
             drop(inbox);
             self.end(last);
             return true;
         }
-        if inbox.behind {
+        if inbox.unsynced {
             drop(inbox);
-            let upto = self.space.hub.rejoin(&self.inbox, &self.shared);
-            self.replay_to(upto);
+            let up_to = self.space.dispatcher.resume_queueing(&self.inbox, &self.shared);
+            self.replay_to(up_to);
             return true;
         }
         if inbox.queue.is_empty() {
             inbox.waker = Some(context.waker().clone());
             return false;
         }
-        let count = inbox.queue.len().min(TAKE);
+        let count = inbox.queue.len().min(DEQUEUE_BATCH_SIZE);
         let taken: Vec<_> = inbox.queue.drain(..count).collect();
         let commits = taken.iter().filter_map(|queued| match queued {
-            Queued::Commit(commit) => Some(commit.bytes()),
-            Queued::Progress(_) => None,
+            QueueEntry::Commit(commit) => Some(commit.bytes()),
+            QueueEntry::Progress(_) => None,
         });
         inbox.bytes = inbox.bytes.saturating_sub(commits.sum());
-        if inbox.queue.is_empty() && inbox.queue.capacity() > TAKE {
-            // A watch that once had much to read is mostly idle later.
+        if inbox.queue.is_empty() && inbox.queue.capacity() > DEQUEUE_BATCH_SIZE {
+            // Release the memory of a past burst, because most watchers are idle most of the time.
             inbox.queue = VecDeque::new();
         }
         drop(inbox);
@@ -540,23 +561,23 @@ impl Subscription {
         true
     }
 
-    fn deliver(&mut self, queued: Queued) {
+    fn deliver(&mut self, queued: QueueEntry) {
         match queued {
             _ if self.ended => {}
-            Queued::Progress(revision) => {
+            QueueEntry::Progress(revision) => {
                 if revision + 1 >= self.next && revision + 1 >= self.request.start_revision {
                     self.next = revision + 1;
                     self.ready.push_back(WatchItem::Progress { revision });
                 }
             }
-            Queued::Commit(commit) if commit.revision < self.next => {}
-            Queued::Commit(commit) => {
+            QueueEntry::Commit(commit) if commit.revision < self.next => {}
+            QueueEntry::Commit(commit) => {
                 let revision = commit.revision;
-                match self.events(&commit) {
+                match self.matching_events(&commit) {
                     Some(events) if events.is_empty() => {}
                     Some(events) => self.ready.push_back(WatchItem::Events { revision, events }),
                     None => self.end(WatchItem::Compacted {
-                        revision: self.space.floor(),
+                        revision: self.space.compact_revision(),
                     }),
                 }
                 self.next = revision + 1;
@@ -564,49 +585,50 @@ impl Subscription {
         }
     }
 
-    /// The events that this watch wants; none if a value before was compacted away meanwhile.
-    fn events(&self, commit: &Commit) -> Option<Vec<pb::Event>> {
+    /// Returns the events of `commit` that match this watch, or `None` if a previous value has been pruned.
+    fn matching_events(&self, commit: &Commit) -> Option<Vec<pb::Event>> {
         let mut events = Vec::new();
         for change in &commit.changes {
-            if wanted(&self.request, &self.range, &change.kv.key, change.deleted) {
+            if matches_watch(&self.request, &self.range, &change.kv.key, change.deleted) {
                 let prev_kv = if self.request.prev_kv {
-                    self.previous(change)?
+                    self.load_previous(change)?
                 } else {
                     None
                 };
-                events.push(event(change.kv.clone(), change.deleted, prev_kv));
+                events.push(build_event(change.kv.clone(), change.deleted, prev_kv));
             }
         }
         Some(events)
     }
 
-    /// None: it should exist but is gone. Some(None): there was none.
-    fn previous(&self, change: &Change) -> Option<Option<pb::KeyValue>> {
+    /// Loads the previous value. Returns `Some(None)` if the key did not exist, and `None` if the value is no longer
+    /// available.
+    fn load_previous(&self, change: &Change) -> Option<Option<pb::KeyValue>> {
         let Some(version) = change.previous.filter(|version| !version.is_tombstone()) else {
             return Some(None);
         };
-        if let Some(kv) = change.loaded.get() {
+        if let Some(kv) = change.previous_kv.get() {
             return Some(Some(kv.clone()));
         }
-        match replay::load(&self.shared, &self.space, &change.kv.key, &version) {
-            Ok(Some(kv)) => Some(Some(change.loaded.get_or_init(|| kv).clone())),
+        match replay::load_version(&self.shared, &self.space, &change.kv.key, &version) {
+            Ok(Some(kv)) => Some(Some(change.previous_kv.get_or_init(|| kv).clone())),
             Ok(None) => None,
             Err(error) => {
-                tracing::error!(%error, "a watch could not read the value before a change");
+                tracing::error!(%error, "cannot read the previous value for a watch event");
                 None
             }
         }
     }
 }
 
-/// Whether a watch wants a change.
-pub(crate) fn wanted(request: &WatchRequest, range: &KeyRange, key: &[u8], deleted: bool) -> bool {
+/// Returns true if a change matches a watch's range and filters.
+pub(crate) fn matches_watch(request: &WatchRequest, range: &KeyRange, key: &[u8], deleted: bool) -> bool {
     let filtered = if deleted { request.no_delete } else { request.no_put };
     !filtered && range.contains(key)
 }
 
-/// An event in the form of the API.
-pub(crate) fn event(kv: pb::KeyValue, deleted: bool, prev_kv: Option<pb::KeyValue>) -> pb::Event {
+/// Builds an etcd event.
+pub(crate) fn build_event(kv: pb::KeyValue, deleted: bool, prev_kv: Option<pb::KeyValue>) -> pb::Event {
     let kind = if deleted {
         pb::event::EventType::Delete
     } else {
@@ -633,7 +655,7 @@ impl Stream for Subscription {
             }
             if this.replay.is_some() {
                 ready!(this.poll_replay(context));
-            } else if !this.take(context) {
+            } else if !this.drain_inbox(context) {
                 return Poll::Pending;
             }
         }
@@ -645,19 +667,19 @@ impl WatchSource for Subscription {
         if !self.ready.is_empty() || self.replay.is_some() || self.ended {
             return None;
         }
-        let _watchers = self.space.hub.watchers.lock();
+        let _watchers = self.space.dispatcher.watchers.lock();
         let inbox = self.inbox.lock();
-        if inbox.behind || inbox.closed.is_some() || !inbox.queue.is_empty() {
+        if inbox.unsynced || inbox.closed.is_some() || !inbox.queue.is_empty() {
             return None;
         }
         let revision = self.shared.revision();
-        // A watch from the future says nothing until its start is reached.
+        // A watch on a future revision reports no progress until that revision is reached.
         (revision + 1 >= self.request.start_revision).then_some(revision)
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.space.hub.leave(&self.range, &self.inbox);
+        self.space.dispatcher.unregister(&self.range, &self.inbox);
     }
 }

@@ -1,33 +1,33 @@
-//! Which versions each key of a space has, in memory; values stay in the engine.
+//! The in-memory index of a key space: the versions of each key. Values stay in the engine.
 //!
-//! The index may hold versions of revisions that are staged but not yet durable. Readers ask for the published revision
-//! and so never see them.
+//! The index may contain versions that are staged but not yet durable. Readers never see them, because they read at the
+//! published revision.
 
 use crate::machine::key_map::KeyMap;
-use crate::machine::limits::Live;
+use crate::machine::limits::LiveUsage;
 use bytes::Bytes;
 use std::fmt;
 
-/// Everything about one version of a key but its value.
+/// Metadata of one version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// Revision that made it.
+    /// Revision that wrote this version.
     pub(crate) modified: i64,
-    /// Revision that created the key; 0 for a tombstone.
+    /// Revision that created the key, or 0 for a tombstone.
     pub(crate) created: i64,
-    /// Changes since creation; 0 for a tombstone.
+    /// Number of writes since the key was created, or 0 for a tombstone.
     pub(crate) version: i64,
-    /// Attached lease.
+    /// ID of the attached lease, or 0 if there is none.
     pub(crate) lease: i64,
-    /// Bytes of the value.
+    /// Size of the value in bytes.
     pub(crate) size: u32,
 }
 
-/// Bytes of the fixed parts of a version's two records in the engine: the version itself and its event.
-const RECORDS: u64 = 96;
+/// Fixed overhead in bytes of the two engine records of a version: the version record and the event record.
+const RECORD_OVERHEAD: u64 = 96;
 
 impl Version {
-    /// Bytes that a version of this key takes in the engine, before compression: both of its records have the key.
+    /// Returns the uncompressed size of this version in the engine. Both of its records contain the key.
     pub(crate) fn stored_bytes(&self, key: &[u8]) -> u64 {
         stored_bytes(key.len(), self.size as usize)
     }
@@ -47,19 +47,19 @@ impl Version {
     }
 }
 
-/// Bytes that a version takes in the engine.
+/// Returns the uncompressed size in the engine of a version with the given key and value lengths.
 pub(crate) fn stored_bytes(key: usize, value: usize) -> u64 {
-    RECORDS + 2 * key as u64 + value as u64
+    RECORD_OVERHEAD + 2 * key as u64 + value as u64
 }
 
-/// A range of keys, by the rules of the API.
+/// A range of keys, with the semantics of etcd's `key` and `range_end`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum KeyRange {
-    /// One key.
+    /// A single key.
     One(Bytes),
-    /// From the first to before the second.
+    /// Keys from an inclusive start to an exclusive end.
     Between(Bytes, Bytes),
-    /// From the key on.
+    /// All keys greater than or equal to the given key.
     From(Bytes),
 }
 
@@ -73,17 +73,17 @@ impl KeyRange {
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.reaches(key) && self.start() <= key
+        self.is_within_end(key) && self.start() <= key
     }
 
-    /// The least key that may be in it.
+    /// Returns the inclusive start of the range.
     fn start(&self) -> &[u8] {
         let (Self::One(start) | Self::Between(start, _) | Self::From(start)) = self;
         start
     }
 
-    /// Whether a key that is not below its start is in it.
-    fn reaches(&self, key: &[u8]) -> bool {
+    /// Returns true if `key`, which must not be below the start, is in the range.
+    fn is_within_end(&self, key: &[u8]) -> bool {
         match self {
             Self::One(one) => one == key,
             Self::Between(_, end) => key < end.as_ref(),
@@ -92,7 +92,7 @@ impl KeyRange {
     }
 }
 
-/// The versions of one key, oldest first. Most keys have one.
+/// The versions of one key, oldest first. Most keys have only one.
 #[derive(Clone, Debug)]
 enum History {
     One(Version),
@@ -118,11 +118,11 @@ impl History {
         }
     }
 
-    /// Removes what nobody who reads or watches from `floor` on needs, and answers it. The version that was present
-    /// just before the floor stays: it is the previous value of a change at the floor itself.
-    fn prune(&mut self, floor: i64) -> Vec<Version> {
+    /// Removes and returns the versions that reads and watches from `compact_revision` on do not need. The version that
+    /// was live just before it is kept, because it is the previous value of a change at the compact revision.
+    fn prune(&mut self, compact_revision: i64) -> Vec<Version> {
         let versions = self.all();
-        let Some(before) = versions.iter().rposition(|version| version.modified < floor) else {
+        let Some(before) = versions.iter().rposition(|version| version.modified < compact_revision) else {
             return Vec::new();
         };
         let cut = if versions[before].is_tombstone() {
@@ -134,23 +134,23 @@ impl History {
             return Vec::new();
         }
         let removed = versions[..cut].to_vec();
-        let mut kept = versions[cut..].to_vec();
-        kept.shrink_to_fit();
-        *self = match kept.as_slice() {
+        let mut retained = versions[cut..].to_vec();
+        retained.shrink_to_fit();
+        *self = match retained.as_slice() {
             [one] => Self::One(*one),
-            _ => Self::Many(kept),
+            _ => Self::Many(retained),
         };
         removed
     }
 }
 
-/// The index of one space.
+/// The index of one key space.
 #[derive(Default)]
 pub(crate) struct Index {
     keys: KeyMap<History>,
-    /// Sum of the versions' [`Version::stored_bytes`].
+    /// Sum of [`Version::stored_bytes`] over all versions.
     bytes: u64,
-    live: Live,
+    live: LiveUsage,
 }
 
 impl fmt::Debug for Index {
@@ -160,41 +160,41 @@ impl fmt::Debug for Index {
 }
 
 impl Index {
-    /// The newest version of a key, tombstone or not, staged ones included.
+    /// Returns the latest version of a key, including tombstones and staged versions.
     pub(crate) fn latest(&self, key: &[u8]) -> Option<&Version> {
         self.keys.get(key)?.all().last()
     }
 
-    /// The version of a key that counts at a revision, tombstone or not.
+    /// Returns the version of a key that is visible at `revision`, including tombstones.
     pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<&Version> {
         self.keys.get(key)?.at(revision)
     }
 
-    /// The keys of a range that exist at a revision, ascending.
+    /// Returns the keys in `range` that are live at `revision`, in ascending order.
     pub(crate) fn range<'a>(
         &'a self,
         range: &'a KeyRange,
         revision: i64,
     ) -> impl Iterator<Item = (&'a [u8], &'a Version)> + 'a {
         let found = self.keys.iter_from(range.start());
-        let found = found.take_while(|(key, _)| range.reaches(key));
+        let found = found.take_while(|(key, _)| range.is_within_end(key));
         found.filter_map(move |(key, history)| {
             let version = history.at(revision).filter(|version| !version.is_tombstone())?;
             Some((key, version))
         })
     }
 
-    /// Bytes in the engine of all versions, history included.
+    /// Returns the size of all versions in the engine, including history.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Keys that exist and their newest values, staged ones included.
-    pub(crate) fn live(&self) -> Live {
+    /// Returns the number and size of live keys, including staged changes.
+    pub(crate) fn live(&self) -> LiveUsage {
         self.live
     }
 
-    fn count(&mut self, key: &[u8], before: Option<Version>, now: Option<Version>) {
+    fn update_live_usage(&mut self, key: &[u8], before: Option<Version>, now: Option<Version>) {
         let size = |version: Option<Version>| {
             let version = version.filter(|version| !version.is_tombstone())?;
             Some(version.stored_bytes(key))
@@ -204,7 +204,7 @@ impl Index {
         self.live.keys = self.live.keys.saturating_sub(u64::from(before.is_some())) + u64::from(now.is_some());
     }
 
-    /// Adds the newest version of a key.
+    /// Appends a new version of a key.
     pub(crate) fn push(&mut self, key: &[u8], version: Version) {
         self.bytes += version.stored_bytes(key);
         let before = match self.keys.get_mut(key) {
@@ -218,14 +218,14 @@ impl Index {
                 None
             }
         };
-        self.count(key, before, Some(version));
+        self.update_live_usage(key, before, Some(version));
     }
 
-    /// Adds all versions of a key, while the index is built anew: the latest, and the others newest first.
+    /// Adds all versions of a key while the index is being rebuilt. `others` must be ordered newest first.
     pub(crate) fn load(&mut self, key: &[u8], latest: Version, mut others: Vec<Version>) {
         let all = std::iter::once(&latest).chain(&others);
         self.bytes += all.map(|version| version.stored_bytes(key)).sum::<u64>();
-        self.count(key, None, Some(latest));
+        self.update_live_usage(key, None, Some(latest));
         let history = if others.is_empty() {
             History::One(latest)
         } else {
@@ -236,17 +236,22 @@ impl Index {
         self.keys.push(key, history);
     }
 
-    /// Every key with all its versions, oldest first.
+    /// Returns every key with all its versions, oldest first.
     pub(crate) fn histories(&self) -> impl Iterator<Item = (&[u8], &[Version])> {
         self.keys.iter_from(&[]).map(|(key, history)| (key, history.all()))
     }
 
-    /// Prunes at most `budget` keys from `from` on. Answers what was removed and where to go on.
-    pub(crate) fn prune(&mut self, from: &Bytes, floor: i64, budget: usize) -> (Vec<(Bytes, Version)>, Option<Bytes>) {
+    /// Prunes up to `budget` keys, starting at `from`. Returns the removed versions and the key at which to continue.
+    pub(crate) fn prune(
+        &mut self,
+        from: &Bytes,
+        compact_revision: i64,
+        budget: usize,
+    ) -> (Vec<(Bytes, Version)>, Option<Bytes>) {
         let mut removed = Vec::new();
         let next = self.keys.retain_from(from, budget, |key, history| {
-            let gone = history.prune(floor).into_iter();
-            removed.extend(gone.map(|version| (Bytes::copy_from_slice(key), version)));
+            let pruned = history.prune(compact_revision).into_iter();
+            removed.extend(pruned.map(|version| (Bytes::copy_from_slice(key), version)));
             !history.all().is_empty()
         });
         let freed: u64 = removed.iter().map(|(key, version)| version.stored_bytes(key)).sum();
@@ -254,16 +259,16 @@ impl Index {
         (removed, next.map(Bytes::from))
     }
 
-    /// Number of keys, deleted ones included that are not pruned yet.
+    /// Returns the number of keys, including deleted keys that have not been pruned.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 }
 
-/// The versions that a floor keeps, oldest first: what [`Index::prune`] would leave. Members agree on these whether
-/// they have pruned yet or not.
-pub(crate) fn kept(versions: &[Version], floor: i64) -> &[Version] {
-    match versions.iter().rposition(|version| version.modified < floor) {
+/// Returns the versions that [`Index::prune`] would keep, oldest first. The result is the same on all members, whether
+/// or not they have pruned.
+pub(crate) fn retained(versions: &[Version], compact_revision: i64) -> &[Version] {
+    match versions.iter().rposition(|version| version.modified < compact_revision) {
         Some(before) if versions[before].is_tombstone() => &versions[before + 1..],
         Some(before) => &versions[before..],
         None => versions,
@@ -293,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_follow_the_rules_of_the_api() {
+    fn ranges_follow_etcd_semantics() {
         let b = |text: &'static str| Bytes::from_static(text.as_bytes());
         let mut index = Index::default();
         for key in ["a", "b", "c"] {
@@ -318,21 +323,24 @@ mod tests {
     }
 
     #[test]
-    fn pruning_keeps_what_a_reader_or_a_watcher_from_the_floor_needs() {
+    fn pruning_keeps_versions_needed_from_the_compact_revision() {
         let cases: [(&[Version], i64, &[i64]); 6] = [
             (&[put(2), put(4), put(6)], 5, &[4, 6]),
-            // A change at the floor itself still has its previous value.
+            // A change at the compact revision keeps its previous value.
             (&[put(2), put(4), put(6)], 4, &[2, 4, 6]),
             (&[put(2), Version::tombstone(4)], 4, &[2, 4]),
             (&[put(2), Version::tombstone(4)], 5, &[]),
             (&[put(2), Version::tombstone(4), put(6)], 5, &[6]),
             (&[put(7)], 5, &[7]),
         ];
-        for (versions, floor, want) in cases {
+        for (versions, compact_revision, want) in cases {
             let mut index = index(versions);
-            let before: Vec<_> = kept(versions, floor).iter().map(|version| version.modified).collect();
+            let before: Vec<_> = retained(versions, compact_revision)
+                .iter()
+                .map(|version| version.modified)
+                .collect();
             assert_eq!(before, want);
-            index.prune(&Bytes::new(), floor, 10);
+            index.prune(&Bytes::new(), compact_revision, 10);
             let left: Vec<_> = index
                 .histories()
                 .flat_map(|(_, v)| v.iter().map(|v| v.modified))

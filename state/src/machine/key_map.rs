@@ -1,23 +1,25 @@
-//! An ordered map for millions of short keys.
+//! A memory-efficient ordered map for millions of short keys.
 //!
-//! A `BTreeMap` of byte strings spends an allocation on each key, leaves its nodes half empty when keys come in order, and follows a
-//! pointer for each comparison. Here neighbours share a leaf, whose keys lie end to end in one buffer, and only the leaves are in such a
-//! tree: a B+ tree (Comer, "The Ubiquitous B-Tree", 1979) whose upper levels are the standard library's.
+//! A `BTreeMap` of byte strings allocates each key separately, leaves its nodes half empty when keys are inserted in
+//! order, and follows a pointer for each comparison. Here, adjacent keys share a leaf and are stored contiguously in
+//! one buffer, and only the leaves are in a `BTreeMap`. The result is a B+ tree (Comer, "The Ubiquitous B-Tree", 1979)
+//! whose upper levels come from the standard library.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-/// Most keys of a leaf. A new key moves half of them.
-const LEAF_KEYS: usize = 64;
-/// Most bytes of a leaf's keys, unless it has only one.
-const LEAF_BYTES: usize = 16 << 10;
-/// A leaf that has no room left grows by one part in so many: doubling would leave a quarter of all memory unused.
-const GROWTH: usize = 4;
+/// Maximum number of keys in a leaf. An insert shifts half of them on average.
+const MAX_LEAF_KEYS: usize = 64;
+/// Maximum total size of a leaf's keys in bytes, unless it has only one key.
+const MAX_LEAF_BYTES: usize = 16 << 10;
+/// A full leaf grows by its length divided by this number. Doubling would leave a quarter of the memory unused.
+const GROWTH_DIVISOR: usize = 4;
 
-/// Values by keys, in the order of the keys' bytes.
+/// A map from byte strings to values, in lexicographic key order.
 pub(crate) struct KeyMap<V> {
-    /// By a key that is above all of the leaf before, and above none of this one. No leaf is empty.
+    /// The leaves, by lower bound. A bound is greater than all keys of the previous leaf, and not greater than any key
+    /// of its own. No leaf is empty.
     leaves: BTreeMap<Box<[u8]>, Leaf<V>>,
     len: usize,
 }
@@ -64,7 +66,7 @@ impl<V> KeyMap<V> {
         self.len += 1;
     }
 
-    /// The same, without a search where the key is above all others: for keys that come in order.
+    /// Like [`KeyMap::insert`], but skips the search if `key` is greater than all existing keys.
     pub(crate) fn push(&mut self, key: &[u8], value: V) {
         let last = self.leaves.last_entry().map(|last| last.into_mut());
         let Some(last) = last.filter(|last| last.key(last.len() - 1) < key) else {
@@ -73,9 +75,9 @@ impl<V> KeyMap<V> {
         if fits(last.len() + 1, last.keys.len() + key.len()) {
             last.insert(last.len(), key, value);
         } else {
-            // It will hold about as much as its neighbour.
+            // Expect the new leaf to grow to the size of the previous one.
             let mut next = Leaf {
-                keys: Vec::with_capacity(last.keys.len().min(LEAF_BYTES)),
+                keys: Vec::with_capacity(last.keys.len().min(MAX_LEAF_BYTES)),
                 ends: Vec::with_capacity(last.len()),
                 values: Vec::with_capacity(last.len()),
             };
@@ -85,17 +87,17 @@ impl<V> KeyMap<V> {
         self.len += 1;
     }
 
-    /// All entries from `start` on, ascending.
+    /// Returns all entries from `start` on, in ascending order.
     pub(crate) fn iter_from<'a>(&'a self, start: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a V)> {
-        let first = self.leaf(start).map(|(_, leaf)| leaf.entries(leaf.place(start)));
-        // Most who ask want one key, and never come so far.
+        let first = self.leaf(start).map(|(_, leaf)| leaf.entries(leaf.lower_bound(start)));
+        // Look up later leaves lazily, because most callers need only one key.
         let later = std::iter::once_with(move || self.leaves.range::<[u8], _>((Excluded(start), Unbounded)));
         let later = later.flatten().map(|(_, leaf)| leaf.entries(0));
         first.into_iter().chain(later).flatten()
     }
 
-    /// Shows `keep` at most `budget` entries from `start` on, and removes those that it does not want. Answers the next key, if
-    /// there is one.
+    /// Calls `keep` on up to `budget` entries from `start` on, and removes those for which it returns false. Returns
+    /// the next key, if there is one.
     pub(crate) fn retain_from(
         &mut self,
         start: &[u8],
@@ -103,9 +105,9 @@ impl<V> KeyMap<V> {
         mut keep: impl FnMut(&[u8], &mut V) -> bool,
     ) -> Option<Vec<u8>> {
         let first = self.leaf(start).map_or(start, |(bound, _)| bound).to_vec();
-        let (mut left, mut next, mut thinned) = (budget, None, Vec::new());
+        let (mut left, mut next, mut shrunk_leaves) = (budget, None, Vec::new());
         for (bound, leaf) in self.leaves.range_mut::<[u8], _>((Included(&*first), Unbounded)) {
-            let (mut at, before) = (leaf.place(start), leaf.len());
+            let (mut at, before) = (leaf.lower_bound(start), leaf.len());
             while at < leaf.len() && left > 0 {
                 left -= 1;
                 if keep(&leaf.keys[leaf.span(at)], &mut leaf.values[at]) {
@@ -116,18 +118,19 @@ impl<V> KeyMap<V> {
             }
             if leaf.len() < before {
                 self.len -= before - leaf.len();
-                thinned.push(bound.clone());
+                shrunk_leaves.push(bound.clone());
             }
             if at < leaf.len() {
                 next = Some(leaf.key(at).to_vec());
                 break;
             }
         }
-        thinned.into_iter().for_each(|bound| self.merge(bound));
+        shrunk_leaves.into_iter().for_each(|bound| self.merge(bound));
         next
     }
 
-    /// Gives back the room of a leaf that has lost keys: what is left joins the leaf before, if it fits.
+    /// Reclaims the memory of a leaf that has lost keys. Merges it into the previous leaf if it fits, and shrinks it
+    /// otherwise.
     fn merge(&mut self, bound: Box<[u8]>) {
         let Some(mut leaf) = self.leaves.remove(&bound).filter(|leaf| leaf.len() > 0) else {
             return;
@@ -141,7 +144,7 @@ impl<V> KeyMap<V> {
         }
     }
 
-    /// The leaf that a key belongs into, with its lower bound.
+    /// Returns the leaf that `key` belongs in, with its lower bound.
     fn leaf(&self, key: &[u8]) -> Option<(&[u8], &Leaf<V>)> {
         let mut below = self.leaves.range::<[u8], _>((Unbounded, Included(key)));
         below.next_back().map(|(bound, leaf)| (&**bound, leaf))
@@ -153,21 +156,21 @@ impl<V> KeyMap<V> {
     }
 }
 
-/// Whether one leaf may hold so many keys of so many bytes together.
+/// Returns true if one leaf can store `keys` keys with a total size of `bytes`.
 fn fits(keys: usize, bytes: usize) -> bool {
-    keys <= 1 || keys <= LEAF_KEYS && bytes <= LEAF_BYTES
+    keys <= 1 || keys <= MAX_LEAF_KEYS && bytes <= MAX_LEAF_BYTES
 }
 
-fn make_room<T>(items: &mut Vec<T>, more: usize) {
-    if items.capacity() - items.len() < more {
-        items.reserve_exact(more.max(items.len() / GROWTH));
+fn reserve<T>(items: &mut Vec<T>, additional: usize) {
+    if items.capacity() - items.len() < additional {
+        items.reserve_exact(additional.max(items.len() / GROWTH_DIVISOR));
     }
 }
 
-/// Neighbouring keys, ascending, and their values.
+/// A run of adjacent keys in ascending order, and their values.
 struct Leaf<V> {
     keys: Vec<u8>,
-    /// Where in `keys` each one ends.
+    /// End offset of each key in `keys`.
     ends: Vec<usize>,
     values: Vec<V>,
 }
@@ -199,7 +202,7 @@ impl<V> Leaf<V> {
         &self.keys[self.span(at)]
     }
 
-    /// Where a key is, or else where it would be.
+    /// Searches for `key`. Returns its index, or the index at which it would be inserted.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -213,7 +216,7 @@ impl<V> Leaf<V> {
         Err(low)
     }
 
-    fn place(&self, key: &[u8]) -> usize {
+    fn lower_bound(&self, key: &[u8]) -> usize {
         let (Ok(at) | Err(at)) = self.find(key);
         at
     }
@@ -223,9 +226,9 @@ impl<V> Leaf<V> {
     }
 
     fn insert(&mut self, at: usize, key: &[u8], value: V) {
-        make_room(&mut self.keys, key.len());
-        make_room(&mut self.ends, 1);
-        make_room(&mut self.values, 1);
+        reserve(&mut self.keys, key.len());
+        reserve(&mut self.ends, 1);
+        reserve(&mut self.values, 1);
         let start = self.start(at);
         self.keys.extend_from_slice(key);
         self.keys[start..].rotate_right(key.len());
@@ -241,7 +244,7 @@ impl<V> Leaf<V> {
         self.values.remove(at);
     }
 
-    /// Halves it until all parts are within their bounds, and answers those that were cut off.
+    /// Halves the leaf until every part is within the limits. Returns the parts that were split off.
     fn split(&mut self) -> Vec<Self> {
         let mut parts = Vec::new();
         while !fits(self.len(), self.keys.len()) {
@@ -268,15 +271,15 @@ impl<V> Leaf<V> {
     }
 
     fn shrink(&mut self) {
-        // Not `shrink_to_fit`: allocators leave a block where it is, and as large, unless less than half of it is still wanted.
-        fn moved<T>(items: &mut Vec<T>) {
+        // `shrink_to_fit` is not enough: allocators keep a block at its size unless it shrinks by more than half.
+        fn reallocate<T>(items: &mut Vec<T>) {
             let mut exact = Vec::with_capacity(items.len());
             exact.append(items);
             *items = exact;
         }
-        moved(&mut self.keys);
-        moved(&mut self.ends);
-        moved(&mut self.values);
+        reallocate(&mut self.keys);
+        reallocate(&mut self.ends);
+        reallocate(&mut self.values);
     }
 }
 
@@ -290,15 +293,15 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Step {
         Insert(Vec<Vec<u8>>),
-        /// In order, whatever is there already.
+        /// Pushes keys in ascending order, regardless of the existing keys.
         Push(BTreeSet<Vec<u8>>),
-        /// Of so many keys from one on, those stay whose value is a multiple of a number.
+        /// Visits a number of keys from a start key, and retains those whose value is a multiple of a divisor.
         Retain(Vec<u8>, usize, u32),
     }
 
-    /// Keys that are equal or begin alike, the empty one, and some that fill a leaf alone.
+    /// Generates keys with duplicates and shared prefixes, the empty key, and keys that fill a whole leaf.
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        let padding = prop_oneof![200 => Just(0), 1 => 0..2 * LEAF_BYTES];
+        let padding = prop_oneof![200 => Just(0), 1 => 0..2 * MAX_LEAF_BYTES];
         (vec(0..5_u8, 0..7), padding).prop_map(|(key, padding)| [key, vec![2; padding]].concat())
     }
 
@@ -306,16 +309,16 @@ mod tests {
         prop_oneof![
             vec(key(), 1..300).prop_map(Step::Insert),
             btree_set(key(), 1..300).prop_map(Step::Push),
-            (key(), 0..400_usize, 1..80_u32).prop_map(|(start, budget, each)| Step::Retain(start, budget, each)),
+            (key(), 0..400_usize, 1..80_u32).prop_map(|(start, budget, divisor)| Step::Retain(start, budget, divisor)),
         ]
     }
 
     proptest! {
         #[test]
-        fn it_answers_as_the_standard_map_does(steps in vec((step(), key()), 1..12)) {
+        fn behaves_like_btree_map(steps in vec((step(), key()), 1..12)) {
             let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
             let mut values = 1_u32..;
-            for (step, asked) in steps {
+            for (step, probe) in steps {
                 match step {
                     Step::Insert(keys) => for (key, value) in keys.into_iter().zip(&mut values) {
                         map.insert(&key, value);
@@ -325,37 +328,40 @@ mod tests {
                         map.push(&key, value);
                         model.insert(key, value);
                     },
-                    Step::Retain(start, budget, each) => {
-                        let mut shown = Vec::new();
+                    Step::Retain(start, budget, divisor) => {
+                        let mut visited = Vec::new();
                         let next = map.retain_from(&start, budget, |key, value| {
-                            shown.push(key.to_vec());
-                            value.is_multiple_of(each)
+                            visited.push(key.to_vec());
+                            value.is_multiple_of(divisor)
                         });
                         let mut keys = model.range(start..).map(|(key, _)| key.clone());
-                        prop_assert_eq!(&shown, &Vec::from_iter(keys.by_ref().take(budget)));
+                        prop_assert_eq!(&visited, &Vec::from_iter(keys.by_ref().take(budget)));
                         prop_assert_eq!(next, keys.next());
-                        model.retain(|key, value| value.is_multiple_of(each) || shown.binary_search(key).is_err());
+                        model.retain(|key, value| value.is_multiple_of(divisor) || visited.binary_search(key).is_err());
                     }
                 }
                 prop_assert_eq!(map.len(), model.len());
-                prop_assert_eq!(map.get_mut(&asked), model.get_mut(&asked));
+                prop_assert_eq!(map.get_mut(&probe), model.get_mut(&probe));
                 prop_assert!(model.iter().all(|(key, value)| map.get(key) == Some(value)));
-                let wanted = model.range(asked.clone()..).map(|(key, value)| (key.as_slice(), value));
-                prop_assert!(map.iter_from(&asked).eq(wanted));
+                let expected = model.range(probe.clone()..).map(|(key, value)| (key.as_slice(), value));
+                prop_assert!(map.iter_from(&probe).eq(expected));
                 prop_assert!(map.leaves.values().all(|leaf| leaf.len() > 0 && fits(leaf.len(), leaf.keys.len())));
             }
         }
     }
 
     #[test]
-    fn little_room_is_unused_in_whatever_order_keys_come_and_go() {
+    fn unused_capacity_stays_small_for_any_insertion_order() {
         const KEYS: u64 = 20_000;
         let check = |map: &KeyMap<u64>, what: &str| {
-            let room: usize = map.leaves.values().map(|leaf| leaf.values.capacity()).sum();
+            let capacity: usize = map.leaves.values().map(|leaf| leaf.values.capacity()).sum();
             let (keys, leaves) = (map.len(), map.leaves.len());
-            assert!(room <= keys + keys / GROWTH, "{what}: room for {room}, {keys} keys");
             assert!(
-                leaves <= 2 * keys / LEAF_KEYS + 1,
+                capacity <= keys + keys / GROWTH_DIVISOR,
+                "{what}: capacity {capacity}, {keys} keys"
+            );
+            assert!(
+                leaves <= 2 * keys / MAX_LEAF_KEYS + 1,
                 "{what}: {leaves} leaves, {keys} keys"
             );
         };

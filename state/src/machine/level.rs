@@ -1,14 +1,13 @@
-//! The feature level of a group: which formats its members may use. It is part of the replicated state and only rises.
+//! The feature level of a group, which determines the formats that its members may use. It is replicated state and
+//! never decreases.
 //!
-//! A program knows all levels up to its own. Commands and records that came with a later level are not made before the group has
-//! reached it, and the group's leader raises it only when every member's program knows it. So servers of neighbouring versions
-//! work together while they are replaced one by one, and until the level has risen the older program can be put back.
+//! A binary supports all levels up to its own. Commands and records of a level are not produced until the group has
+//! reached it, and the leader raises the level only when every member supports it. Adjacent versions can therefore run
+//! together during a rolling upgrade, and a downgrade is possible until the level is raised.
 //!
-//! | level | what came with it |
-//! |---|---|
-//! | 1 | everything before there were levels |
-//! | 2 | limits of key spaces: command `SetLimits`, space records of format 2 |
-//! | 3 | restore of one key space: command `RestoreSpace`, space records of format 3 |
+//! - Level 1: the initial formats.
+//! - Level 2: key space limits (the `SetLimits` command and key space records of format 2).
+//! - Level 3: restore of a single key space (the `RestoreSpace` command and key space records of format 3).
 
 use crate::engine::Cf;
 use crate::engine::Reader;
@@ -18,17 +17,17 @@ use crate::machine::Machine;
 use crate::machine::record::LevelRecord;
 use crate::pb::command::{self, command::Op};
 
-/// Level of a group that never raised it.
+/// Level of a group that has never raised it.
 pub const FIRST_LEVEL: u32 = 1;
-/// Newest level that this program knows.
-pub const LEVEL: u32 = 3;
+/// Highest level that this binary supports.
+pub const MAX_LEVEL: u32 = 3;
 
-/// Level that a command came with; the format that it says it has.
-pub(crate) fn of(op: &Op) -> u32 {
+/// Returns the level that introduced `op`, which is the `version` of its command.
+pub(crate) fn required_level(op: &Op) -> u32 {
     match op {
         Op::SetLimits(_) => 2,
         Op::RestoreSpace(_) => 3,
-        // Whoever does not know the level must not go on.
+        // A member that does not support the new level must stop.
         Op::SetLevel(set) => set.level.max(2),
         Op::Txn(_)
         | Op::AuditedTxn(_)
@@ -44,43 +43,47 @@ pub(crate) fn of(op: &Op) -> u32 {
     }
 }
 
-/// Reads the level of a group; an error if this program is too old for it.
+/// Reads the level of a group. Fails if this binary does not support it.
 pub(crate) fn load(group: GroupId, engine: &dyn Reader) -> Result<u32, StoreError> {
     let record = engine.get(Cf::Meta, &keys::meta_key(group, keys::META_LEVEL))?;
     let level = match record {
         Some(raw) => LevelRecord::decode(&raw)?.level,
         None => FIRST_LEVEL,
     };
-    if level > LEVEL {
-        return Err(StoreError::TooNew {
+    if level > MAX_LEVEL {
+        return Err(StoreError::UnsupportedLevel {
             found: level,
-            known: LEVEL,
+            supported: MAX_LEVEL,
         });
     }
     Ok(level)
 }
 
-/// The command that raises the level to this program's.
+/// Returns the command that raises the level to the highest one that this binary supports.
 pub const fn raise() -> Op {
-    Op::SetLevel(command::SetLevel { level: LEVEL })
+    Op::SetLevel(command::SetLevel { level: MAX_LEVEL })
 }
 
 impl Machine {
-    /// The group's level, after all that was staged here.
+    /// Returns the group's level, including staged commands.
     pub fn level(&self) -> u32 {
         self.stage.lock().level
     }
 
-    /// Refuses what the group's level does not have yet, before it is proposed.
+    /// Checks, before `op` is proposed, that the group has reached the level that it requires.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::LevelTooLow`] if it has not.
     pub fn check_level(&self, op: &Op) -> Result<(), StoreError> {
         check(self.level(), op)
     }
 }
 
-pub(crate) fn check(present: u32, op: &Op) -> Result<(), StoreError> {
-    let needed = of(op);
-    if needed > present && !matches!(op, Op::SetLevel(_)) {
-        return Err(StoreError::LevelTooLow { needed, present });
+pub(crate) fn check(current: u32, op: &Op) -> Result<(), StoreError> {
+    let required = required_level(op);
+    if required > current && !matches!(op, Op::SetLevel(_)) {
+        return Err(StoreError::LevelTooLow { required, current });
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! What one key space may hold and how fast it may write: its own, so that a full or noisy tenant is alone with that.
+//! Storage quotas and write rate limits per key space, so that a full or noisy tenant does not affect others.
 //!
-//! Limits are part of the replicated state, and what counts against them is what every member agrees on: keys that exist now and
-//! their newest values. History does not count, because members remove what was compacted in their own time; whoever takes
-//! requests in compacts it when there is too much, see [`HISTORY`].
+//! Limits are replicated state, so they apply only to usage that all members agree on: live keys and their current
+//! values. History does not count, because members prune it independently. The etcd API layer compacts it when it grows
+//! too large (see [`MAX_HISTORY_FACTOR`]).
 
 use crate::error::StoreError;
 use crate::machine::Machine;
@@ -12,10 +12,10 @@ use crate::pb::command::SetLimits;
 use crate::store::Access;
 use hanse_api::resources::StoreLimits;
 
-/// A space's history may take so many times the bytes that its keys may; at half of that it is compacted.
-pub(crate) const HISTORY: u64 = 3;
+/// Maximum size of a key space's history, as a multiple of its byte quota. It is compacted at half of that size.
+pub(crate) const MAX_HISTORY_FACTOR: u64 = 3;
 
-/// The command's form of limits.
+/// Converts limits to the command that sets them.
 pub const fn limits_command(limits: StoreLimits) -> SetLimits {
     SetLimits {
         bytes: limits.bytes,
@@ -24,14 +24,14 @@ pub const fn limits_command(limits: StoreLimits) -> SetLimits {
     }
 }
 
-/// Keys that exist and their newest values.
+/// Size and number of live keys with their current values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Live {
+pub(crate) struct LiveUsage {
     pub(crate) bytes: u64,
     pub(crate) keys: u64,
 }
 
-/// How a transaction changes what a space holds: at most, deletions left out.
+/// Upper bound on how much a transaction grows a key space. Deletes are ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Growth {
     pub(crate) bytes: i64,
@@ -39,8 +39,8 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// What one put adds to an index.
-    pub(crate) fn of_put(index: &Index, key: &[u8], value: usize, keeps_value: bool) -> Self {
+    /// Returns the growth that one put causes.
+    pub(crate) fn from_put(index: &Index, key: &[u8], value: usize, keeps_value: bool) -> Self {
         let now = signed(stored_bytes(key.len(), value));
         match index.latest(key).filter(|version| !version.is_tombstone()) {
             Some(_) if keeps_value => Self::default(),
@@ -52,7 +52,7 @@ impl Growth {
         }
     }
 
-    pub(crate) fn and(self, other: Self) -> Self {
+    pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             bytes: self.bytes.saturating_add(other.bytes),
             keys: self.keys.saturating_add(other.keys),
@@ -64,13 +64,14 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Whether so much fits below a limit; what does not grow always does, so that a full space can still be kept up.
-fn fits(now: u64, more: i64, limit: u64) -> bool {
-    limit == 0 || more <= 0 || now.saturating_add(more.unsigned_abs()) <= limit
+/// Returns true if the growth stays within `limit`. Writes that do not grow always fit, so a full key space can still
+/// be updated.
+fn fits(used: u64, delta: i64, limit: u64) -> bool {
+    limit == 0 || delta <= 0 || used.saturating_add(delta.unsigned_abs()) <= limit
 }
 
 impl Space {
-    /// Refuses what would exceed the space's limits.
+    /// Rejects growth that would exceed the key space's quota.
     pub(crate) fn check_limits(&self, growth: impl FnOnce() -> Growth) -> Result<(), StoreError> {
         let limits = *self.limits.lock();
         if limits.bytes == 0 && limits.keys == 0 {
@@ -84,7 +85,7 @@ impl Space {
         }
     }
 
-    /// The same for one more lease: there are never more of them than keys.
+    /// Rejects a new lease if the number of leases would exceed the key limit.
     pub(crate) fn check_lease_limit(&self) -> Result<(), StoreError> {
         let limits = *self.limits.lock();
         let leases = self.leases.lock().len() as u64;
@@ -95,7 +96,7 @@ impl Space {
         }
     }
 
-    /// Sets the limits; false if they are so already.
+    /// Sets the limits. Returns false if they did not change.
     pub(crate) fn set_limits(&self, set: &SetLimits) -> bool {
         let SetLimits {
             bytes,
@@ -112,9 +113,13 @@ impl Space {
 }
 
 impl Machine {
-    /// The space's limits.
+    /// Returns the limits of the key space.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible.
     pub fn limits(&self, access: &Access) -> Result<StoreLimits, StoreError> {
-        Ok(*self.space_of(access)?.limits.lock())
+        Ok(*self.resolve_space(access)?.limits.lock())
     }
 }
 
@@ -124,7 +129,7 @@ mod tests {
     use crate::keys::KeySpace;
 
     fn limited(bytes: u64, keys: u64) -> Space {
-        let space = Space::new(KeySpace::Tenant("t".into()), Space::fresh_record());
+        let space = Space::new(KeySpace::Tenant("t".into()), Space::default_record());
         let set = SetLimits {
             bytes,
             keys,
@@ -136,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn each_limit_counts_by_itself_and_what_does_not_grow_is_let_in() {
+    fn limits_apply_independently_and_only_to_growth() {
         let grow = |bytes, keys| move || Growth { bytes, keys };
         let space = limited(100, 0);
         assert_eq!(space.check_limits(grow(100, 1_000_000)), Ok(()));
@@ -149,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_counts_by_what_it_replaces() {
+    fn put_growth_is_relative_to_the_replaced_value() {
         let mut index = Index::default();
         let version = crate::machine::index::Version {
             modified: 2,
@@ -159,15 +164,21 @@ mod tests {
             size: 10,
         };
         assert_eq!(
-            Growth::of_put(&index, b"key", 10, false),
+            Growth::from_put(&index, b"key", 10, false),
             Growth { bytes: 112, keys: 1 }
         );
         index.push(b"key", version);
-        assert_eq!(Growth::of_put(&index, b"key", 4, false), Growth { bytes: -6, keys: 0 });
-        assert_eq!(Growth::of_put(&index, b"key", 0, true), Growth::default());
-        assert_eq!(index.live(), Live { bytes: 112, keys: 1 });
+        assert_eq!(
+            Growth::from_put(&index, b"key", 4, false),
+            Growth { bytes: -6, keys: 0 }
+        );
+        assert_eq!(Growth::from_put(&index, b"key", 0, true), Growth::default());
+        assert_eq!(index.live(), LiveUsage { bytes: 112, keys: 1 });
         index.push(b"key", crate::machine::index::Version::tombstone(3));
-        assert_eq!(index.live(), Live::default());
-        assert_eq!(Growth::of_put(&index, b"key", 4, false), Growth { bytes: 106, keys: 1 });
+        assert_eq!(index.live(), LiveUsage::default());
+        assert_eq!(
+            Growth::from_put(&index, b"key", 4, false),
+            Growth { bytes: 106, keys: 1 }
+        );
     }
 }

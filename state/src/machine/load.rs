@@ -1,4 +1,4 @@
-//! Memory from the engine: at the start, and after a snapshot took the content's place.
+//! Rebuilds the in-memory state from the engine, at startup and after a snapshot is installed.
 
 use crate::engine::{Cf, Cursor, Reader};
 use crate::error::StoreError;
@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 type Spaces = BTreeMap<KeySpace, Arc<Space>>;
 
-/// Keys that go into memory at once.
-const BATCH: usize = 4096;
-/// Batches that wait for that.
-const AHEAD: usize = 4;
+/// Number of keys that are inserted into the index at a time.
+const BATCH_SIZE: usize = 4096;
+/// Maximum number of batches queued for insertion.
+const MAX_QUEUED_BATCHES: usize = 4;
 
-/// Revision of a store in which nothing was ever written; etcd's.
+/// Revision of an empty store. Same as in etcd.
 pub(crate) const FIRST_REVISION: i64 = 1;
 
 /// Reads the state of a group.
@@ -26,7 +26,7 @@ pub(crate) fn load(group: GroupId, engine: &dyn Reader) -> Result<(StateRecord, 
         Some(raw) => StateRecord::decode(&raw)?,
         None => StateRecord {
             revision: FIRST_REVISION,
-            last_at: 0,
+            clock_millis: 0,
         },
     };
     let mut spaces = Spaces::new();
@@ -37,7 +37,7 @@ pub(crate) fn load(group: GroupId, engine: &dyn Reader) -> Result<(StateRecord, 
 }
 
 fn space<'a>(spaces: &'a mut Spaces, name: &KeySpace) -> &'a Arc<Space> {
-    let fresh = || Arc::new(Space::new(name.clone(), Space::fresh_record()));
+    let fresh = || Arc::new(Space::new(name.clone(), Space::default_record()));
     spaces.entry(name.clone()).or_insert_with(fresh)
 }
 
@@ -48,7 +48,7 @@ fn load_records(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces) -> Res
         let tenant = key
             .get(from.len()..)
             .and_then(|tenant| std::str::from_utf8(tenant).ok());
-        let tenant = tenant.ok_or_else(|| StoreError::Corrupt("a space's record has a malformed key".to_owned()))?;
+        let tenant = tenant.ok_or_else(|| StoreError::Corrupt("a key space record has a malformed key".to_owned()))?;
         let name = KeySpace::from_tenant(tenant)?;
         spaces.insert(name.clone(), Arc::new(Space::new(name, SpaceRecord::decode(value)?)));
         cursor.advance()?;
@@ -72,49 +72,50 @@ fn load_leases(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces) -> Resu
     Ok(())
 }
 
-/// A key with its versions, newest first, as they lie in the engine.
-struct Gathered {
+/// A key with its versions in engine order, newest first.
+struct KeyVersions {
     key: Bytes,
     latest: Version,
     others: Vec<Version>,
 }
 
-/// Keys of one space, in order.
+/// Keys of one key space, in order.
 struct Batch {
     space: Arc<Space>,
-    keys: Vec<Gathered>,
+    keys: Vec<KeyVersions>,
 }
 
 impl Batch {
-    /// Puts them into memory.
-    fn enter(self) {
+    /// Inserts the keys into the index and attaches them to their leases.
+    fn insert(self) {
         let Self { space, keys } = self;
-        for Gathered { key, latest, .. } in &keys {
-            space.attach(key, None, latest);
+        for KeyVersions { key, latest, .. } in &keys {
+            space.update_lease_attachment(key, None, latest);
         }
-        space.change_index(|index| {
-            for Gathered { key, latest, others } in keys {
+        space.update_index(|index| {
+            for KeyVersions { key, latest, others } in keys {
                 index.load(&key, latest, others);
             }
         });
     }
 }
 
-/// Where the versions of a group are being read.
-struct Versions<'a> {
+/// Reads the versions of a group in batches.
+struct VersionReader<'a> {
     cursor: Box<dyn Cursor + 'a>,
     spaces: &'a mut Spaces,
-    /// Of the group: nothing is newer.
+    /// Revision of the group. No version may be newer.
     revision: i64,
 }
 
-impl Versions<'_> {
-    /// Some keys of one space. None: that was all.
-    fn batch(&mut self) -> Result<Option<Batch>, StoreError> {
+impl VersionReader<'_> {
+    /// Returns the next batch of keys, all from one key space, or `None` at the end.
+    fn next_batch(&mut self) -> Result<Option<Batch>, StoreError> {
         let mut batch: Option<Batch> = None;
         while let Some((raw_key, value)) = self.cursor.current() {
             let malformed = || StoreError::Corrupt("a version has a malformed key".to_owned());
-            // Most versions are of the space before: its prefix is compared, not decoded.
+            // Most versions belong to the same key space as the previous one, so compare the prefix instead of decoding
+            // it.
             let same = batch
                 .as_ref()
                 .and_then(|batch| raw_key.strip_prefix(batch.space.prefix.as_slice()));
@@ -124,7 +125,7 @@ impl Versions<'_> {
                 (None, _) => {
                     let (name, rest) = KeySpace::split(raw_key).ok_or_else(malformed)?;
                     let space = space(self.spaces, &name).clone();
-                    let keys = Vec::with_capacity(BATCH);
+                    let keys = Vec::with_capacity(BATCH_SIZE);
                     batch = Some(Batch { space, keys });
                     rest
                 }
@@ -133,15 +134,16 @@ impl Versions<'_> {
             let (key, modified) = keys::split_version_key(rest).ok_or_else(malformed)?;
             let revision = self.revision;
             if modified > revision {
-                let text = format!("a version at revision {modified} while the group is at {revision}");
+                let text =
+                    format!("found a version at revision {modified}, but the group is only at revision {revision}");
                 return Err(StoreError::Corrupt(text));
             }
             let version = record::decode_version(value, modified)?;
-            let full = keys.len() >= BATCH;
+            let full = keys.len() >= BATCH_SIZE;
             match keys.last_mut() {
                 Some(before) if before.key == key => before.others.push(version),
                 Some(_) if full => return Ok(batch),
-                _ => keys.push(Gathered {
+                _ => keys.push(KeyVersions {
                     key,
                     latest: version,
                     others: Vec::new(),
@@ -153,29 +155,29 @@ impl Versions<'_> {
     }
 }
 
-/// Reads in this thread and, if it is more than a batch, fills memory in another.
+/// Reads versions on this thread. If there is more than one batch, a second thread builds the index.
 fn load_versions(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces, revision: i64) -> Result<(), StoreError> {
     let from = group.prefix();
-    let mut versions = Versions {
-        cursor: engine.sweep(Cf::Key, &from, &keys::prefix_end(&from))?,
+    let mut versions = VersionReader {
+        cursor: engine.bulk_cursor(Cf::Key, &from, &keys::prefix_end(&from))?,
         spaces,
         revision,
     };
-    let Some(first) = versions.batch()? else {
+    let Some(first) = versions.next_batch()? else {
         return Ok(());
     };
-    first.enter();
-    let Some(mut next) = versions.batch()? else {
+    first.insert();
+    let Some(mut next) = versions.next_batch()? else {
         return Ok(());
     };
     std::thread::scope(|scope| {
-        let (batches, queue) = std::sync::mpsc::sync_channel::<Batch>(AHEAD);
-        let fill = std::thread::Builder::new().name(format!("load-{}", group.0));
-        let fill = fill.spawn_scoped(scope, move || queue.into_iter().for_each(Batch::enter));
-        fill.map_err(|error| StoreError::Storage(format!("start the thread that fills memory: {error}")))?;
-        // It takes them until there are no more; if it panicked, so does the scope.
+        let (batches, queue) = std::sync::mpsc::sync_channel::<Batch>(MAX_QUEUED_BATCHES);
+        let loader = std::thread::Builder::new().name(format!("load-{}", group.0));
+        let loader = loader.spawn_scoped(scope, move || queue.into_iter().for_each(Batch::insert));
+        loader.map_err(|error| StoreError::Storage(format!("cannot start the index loader thread: {error}")))?;
+        // The thread receives until the channel closes. If it panics, the scope panics too.
         while batches.send(next).is_ok() {
-            match versions.batch()? {
+            match versions.next_batch()? {
                 Some(batch) => next = batch,
                 None => break,
             }

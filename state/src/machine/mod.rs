@@ -1,12 +1,12 @@
-//! What commands do to the state of a group. Pure: no clock, no randomness; the same commands give every member the
-//! same content, however they are cut into batches.
+//! The MVCC state machine of a Raft group. It is deterministic and uses no clock or randomness, so the same commands
+//! produce the same state on every member, regardless of how they are batched.
 //!
-//! Applying has three steps. [`Machine::stage`] decides and gathers one batch; the host writes it (without a sync where
-//! a log holds the commands already); [`Machine::publish`] makes it visible to readers and watches.
-//! [`Machine::apply`] does all three.
+//! Applying a batch has three steps. [`Machine::stage`] executes the commands and builds a write batch. The caller
+//! writes that batch, without a sync if the commands are already in a log. [`Machine::publish`] then makes the changes
+//! visible to readers and watchers. [`Machine::apply`] performs all three steps.
 //!
-//! State in memory: per space an index of the versions of each key, without values, and the leases. Everything else is
-//! read from the engine, and memory is rebuilt from it at the start.
+//! For each key space, the leases and an index of key versions without values are kept in memory and rebuilt at
+//! startup. Everything else is read from the engine.
 
 mod alarm;
 mod audit;
@@ -32,9 +32,9 @@ mod txn;
 pub(crate) mod unread;
 mod view;
 
-pub use alarm::grows;
+pub use alarm::may_grow;
 pub use audit::{MAX_EVENT_BYTES, MAX_EVENTS, check_audited};
-pub use check::{check_delete, check_put, check_range, check_txn, growth, is_read_only, is_serializable};
+pub use check::{check_delete, check_put, check_range, check_txn, is_read_only, is_serializable, max_growth};
 
 use crate::engine::{Cf, EngineError, SharedEngine, WriteBatch};
 use crate::error::StoreError;
@@ -42,7 +42,7 @@ use crate::keys::{self, GroupId, KeySpace};
 use crate::machine::record::StateRecord;
 use crate::machine::space::Space;
 use crate::machine::stage::Stage;
-use crate::meters::{self, MachineMeters, Sort};
+use crate::meters::{self, CommandKind, MachineMetrics};
 use crate::pb::command::outcome::Answer;
 use crate::pb::{Command, Outcome, command};
 use crate::store::WatchItem;
@@ -53,51 +53,51 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// Most operations in one transaction, in any of its three lists; etcd's default.
+/// Maximum number of operations in each of a transaction's three lists. This is etcd's default.
 pub const MAX_TXN_OPS: usize = 128;
-/// Most transactions within each other. etcd counts each as an operation only; here the log must be able to read again what went into
-/// it, and its reader ends at a hundred messages within each other, of which each transaction takes two.
+/// Maximum nesting depth of transactions. etcd has no separate limit, but here every logged command must be decodable.
+/// The protobuf decoder stops at 100 nested messages, and each transaction uses two.
 pub const MAX_TXN_DEPTH: usize = 40;
-/// Largest request in bytes; etcd's default.
+/// Maximum request size in bytes. This is etcd's default.
 pub const MAX_REQUEST_BYTES: usize = 1_572_864;
-/// Longest time to live of a lease in seconds; etcd's.
+/// Maximum lease TTL in seconds. Same as in etcd.
 pub const MAX_LEASE_TTL: i64 = 9_000_000_000;
-/// Shortest time to live of a lease in seconds: what etcd's default timers give.
+/// Minimum lease TTL in seconds. This is etcd's minimum with its default election timeout.
 pub const MIN_LEASE_TTL: i64 = 2;
 
-/// Why a command was not done.
+/// Error from applying a command.
 #[derive(Debug)]
-pub(crate) enum Fault {
-    /// By its own fault: every member refuses it alike.
-    Refused(StoreError),
-    /// By the fault of this member, which must stop.
+pub(crate) enum ApplyError {
+    /// The command is invalid. Every member rejects it in the same way.
+    Rejected(StoreError),
+    /// This member failed and must stop.
     Fatal(StoreError),
 }
 
-/// What readers and watches share with the machine.
+/// State that the machine shares with readers and watchers.
 pub(crate) struct Shared {
     pub(crate) group: GroupId,
     pub(crate) engine: SharedEngine,
     published: AtomicI64,
     spaces: RwLock<BTreeMap<KeySpace, Arc<Space>>>,
-    /// Held by who reads the engine, and exclusively while a snapshot takes the content's place.
-    pub(crate) gate: RwLock<()>,
-    pub(crate) meters: MachineMeters,
+    /// Locked for reading during engine reads, and for writing while a snapshot is installed.
+    pub(crate) install_lock: RwLock<()>,
+    pub(crate) metrics: MachineMetrics,
 }
 
 impl Shared {
-    /// Revision that readers see.
+    /// Returns the revision that is visible to readers.
     pub(crate) fn revision(&self) -> i64 {
         self.published.load(Ordering::Acquire)
     }
 
-    /// A space, which comes into being by being named.
+    /// Returns a key space, creating it on first use.
     pub(crate) fn space(&self, name: &KeySpace) -> Arc<Space> {
         if let Some(space) = self.spaces.read().get(name) {
             return space.clone();
         }
         let mut spaces = self.spaces.write();
-        let fresh = || Arc::new(Space::new(name.clone(), Space::fresh_record()));
+        let fresh = || Arc::new(Space::new(name.clone(), Space::default_record()));
         spaces.entry(name.clone()).or_insert_with(fresh).clone()
     }
 
@@ -121,22 +121,26 @@ impl std::fmt::Debug for Machine {
     }
 }
 
-/// What was decided but is not visible yet.
-#[must_use = "what is staged must be written and published, in order"]
+/// A batch of commands that have been executed but are not yet visible.
+#[must_use = "staged batches must be written and published in order"]
 #[derive(Debug)]
 pub struct Staged {
-    /// To be written to the machine's engine before it is published.
+    /// The changes to write to the machine's engine before publishing.
     pub batch: WriteBatch,
     outcomes: Vec<Outcome>,
     commits: Vec<(Arc<Space>, Arc<hub::Commit>)>,
-    floors: Vec<(Arc<Space>, i64)>,
+    compactions: Vec<(Arc<Space>, i64)>,
     dropped: Vec<Arc<Space>>,
     closed: Vec<Arc<Space>>,
     revision: i64,
 }
 
 impl Machine {
-    /// Rebuilds the state of a group from an engine.
+    /// Loads the state of a group from an engine.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the state cannot be read, is corrupt, or was written by a newer version.
     pub fn open(group: GroupId, engine: SharedEngine) -> Result<Self, StoreError> {
         let (state, spaces) = load::load(group, engine.as_ref())?;
         let mut stage = Stage::new(engine.clone(), state, level::load(group, engine.as_ref())?);
@@ -146,8 +150,8 @@ impl Machine {
             engine,
             published: AtomicI64::new(state.revision),
             spaces: RwLock::new(spaces),
-            gate: RwLock::default(),
-            meters: MachineMeters::default(),
+            install_lock: RwLock::default(),
+            metrics: MachineMetrics::default(),
         });
         Ok(Self {
             shared,
@@ -155,17 +159,21 @@ impl Machine {
         })
     }
 
-    /// The group.
+    /// Returns the ID of the group.
     pub fn group(&self) -> GroupId {
         self.shared.group
     }
 
-    /// Revision that readers see.
+    /// Returns the revision that is visible to readers.
     pub fn revision(&self) -> i64 {
         self.shared.revision()
     }
 
-    /// The marker that the last applied batch was written with.
+    /// Returns the marker that was written with the last applied batch.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the engine cannot be read.
     pub fn marker(&self) -> Result<Option<Bytes>, StoreError> {
         Ok(self
             .shared
@@ -173,15 +181,19 @@ impl Machine {
             .get(Cf::Meta, &keys::meta_key(self.shared.group, keys::META_MARKER))?)
     }
 
-    /// Stages commands, writes the batch without a sync, and publishes it. The marker is written in the same batch, so
-    /// that it says exactly what is applied. An error means that this member must stop.
+    /// Stages the commands, writes the batch without a sync, and publishes it. The marker is written in the same batch,
+    /// so it identifies exactly what has been applied.
+    ///
+    /// # Errors
+    ///
+    /// Any error is fatal, and this member must stop. Rejected commands are reported in their outcomes instead.
     pub fn apply(&self, commands: Vec<Command>, marker: Option<Bytes>) -> Result<Vec<Outcome>, StoreError> {
-        let MachineMeters {
+        let MachineMetrics {
             stopwatch,
             commit,
             apply,
             ..
-        } = &self.shared.meters;
+        } = &self.shared.metrics;
         stopwatch.time(apply, || {
             let mut staged = self.stage(commands, marker)?;
             let batch = std::mem::take(&mut staged.batch);
@@ -193,7 +205,12 @@ impl Machine {
         })
     }
 
-    /// Decides what commands do. Staged batches must be written and published in the order in which they were staged.
+    /// Executes the commands without making them visible. Staged batches must be written and published in the order in
+    /// which they were staged.
+    ///
+    /// # Errors
+    ///
+    /// Any error is fatal, and this member must stop. Rejected commands are reported in their outcomes instead.
     pub fn stage(&self, commands: Vec<Command>, marker: Option<Bytes>) -> Result<Staged, StoreError> {
         let mut stage = self.stage.lock();
         if let Some(error) = &stage.failed {
@@ -201,22 +218,22 @@ impl Machine {
         }
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
-            let sort = Sort::of(&command);
-            let answer = match stage.run(&self.shared, command) {
-                Ok(answer) => answer,
-                Err(Fault::Refused(error)) => Answer::Refusal(error.to_refusal()),
-                Err(Fault::Fatal(error)) => {
+            let kind = CommandKind::from_command(&command);
+            let response = match stage.run(&self.shared, command) {
+                Ok(response) => response,
+                Err(ApplyError::Rejected(error)) => Answer::Refusal(error.to_refusal()),
+                Err(ApplyError::Fatal(error)) => {
                     stage.failed = Some(error.clone());
                     return Err(error);
                 }
             };
-            let outcome = Outcome { answer: Some(answer) };
-            self.shared.meters.applied(sort, &outcome);
+            let outcome = Outcome { answer: Some(response) };
+            self.shared.metrics.record_applied(kind, &outcome);
             outcomes.push(outcome);
         }
         let state = StateRecord {
             revision: stage.revision,
-            last_at: stage.last_at,
+            clock_millis: stage.clock_millis,
         };
         let group = self.shared.group;
         stage
@@ -231,55 +248,60 @@ impl Machine {
             batch: std::mem::take(&mut stage.batch),
             outcomes,
             commits: std::mem::take(&mut stage.commits),
-            floors: std::mem::take(&mut stage.floors),
+            compactions: std::mem::take(&mut stage.compactions),
             dropped: std::mem::take(&mut stage.dropped),
             closed: std::mem::take(&mut stage.closed),
             revision: stage.revision,
         })
     }
 
-    /// Makes a written batch visible and hands its changes to the watches.
+    /// Makes a written batch visible and notifies watchers. Returns the outcomes of its commands.
     pub fn publish(&self, staged: Staged) -> Vec<Outcome> {
         let published = &self.shared.published;
         for (space, commit) in &staged.commits {
             space
-                .hub
+                .dispatcher
                 .dispatch(commit, || published.store(commit.revision, Ordering::Release));
         }
-        for (space, floor) in staged.floors {
-            space.publish_floor(floor);
+        for (space, compact_revision) in staged.compactions {
+            space.publish_compact_revision(compact_revision);
         }
         for space in staged.dropped {
-            space.change_index(|index| *index = index::Index::default());
-            space.hub.close(&WatchItem::Compacted {
-                revision: space.floor(),
+            space.update_index(|index| *index = index::Index::default());
+            space.dispatcher.close(&WatchItem::Compacted {
+                revision: space.compact_revision(),
             });
         }
         for space in staged.closed {
-            space.hub.close(&WatchItem::Compacted {
-                revision: space.floor(),
+            space.dispatcher.close(&WatchItem::Compacted {
+                revision: space.compact_revision(),
             });
             space.open_if_restored();
         }
         let mut stage = self.stage.lock();
         for (_, commit) in &staged.commits {
-            stage.pending.forget(commit.revision);
+            stage.pending.remove(commit.revision);
         }
         published.fetch_max(staged.revision, Ordering::AcqRel);
         staged.outcomes
     }
 
-    /// Takes no more commands: a batch could not be written, so memory and engine differ.
+    /// Makes all further commands fail. Call it when a batch could not be written, because memory and engine then
+    /// differ.
     pub fn fail(&self, error: StoreError) {
         self.stage.lock().failed.get_or_insert(error);
     }
 
-    /// Puts other content in the place of this group's: `install` deletes and writes the engine's records of the group
-    /// (see [`keys::META_MACHINE`] and the families `key`, `rev` and `lease`), then memory is rebuilt from them. Reads
-    /// wait meanwhile, and watches go on from the new content.
-    pub fn replace(&self, install: &mut dyn FnMut() -> Result<(), EngineError>) -> Result<(), StoreError> {
+    /// Replaces the group's state, for example with a Raft snapshot. `install` must replace the group's records in the
+    /// engine (see [`keys::META_MACHINE`] and the column families `key`, `rev` and `lease`). The in-memory state is
+    /// then rebuilt from them. Reads block in the meantime, and watches resume from the new state.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `install` fails or the new state cannot be loaded. The machine then rejects all commands.
+    pub fn replace_state(&self, install: &mut dyn FnMut() -> Result<(), EngineError>) -> Result<(), StoreError> {
         let mut stage = self.stage.lock();
-        let gate = self.shared.gate.write();
+        let guard = self.shared.install_lock.write();
         let loaded = install().map_err(StoreError::from).and_then(|()| {
             let engine = self.shared.engine.as_ref();
             let level = level::load(self.shared.group, engine)?;
@@ -296,58 +318,60 @@ impl Machine {
         stage.load_deadlines(&loaded);
         let mut loaded_names = loaded.keys().cloned().collect::<Vec<_>>();
         loaded_names.sort();
-        for (name, fresh) in loaded {
-            self.shared.space(&name).take_content(&fresh);
+        for (name, loaded_space) in loaded {
+            self.shared.space(&name).replace_contents(&loaded_space);
         }
         for space in self.shared.all_spaces() {
             if loaded_names.binary_search(&space.name).is_err() {
-                space.take_content(&Space::new(space.name.clone(), Space::fresh_record()));
+                space.replace_contents(&Space::new(space.name.clone(), Space::default_record()));
             }
         }
         self.shared.published.store(state.revision, Ordering::Release);
         for space in self.shared.all_spaces() {
-            space.hub.replay_all();
+            space.dispatcher.mark_all_unsynced();
         }
-        drop(gate);
+        drop(guard);
         Ok(())
     }
 
-    /// When the next lease is due, in milliseconds of wall-clock time as commands have it; none without leases.
+    /// Returns the earliest lease deadline in wall-clock milliseconds, or `None` if there are no leases.
     pub fn next_deadline(&self) -> Option<i64> {
         self.stage.lock().deadlines.first().map(|(deadline, ..)| *deadline)
     }
 
-    /// Tells idle watches that asked for it how far the store is. To be called every few seconds.
-    pub fn tick(&self) {
+    /// Sends progress notifications to idle watchers that requested them. Call it every few seconds.
+    pub fn notify_progress(&self) {
         for space in self.shared.all_spaces() {
-            space.hub.tick(&self.shared);
+            space.dispatcher.notify_progress(&self.shared);
         }
     }
 
-    /// Ends every watch, because this server stops: their readers go on elsewhere.
+    /// Ends all watches at shutdown, so that their clients resume on another member.
     pub fn close_watches(&self) {
         for space in self.shared.all_spaces() {
-            space.hub.close(&WatchItem::Lagged);
+            space.dispatcher.close(&WatchItem::Lagged);
         }
     }
 
-    /// What it counts of itself, and how much its spaces hold.
-    pub fn families(&self) -> Vec<Family> {
+    /// Returns the metrics of the state machine, its key spaces and its watchers.
+    pub fn metric_families(&self) -> Vec<Family> {
         let spaces = self.shared.all_spaces();
         let usages = spaces
             .iter()
             .map(|space| (space.name.tenant().to_owned(), space.usage()));
-        let mut families = self.shared.meters.families();
-        families.extend(meters::of_spaces(usages.collect()));
-        families.extend(hub::families(spaces.iter().map(|space| space.hub.counts()).sum()));
+        let mut families = self.shared.metrics.metric_families();
+        families.extend(meters::space_metrics(usages.collect()));
+        families.extend(hub::metric_families(
+            spaces.iter().map(|space| space.dispatcher.stats()).sum(),
+        ));
         families
     }
 
-    /// A command of the present format.
+    /// Builds a command, tagged with the feature level that `op` requires.
     pub fn command(at_millis: i64, space: &KeySpace, epoch: Option<u64>, op: command::command::Op) -> Command {
         let tenant = space.tenant().to_owned();
         Command {
-            version: level::of(&op),
+            version: level::required_level(&op),
             at_millis,
             tenant,
             epoch,

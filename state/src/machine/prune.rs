@@ -1,6 +1,7 @@
-//! Removal of what a floor made unreadable, in small steps beside everything else.
+//! Removes compacted versions incrementally in the background.
 //!
-//! Not part of the replicated state: members may be at different points of it and still agree on all that can be read.
+//! Pruning is not replicated state. Members may be at different stages of it and still agree on everything that can be
+//! read.
 
 use crate::engine::{Cf, WriteBatch};
 use crate::error::StoreError;
@@ -11,19 +12,23 @@ use crate::store::Access;
 use bytes::Bytes;
 
 impl Machine {
-    /// Looks at no more than `budget` keys and removes versions that no reader and no watch can ask for any more.
-    /// Answers whether there is more to do. To be called after compactions, and once after the start.
+    /// Examines up to `budget` keys and removes versions that can no longer be read or watched. Returns true if it
+    /// should be called again. Call it after compactions and once after startup.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the engine write fails.
     pub fn prune(&self, budget: usize) -> Result<bool, StoreError> {
-        let _gate = self.shared.gate.read();
+        let _guard = self.shared.install_lock.read();
         for space in self.shared.all_spaces() {
-            if let Some(batch) = step(&space, budget) {
+            if let Some(batch) = prune_step(&space, budget) {
                 if !batch.is_empty() {
                     self.shared.engine.write(batch, false)?;
                 }
                 let done = space.pruning.lock().done;
                 space
                     .pruned
-                    .send_if_modified(|known| std::mem::replace(known, done) != done);
+                    .send_if_modified(|published| std::mem::replace(published, done) != done);
                 return Ok(true);
             }
         }
@@ -32,42 +37,50 @@ impl Machine {
 }
 
 impl Machine {
-    /// Waits until what a compaction at `floor` made unreadable is removed here.
-    pub async fn pruned(&self, access: &Access, floor: i64) -> Result<(), StoreError> {
-        let mut pruned = self.space_of(access)?.pruned.subscribe();
-        let waited = pruned.wait_for(|done| *done >= floor).await;
+    /// Waits until this member has pruned the key space up to `compact_revision`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible or the store has stopped.
+    pub async fn wait_until_pruned(&self, access: &Access, compact_revision: i64) -> Result<(), StoreError> {
+        let mut pruned = self.resolve_space(access)?.pruned.subscribe();
+        let waited = pruned.wait_for(|done| *done >= compact_revision).await;
         waited.map(|_| ()).map_err(|_| StoreError::Stopped)
     }
 }
 
 impl Machine {
-    /// Whether everything that compactions made unreadable is removed here.
+    /// Returns true if this member has pruned the key space up to its compact revision.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible.
     pub fn is_pruned(&self, access: &Access) -> Result<bool, StoreError> {
-        let space = self.space_of(access)?;
+        let space = self.resolve_space(access)?;
         let done = space.pruning.lock().done;
-        Ok(done >= space.floor())
+        Ok(done >= space.compact_revision())
     }
 }
 
-/// One step in one space; none if there is nothing to do.
-fn step(space: &Space, budget: usize) -> Option<WriteBatch> {
+/// Performs one pruning step in a key space. Returns `None` if there is nothing to prune.
+fn prune_step(space: &Space, budget: usize) -> Option<WriteBatch> {
     let mut pruning = space.pruning.lock();
-    let (floor, from) = match pruning.running.take() {
+    let (compact_revision, from) = match pruning.running.take() {
         Some(running) => running,
-        None if space.floor() > pruning.done => (space.floor(), Bytes::new()),
+        None if space.compact_revision() > pruning.done => (space.compact_revision(), Bytes::new()),
         None => return None,
     };
-    let (removed, next) = space.change_index(|index| index.prune(&from, floor, budget));
+    let (removed, next) = space.update_index(|index| index.prune(&from, compact_revision, budget));
     let mut batch = WriteBatch::new();
     for (key, version) in removed {
         batch.delete(Cf::Key, space.version_key(&key, version.modified));
     }
     match next {
-        Some(next) => pruning.running = Some((floor, next)),
+        Some(next) => pruning.running = Some((compact_revision, next)),
         None => {
-            let end = keys::event_key(&space.prefix, floor, 0);
+            let end = keys::event_key(&space.prefix, compact_revision, 0);
             batch.delete_range(Cf::Rev, keys::event_key(&space.prefix, 0, 0), end);
-            pruning.done = floor;
+            pruning.done = compact_revision;
         }
     }
     Some(batch)

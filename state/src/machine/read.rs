@@ -1,10 +1,10 @@
-//! Reads beside the applying of commands: at the published revision, without waiting for anybody.
+//! Reads at the published revision. They run concurrently with the application of commands.
 
 use crate::error::StoreError;
 use crate::machine::hub::Subscription;
 use crate::machine::space::Space;
-use crate::machine::txn::Path;
-use crate::machine::unread::Unread;
+use crate::machine::txn::TxnPath;
+use crate::machine::unread::PendingResponses;
 use crate::machine::view::{View, header};
 use crate::machine::{Machine, Shared, check};
 use crate::pb;
@@ -13,20 +13,20 @@ use crate::watch::Watch;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// How often a read starts over because what it read was compacted meanwhile.
-const TRIES: usize = 8;
-/// From so many values on, reading them may keep a runtime's thread busy for too long.
-const INLINE_VALUES: usize = 64;
+/// Maximum number of attempts when concurrent compactions invalidate a read.
+const MAX_ATTEMPTS: usize = 8;
+/// Maximum number of values to read on an async worker thread. Larger reads use the blocking pool.
+const MAX_INLINE_VALUES: usize = 64;
 
 impl Machine {
-    /// The space that a caller may use.
-    pub(crate) fn space_of(&self, access: &Access) -> Result<Arc<Space>, StoreError> {
+    /// Returns the key space of `access`, after checking its group and the host epoch.
+    pub(crate) fn resolve_space(&self, access: &Access) -> Result<Arc<Space>, StoreError> {
         access.space.check()?;
-        let asked = access.space.group();
-        if asked != self.shared.group {
+        let requested = access.space.group();
+        if requested != self.shared.group {
             return Err(StoreError::WrongGroup {
-                asked,
-                here: self.shared.group,
+                requested,
+                actual: self.shared.group,
             });
         }
         let space = self.shared.space(&access.space);
@@ -34,24 +34,29 @@ impl Machine {
         Ok(space)
     }
 
-    /// Answers of a space that their readers have not taken yet; none for who may not enter it.
-    pub(crate) fn unread(&self, access: &Access) -> Option<Arc<Unread>> {
-        Some(Arc::clone(&self.space_of(access).ok()?.unread))
+    /// Returns the key space's buffer of pending responses, or `None` if it is inaccessible.
+    pub(crate) fn pending_responses(&self, access: &Access) -> Option<Arc<PendingResponses>> {
+        Some(Arc::clone(&self.resolve_space(access).ok()?.pending_responses))
     }
 
-    /// Reads keys from what is applied here.
+    /// Reads a range of keys from this member's applied state.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request is invalid, the key space is inaccessible, or the revision is compacted or in
+    /// the future.
     pub async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
         check::check_range(&req)?;
-        let space = self.space_of(access)?;
-        match range_once(&self.shared, &space, &req, INLINE_VALUES)? {
-            Tried::Done(answer) => Ok(answer),
-            Tried::Large | Tried::Again => {
+        let space = self.resolve_space(access)?;
+        match try_range(&self.shared, &space, &req, MAX_INLINE_VALUES)? {
+            ReadAttempt::Done(response) => Ok(response),
+            ReadAttempt::TooLarge | ReadAttempt::Retry => {
                 // The semaphore is never closed.
-                let place = Arc::clone(&space.lists).acquire_owned().await;
+                let permit = Arc::clone(&space.large_read_permits).acquire_owned().await;
                 let shared = self.shared.clone();
                 let work = move || {
-                    // Held here: who asked may leave, and it is read all the same.
-                    let _place = place;
+                    // The task owns the permit, because the read continues even if the caller cancels.
+                    let _permit = permit;
                     range_blocking(&shared, &space, &req)
                 };
                 tokio::task::spawn_blocking(work)
@@ -61,38 +66,49 @@ impl Machine {
         }
     }
 
-    /// Does a transaction that only reads (see [`check::is_read_only`]).
+    /// Executes a read-only transaction (see [`check::is_read_only`]).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request is invalid, the key space is inaccessible, or a revision is compacted or in the
+    /// future.
     pub fn read_txn(&self, access: &Access, req: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
         check::check_txn(req)?;
-        let space = self.space_of(access)?;
-        let _gate = self.shared.gate.read();
-        let mark = space.opened()?;
-        for _ in 0..TRIES {
-            let view = view(&self.shared, &space);
-            let path = Path::choose(&view, req)?;
+        let space = self.resolve_space(access)?;
+        let _guard = self.shared.install_lock.read();
+        let generation = space.begin_read()?;
+        for _ in 0..MAX_ATTEMPTS {
+            let view = published_view(&self.shared, &space);
+            let path = TxnPath::choose(&view, req)?;
             path.check(&view, req)?;
-            if let Some(answer) = path.read(&view, req)?
-                && space.floor() <= view.at
+            if let Some(response) = path.read(&view, req)?
+                && space.compact_revision() <= view.at
             {
-                space.still_open(mark)?;
+                space.validate_read(generation)?;
                 return Ok(pb::TxnResponse {
                     header: header(view.revision),
-                    ..answer
+                    ..response
                 });
             }
         }
-        space.still_open(mark)?;
-        Err(StoreError::Compacted { floor: space.floor() })
+        space.validate_read(generation)?;
+        Err(StoreError::Compacted {
+            compact_revision: space.compact_revision(),
+        })
     }
 
-    /// Watches keys.
+    /// Starts a watch.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key is empty, or the key space is inaccessible or has too many watchers.
     pub fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError> {
         if req.key.is_empty() {
             return Err(StoreError::EmptyKey);
         }
-        let space = self.space_of(access)?;
-        space.opened()?;
-        // Copies, so that a watch does not keep the buffer that its request came in.
+        let space = self.resolve_space(access)?;
+        space.begin_read()?;
+        // Copy the keys, so that the watch does not keep the request's buffer alive.
         let key = Bytes::copy_from_slice(&req.key);
         let range_end = Bytes::copy_from_slice(&req.range_end);
         let req = WatchRequest { key, range_end, ..req };
@@ -100,19 +116,31 @@ impl Machine {
         Ok(Watch::new(created, Box::new(subscription)))
     }
 
-    /// Number of the space's watches.
+    /// Returns the number of watchers of the key space.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible.
     pub fn watchers(&self, access: &Access) -> Result<usize, StoreError> {
-        Ok(self.space_of(access)?.hub.len())
+        Ok(self.resolve_space(access)?.dispatcher.len())
     }
 
-    /// Ids of the space's leases.
+    /// Returns the IDs of the key space's leases.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible.
     pub fn leases(&self, access: &Access) -> Result<Vec<i64>, StoreError> {
-        let space = self.space_of(access)?;
-        space.opened()?;
+        let space = self.resolve_space(access)?;
+        space.begin_read()?;
         Ok(space.leases.lock().keys().copied().collect())
     }
 
-    /// Time that a lease has left at `now_millis`.
+    /// Returns the remaining TTL of a lease at `now_millis`. It is -1 if the lease does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible.
     pub fn lease_time_to_live(
         &self,
         access: &Access,
@@ -120,8 +148,8 @@ impl Machine {
         keys: bool,
         now_millis: i64,
     ) -> Result<pb::LeaseTimeToLiveResponse, StoreError> {
-        let space = self.space_of(access)?;
-        space.opened()?;
+        let space = self.resolve_space(access)?;
+        space.begin_read()?;
         let leases = space.leases.lock();
         let header = header(self.revision());
         let Some(lease) = leases.get(&id) else {
@@ -132,13 +160,13 @@ impl Machine {
                 ..Default::default()
             });
         };
-        let left = lease.record.deadline.saturating_sub(now_millis).max(0) / 1000;
+        let remaining = lease.record.deadline.saturating_sub(now_millis).max(0) / 1000;
         let attached = if keys {
             lease.keys.iter().cloned().collect()
         } else {
             Vec::new()
         };
-        let ttl = left.min(lease.record.ttl);
+        let ttl = remaining.min(lease.record.ttl);
         Ok(pb::LeaseTimeToLiveResponse {
             header,
             id,
@@ -149,18 +177,18 @@ impl Machine {
     }
 }
 
-enum Tried {
+enum ReadAttempt {
     Done(pb::RangeResponse),
-    /// More values than were allowed.
-    Large,
-    /// What was found was compacted before it was read.
-    Again,
+    /// The range has more values than this attempt may read.
+    TooLarge,
+    /// A concurrent compaction invalidated the read.
+    Retry,
 }
 
-/// What a reader sees now.
-pub(crate) fn view<'a>(shared: &'a Shared, space: &'a Space) -> View<'a> {
-    // In this order: a floor is published after the revisions below it.
-    let floor = space.floor();
+/// Returns a view of the key space at the published revision.
+pub(crate) fn published_view<'a>(shared: &'a Shared, space: &'a Space) -> View<'a> {
+    // The order matters: a compact revision is published only after the revisions below it.
+    let compact_revision = space.compact_revision();
     let revision = shared.revision();
     View {
         engine: shared.engine.as_ref(),
@@ -168,34 +196,41 @@ pub(crate) fn view<'a>(shared: &'a Shared, space: &'a Space) -> View<'a> {
         pending: None,
         at: revision,
         revision,
-        floor,
+        compact_revision,
     }
 }
 
-fn range_once(shared: &Shared, space: &Space, req: &pb::RangeRequest, most: usize) -> Result<Tried, StoreError> {
-    shared.meters.ranges.add(1);
-    let _gate = shared.gate.read();
-    let mark = space.opened()?;
-    let view = view(shared, space);
-    let at = view.revision_of(req)?;
-    let found = view.find(req, at);
-    if found.values(req) > most {
-        return Ok(Tried::Large);
+fn try_range(
+    shared: &Shared,
+    space: &Space,
+    req: &pb::RangeRequest,
+    max_values: usize,
+) -> Result<ReadAttempt, StoreError> {
+    shared.metrics.ranges.add(1);
+    let _guard = shared.install_lock.read();
+    let generation = space.begin_read()?;
+    let view = published_view(shared, space);
+    let at = view.read_revision(req)?;
+    let matches = view.find(req, at);
+    if matches.value_count(req) > max_values {
+        return Ok(ReadAttempt::TooLarge);
     }
-    let answer = view.answer(req, found)?;
-    // Looked at last: versions go only after the floor has moved, or the space was closed.
-    space.still_open(mark)?;
-    match answer {
-        Some(answer) if space.floor() <= at => Ok(Tried::Done(answer)),
-        Some(_) | None => Ok(Tried::Again),
+    let response = view.build_response(req, matches)?;
+    // Check this last: versions are removed only after the compact revision has advanced or the key space was closed.
+    space.validate_read(generation)?;
+    match response {
+        Some(response) if space.compact_revision() <= at => Ok(ReadAttempt::Done(response)),
+        Some(_) | None => Ok(ReadAttempt::Retry),
     }
 }
 
 fn range_blocking(shared: &Shared, space: &Space, req: &pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
-    for _ in 0..TRIES {
-        if let Tried::Done(answer) = range_once(shared, space, req, usize::MAX)? {
-            return Ok(answer);
+    for _ in 0..MAX_ATTEMPTS {
+        if let ReadAttempt::Done(response) = try_range(shared, space, req, usize::MAX)? {
+            return Ok(response);
         }
     }
-    Err(StoreError::Compacted { floor: space.floor() })
+    Err(StoreError::Compacted {
+        compact_revision: space.compact_revision(),
+    })
 }

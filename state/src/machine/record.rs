@@ -1,58 +1,61 @@
-//! How the machine's records lie on disk: fixed fields in big endian behind a format number, then the variable part.
+//! On-disk encoding of the state machine's records: a format byte, fixed-size big-endian fields, and a variable-length
+//! tail.
 //!
-//! Fixed fields rather than protobuf, because a list decodes one of these per key.
+//! Fixed fields are used instead of protobuf because a range request decodes one record per key.
 
 use crate::error::StoreError;
 use crate::machine::index::Version;
-use crate::machine::restore::Restore;
+use crate::machine::restore::RestoreState;
 use crate::pb;
 use bytes::Bytes;
 use hanse_api::resources::StoreLimits;
 use std::collections::BTreeSet;
 
-/// Format of all records but those of spaces with limits or a restore; a newer one is refused.
+/// Format of all records, except key space records with limits or restore state. Unknown formats are rejected.
 const FORMAT: u8 = 1;
-/// Format of space records with limits; feature level 2.
-const WITH_LIMITS: u8 = 2;
-/// Format of records of spaces that were restored; feature level 3.
-const WITH_RESTORE: u8 = 3;
-const VERSION_HEAD: usize = 26;
-const EVENT_HEAD: usize = 34;
+/// Format of key space records with limits. Requires feature level 2.
+const FORMAT_WITH_LIMITS: u8 = 2;
+/// Format of key space records with restore state. Requires feature level 3.
+const FORMAT_WITH_RESTORE: u8 = 3;
+const VERSION_HEADER_SIZE: usize = 26;
+const EVENT_HEADER_SIZE: usize = 34;
 const PUT: u8 = 0;
 const DELETE: u8 = 1;
 
-struct Fields<'a> {
-    what: &'static str,
+struct FieldReader<'a> {
+    record_name: &'static str,
     rest: &'a [u8],
 }
 
-impl<'a> Fields<'a> {
-    fn new(what: &'static str, raw: &'a [u8]) -> Result<Self, StoreError> {
+impl<'a> FieldReader<'a> {
+    fn new(record_name: &'static str, raw: &'a [u8]) -> Result<Self, StoreError> {
         match raw.split_first() {
-            Some((&FORMAT, rest)) => Ok(Self { what, rest }),
-            Some((format, _)) => Err(StoreError::Corrupt(format!("{what} record of unknown format {format}"))),
-            None => Err(StoreError::Corrupt(format!("empty {what} record"))),
+            Some((&FORMAT, rest)) => Ok(Self { record_name, rest }),
+            Some((format, _)) => Err(StoreError::Corrupt(format!(
+                "{record_name} record has unknown format {format}"
+            ))),
+            None => Err(StoreError::Corrupt(format!("empty {record_name} record"))),
         }
     }
 
-    fn byte(&mut self) -> Result<u8, StoreError> {
-        let (byte, rest) = self.rest.split_first().ok_or_else(|| self.short())?;
+    fn read_u8(&mut self) -> Result<u8, StoreError> {
+        let (byte, rest) = self.rest.split_first().ok_or_else(|| self.truncated())?;
         self.rest = rest;
         Ok(*byte)
     }
 
-    fn number(&mut self) -> Result<i64, StoreError> {
-        let (number, rest) = self.rest.split_first_chunk().ok_or_else(|| self.short())?;
+    fn read_i64(&mut self) -> Result<i64, StoreError> {
+        let (number, rest) = self.rest.split_first_chunk().ok_or_else(|| self.truncated())?;
         self.rest = rest;
         Ok(i64::from_be_bytes(*number))
     }
 
-    fn short(&self) -> StoreError {
-        StoreError::Corrupt(format!("{} record is cut short", self.what))
+    fn truncated(&self) -> StoreError {
+        StoreError::Corrupt(format!("{} record is truncated", self.record_name))
     }
 }
 
-fn head(kind: Option<u8>, numbers: &[i64], tail: usize) -> Vec<u8> {
+fn encode_header(kind: Option<u8>, numbers: &[i64], tail: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(2 + numbers.len() * 8 + tail);
     out.push(FORMAT);
     out.extend(kind);
@@ -62,10 +65,10 @@ fn head(kind: Option<u8>, numbers: &[i64], tail: usize) -> Vec<u8> {
     out
 }
 
-/// One version of a key, in family `key`.
+/// Encodes one version of a key for the `key` column family.
 pub(crate) fn encode_version(version: &Version, value: &[u8]) -> Vec<u8> {
     let kind = if version.is_tombstone() { DELETE } else { PUT };
-    let mut out = head(
+    let mut out = encode_header(
         Some(kind),
         &[version.created, version.version, version.lease],
         value.len(),
@@ -74,14 +77,14 @@ pub(crate) fn encode_version(version: &Version, value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Everything but the value.
+/// Decodes the metadata of a version, without its value.
 pub(crate) fn decode_version(raw: &[u8], modified: i64) -> Result<Version, StoreError> {
-    let mut fields = Fields::new("version", raw)?;
-    let tombstone = fields.byte()? == DELETE;
-    let (created, version, lease) = (fields.number()?, fields.number()?, fields.number()?);
+    let mut fields = FieldReader::new("version", raw)?;
+    let tombstone = fields.read_u8()? == DELETE;
+    let (created, version, lease) = (fields.read_i64()?, fields.read_i64()?, fields.read_i64()?);
     if tombstone != (version == 0) {
         return Err(StoreError::Corrupt(format!(
-            "version record at revision {modified} contradicts itself"
+            "version record at revision {modified} is inconsistent"
         )));
     }
     let size = u32::try_from(fields.rest.len()).unwrap_or(u32::MAX);
@@ -94,15 +97,15 @@ pub(crate) fn decode_version(raw: &[u8], modified: i64) -> Result<Version, Store
     })
 }
 
-/// The value of a version.
+/// Returns the value of a version record.
 pub(crate) fn version_value(raw: &Bytes) -> Result<Bytes, StoreError> {
-    if raw.len() < VERSION_HEAD {
-        return Err(StoreError::Corrupt("version record is cut short".to_owned()));
+    if raw.len() < VERSION_HEADER_SIZE {
+        return Err(StoreError::Corrupt("version record is truncated".to_owned()));
     }
-    Ok(raw.slice(VERSION_HEAD..))
+    Ok(raw.slice(VERSION_HEADER_SIZE..))
 }
 
-/// A version and its value in the form of the API.
+/// Builds an etcd `KeyValue` from a version and its value.
 pub(crate) fn key_value(key: Bytes, version: &Version, value: Bytes) -> pb::KeyValue {
     pb::KeyValue {
         key,
@@ -114,11 +117,11 @@ pub(crate) fn key_value(key: Bytes, version: &Version, value: Bytes) -> pb::KeyV
     }
 }
 
-/// One change, in family `rev`. The values lie with the versions.
+/// An event in the `rev` column family. Values are stored only in version records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EventRecord {
     pub(crate) version: Version,
-    /// Revision of the version before, 0 for none.
+    /// Revision of the previous version, or 0 if there is none.
     pub(crate) previous: i64,
     pub(crate) key: Bytes,
 }
@@ -132,17 +135,17 @@ impl EventRecord {
             ..
         } = self.version;
         let kind = if self.version.is_tombstone() { DELETE } else { PUT };
-        let mut out = head(Some(kind), &[created, version, lease, self.previous], self.key.len());
+        let mut out = encode_header(Some(kind), &[created, version, lease, self.previous], self.key.len());
         out.extend_from_slice(&self.key);
         out
     }
 
     pub(crate) fn decode(raw: &[u8], modified: i64) -> Result<Self, StoreError> {
-        let mut fields = Fields::new("event", raw)?;
-        fields.byte()?;
-        let (created, version, lease) = (fields.number()?, fields.number()?, fields.number()?);
-        let previous = fields.number()?;
-        let key = Bytes::copy_from_slice(&raw[EVENT_HEAD..]);
+        let mut fields = FieldReader::new("event", raw)?;
+        fields.read_u8()?;
+        let (created, version, lease) = (fields.read_i64()?, fields.read_i64()?, fields.read_i64()?);
+        let previous = fields.read_i64()?;
+        let key = Bytes::copy_from_slice(&raw[EVENT_HEADER_SIZE..]);
         Ok(Self {
             version: Version {
                 modified,
@@ -157,7 +160,7 @@ impl EventRecord {
     }
 }
 
-/// A lease, in family `lease`.
+/// A lease in the `lease` column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseRecord {
     pub(crate) ttl: i64,
@@ -166,35 +169,35 @@ pub(crate) struct LeaseRecord {
 
 impl LeaseRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        head(None, &[self.ttl, self.deadline], 0)
+        encode_header(None, &[self.ttl, self.deadline], 0)
     }
 
     pub(crate) fn decode(raw: &[u8]) -> Result<Self, StoreError> {
-        let mut fields = Fields::new("lease", raw)?;
+        let mut fields = FieldReader::new("lease", raw)?;
         Ok(Self {
-            ttl: fields.number()?,
-            deadline: fields.number()?,
+            ttl: fields.read_i64()?,
+            deadline: fields.read_i64()?,
         })
     }
 }
 
-/// The group's numbers, in family `meta`.
+/// The group's revision and clock, in the `meta` column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateRecord {
     pub(crate) revision: i64,
-    pub(crate) last_at: i64,
+    pub(crate) clock_millis: i64,
 }
 
 impl StateRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        head(None, &[self.revision, self.last_at], 0)
+        encode_header(None, &[self.revision, self.clock_millis], 0)
     }
 
     pub(crate) fn decode(raw: &[u8]) -> Result<Self, StoreError> {
-        let mut fields = Fields::new("state", raw)?;
+        let mut fields = FieldReader::new("state", raw)?;
         Ok(Self {
-            revision: fields.number()?,
-            last_at: fields.number()?,
+            revision: fields.read_i64()?,
+            clock_millis: fields.read_i64()?,
         })
     }
 }
@@ -203,11 +206,11 @@ impl StateRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Alarm {
     pub(crate) member: u64,
-    /// [`pb::AlarmType`], as a number: one of a newer version is kept and shown.
+    /// The numeric [`pb::AlarmType`]. Types from newer versions are preserved and reported.
     pub(crate) kind: i32,
 }
 
-/// The group's feature level, in family `meta`.
+/// The group's feature level, in the `meta` column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LevelRecord {
     pub(crate) level: u32,
@@ -215,31 +218,31 @@ pub(crate) struct LevelRecord {
 
 impl LevelRecord {
     pub(crate) fn encode(self) -> Vec<u8> {
-        head(None, &[i64::from(self.level)], 0)
+        encode_header(None, &[i64::from(self.level)], 0)
     }
 
     pub(crate) fn decode(raw: &[u8]) -> Result<Self, StoreError> {
-        let mut fields = Fields::new("level", raw)?;
-        let level = u32::try_from(fields.number()?).map_err(|_| fields.short())?;
+        let mut fields = FieldReader::new("level", raw)?;
+        let level = u32::try_from(fields.read_i64()?).map_err(|_| fields.truncated())?;
         Ok(Self { level })
     }
 }
 
-/// A key space's numbers, in family `meta`. Alarms follow the fixed fields, so that a record without any is as before; a record
-/// without limits is as it was before there were any.
+/// Metadata of a key space, in the `meta` column family. For backward compatibility, alarms follow the fixed fields,
+/// and the oldest format that can represent the record is used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SpaceRecord {
-    pub(crate) floor: i64,
+    pub(crate) compact_revision: i64,
     pub(crate) fence: u64,
     pub(crate) alarms: BTreeSet<Alarm>,
     pub(crate) limits: StoreLimits,
-    /// The last restore of the space; it may be under way.
-    pub(crate) restore: Option<Restore>,
+    /// The latest restore of the key space, which may still be in progress.
+    pub(crate) restore: Option<RestoreState>,
 }
 
 impl SpaceRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut numbers = vec![self.floor, self.fence.cast_signed()];
+        let mut numbers = vec![self.compact_revision, self.fence.cast_signed()];
         let limited = self.limits != StoreLimits::default();
         if limited || self.restore.is_some() {
             let StoreLimits {
@@ -250,45 +253,56 @@ impl SpaceRecord {
             numbers.extend([bytes.cast_signed(), keys.cast_signed(), i64::from(writes_per_second)]);
         }
         if let Some(restore) = self.restore {
-            numbers.extend(restore.numbers());
+            numbers.extend(restore.to_fields());
         }
         for alarm in &self.alarms {
             numbers.extend([alarm.member.cast_signed(), i64::from(alarm.kind)]);
         }
-        let mut out = head(None, &numbers, 0);
+        let mut out = encode_header(None, &numbers, 0);
         if self.restore.is_some() {
-            out[0] = WITH_RESTORE;
+            out[0] = FORMAT_WITH_RESTORE;
         } else if limited {
-            out[0] = WITH_LIMITS;
+            out[0] = FORMAT_WITH_LIMITS;
         }
         out
     }
 
     pub(crate) fn decode(raw: &[u8]) -> Result<Self, StoreError> {
         let (mut fields, format) = match raw.split_first() {
-            Some((&format @ (WITH_LIMITS | WITH_RESTORE), rest)) => (Fields { what: "space", rest }, format),
-            _ => (Fields::new("space", raw)?, FORMAT),
+            Some((&format @ (FORMAT_WITH_LIMITS | FORMAT_WITH_RESTORE), rest)) => (
+                FieldReader {
+                    record_name: "space",
+                    rest,
+                },
+                format,
+            ),
+            _ => (FieldReader::new("space", raw)?, FORMAT),
         };
-        let (floor, fence) = (fields.number()?, fields.number()?.cast_unsigned());
+        let (compact_revision, fence) = (fields.read_i64()?, fields.read_i64()?.cast_unsigned());
         let mut limits = StoreLimits::default();
-        if format >= WITH_LIMITS {
-            limits.bytes = fields.number()?.cast_unsigned();
-            limits.keys = fields.number()?.cast_unsigned();
-            limits.writes_per_second = u32::try_from(fields.number()?).map_err(|_| fields.short())?;
+        if format >= FORMAT_WITH_LIMITS {
+            limits.bytes = fields.read_i64()?.cast_unsigned();
+            limits.keys = fields.read_i64()?.cast_unsigned();
+            limits.writes_per_second = u32::try_from(fields.read_i64()?).map_err(|_| fields.truncated())?;
         }
         let mut restore = None;
-        if format == WITH_RESTORE {
-            let numbers = [fields.number()?, fields.number()?, fields.number()?, fields.number()?];
-            restore = Some(Restore::of(numbers));
+        if format == FORMAT_WITH_RESTORE {
+            let numbers = [
+                fields.read_i64()?,
+                fields.read_i64()?,
+                fields.read_i64()?,
+                fields.read_i64()?,
+            ];
+            restore = Some(RestoreState::from_fields(numbers));
         }
         let mut alarms = BTreeSet::new();
         while !fields.rest.is_empty() {
-            let (member, kind) = (fields.number()?.cast_unsigned(), fields.number()?);
-            let kind = i32::try_from(kind).map_err(|_| fields.short())?;
+            let (member, kind) = (fields.read_i64()?.cast_unsigned(), fields.read_i64()?);
+            let kind = i32::try_from(kind).map_err(|_| fields.truncated())?;
             alarms.insert(Alarm { member, kind });
         }
         Ok(Self {
-            floor,
+            compact_revision,
             fence,
             alarms,
             limits,
@@ -309,30 +323,30 @@ mod tests {
             key: Vec<u8>, value: Vec<u8>,
         ) {
             let size = u32::try_from(value.len()).unwrap();
-            let of = Version { modified, created, version, lease, size };
-            let raw = Bytes::from(encode_version(&of, &value));
-            prop_assert_eq!(decode_version(&raw, modified).unwrap(), of);
+            let original = Version { modified, created, version, lease, size };
+            let raw = Bytes::from(encode_version(&original, &value));
+            prop_assert_eq!(decode_version(&raw, modified).unwrap(), original);
             prop_assert_eq!(version_value(&raw).unwrap(), value);
-            let event = EventRecord { version: Version { size: 0, ..of }, previous, key: key.into() };
+            let event = EventRecord { version: Version { size: 0, ..original }, previous, key: key.into() };
             prop_assert_eq!(EventRecord::decode(&event.encode(), modified).unwrap(), event);
         }
 
         #[test]
-        fn a_space_keeps_its_alarms_limits_and_restore(
-            floor: i64, fence: u64, alarms: BTreeSet<(u64, i32)>, limits: (u64, u64, u32),
+        fn space_record_round_trips(
+            compact_revision: i64, fence: u64, alarms: BTreeSet<(u64, i32)>, limits: (u64, u64, u32),
             restore: Option<(i64, i64, i64, bool)>,
         ) {
-            let restore = restore.map(|(id, step, revision, done)| Restore::of([id, step, revision, i64::from(done)]));
+            let restore = restore.map(|(id, step, revision, done)| RestoreState::from_fields([id, step, revision, i64::from(done)]));
             let limits = StoreLimits { bytes: limits.0, keys: limits.1, writes_per_second: limits.2 };
             let alarms = alarms.into_iter().map(|(member, kind)| Alarm { member, kind }).collect();
-            let of = SpaceRecord { floor, fence, alarms, limits, restore };
-            let raw = of.encode();
-            prop_assert_eq!(SpaceRecord::decode(&raw).unwrap(), of);
+            let original = SpaceRecord { compact_revision, fence, alarms, limits, restore };
+            let raw = original.encode();
+            prop_assert_eq!(SpaceRecord::decode(&raw).unwrap(), original);
             prop_assert!(SpaceRecord::decode(&raw[..raw.len() - 1]).is_err());
         }
 
         #[test]
-        fn damage_is_an_error_and_no_panic(raw: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(raw: Vec<u8>) {
             let _errors = (
                 decode_version(&raw, 1).is_err(),
                 EventRecord::decode(&raw, 1).is_err(),

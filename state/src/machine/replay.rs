@@ -1,99 +1,99 @@
-//! Events that lie in the engine already: for watches that start in the past or fell behind.
+//! Reads past events from the engine for unsynced watchers, which started at an old revision or fell behind.
 
 use crate::engine::Cf;
 use crate::error::StoreError;
 use crate::keys;
 use crate::machine::Shared;
-use crate::machine::hub::{event, wanted};
+use crate::machine::hub::{build_event, matches_watch};
 use crate::machine::index::{KeyRange, Version};
 use crate::machine::record::{self, EventRecord};
-use crate::machine::shelf::Place;
+use crate::machine::shelf::ChunkHandle;
 use crate::machine::space::Space;
 use crate::pb;
 use crate::store::{WatchItem, WatchRequest};
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Records looked at in one go; a revision is never split.
+/// Number of examined records after which a chunk ends. A revision is never split.
 const CHUNK_RECORDS: usize = 4096;
-/// Bytes of events gathered in one go; a revision is never split.
+/// Size of events in bytes after which a chunk ends. A revision is never split.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// What one go came to.
-pub(crate) enum Chunk {
-    /// Items, which wait for their reader, and the revision to go on from.
-    Items { items: Place, next: i64 },
-    /// What was to be read is compacted.
-    Compacted { floor: i64 },
+/// Result of reading one chunk.
+pub(crate) enum ReplayChunk {
+    /// The items, stored in the replay cache, and the revision at which to continue.
+    Items { items: ChunkHandle, next: i64 },
+    /// The requested revisions have been compacted.
+    Compacted { compact_revision: i64 },
     /// Storage failed.
     Failed,
 }
 
-/// Reads events of `from..=upto` that a watch wants, as many as fit.
-pub(crate) fn chunk(
+/// Reads one chunk of the events in `from..=up_to` that match a watch.
+pub(crate) fn read_chunk(
     shared: &Shared,
     space: &Space,
     range: &KeyRange,
     request: &WatchRequest,
     from: i64,
-    upto: i64,
-) -> Chunk {
-    let _gate = shared.gate.read();
-    let read = read(shared, space, range, request, from, upto);
-    // Only now: what was read before the floor moved is complete, what was read after it may not be.
-    let floor = space.floor();
+    up_to: i64,
+) -> ReplayChunk {
+    let _guard = shared.install_lock.read();
+    let read = read_events(shared, space, range, request, from, up_to);
+    // Check the compact revision after the read, because a concurrent compaction may have made it incomplete.
+    let compact_revision = space.compact_revision();
     match read {
-        Ok(_) | Err(_) if from < floor => Chunk::Compacted { floor },
-        Ok(Found { items, bytes, next }) => Chunk::Items {
-            items: Arc::clone(&space.hub.shelf).put(items, bytes),
+        Ok(_) | Err(_) if from < compact_revision => ReplayChunk::Compacted { compact_revision },
+        Ok(ReplayedEvents { items, bytes, next }) => ReplayChunk::Items {
+            items: Arc::clone(&space.dispatcher.replay_cache).insert(items, bytes),
             next,
         },
         Err(error) => {
-            tracing::error!(%error, "a watch could not read past events");
-            Chunk::Failed
+            tracing::error!(%error, "cannot read past events for a watch");
+            ReplayChunk::Failed
         }
     }
 }
 
-struct Found {
+struct ReplayedEvents {
     items: Vec<WatchItem>,
-    /// Of their keys and values.
+    /// Total size of the items' keys and values.
     bytes: usize,
     next: i64,
 }
 
-fn read(
+fn read_events(
     shared: &Shared,
     space: &Space,
     range: &KeyRange,
     request: &WatchRequest,
     from: i64,
-    upto: i64,
-) -> Result<Found, StoreError> {
+    up_to: i64,
+) -> Result<ReplayedEvents, StoreError> {
     let (start, end) = (
         keys::event_key(&space.prefix, from, 0),
-        keys::event_key(&space.prefix, upto + 1, 0),
+        keys::event_key(&space.prefix, up_to + 1, 0),
     );
     let mut cursor = shared.engine.cursor(Cf::Rev, &start, &end)?;
     let mut items = Vec::new();
     let mut events: (i64, Vec<pb::Event>) = (0, Vec::new());
-    let (mut seen, mut bytes) = (0, 0);
+    let (mut examined, mut bytes) = (0, 0);
     while let Some((key, value)) = cursor.current() {
         let split = key.get(space.prefix.len()..).and_then(keys::split_event_key);
         let (revision, _) = split.ok_or_else(|| StoreError::Corrupt("an event has a malformed key".to_owned()))?;
         if revision != events.0 {
             flush(&mut items, &mut events, revision);
-            if seen >= CHUNK_RECORDS || bytes >= CHUNK_BYTES {
+            if examined >= CHUNK_RECORDS || bytes >= CHUNK_BYTES {
                 let next = revision;
-                return Ok(Found { items, bytes, next });
+                return Ok(ReplayedEvents { items, bytes, next });
             }
         }
-        seen += 1;
+        examined += 1;
         let record = EventRecord::decode(value, revision)?;
         let deleted = record.version.is_tombstone();
-        if wanted(request, range, &record.key, deleted) {
-            let Some(event) = build(shared, space, record, request.prev_kv)? else {
-                // The caller looks first whether the floor has moved past it.
+        if matches_watch(request, range, &record.key, deleted) {
+            let Some(event) = load_event(shared, space, record, request.prev_kv)? else {
+                // If a compaction caused this, the caller reports the compaction instead.
                 return Err(StoreError::Corrupt(format!(
                     "the value of an event at revision {revision} is missing"
                 )));
@@ -105,8 +105,8 @@ fn read(
         cursor.advance()?;
     }
     flush(&mut items, &mut events, 0);
-    let next = upto + 1;
-    Ok(Found { items, bytes, next })
+    let next = up_to + 1;
+    Ok(ReplayedEvents { items, bytes, next })
 }
 
 fn flush(items: &mut Vec<WatchItem>, events: &mut (i64, Vec<pb::Event>), next: i64) {
@@ -116,8 +116,8 @@ fn flush(items: &mut Vec<WatchItem>, events: &mut (i64, Vec<pb::Event>), next: i
     }
 }
 
-/// None: a value that it needs is compacted.
-fn build(
+/// Builds an event with its values. Returns `None` if a value has been pruned.
+fn load_event(
     shared: &Shared,
     space: &Space,
     record: EventRecord,
@@ -137,12 +137,12 @@ fn build(
             mod_revision: version.modified,
             ..Default::default()
         };
-        return Ok(Some(event(kv, true, prev_kv)));
+        return Ok(Some(build_event(kv, true, prev_kv)));
     }
     let Some(kv) = load_at(shared, space, &key, version.modified)? else {
         return Ok(None);
     };
-    Ok(Some(event(kv, false, prev_kv)))
+    Ok(Some(build_event(kv, false, prev_kv)))
 }
 
 fn load_at(shared: &Shared, space: &Space, key: &Bytes, revision: i64) -> Result<Option<pb::KeyValue>, StoreError> {
@@ -157,13 +157,13 @@ fn load_at(shared: &Shared, space: &Space, key: &Bytes, revision: i64) -> Result
     )))
 }
 
-/// Reads the value of a version; none if it was compacted away.
-pub(crate) fn load(
+/// Reads a version with its value. Returns `None` if it has been pruned.
+pub(crate) fn load_version(
     shared: &Shared,
     space: &Space,
     key: &Bytes,
     version: &Version,
 ) -> Result<Option<pb::KeyValue>, StoreError> {
-    let _gate = shared.gate.read();
+    let _guard = shared.install_lock.read();
     load_at(shared, space, key, version.modified)
 }

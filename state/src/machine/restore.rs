@@ -1,8 +1,9 @@
-//! A tenant's key space is put back from a backup, step by step through the log, while the group serves everybody else.
+//! Restores a tenant's key space from a backup, step by step through the Raft log, while the group keeps serving other
+//! tenants.
 //!
-//! From the first step to the last the space is closed: nobody reads, writes or watches it, so nobody takes a part for the
-//! whole. Its watches end, and every revision from before is gone when it opens, so whoever looked at it lists anew. Keys come
-//! back with their values, versions and leases, but under new revisions: what a key has had before never comes again.
+//! From the first step until the last, the key space is closed to reads, writes and watches, so clients never see
+//! partial data. Its watches end, and all earlier revisions are compacted when it reopens, so clients must list again.
+//! Keys keep their values, versions and leases but get new revisions, so a revision is never reused.
 
 use crate::engine::Cf;
 use crate::error::StoreError;
@@ -10,9 +11,9 @@ use crate::keys::{self, KeySpace};
 use crate::machine::hub::Commit;
 use crate::machine::index::{Index, Version};
 use crate::machine::record::{self, LeaseRecord};
-use crate::machine::space::{Lease, Pruning, Space};
+use crate::machine::space::{Lease, PruneProgress, Space};
 use crate::machine::stage::Stage;
-use crate::machine::{Fault, Machine};
+use crate::machine::{ApplyError, Machine};
 use crate::pb::command::outcome::Answer;
 use crate::pb::command::restore_space::Part;
 use crate::pb::command::{RestoreEnd, RestoreRows, RestoreSpace, command::Op};
@@ -21,20 +22,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The last restore of a space, as its record has it.
+/// State of the latest restore of a key space, as stored in its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Restore {
+pub(crate) struct RestoreState {
     pub(crate) id: u64,
-    /// The last step that was done.
+    /// The last completed step.
     pub(crate) step: u64,
-    /// What it was answered.
+    /// The revision that the last step returned.
     pub(crate) revision: i64,
     done: bool,
 }
 
-impl Restore {
-    /// One that goes on with the step after `step`.
-    pub(crate) const fn under_way(id: u64, step: u64, revision: i64) -> Self {
+impl RestoreState {
+    /// Returns the state of an unfinished restore whose last completed step is `step`.
+    pub(crate) const fn in_progress(id: u64, step: u64, revision: i64) -> Self {
         let done = false;
         Self {
             id,
@@ -48,7 +49,7 @@ impl Restore {
         self.done
     }
 
-    pub(crate) fn numbers(self) -> [i64; 4] {
+    pub(crate) fn to_fields(self) -> [i64; 4] {
         let Self {
             id,
             step,
@@ -58,7 +59,7 @@ impl Restore {
         [id.cast_signed(), step.cast_signed(), revision, i64::from(done)]
     }
 
-    pub(crate) const fn of([id, step, revision, done]: [i64; 4]) -> Self {
+    pub(crate) const fn from_fields([id, step, revision, done]: [i64; 4]) -> Self {
         Self {
             id: id.cast_unsigned(),
             step: step.cast_unsigned(),
@@ -68,12 +69,12 @@ impl Restore {
     }
 }
 
-/// Whether a step is the last of its restore.
-pub(crate) fn ends(restore: &RestoreSpace) -> bool {
+/// Returns true if this is the last step of a restore.
+pub(crate) fn is_last_step(restore: &RestoreSpace) -> bool {
     matches!(restore.part, Some(Part::End(_)))
 }
 
-/// Refuses what a space that is being restored does not take.
+/// Rejects client operations while the key space is being restored.
 pub(crate) fn check(space: &Space, op: &Op) -> Result<(), StoreError> {
     match op {
         Op::Txn(_)
@@ -81,8 +82,8 @@ pub(crate) fn check(space: &Space, op: &Op) -> Result<(), StoreError> {
         | Op::Compact(_)
         | Op::LeaseGrant(_)
         | Op::LeaseRevoke(_)
-        | Op::LeaseKeepAlive(_) => match space.is_restored_now() {
-            true => Err(space.closed()),
+        | Op::LeaseKeepAlive(_) => match space.is_restoring() {
+            true => Err(space.restoring_error()),
             false => Ok(()),
         },
         Op::ExpireLeases(_)
@@ -97,115 +98,120 @@ pub(crate) fn check(space: &Space, op: &Op) -> Result<(), StoreError> {
 }
 
 impl Space {
-    /// Whether a restore is under way, after all that was staged.
-    pub(crate) fn is_restored_now(&self) -> bool {
+    /// Returns true if a restore is in progress, including staged commands.
+    pub(crate) fn is_restoring(&self) -> bool {
         self.restore.lock().is_some_and(|restore| !restore.done)
     }
 
-    pub(crate) fn closed(&self) -> StoreError {
+    pub(crate) fn restoring_error(&self) -> StoreError {
         StoreError::Restoring(self.name.tenant().to_owned())
     }
 
-    /// Refuses readers while the space is closed. The number is for [`Space::still_open`].
-    pub(crate) fn opened(&self) -> Result<u64, StoreError> {
-        let mark = self.doors.load(Ordering::Acquire);
-        if mark % 2 == 1 { Err(self.closed()) } else { Ok(mark) }
-    }
-
-    /// Refuses what was read while the space was closed, if only for a part of the time.
-    pub(crate) fn still_open(&self, mark: u64) -> Result<(), StoreError> {
-        match self.doors.load(Ordering::Acquire) == mark {
-            true => Ok(()),
-            false => Err(self.closed()),
+    /// Fails if the key space is closed. Otherwise returns the generation to pass to [`Space::validate_read`].
+    pub(crate) fn begin_read(&self) -> Result<u64, StoreError> {
+        let generation = self.restore_generation.load(Ordering::Acquire);
+        if generation % 2 == 1 {
+            Err(self.restoring_error())
+        } else {
+            Ok(generation)
         }
     }
 
-    /// Lets readers in again, unless the next restore has begun already.
+    /// Fails if the key space was closed at any time since [`Space::begin_read`] returned `generation`.
+    pub(crate) fn validate_read(&self, generation: u64) -> Result<(), StoreError> {
+        match self.restore_generation.load(Ordering::Acquire) == generation {
+            true => Ok(()),
+            false => Err(self.restoring_error()),
+        }
+    }
+
+    /// Reopens the key space to readers, unless another restore has already begun.
     pub(crate) fn open_if_restored(&self) {
         let restore = self.restore.lock();
-        if restore.is_none_or(|restore| restore.done) && self.doors.load(Ordering::Acquire) % 2 == 1 {
-            self.doors.fetch_add(1, Ordering::AcqRel);
+        if restore.is_none_or(|restore| restore.done) && self.restore_generation.load(Ordering::Acquire) % 2 == 1 {
+            self.restore_generation.fetch_add(1, Ordering::AcqRel);
         }
     }
 
-    /// Takes over how far the restore of a space that was loaded anew is.
-    pub(crate) fn take_restore(&self, fresh: &Self) {
+    /// Copies the restore state from a reloaded key space, and invalidates reads in progress.
+    pub(crate) fn copy_restore_state(&self, loaded: &Self) {
         let mut restore = self.restore.lock();
-        *restore = *fresh.restore.lock();
-        let closed = self.doors.fetch_or(1, Ordering::AcqRel) | 1;
+        *restore = *loaded.restore.lock();
+        let closed = self.restore_generation.fetch_or(1, Ordering::AcqRel) | 1;
         if restore.is_none_or(|restore| restore.done) {
-            self.doors.store(closed + 1, Ordering::Release);
+            self.restore_generation.store(closed + 1, Ordering::Release);
         }
     }
 }
 
-fn refused(why: &str) -> Fault {
-    Fault::Refused(StoreError::RestoreRefused(why.to_owned()))
+fn reject(reason: &str) -> ApplyError {
+    ApplyError::Rejected(StoreError::RestoreRejected(reason.to_owned()))
 }
 
 impl Stage {
-    /// Does a step. The answer is the revision that its keys have.
-    pub(crate) fn restore(&mut self, space: &Arc<Space>, command: RestoreSpace) -> Result<Answer, Fault> {
+    /// Applies one restore step. Returns the revision assigned to its keys.
+    pub(crate) fn restore(&mut self, space: &Arc<Space>, command: RestoreSpace) -> Result<Answer, ApplyError> {
         if space.name == KeySpace::Registry {
-            return Err(refused("the registry is restored with its whole system"));
+            return Err(reject("the registry can only be restored with the whole installation"));
         }
         let RestoreSpace { id, step, part } = command;
         let before = *space.restore.lock();
-        if let Some(known) = before.filter(|known| known.id == id && known.step == step) {
-            // Its answer got lost on the way.
-            return Ok(Answer::Revision(known.revision));
+        if let Some(state) = before.filter(|state| state.id == id && state.step == step) {
+            // The step is a retry, because its response was lost.
+            return Ok(Answer::Revision(state.revision));
         }
-        let follows =
-            before.is_some_and(|known| known.id == id && !known.done && known.step.checked_add(1) == Some(step));
-        let other = before.is_none_or(|known| known.id != id);
+        let is_next_step =
+            before.is_some_and(|state| state.id == id && !state.done && state.step.checked_add(1) == Some(step));
+        let is_new_restore = before.is_none_or(|state| state.id != id);
         let (revision, done) = match part {
-            Some(Part::Begin(_)) if step == 0 && other => {
-                *space.restore.lock() = Some(Restore::under_way(id, step, self.revision));
-                self.close(space);
+            Some(Part::Begin(_)) if step == 0 && is_new_restore => {
+                *space.restore.lock() = Some(RestoreState::in_progress(id, step, self.revision));
+                self.begin_restore(space);
                 (self.revision, false)
             }
-            Some(Part::Rows(rows)) if follows => (self.add(space, rows)?, false),
-            Some(Part::End(end)) if follows => (self.open(space, &end)?, true),
-            Some(_) | None => return Err(refused("another one has begun, or a step is missing")),
+            Some(Part::Rows(rows)) if is_next_step => (self.restore_rows(space, rows)?, false),
+            Some(Part::End(end)) if is_next_step => (self.finish_restore(space, &end)?, true),
+            Some(_) | None => return Err(reject("another restore has started, or a step is missing")),
         };
-        *space.restore.lock() = Some(Restore {
+        *space.restore.lock() = Some(RestoreState {
             id,
             step,
             revision,
             done,
         });
-        self.put_record(space);
+        self.write_space_record(space);
         Ok(Answer::Revision(revision))
     }
 
-    /// Begins: readers first, then what they read.
-    fn close(&mut self, space: &Arc<Space>) {
-        space.doors.fetch_or(1, Ordering::AcqRel);
-        let floor = self.revision.max(space.staged_floor());
-        space.stage_floor(floor);
-        // At once, as nobody reads any more: a watch must not miss the events that are about to go.
-        space.publish_floor(floor);
-        // And again after what earlier commands of the same batch publish.
-        self.floors.push((Arc::clone(space), floor));
+    /// Begins a restore: closes the key space to readers, then deletes its data.
+    fn begin_restore(&mut self, space: &Arc<Space>) {
+        space.restore_generation.fetch_or(1, Ordering::AcqRel);
+        let compact_revision = self.revision.max(space.staged_compact_revision());
+        space.stage_compact_revision(compact_revision);
+        // Publish the compact revision immediately, so that no watcher silently misses the events about to be deleted.
+        // This is safe because reads are already rejected.
+        space.publish_compact_revision(compact_revision);
+        // Publish it again, after the compactions of earlier commands in the same batch.
+        self.compactions.push((Arc::clone(space), compact_revision));
         let end = keys::prefix_end(&space.prefix);
         for cf in [Cf::Key, Cf::Rev] {
             self.batch.delete_range(cf, space.prefix.clone(), end.clone());
         }
-        space.change_index(|index| *index = Index::default());
+        space.update_index(|index| *index = Index::default());
         for (id, lease) in &mut *space.leases.lock() {
             self.deadlines.remove(&(lease.record.deadline, space.name.clone(), *id));
             lease.keys.clear();
         }
-        *space.pruning.lock() = Pruning {
-            done: floor,
+        *space.pruning.lock() = PruneProgress {
+            done: compact_revision,
             running: None,
         };
         self.closed.push(Arc::clone(space));
     }
 
-    fn add(&mut self, space: &Arc<Space>, rows: RestoreRows) -> Result<i64, Fault> {
+    fn restore_rows(&mut self, space: &Arc<Space>, rows: RestoreRows) -> Result<i64, ApplyError> {
         let revision = self.revision + 1;
-        check_rows(space, &rows, revision).map_err(refused)?;
+        check_rows(space, &rows, revision).map_err(reject)?;
         for lease in rows.leases {
             let record = LeaseRecord {
                 ttl: lease.ttl_seconds,
@@ -233,26 +239,27 @@ impl Stage {
             let row = record::encode_version(&version, &kv.value);
             self.batch.put(Cf::Key, space.version_key(&kv.key, revision), row);
             self.pending.insert(revision, kv.key.clone(), kv.value);
-            space.attach(&kv.key, None, &version);
+            space.update_lease_attachment(&kv.key, None, &version);
             versions.push((kv.key, version));
         }
-        space.change_index(|index| {
+        space.update_index(|index| {
             for (key, version) in versions {
                 index.push(&key, version);
             }
         });
-        self.reach(space, revision);
+        self.advance_revision(space, revision);
         Ok(revision)
     }
 
-    fn open(&mut self, space: &Arc<Space>, end: &RestoreEnd) -> Result<i64, Fault> {
+    fn finish_restore(&mut self, space: &Arc<Space>, end: &RestoreEnd) -> Result<i64, ApplyError> {
         if space.live().keys != end.keys {
-            return Err(refused("the space does not hold as many keys as it should"));
+            return Err(reject("the key space does not have the expected number of keys"));
         }
-        // Two more: whoever has seen the present revision watches from the next, which must be gone as well.
+        // Advance by two. A client that saw the current revision watches from the next one, which must also be
+        // compacted.
         let revision = self.revision + 2;
-        space.stage_floor(revision);
-        self.floors.push((Arc::clone(space), revision));
+        space.stage_compact_revision(revision);
+        self.compactions.push((Arc::clone(space), revision));
         let leases: Vec<_> = {
             let leases = space.leases.lock();
             leases.iter().map(|(id, lease)| (*id, lease.record.ttl)).collect()
@@ -263,36 +270,36 @@ impl Stage {
             if let Some(lease) = space.leases.lock().get_mut(&id) {
                 lease.record = record;
             }
-            self.put_lease(space, id, record);
+            self.write_lease(space, id, record);
         }
         self.closed.push(Arc::clone(space));
-        self.reach(space, revision);
+        self.advance_revision(space, revision);
         Ok(revision)
     }
 
-    /// The group's revision grows, without an event.
-    fn reach(&mut self, space: &Arc<Space>, revision: i64) {
+    /// Advances the group's revision without producing an event.
+    fn advance_revision(&mut self, space: &Arc<Space>, revision: i64) {
         self.revision = revision;
         self.commits
             .push((Arc::clone(space), Arc::new(Commit::new(revision, Vec::new()))));
     }
 }
 
-/// What is wrong with rows: they must be such as a space could have held.
+/// Validates the rows of a restore step, returning the reason if they are invalid.
 fn check_rows(space: &Space, rows: &RestoreRows, revision: i64) -> Result<(), &'static str> {
     let index = space.index.read();
     let leases = space.leases.lock();
     if rows.leases.iter().any(|lease| lease.id == 0 || lease.ttl_seconds <= 0) {
-        return Err("a lease has no id or no time to live");
+        return Err("a lease has no ID or no TTL");
     }
-    let known = |id: i64| id == 0 || leases.contains_key(&id) || rows.leases.iter().any(|lease| lease.id == id);
+    let lease_exists = |id: i64| id == 0 || leases.contains_key(&id) || rows.leases.iter().any(|lease| lease.id == id);
     let mut last: &[u8] = &[];
     for kv in &rows.keys {
         if *kv.key <= *last || index.latest(&kv.key).is_some() {
-            return Err("a key is empty, out of order, or there already");
+            return Err("a key is empty, out of order or duplicated");
         }
-        if kv.version <= 0 || !(1..=revision).contains(&kv.create_revision) || !known(kv.lease) {
-            return Err("a key was never written so, or its lease is missing");
+        if kv.version <= 0 || !(1..=revision).contains(&kv.create_revision) || !lease_exists(kv.lease) {
+            return Err("a key has invalid metadata or its lease is missing");
         }
         last = &kv.key;
     }
@@ -300,8 +307,12 @@ fn check_rows(space: &Space, rows: &RestoreRows, revision: i64) -> Result<(), &'
 }
 
 impl Machine {
-    /// Refuses while a restore keeps the space closed.
+    /// Checks that the key space is open.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is being restored or is otherwise inaccessible.
     pub fn check_open(&self, access: &Access) -> Result<(), StoreError> {
-        self.space_of(access)?.opened().map(|_| ())
+        self.resolve_space(access)?.begin_read().map(|_| ())
     }
 }

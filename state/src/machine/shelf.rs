@@ -1,102 +1,102 @@
-//! Past events that were read for watches and wait for their readers.
+//! A bounded cache of past events that have been read for unsynced watchers but not yet consumed.
 //!
-//! Any number of watches may begin in the past, and of a reader that never comes nobody knows. So what waits is bounded: the oldest
-//! goes first, and a reader that finds its events gone has them read once more.
+//! Any number of watches may start in the past, and their clients may never read. When the cache is full, the oldest
+//! chunk is evicted, and its watcher reads it from the engine again.
 
 use crate::store::WatchItem;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Bytes of events that wait, in one space.
-const MOST_BYTES: usize = if cfg!(test) { 64 << 10 } else { 256 << 20 };
-/// What an item takes besides its events' keys and values.
-const OVERHEAD: usize = 128;
+/// Maximum size of the cached events of one key space, in bytes.
+const MAX_CACHED_BYTES: usize = if cfg!(test) { 64 << 10 } else { 256 << 20 };
+/// Estimated size of an item in bytes, excluding keys and values.
+const ITEM_OVERHEAD: usize = 128;
 
-/// The shelf of one space.
+/// The replay cache of one key space.
 #[derive(Debug, Default)]
-pub(crate) struct Shelf(Mutex<Parcels>);
+pub(crate) struct ReplayCache(Mutex<CacheState>);
 
 #[derive(Debug, Default)]
-struct Parcels {
-    /// By age.
-    waiting: BTreeMap<u64, Parcel>,
-    next: u64,
+struct CacheState {
+    /// Chunks in insertion order.
+    chunks: BTreeMap<u64, CachedChunk>,
+    next_id: u64,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Parcel {
+struct CachedChunk {
     items: VecDeque<WatchItem>,
     bytes: usize,
 }
 
-/// Events that were put there. They go when this is dropped.
+/// Handle to a cached chunk. Dropping it removes the chunk.
 #[derive(Debug)]
-pub(crate) struct Place {
-    shelf: Arc<Shelf>,
-    number: u64,
+pub(crate) struct ChunkHandle {
+    cache: Arc<ReplayCache>,
+    id: u64,
 }
 
-/// What a reader finds.
+/// Result of taking an item from a cached chunk.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Taken {
+pub(crate) enum TakeResult {
     Item(WatchItem),
-    /// It has taken all.
-    Nothing,
-    /// It came too late: what it has not taken yet must be read again.
-    Gone,
+    /// All items have been taken.
+    Exhausted,
+    /// The chunk was evicted, so its remaining items must be read again.
+    Evicted,
 }
 
-impl Parcels {
-    fn remove(&mut self, number: u64) {
-        if let Some(parcel) = self.waiting.remove(&number) {
-            self.bytes -= parcel.bytes;
+impl CacheState {
+    fn remove(&mut self, id: u64) {
+        if let Some(chunk) = self.chunks.remove(&id) {
+            self.bytes -= chunk.bytes;
         }
     }
 }
 
-impl Shelf {
-    /// Puts items there, `bytes` of keys and values.
-    pub(crate) fn put(self: Arc<Self>, items: Vec<WatchItem>, bytes: usize) -> Place {
-        self.put_within(items, bytes, MOST_BYTES)
+impl ReplayCache {
+    /// Caches `items`, whose keys and values total `bytes`.
+    pub(crate) fn insert(self: Arc<Self>, items: Vec<WatchItem>, bytes: usize) -> ChunkHandle {
+        self.insert_with_limit(items, bytes, MAX_CACHED_BYTES)
     }
 
-    fn put_within(self: Arc<Self>, items: Vec<WatchItem>, bytes: usize, most: usize) -> Place {
-        let bytes = bytes + OVERHEAD * items.len();
-        let number = {
-            let mut parcels = self.0.lock();
-            while parcels.bytes + bytes > most
-                && let Some((oldest, _)) = parcels.waiting.first_key_value()
+    fn insert_with_limit(self: Arc<Self>, items: Vec<WatchItem>, bytes: usize, limit: usize) -> ChunkHandle {
+        let bytes = bytes + ITEM_OVERHEAD * items.len();
+        let id = {
+            let mut state = self.0.lock();
+            while state.bytes + bytes > limit
+                && let Some((oldest, _)) = state.chunks.first_key_value()
             {
                 let oldest = *oldest;
-                parcels.remove(oldest);
+                state.remove(oldest);
             }
-            let number = parcels.next;
-            parcels.next += 1;
-            parcels.bytes += bytes;
+            let id = state.next_id;
+            state.next_id += 1;
+            state.bytes += bytes;
             let items = items.into();
-            parcels.waiting.insert(number, Parcel { items, bytes });
-            number
+            state.chunks.insert(id, CachedChunk { items, bytes });
+            id
         };
-        Place { shelf: self, number }
+        ChunkHandle { cache: self, id }
     }
 }
 
-impl Place {
-    /// The next item.
-    pub(crate) fn take(&self) -> Taken {
-        let mut parcels = self.shelf.0.lock();
-        match parcels.waiting.get_mut(&self.number) {
-            None => Taken::Gone,
-            Some(parcel) => parcel.items.pop_front().map_or(Taken::Nothing, Taken::Item),
+impl ChunkHandle {
+    /// Takes the next item.
+    pub(crate) fn take(&self) -> TakeResult {
+        let mut state = self.cache.0.lock();
+        match state.chunks.get_mut(&self.id) {
+            None => TakeResult::Evicted,
+            Some(chunk) => chunk.items.pop_front().map_or(TakeResult::Exhausted, TakeResult::Item),
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for ChunkHandle {
     fn drop(&mut self) {
-        self.shelf.0.lock().remove(self.number);
+        self.cache.0.lock().remove(self.id);
     }
 }
 
@@ -110,9 +110,9 @@ mod tests {
     use crate::store::{Access, GroupId, WatchRequest};
     use crate::watch::Watch;
 
-    /// More wait than there is room for, and still nobody misses anything or sees it twice.
+    /// The watchers' chunks exceed the cache size, but no event is lost or duplicated.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn late_readers_get_every_event_once() {
+    async fn unsynced_watchers_get_every_event_once_despite_eviction() {
         const REVISIONS: i64 = 60;
         let machine = Machine::open(GroupId::TENANTS, Arc::new(MemoryEngine::new())).unwrap();
         let access = Access::tenant("t");
@@ -139,22 +139,22 @@ mod tests {
         };
         let watch = |_| machine.watch(&access, request.clone()).unwrap();
         let mut watches: Vec<Watch> = (0..20).map(watch).collect();
-        // All have read, and most of that is gone again.
-        let shelf = Arc::clone(&machine.shared.space(&access.space).hub.shelf);
-        while shelf.0.lock().next < 20 {
+        // Wait until every watcher has read a chunk. Most of the chunks have then been evicted.
+        let cache = Arc::clone(&machine.shared.space(&access.space).dispatcher.replay_cache);
+        while cache.0.lock().next_id < 20 {
             tokio::task::yield_now().await;
         }
         for watch in &mut watches {
-            for wanted in 2..REVISIONS + 2 {
+            for expected in 2..REVISIONS + 2 {
                 let item = watch.next().await;
                 let Some(WatchItem::Events { revision, events }) = item else {
                     panic!("{item:?}")
                 };
-                assert_eq!((revision, events.len()), (wanted, 1));
+                assert_eq!((revision, events.len()), (expected, 1));
             }
             assert_eq!(watch.progress(), None, "it has not looked for more yet");
         }
-        assert!(shelf.0.lock().next > 20, "somebody read again");
+        assert!(cache.0.lock().next_id > 20, "evicted chunks were read again");
     }
 
     fn item(revision: i64) -> WatchItem {
@@ -162,23 +162,28 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_goes_when_there_is_too_much_and_its_reader_is_told() {
-        let shelf = Arc::<Shelf>::default();
-        let put =
-            |revision: i64, bytes| Arc::clone(&shelf).put_within(vec![item(revision), item(revision + 1)], bytes, 3000);
+    fn oldest_chunk_is_evicted_when_cache_is_full() {
+        let cache = Arc::<ReplayCache>::default();
+        let put = |revision: i64, bytes| {
+            Arc::clone(&cache).insert_with_limit(vec![item(revision), item(revision + 1)], bytes, 3000)
+        };
         let (first, second) = (put(1, 1000), put(11, 1000));
-        assert_eq!(first.take(), Taken::Item(item(1)));
+        assert_eq!(first.take(), TakeResult::Item(item(1)));
         let third = put(21, 1000);
-        assert_eq!(first.take(), Taken::Gone);
-        assert_eq!(second.take(), Taken::Item(item(11)));
+        assert_eq!(first.take(), TakeResult::Evicted);
+        assert_eq!(second.take(), TakeResult::Item(item(11)));
         drop(second);
         let large = put(31, 100_000);
-        assert_eq!(third.take(), Taken::Gone);
-        for wanted in [Taken::Item(item(31)), Taken::Item(item(32)), Taken::Nothing] {
-            assert_eq!(large.take(), wanted, "one alone may be as large as it is");
+        assert_eq!(third.take(), TakeResult::Evicted);
+        for expected in [
+            TakeResult::Item(item(31)),
+            TakeResult::Item(item(32)),
+            TakeResult::Exhausted,
+        ] {
+            assert_eq!(large.take(), expected, "one alone may be as large as it is");
         }
         drop((first, third, large));
-        let parcels = shelf.0.lock();
-        assert_eq!((parcels.bytes, parcels.waiting.len()), (0, 0));
+        let state = cache.0.lock();
+        assert_eq!((state.bytes, state.chunks.len()), (0, 0));
     }
 }

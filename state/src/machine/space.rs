@@ -1,13 +1,13 @@
-//! One key space: its index, leases, floor, fence and watches.
+//! The in-memory state of one key space: its index, leases, compact revision, fence and watchers.
 
 use crate::error::StoreError;
 use crate::keys::{self, KeySpace};
-use crate::machine::hub::Hub;
+use crate::machine::hub::WatchDispatcher;
 use crate::machine::index::{Index, Version};
-use crate::machine::limits::Live;
+use crate::machine::limits::LiveUsage;
 use crate::machine::record::{Alarm, LeaseRecord, SpaceRecord};
-use crate::machine::restore::Restore;
-use crate::machine::unread::Unread;
+use crate::machine::restore::RestoreState;
+use crate::machine::unread::PendingResponses;
 use crate::store::SpaceUsage;
 use bytes::Bytes;
 use hanse_api::resources::StoreLimits;
@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{Semaphore, watch};
 
-/// Floor of a space that was never compacted; etcd's.
-pub(crate) const NO_FLOOR: i64 = -1;
-/// Fence of a space that was dropped: no epoch reaches it.
-pub(crate) const DROPPED: u64 = u64::MAX;
+/// Compact revision of a key space that has never been compacted. Same as in etcd.
+pub(crate) const NOT_COMPACTED: i64 = -1;
+/// Fence of a dropped key space. It rejects every request.
+pub(crate) const DROPPED_FENCE: u64 = u64::MAX;
 
-/// Long lists of one space that are read at a time.
-const LISTS: usize = 16;
+/// Maximum number of concurrent large range reads per key space.
+const MAX_LARGE_READS: usize = 16;
 
 /// A lease and the keys attached to it.
 #[derive(Clone, Debug)]
@@ -32,12 +32,12 @@ pub(crate) struct Lease {
     pub(crate) keys: BTreeSet<Bytes>,
 }
 
-/// How far the removal of compacted versions is.
+/// Progress of removing compacted versions.
 #[derive(Debug)]
-pub(crate) struct Pruning {
-    /// Floor that the index was pruned to.
+pub(crate) struct PruneProgress {
+    /// Compact revision up to which the index has been pruned.
     pub(crate) done: i64,
-    /// Floor that is being pruned to, and the next key.
+    /// Compact revision of the pass in progress, and its next key.
     pub(crate) running: Option<(i64, Bytes)>,
 }
 
@@ -45,34 +45,35 @@ pub(crate) struct Pruning {
 #[derive(Debug)]
 pub(crate) struct Space {
     pub(crate) name: KeySpace,
-    /// What engine keys of the space start with.
+    /// Prefix of the key space's engine keys.
     pub(crate) prefix: Vec<u8>,
     pub(crate) index: RwLock<Index>,
     pub(crate) leases: Mutex<BTreeMap<i64, Lease>>,
-    pub(crate) hub: Hub,
-    pub(crate) pruning: Mutex<Pruning>,
-    /// Floor as readers see it.
-    floor: AtomicI64,
-    /// Floor after what is staged.
-    staged_floor: AtomicI64,
+    pub(crate) dispatcher: WatchDispatcher,
+    pub(crate) pruning: Mutex<PruneProgress>,
+    /// Compact revision that is visible to readers.
+    compact_revision: AtomicI64,
+    /// Compact revision including staged commands.
+    staged_compact_revision: AtomicI64,
     fence: AtomicU64,
     pub(crate) alarms: Mutex<BTreeSet<Alarm>>,
     pub(crate) limits: Mutex<StoreLimits>,
-    /// The last restore, after what is staged.
-    pub(crate) restore: Mutex<Option<Restore>>,
-    /// Counts how often the space was closed and opened by restores: odd while it is closed to readers.
-    pub(crate) doors: AtomicU64,
-    /// Size of the index, so that who asks for it on every write does not wait for a long list to be read.
+    /// State of the latest restore, including staged commands.
+    pub(crate) restore: Mutex<Option<RestoreState>>,
+    /// Incremented whenever a restore closes or reopens the key space, like a seqlock. It is odd while the key space is
+    /// closed.
+    pub(crate) restore_generation: AtomicU64,
+    /// Cached size of the index, so that the quota check of a write does not wait for a long range read.
     bytes: AtomicU64,
     keys: AtomicUsize,
     live_bytes: AtomicU64,
     live_keys: AtomicU64,
-    /// Floor that the engine was pruned to, for those who wait for it.
+    /// Compact revision up to which the engine has been pruned. Physical compactions wait on it.
     pub(crate) pruned: watch::Sender<i64>,
-    /// Answers to clients who have not read them yet.
-    pub(crate) unread: Arc<Unread>,
-    /// Places for those who read many values: each holds them all until they are sent.
-    pub(crate) lists: Arc<Semaphore>,
+    /// Large responses that clients have not finished reading.
+    pub(crate) pending_responses: Arc<PendingResponses>,
+    /// Limits concurrent large range reads, each of which buffers all its values.
+    pub(crate) large_read_permits: Arc<Semaphore>,
 }
 
 impl Space {
@@ -82,31 +83,31 @@ impl Space {
             name,
             index: RwLock::default(),
             leases: Mutex::default(),
-            hub: Hub::default(),
-            pruning: Mutex::new(Pruning {
-                done: NO_FLOOR,
+            dispatcher: WatchDispatcher::default(),
+            pruning: Mutex::new(PruneProgress {
+                done: NOT_COMPACTED,
                 running: None,
             }),
-            floor: AtomicI64::new(record.floor),
-            staged_floor: AtomicI64::new(record.floor),
+            compact_revision: AtomicI64::new(record.compact_revision),
+            staged_compact_revision: AtomicI64::new(record.compact_revision),
             fence: AtomicU64::new(record.fence),
             alarms: Mutex::new(record.alarms),
             limits: Mutex::new(record.limits),
-            doors: AtomicU64::new(u64::from(record.restore.is_some_and(|restore| !restore.is_done()))),
+            restore_generation: AtomicU64::new(u64::from(record.restore.is_some_and(|restore| !restore.is_done()))),
             restore: Mutex::new(record.restore),
             bytes: AtomicU64::new(0),
             keys: AtomicUsize::new(0),
             live_bytes: AtomicU64::new(0),
             live_keys: AtomicU64::new(0),
-            pruned: watch::Sender::new(NO_FLOOR),
-            unread: Arc::default(),
-            lists: Arc::new(Semaphore::new(LISTS)),
+            pruned: watch::Sender::new(NOT_COMPACTED),
+            pending_responses: Arc::default(),
+            large_read_permits: Arc::new(Semaphore::new(MAX_LARGE_READS)),
         }
     }
 
-    pub(crate) fn fresh_record() -> SpaceRecord {
+    pub(crate) fn default_record() -> SpaceRecord {
         SpaceRecord {
-            floor: NO_FLOOR,
+            compact_revision: NOT_COMPACTED,
             fence: 0,
             alarms: BTreeSet::new(),
             limits: StoreLimits::default(),
@@ -114,8 +115,8 @@ impl Space {
         }
     }
 
-    /// Changes the index, which only this does.
-    pub(crate) fn change_index<T>(&self, change: impl FnOnce(&mut Index) -> T) -> T {
+    /// Modifies the index and updates the cached sizes. All index changes must use this method.
+    pub(crate) fn update_index<T>(&self, change: impl FnOnce(&mut Index) -> T) -> T {
         let mut index = self.index.write();
         let out = change(&mut index);
         self.bytes.store(index.bytes(), Ordering::Relaxed);
@@ -130,35 +131,35 @@ impl Space {
         SpaceUsage {
             bytes: self.bytes.load(Ordering::Relaxed),
             keys: self.keys.load(Ordering::Relaxed),
-            floor: self.floor(),
+            compact_revision: self.compact_revision(),
             live_bytes: self.live().bytes,
             live_keys: self.live().keys,
             limits: *self.limits.lock(),
         }
     }
 
-    /// Keys that exist and their newest values, staged ones included.
-    pub(crate) fn live(&self) -> Live {
-        Live {
+    /// Returns the number and size of live keys, including staged changes.
+    pub(crate) fn live(&self) -> LiveUsage {
+        LiveUsage {
             bytes: self.live_bytes.load(Ordering::Relaxed),
             keys: self.live_keys.load(Ordering::Relaxed),
         }
     }
 
-    pub(crate) fn floor(&self) -> i64 {
-        self.floor.load(Ordering::Acquire)
+    pub(crate) fn compact_revision(&self) -> i64 {
+        self.compact_revision.load(Ordering::Acquire)
     }
 
-    pub(crate) fn publish_floor(&self, floor: i64) {
-        self.floor.store(floor, Ordering::Release);
+    pub(crate) fn publish_compact_revision(&self, compact_revision: i64) {
+        self.compact_revision.store(compact_revision, Ordering::Release);
     }
 
-    pub(crate) fn staged_floor(&self) -> i64 {
-        self.staged_floor.load(Ordering::Relaxed)
+    pub(crate) fn staged_compact_revision(&self) -> i64 {
+        self.staged_compact_revision.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn stage_floor(&self, floor: i64) {
-        self.staged_floor.store(floor, Ordering::Relaxed);
+    pub(crate) fn stage_compact_revision(&self, compact_revision: i64) {
+        self.staged_compact_revision.store(compact_revision, Ordering::Relaxed);
     }
 
     pub(crate) fn fence(&self) -> u64 {
@@ -171,7 +172,7 @@ impl Space {
 
     pub(crate) fn record(&self) -> SpaceRecord {
         SpaceRecord {
-            floor: self.staged_floor(),
+            compact_revision: self.staged_compact_revision(),
             fence: self.fence(),
             alarms: self.alarms.lock().clone(),
             limits: *self.limits.lock(),
@@ -179,10 +180,10 @@ impl Space {
         }
     }
 
-    /// Whether a caller of this epoch is still allowed in.
+    /// Rejects a caller whose host epoch is below the fence, and all callers if the key space was dropped.
     pub(crate) fn check_epoch(&self, epoch: Option<u64>) -> Result<(), StoreError> {
         let fence = self.fence();
-        if fence == DROPPED || epoch.is_some_and(|epoch| epoch < fence) {
+        if fence == DROPPED_FENCE || epoch.is_some_and(|epoch| epoch < fence) {
             let tenant = self.name.tenant().to_owned();
             return Err(StoreError::Fenced {
                 tenant,
@@ -197,8 +198,8 @@ impl Space {
         keys::version_key(&self.prefix, key, revision)
     }
 
-    /// Moves a key from the lease of its version before to that of its version now.
-    pub(crate) fn attach(&self, key: &[u8], before: Option<&Version>, now: &Version) {
+    /// Moves a key from the lease of its previous version to the lease of its new version.
+    pub(crate) fn update_lease_attachment(&self, key: &[u8], before: Option<&Version>, now: &Version) {
         let before = before.map_or(0, |version| version.lease);
         if before == now.lease {
             return;
@@ -208,28 +209,28 @@ impl Space {
             lease.keys.remove(key);
         }
         if let Some(lease) = leases.get_mut(&now.lease) {
-            // A copy: the key of a request is part of the whole request, which must not stay in memory.
+            // Copy the key, so that it does not keep the request's buffer alive.
             lease.keys.insert(Bytes::copy_from_slice(key));
         }
     }
 }
 
 impl Space {
-    /// Takes over the content of a space that was loaded anew; watches stay.
-    pub(crate) fn take_content(&self, fresh: &Self) {
-        let content = fresh.change_index(std::mem::take);
-        self.change_index(|index| *index = content);
-        *self.leases.lock() = std::mem::take(&mut *fresh.leases.lock());
-        *self.pruning.lock() = Pruning {
-            done: NO_FLOOR,
+    /// Takes the contents of a reloaded key space. Existing watchers are kept.
+    pub(crate) fn replace_contents(&self, loaded: &Self) {
+        let content = loaded.update_index(std::mem::take);
+        self.update_index(|index| *index = content);
+        *self.leases.lock() = std::mem::take(&mut *loaded.leases.lock());
+        *self.pruning.lock() = PruneProgress {
+            done: NOT_COMPACTED,
             running: None,
         };
-        self.stage_floor(fresh.staged_floor());
-        self.publish_floor(fresh.floor());
-        self.fence.store(fresh.fence(), Ordering::Release);
-        *self.alarms.lock() = std::mem::take(&mut *fresh.alarms.lock());
-        *self.limits.lock() = *fresh.limits.lock();
-        self.take_restore(fresh);
-        self.pruned.send_replace(NO_FLOOR);
+        self.stage_compact_revision(loaded.staged_compact_revision());
+        self.publish_compact_revision(loaded.compact_revision());
+        self.fence.store(loaded.fence(), Ordering::Release);
+        *self.alarms.lock() = std::mem::take(&mut *loaded.alarms.lock());
+        *self.limits.lock() = *loaded.limits.lock();
+        self.copy_restore_state(loaded);
+        self.pruned.send_replace(NOT_COMPACTED);
     }
 }

@@ -1,59 +1,59 @@
-//! One command after the other against the state: what each changes is gathered into one batch.
+//! Executes commands sequentially and collects their changes into one write batch.
 
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::error::StoreError;
 use crate::keys::{self, KeySpace};
 use crate::machine::hub::Commit;
-use crate::machine::level::{self, FIRST_LEVEL, LEVEL};
+use crate::machine::level::{self, FIRST_LEVEL, MAX_LEVEL};
 use crate::machine::record::{LeaseRecord, LevelRecord, StateRecord};
-use crate::machine::space::{DROPPED, Lease, Space};
-use crate::machine::txn::Changes;
-use crate::machine::view::{Pending, header};
-use crate::machine::{Fault, MAX_LEASE_TTL, MIN_LEASE_TTL, Shared, alarm, audit, check, restore};
+use crate::machine::space::{DROPPED_FENCE, Lease, Space};
+use crate::machine::txn::WriteTxn;
+use crate::machine::view::{StagedValues, header};
+use crate::machine::{ApplyError, MAX_LEASE_TTL, MIN_LEASE_TTL, Shared, alarm, audit, check, restore};
 use crate::pb::command::{self, command::Op, outcome::Answer};
 use crate::pb::{self, Command};
 use hanse_api::audit::Head;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Leases that one command expires at most, whatever it says.
-const MAX_EXPIRED: u32 = 1000;
+/// Maximum number of leases that one command expires, regardless of its own limit.
+const MAX_EXPIRED_LEASES: u32 = 1000;
 
-/// The state after all that was staged, and what publishing it takes.
+/// The state after all staged commands, and the changes that still have to be published.
 pub(crate) struct Stage {
     pub(crate) engine: SharedEngine,
     pub(crate) revision: i64,
-    pub(crate) last_at: i64,
+    pub(crate) clock_millis: i64,
     pub(crate) level: u32,
-    /// Where the audit's chain ends; none until it was read.
-    pub(crate) chain: Option<Head>,
-    pub(crate) pending: Pending,
+    /// Head of the audit hash chain, or `None` until it is first read.
+    pub(crate) chain_head: Option<Head>,
+    pub(crate) pending: StagedValues,
     pub(crate) batch: WriteBatch,
     pub(crate) commits: Vec<(Arc<Space>, Arc<Commit>)>,
-    /// Spaces whose floor or content is to be published.
-    pub(crate) floors: Vec<(Arc<Space>, i64)>,
+    /// New compact revisions to publish.
+    pub(crate) compactions: Vec<(Arc<Space>, i64)>,
     pub(crate) dropped: Vec<Arc<Space>>,
-    /// Spaces whose watches end: a restore of them began or ended.
+    /// Key spaces whose watches must end because a restore began or finished.
     pub(crate) closed: Vec<Arc<Space>>,
-    /// Leases by deadline.
+    /// All leases, ordered by deadline.
     pub(crate) deadlines: BTreeSet<(i64, KeySpace, i64)>,
-    /// Why no more commands are taken.
+    /// The fatal error that stopped the state machine, if any.
     pub(crate) failed: Option<StoreError>,
 }
 
 impl Stage {
     pub(crate) fn new(engine: SharedEngine, state: StateRecord, level: u32) -> Self {
-        let StateRecord { revision, last_at } = state;
+        let StateRecord { revision, clock_millis } = state;
         Self {
             engine,
             revision,
-            last_at,
+            clock_millis,
             level,
-            chain: None,
-            pending: Pending::default(),
+            chain_head: None,
+            pending: StagedValues::default(),
             batch: WriteBatch::new(),
             commits: Vec::new(),
-            floors: Vec::new(),
+            compactions: Vec::new(),
             dropped: Vec::new(),
             closed: Vec::new(),
             deadlines: BTreeSet::new(),
@@ -61,51 +61,51 @@ impl Stage {
         }
     }
 
-    /// Does one command.
-    pub(crate) fn run(&mut self, shared: &Shared, command: Command) -> Result<Answer, Fault> {
-        if !(FIRST_LEVEL..=LEVEL).contains(&command.version) {
-            return Err(Fault::Fatal(StoreError::Corrupt(format!(
-                "a command of format {} while this server knows {LEVEL}: it is older than its peers",
+    /// Executes one command.
+    pub(crate) fn run(&mut self, shared: &Shared, command: Command) -> Result<Answer, ApplyError> {
+        if !(FIRST_LEVEL..=MAX_LEVEL).contains(&command.version) {
+            return Err(ApplyError::Fatal(StoreError::Corrupt(format!(
+                "command has format {}, but this server supports only up to {MAX_LEVEL}: it is older than its peers",
                 command.version
             ))));
         }
-        self.last_at = self.last_at.max(command.at_millis);
+        self.clock_millis = self.clock_millis.max(command.at_millis);
         let unknown = || {
-            Fault::Fatal(StoreError::Corrupt(
-                "a command that this server does not know".to_owned(),
+            ApplyError::Fatal(StoreError::Corrupt(
+                "command is not supported by this server".to_owned(),
             ))
         };
         let op = command.op.ok_or_else(unknown)?;
         match op {
-            Op::ExpireLeases(expire) => return self.expire(shared, expire.limit),
-            Op::ExtendLeases(_) => return Ok(self.extend(shared)),
+            Op::ExpireLeases(expire) => return self.expire_leases(shared, expire.limit),
+            Op::ExtendLeases(_) => return Ok(self.extend_leases(shared)),
             Op::SetLevel(set) => return self.raise_level(shared, set.level),
             _ => {}
         }
-        level::check(self.level, &op).map_err(Fault::Refused)?;
-        let name = KeySpace::from_tenant(&command.tenant).map_err(Fault::Refused)?;
+        level::check(self.level, &op).map_err(ApplyError::Rejected)?;
+        let name = KeySpace::from_tenant(&command.tenant).map_err(ApplyError::Rejected)?;
         if name.group() != shared.group {
-            return Err(Fault::Refused(StoreError::WrongGroup {
-                asked: name.group(),
-                here: shared.group,
+            return Err(ApplyError::Rejected(StoreError::WrongGroup {
+                requested: name.group(),
+                actual: shared.group,
             }));
         }
         let space = shared.space(&name);
         if let Op::DropSpace(_) = op {
             return self.drop_space(&space);
         }
-        space.check_epoch(command.epoch).map_err(Fault::Refused)?;
-        restore::check(&space, &op).map_err(Fault::Refused)?;
-        alarm::check(&space, &op).map_err(Fault::Refused)?;
+        space.check_epoch(command.epoch).map_err(ApplyError::Rejected)?;
+        restore::check(&space, &op).map_err(ApplyError::Rejected)?;
+        alarm::check(&space, &op).map_err(ApplyError::Rejected)?;
         match op {
             Op::Txn(txn) => {
-                check::check_txn(&txn).map_err(Fault::Refused)?;
-                Ok(Answer::Txn(Changes::new(self, space).run(txn, &[])?))
+                check::check_txn(&txn).map_err(ApplyError::Rejected)?;
+                Ok(Answer::Txn(WriteTxn::new(self, space).run(txn, &[])?))
             }
             Op::AuditedTxn(audited) => {
-                audit::check(&space.name, &audited).map_err(Fault::Refused)?;
+                audit::check(&space.name, &audited).map_err(ApplyError::Rejected)?;
                 let txn = audited.txn.unwrap_or_default();
-                Ok(Answer::Txn(Changes::new(self, space).run(txn, &audited.events)?))
+                Ok(Answer::Txn(WriteTxn::new(self, space).run(txn, &audited.events)?))
             }
             Op::Compact(compact) => self.compact(&space, compact.revision),
             Op::LeaseGrant(grant) => self.grant(&space, &grant),
@@ -116,15 +116,15 @@ impl Stage {
             Op::LeaseKeepAlive(keep) => Ok(self.keep_alive(&space, keep.id)),
             Op::SetFence(fence) => self.set_fence(&space, fence.epoch),
             Op::SetAlarm(change) => {
-                if alarm::set(&space, &change).map_err(Fault::Refused)? {
-                    self.put_record(&space);
+                if alarm::set(&space, &change).map_err(ApplyError::Rejected)? {
+                    self.write_space_record(&space);
                 }
                 Ok(Answer::Revision(self.revision))
             }
             Op::RestoreSpace(command) => self.restore(&space, command),
             Op::SetLimits(set) => {
                 if space.set_limits(&set) {
-                    self.put_record(&space);
+                    self.write_space_record(&space);
                 }
                 Ok(Answer::Revision(self.revision))
             }
@@ -132,10 +132,10 @@ impl Stage {
         }
     }
 
-    fn raise_level(&mut self, shared: &Shared, level: u32) -> Result<Answer, Fault> {
-        if level > LEVEL {
-            let (found, known) = (level, LEVEL);
-            return Err(Fault::Fatal(StoreError::TooNew { found, known }));
+    fn raise_level(&mut self, shared: &Shared, level: u32) -> Result<Answer, ApplyError> {
+        if level > MAX_LEVEL {
+            let (found, supported) = (level, MAX_LEVEL);
+            return Err(ApplyError::Fatal(StoreError::UnsupportedLevel { found, supported }));
         }
         if level > self.level {
             self.level = level;
@@ -145,47 +145,49 @@ impl Stage {
         Ok(Answer::Revision(self.revision))
     }
 
-    pub(crate) fn put_record(&mut self, space: &Space) {
+    pub(crate) fn write_space_record(&mut self, space: &Space) {
         self.batch
             .put(Cf::Meta, keys::space_meta_key(&space.name), space.record().encode());
     }
 
-    fn compact(&mut self, space: &Arc<Space>, revision: i64) -> Result<Answer, Fault> {
-        let floor = space.staged_floor();
-        if revision <= floor {
-            return Err(Fault::Refused(StoreError::Compacted { floor }));
+    fn compact(&mut self, space: &Arc<Space>, revision: i64) -> Result<Answer, ApplyError> {
+        let compact_revision = space.staged_compact_revision();
+        if revision <= compact_revision {
+            return Err(ApplyError::Rejected(StoreError::Compacted { compact_revision }));
         }
         if revision > self.revision {
-            return Err(Fault::Refused(StoreError::FutureRevision { current: self.revision }));
+            return Err(ApplyError::Rejected(StoreError::FutureRevision {
+                current: self.revision,
+            }));
         }
-        space.stage_floor(revision);
-        self.put_record(space);
-        self.floors.push((space.clone(), revision));
+        space.stage_compact_revision(revision);
+        self.write_space_record(space);
+        self.compactions.push((space.clone(), revision));
         Ok(Answer::Revision(self.revision))
     }
 
-    fn set_fence(&mut self, space: &Space, epoch: u64) -> Result<Answer, Fault> {
-        if epoch == DROPPED {
+    fn set_fence(&mut self, space: &Space, epoch: u64) -> Result<Answer, ApplyError> {
+        if epoch == DROPPED_FENCE {
             let tenant = space.name.tenant().to_owned();
-            return Err(Fault::Refused(StoreError::Fenced {
+            return Err(ApplyError::Rejected(StoreError::Fenced {
                 tenant,
                 epoch,
                 fence: space.fence(),
             }));
         }
         space.raise_fence(epoch);
-        self.put_record(space);
+        self.write_space_record(space);
         Ok(Answer::Revision(self.revision))
     }
 
-    fn drop_space(&mut self, space: &Arc<Space>) -> Result<Answer, Fault> {
+    fn drop_space(&mut self, space: &Arc<Space>) -> Result<Answer, ApplyError> {
         if space.name == KeySpace::Registry {
-            return Err(Fault::Refused(StoreError::InvalidTenant(String::new())));
+            return Err(ApplyError::Rejected(StoreError::InvalidTenant(String::new())));
         }
-        space.raise_fence(DROPPED);
+        space.raise_fence(DROPPED_FENCE);
         *space.restore.lock() = None;
-        space.stage_floor(self.revision);
-        self.put_record(space);
+        space.stage_compact_revision(self.revision);
+        self.write_space_record(space);
         let end = keys::prefix_end(&space.prefix);
         for cf in [Cf::Key, Cf::Rev, Cf::Lease] {
             self.batch.delete_range(cf, space.prefix.clone(), end.clone());
@@ -193,28 +195,28 @@ impl Stage {
         for (id, lease) in std::mem::take(&mut *space.leases.lock()) {
             self.deadlines.remove(&(lease.record.deadline, space.name.clone(), id));
         }
-        self.floors.push((space.clone(), self.revision));
+        self.compactions.push((space.clone(), self.revision));
         self.dropped.push(space.clone());
         Ok(Answer::Revision(self.revision))
     }
 
     pub(crate) fn deadline(&self, ttl: i64) -> i64 {
-        self.last_at.saturating_add(ttl.saturating_mul(1000))
+        self.clock_millis.saturating_add(ttl.saturating_mul(1000))
     }
 
-    pub(crate) fn put_lease(&mut self, space: &Space, id: i64, record: LeaseRecord) {
+    pub(crate) fn write_lease(&mut self, space: &Space, id: i64, record: LeaseRecord) {
         self.deadlines.insert((record.deadline, space.name.clone(), id));
         self.batch
             .put(Cf::Lease, keys::lease_key(&space.prefix, id), record.encode());
     }
 
-    fn grant(&mut self, space: &Space, grant: &command::LeaseGrant) -> Result<Answer, Fault> {
+    fn grant(&mut self, space: &Space, grant: &command::LeaseGrant) -> Result<Answer, ApplyError> {
         if grant.ttl_seconds > MAX_LEASE_TTL {
-            return Err(Fault::Refused(StoreError::LeaseTtlTooLarge));
+            return Err(ApplyError::Rejected(StoreError::LeaseTtlTooLarge));
         }
-        space.check_lease_limit().map_err(Fault::Refused)?;
+        space.check_lease_limit().map_err(ApplyError::Rejected)?;
         if grant.id == 0 {
-            return Err(Fault::Refused(StoreError::LeaseNotFound));
+            return Err(ApplyError::Rejected(StoreError::LeaseNotFound));
         }
         let ttl = grant.ttl_seconds.max(MIN_LEASE_TTL);
         let record = LeaseRecord {
@@ -224,7 +226,7 @@ impl Stage {
         {
             let mut leases = space.leases.lock();
             if leases.contains_key(&grant.id) {
-                return Err(Fault::Refused(StoreError::LeaseExists));
+                return Err(ApplyError::Rejected(StoreError::LeaseExists));
             }
             leases.insert(
                 grant.id,
@@ -234,7 +236,7 @@ impl Stage {
                 },
             );
         }
-        self.put_lease(space, grant.id, record);
+        self.write_lease(space, grant.id, record);
         let header = header(self.revision);
         Ok(Answer::LeaseGrant(pb::LeaseGrantResponse {
             header,
@@ -244,12 +246,12 @@ impl Stage {
         }))
     }
 
-    fn revoke(&mut self, space: &Arc<Space>, id: i64) -> Result<(), Fault> {
+    fn revoke(&mut self, space: &Arc<Space>, id: i64) -> Result<(), ApplyError> {
         let lease = space.leases.lock().remove(&id);
-        let lease = lease.ok_or(Fault::Refused(StoreError::LeaseNotFound))?;
+        let lease = lease.ok_or(ApplyError::Rejected(StoreError::LeaseNotFound))?;
         self.deadlines.remove(&(lease.record.deadline, space.name.clone(), id));
         self.batch.delete(Cf::Lease, keys::lease_key(&space.prefix, id));
-        Changes::new(self, space.clone()).delete_keys(lease.keys)
+        WriteTxn::new(self, space.clone()).delete_keys(lease.keys)
     }
 
     fn keep_alive(&mut self, space: &Space, id: i64) -> Answer {
@@ -261,7 +263,7 @@ impl Stage {
         })
     }
 
-    /// Starts a lease's time anew; none if there is no such lease.
+    /// Renews a lease and returns its TTL, or `None` if it does not exist.
     fn renew(&mut self, space: &Space, id: i64) -> Option<i64> {
         let (old, record) = {
             let mut leases = space.leases.lock();
@@ -271,24 +273,24 @@ impl Stage {
             (old, lease.record)
         };
         self.deadlines.remove(&(old, space.name.clone(), id));
-        self.put_lease(space, id, record);
+        self.write_lease(space, id, record);
         Some(record.ttl)
     }
 
-    fn extend(&mut self, shared: &Shared) -> Answer {
+    fn extend_leases(&mut self, shared: &Shared) -> Answer {
         for (_, name, id) in self.deadlines.clone() {
             self.renew(&shared.space(&name), id);
         }
         Answer::Revision(self.revision)
     }
 
-    fn expire(&mut self, shared: &Shared, limit: u32) -> Result<Answer, Fault> {
+    fn expire_leases(&mut self, shared: &Shared, limit: u32) -> Result<Answer, ApplyError> {
         let mut leases = 0;
-        while leases < limit.min(MAX_EXPIRED) {
+        while leases < limit.min(MAX_EXPIRED_LEASES) {
             let due = self
                 .deadlines
                 .first()
-                .filter(|(deadline, ..)| *deadline <= self.last_at);
+                .filter(|(deadline, ..)| *deadline <= self.clock_millis);
             let Some((_, name, id)) = due.cloned() else {
                 break;
             };
@@ -301,10 +303,10 @@ impl Stage {
         }))
     }
 
-    /// Rebuilds the order of deadlines.
+    /// Rebuilds the index of lease deadlines.
     pub(crate) fn load_deadlines(&mut self, spaces: &BTreeMap<KeySpace, Arc<Space>>) {
-        // Leases of a space that is being restored begin when it opens.
-        for (name, space) in spaces.iter().filter(|(_, space)| !space.is_restored_now()) {
+        // Leases of a key space that is being restored start when it reopens.
+        for (name, space) in spaces.iter().filter(|(_, space)| !space.is_restoring()) {
             for (id, lease) in &*space.leases.lock() {
                 self.deadlines.insert((lease.record.deadline, name.clone(), *id));
             }

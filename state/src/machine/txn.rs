@@ -1,12 +1,12 @@
-//! What a transaction does: choose a path by its compares, check the whole path, then do it.
+//! Transaction execution: evaluates the compares to choose a path, validates the whole path, and then applies it.
 //!
-//! The compares of all nested transactions are decided before the first change, as in etcd. After the checks nothing
-//! can be refused any more, so a transaction never has to be undone.
+//! As in etcd, the compares of all nested transactions are evaluated before the first write. Nothing can be rejected
+//! after validation, so a transaction never needs a rollback.
 
 use crate::engine::Cf;
 use crate::error::StoreError;
 use crate::keys;
-use crate::machine::Fault;
+use crate::machine::ApplyError;
 use crate::machine::hub::{Change, Commit};
 use crate::machine::index::{Index, KeyRange, Version};
 use crate::machine::limits::Growth;
@@ -20,24 +20,24 @@ use hanse_api::audit::{HEAD, Head};
 use hanse_runtime::pki::sha256_hex;
 use std::sync::Arc;
 
-/// Which branch each transaction of a tree takes.
-pub(crate) struct Path {
+/// The branch that a transaction and each of its nested transactions take.
+pub(crate) struct TxnPath {
     succeeded: bool,
-    /// In the order of the nested transactions on the chosen branch.
-    nested: Vec<Path>,
+    /// Paths of the nested transactions on the chosen branch, in order.
+    nested: Vec<TxnPath>,
 }
 
-impl Path {
+impl TxnPath {
     pub(crate) fn choose(view: &View<'_>, req: &pb::TxnRequest) -> Result<Self, StoreError> {
         let mut succeeded = true;
         for compare in &req.compare {
-            if !view.holds(compare)? {
+            if !view.evaluate_compare(compare)? {
                 succeeded = false;
                 break;
             }
         }
         let mut nested = Vec::new();
-        for op in ops(req, succeeded) {
+        for op in branch_ops(req, succeeded) {
             if let Some(Request::RequestTxn(txn)) = &op.request {
                 nested.push(Self::choose(view, txn)?);
             }
@@ -45,17 +45,20 @@ impl Path {
         Ok(Self { succeeded, nested })
     }
 
-    /// Refuses what cannot be done on this path.
+    /// Validates the operations on this path against the current state.
     pub(crate) fn check(&self, view: &View<'_>, req: &pb::TxnRequest) -> Result<(), StoreError> {
         let mut nested = self.nested.iter();
-        for op in ops(req, self.succeeded) {
+        for op in branch_ops(req, self.succeeded) {
             match &op.request {
                 Some(Request::RequestRange(range)) => {
-                    // A range of its own takes a negative revision for none; in a transaction etcd takes it at its word.
-                    if range.revision < 0 && range.revision < view.floor {
-                        return Err(StoreError::Compacted { floor: view.floor });
+                    // A standalone range treats a negative revision as the current one. In a transaction, etcd compares
+                    // it literally.
+                    if range.revision < 0 && range.revision < view.compact_revision {
+                        return Err(StoreError::Compacted {
+                            compact_revision: view.compact_revision,
+                        });
                     }
-                    view.revision_of(range)?;
+                    view.read_revision(range)?;
                 }
                 Some(Request::RequestPut(put)) => check_put(view.space, put)?,
                 Some(Request::RequestTxn(txn)) => {
@@ -69,31 +72,31 @@ impl Path {
         Ok(())
     }
 
-    /// What the path adds to a space at most.
+    /// Returns an upper bound on how much this path grows the key space.
     fn growth(&self, index: &Index, req: &pb::TxnRequest) -> Growth {
         let mut nested = self.nested.iter();
-        let of = |op: &pb::RequestOp| match &op.request {
-            Some(Request::RequestPut(put)) => Growth::of_put(index, &put.key, put.value.len(), put.ignore_value),
+        let op_growth = |op: &pb::RequestOp| match &op.request {
+            Some(Request::RequestPut(put)) => Growth::from_put(index, &put.key, put.value.len(), put.ignore_value),
             Some(Request::RequestTxn(txn)) => nested
                 .next()
                 .map_or_else(Growth::default, |path| path.growth(index, txn)),
             Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => Growth::default(),
         };
-        ops(req, self.succeeded)
+        branch_ops(req, self.succeeded)
             .iter()
-            .map(of)
-            .fold(Growth::default(), Growth::and)
+            .map(op_growth)
+            .fold(Growth::default(), Growth::plus)
     }
 
-    /// Answers a transaction that only reads. None: a value was compacted away meanwhile.
+    /// Executes a read-only transaction. Returns `None` if a value was pruned concurrently.
     pub(crate) fn read(&self, view: &View<'_>, req: &pb::TxnRequest) -> Result<Option<pb::TxnResponse>, StoreError> {
         let mut nested = self.nested.iter();
         let mut responses = Vec::new();
-        for op in ops(req, self.succeeded) {
+        for op in branch_ops(req, self.succeeded) {
             let response = match &op.request {
                 Some(Request::RequestRange(range)) => {
-                    let found = view.find(range, view.revision_of(range)?);
-                    view.answer(range, found)?.map(Response::ResponseRange)
+                    let matches = view.find(range, view.read_revision(range)?);
+                    view.build_response(range, matches)?.map(Response::ResponseRange)
                 }
                 Some(Request::RequestTxn(txn)) => match nested.next() {
                     Some(path) => path.read(view, txn)?.map(Response::ResponseTxn),
@@ -115,7 +118,7 @@ impl Path {
     }
 }
 
-fn ops(req: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
+fn branch_ops(req: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
     if succeeded { &req.success } else { &req.failure }
 }
 
@@ -132,16 +135,16 @@ fn check_put(space: &Space, put: &pb::PutRequest) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Changes of one revision while they are made.
-pub(crate) struct Changes<'a> {
+/// Accumulates the changes of one revision.
+pub(crate) struct WriteTxn<'a> {
     stage: &'a mut Stage,
     space: Arc<Space>,
-    /// Revision before.
+    /// The revision before these changes.
     base: i64,
     changes: Vec<Change>,
 }
 
-impl<'a> Changes<'a> {
+impl<'a> WriteTxn<'a> {
     pub(crate) fn new(stage: &'a mut Stage, space: Arc<Space>) -> Self {
         let base = stage.revision;
         Self {
@@ -152,24 +155,24 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Does a transaction, and audits it by `events` if its compares hold.
-    pub(crate) fn run(mut self, req: pb::TxnRequest, events: &[String]) -> Result<pb::TxnResponse, Fault> {
+    /// Executes a transaction. If its compares succeed, also writes the audit `events`.
+    pub(crate) fn run(mut self, req: pb::TxnRequest, events: &[String]) -> Result<pb::TxnResponse, ApplyError> {
         let view = self.view();
-        let path = Path::choose(&view, &req).map_err(Fault::Fatal)?;
-        path.check(&view, &req).map_err(Fault::Refused)?;
+        let path = TxnPath::choose(&view, &req).map_err(ApplyError::Fatal)?;
+        path.check(&view, &req).map_err(ApplyError::Rejected)?;
         let growth = || path.growth(&self.space.index.read(), &req);
-        self.space.check_limits(growth).map_err(Fault::Refused)?;
-        let mut answer = self.branch(req, &path)?;
+        self.space.check_limits(growth).map_err(ApplyError::Rejected)?;
+        let mut response = self.execute_branch(req, &path)?;
         if path.succeeded && !events.is_empty() {
-            self.audit(events)?;
+            self.append_audit_events(events)?;
         }
-        answer.header = header(self.revision());
+        response.header = header(self.revision());
         self.finish();
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Deletes keys; the revision is taken only if one existed.
-    pub(crate) fn delete_keys(mut self, keys: impl IntoIterator<Item = Bytes>) -> Result<(), Fault> {
+    /// Deletes keys. The revision advances only if at least one of them existed.
+    pub(crate) fn delete_keys(mut self, keys: impl IntoIterator<Item = Bytes>) -> Result<(), ApplyError> {
         for key in keys {
             self.delete_key(&key, false)?;
         }
@@ -177,34 +180,38 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Chains events to those before and writes them, in the revision of the changes.
-    fn audit(&mut self, events: &[String]) -> Result<(), Fault> {
-        let mut head = match self.stage.chain.take() {
+    /// Appends events to the audit hash chain, in the same revision as the changes.
+    fn append_audit_events(&mut self, events: &[String]) -> Result<(), ApplyError> {
+        let mut head = match self.stage.chain_head.take() {
             Some(head) => head,
             None => self.chain_head()?,
         };
         for event in events {
-            let link = head.chain(self.base + 1, self.stage.last_at, event, sha256_hex);
+            let link = head.chain(self.base + 1, self.stage.clock_millis, event, sha256_hex);
             head = link.head();
-            self.write(keys::audit_event_key(&link.name()), link.object(event))?;
+            self.write(keys::audit_event_key(&link.name()), link.to_object(event))?;
         }
-        self.write(keys::audit_chain_key(HEAD), head.object(HEAD))?;
-        self.stage.chain = Some(head);
+        self.write(keys::audit_chain_key(HEAD), head.to_object(HEAD))?;
+        self.stage.chain_head = Some(head);
         Ok(())
     }
 
-    /// Where the chain ends, as it is stored.
-    fn chain_head(&self) -> Result<Head, Fault> {
+    /// Reads the stored head of the audit hash chain.
+    fn chain_head(&self) -> Result<Head, ApplyError> {
         let key: Bytes = keys::audit_chain_key(HEAD).into();
         let Some(version) = self.latest(&key) else {
             return Ok(Head::start(self.space.name.group().0));
         };
         let stored = self.key_value(&key, &version)?;
-        let unreadable = || Fault::Fatal(StoreError::Corrupt("the audit's chain has no readable end".to_owned()));
-        Head::of_object(&stored.value).ok_or_else(unreadable)
+        let unreadable = || {
+            ApplyError::Fatal(StoreError::Corrupt(
+                "cannot decode the head of the audit hash chain".to_owned(),
+            ))
+        };
+        Head::from_object(&stored.value).ok_or_else(unreadable)
     }
 
-    fn write(&mut self, key: String, value: String) -> Result<(), Fault> {
+    fn write(&mut self, key: String, value: String) -> Result<(), ApplyError> {
         let put = pb::PutRequest {
             key: key.into(),
             value: value.into(),
@@ -220,11 +227,11 @@ impl<'a> Changes<'a> {
             pending: Some(&self.stage.pending),
             at: i64::MAX,
             revision: self.revision(),
-            floor: self.space.staged_floor(),
+            compact_revision: self.space.staged_compact_revision(),
         }
     }
 
-    /// The revision as answers show it: the new one once something changed.
+    /// Returns the revision for response headers. It advances with the first change.
     fn revision(&self) -> i64 {
         if self.changes.is_empty() {
             self.base
@@ -233,7 +240,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    fn branch(&mut self, req: pb::TxnRequest, path: &Path) -> Result<pb::TxnResponse, Fault> {
+    fn execute_branch(&mut self, req: pb::TxnRequest, path: &TxnPath) -> Result<pb::TxnResponse, ApplyError> {
         let mut nested = path.nested.iter();
         let mut responses = Vec::new();
         let chosen = if path.succeeded { req.success } else { req.failure };
@@ -243,7 +250,7 @@ impl<'a> Changes<'a> {
                 Some(Request::RequestPut(put)) => Some(Response::ResponsePut(self.put(put)?)),
                 Some(Request::RequestDeleteRange(delete)) => Some(Response::ResponseDeleteRange(self.delete(&delete)?)),
                 Some(Request::RequestTxn(txn)) => match nested.next() {
-                    Some(path) => Some(Response::ResponseTxn(self.branch(txn, path)?)),
+                    Some(path) => Some(Response::ResponseTxn(self.execute_branch(txn, path)?)),
                     None => None,
                 },
                 None => None,
@@ -258,12 +265,12 @@ impl<'a> Changes<'a> {
         })
     }
 
-    fn range(&self, req: &pb::RangeRequest) -> Result<pb::RangeResponse, Fault> {
+    fn range(&self, req: &pb::RangeRequest) -> Result<pb::RangeResponse, ApplyError> {
         let view = self.view();
-        let at = view.revision_of(req).map_err(Fault::Fatal)?;
-        let found = view.find(req, at);
-        let answer = view.answer(req, found).map_err(Fault::Fatal)?;
-        answer.ok_or_else(|| Fault::Fatal(StoreError::Corrupt("a value of a present key is missing".to_owned())))
+        let at = view.read_revision(req).map_err(ApplyError::Fatal)?;
+        let matches = view.find(req, at);
+        let response = view.build_response(req, matches).map_err(ApplyError::Fatal)?;
+        response.ok_or_else(|| ApplyError::Fatal(StoreError::Corrupt("the value of a live key is missing".to_owned())))
     }
 
     fn latest(&self, key: &[u8]) -> Option<Version> {
@@ -275,13 +282,13 @@ impl<'a> Changes<'a> {
             .copied()
     }
 
-    fn key_value(&self, key: &Bytes, version: &Version) -> Result<pb::KeyValue, Fault> {
-        let value = self.view().value(key, version).map_err(Fault::Fatal)?;
-        let missing = || Fault::Fatal(StoreError::Corrupt("a value of a present key is missing".to_owned()));
+    fn key_value(&self, key: &Bytes, version: &Version) -> Result<pb::KeyValue, ApplyError> {
+        let value = self.view().value(key, version).map_err(ApplyError::Fatal)?;
+        let missing = || ApplyError::Fatal(StoreError::Corrupt("the value of a live key is missing".to_owned()));
         Ok(record::key_value(key.clone(), version, value.ok_or_else(missing)?))
     }
 
-    fn put(&mut self, req: pb::PutRequest) -> Result<pb::PutResponse, Fault> {
+    fn put(&mut self, req: pb::PutRequest) -> Result<pb::PutResponse, ApplyError> {
         let pb::PutRequest {
             key,
             mut value,
@@ -310,14 +317,14 @@ impl<'a> Changes<'a> {
             size: u32::try_from(value.len()).unwrap_or(u32::MAX),
         };
         self.stage.pending.insert(modified, key.clone(), value.clone());
-        self.record(key, value, version, previous, before.clone());
+        self.record_change(key, value, version, previous, before.clone());
         Ok(pb::PutResponse {
             header: header(self.revision()),
             prev_kv: before.filter(|_| prev_kv),
         })
     }
 
-    fn delete(&mut self, req: &pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, Fault> {
+    fn delete(&mut self, req: &pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, ApplyError> {
         let range = KeyRange::new(&req.key, &req.range_end);
         let keys: Vec<Bytes> = {
             let index = self.space.index.read();
@@ -338,7 +345,7 @@ impl<'a> Changes<'a> {
         })
     }
 
-    fn delete_key(&mut self, key: &Bytes, prev_kv: bool) -> Result<Option<pb::KeyValue>, Fault> {
+    fn delete_key(&mut self, key: &Bytes, prev_kv: bool) -> Result<Option<pb::KeyValue>, ApplyError> {
         let Some(previous) = self.latest(key) else {
             return Ok(None);
         };
@@ -348,12 +355,12 @@ impl<'a> Changes<'a> {
             None
         };
         let version = Version::tombstone(self.base + 1);
-        self.record(key.clone(), Bytes::new(), version, Some(previous), before.clone());
+        self.record_change(key.clone(), Bytes::new(), version, Some(previous), before.clone());
         Ok(before)
     }
 
-    /// Writes a change to the batch, the index, the leases and the list of events.
-    fn record(
+    /// Records a change in the batch, the index, the leases and the event list.
+    fn record_change(
         &mut self,
         key: Bytes,
         value: Bytes,
@@ -365,18 +372,18 @@ impl<'a> Changes<'a> {
         let sub = u32::try_from(self.changes.len()).unwrap_or(u32::MAX);
         let version_key = self.space.version_key(&key, version.modified);
         let event_key = keys::event_key(&self.space.prefix, version.modified, sub);
-        let (seen, before) = self.seen(&key, previous, before);
+        let (visible, before) = self.previous_for_watch(&key, previous, before);
         let event = EventRecord {
             version,
-            previous: seen.map_or(0, |seen| seen.modified),
+            previous: visible.map_or(0, |visible| visible.modified),
             key: key.clone(),
         };
         self.stage
             .batch
             .put(Cf::Key, version_key, record::encode_version(&version, &value));
         self.stage.batch.put(Cf::Rev, event_key, event.encode());
-        self.space.attach(&key, previous.as_ref(), &version);
-        self.space.change_index(|index| index.push(&key, version));
+        self.space.update_lease_attachment(&key, previous.as_ref(), &version);
+        self.space.update_index(|index| index.push(&key, version));
         let kv = if deleted {
             pb::KeyValue {
                 key,
@@ -386,12 +393,13 @@ impl<'a> Changes<'a> {
         } else {
             record::key_value(key, &version, value)
         };
-        self.changes.push(Change::new(kv, deleted, seen).with_previous(before));
+        self.changes
+            .push(Change::new(kv, deleted, visible).with_previous(before));
     }
 
-    /// What watches are told that was there before a change: as in etcd, what there was before its revision, not what the same
-    /// transaction had made of it meanwhile.
-    fn seen(
+    /// Returns the previous version for watch events. As in etcd, this is the version before the transaction, not an
+    /// intermediate one written by it.
+    fn previous_for_watch(
         &self,
         key: &Bytes,
         previous: Option<Version>,
@@ -401,8 +409,8 @@ impl<'a> Changes<'a> {
             return (previous, before);
         }
         let index = self.space.index.read();
-        let seen = index.at(key, self.base).filter(|version| !version.is_tombstone());
-        (seen.copied(), None)
+        let visible = index.at(key, self.base).filter(|version| !version.is_tombstone());
+        (visible.copied(), None)
     }
 
     fn finish(self) {

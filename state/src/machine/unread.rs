@@ -1,5 +1,5 @@
-//! Answers that their readers have not taken yet. A long list is one answer, of hundreds of megabytes at times, and a client may ask for
-//! many and read none. Pure: the time is an argument.
+//! Bounds the memory of large responses that clients have not finished reading. A range response can be hundreds of
+//! megabytes, and a client may request many and read none. The current time is passed in as an argument.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -7,59 +7,59 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a reader gets at a time. Smaller answers are not kept here: a request takes as much.
-pub(crate) const PORTION: usize = 64 * 1024;
-/// Bytes of a space from which on a reader who takes nothing for [`PATIENCE`] loses his answer.
-const MANY: usize = 256 << 20;
-/// Bytes of a space from which on the one who took something longest ago loses his.
-const MOST: usize = 1 << 30;
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Chunk size in bytes. Smaller responses are not tracked, because a request needs about as much memory.
+pub(crate) const CHUNK_SIZE: usize = 64 * 1024;
+/// Buffered bytes per key space above which responses that have been idle for [`IDLE_TIMEOUT`] are evicted.
+const SOFT_LIMIT_BYTES: usize = 256 << 20;
+/// Buffered bytes per key space above which the least recently read response is evicted.
+const HARD_LIMIT_BYTES: usize = 1 << 30;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The answers of a key space that wait, on this member.
+/// The pending responses of one key space on this member.
 #[derive(Debug, Default)]
-pub(crate) struct Unread(Mutex<Waiting>);
+pub(crate) struct PendingResponses(Mutex<PendingState>);
 
 #[derive(Debug, Default)]
-struct Waiting {
-    answers: BTreeMap<u64, Answer>,
-    next: u64,
+struct PendingState {
+    responses: BTreeMap<u64, BufferedResponse>,
+    next_id: u64,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Answer {
-    whole: Bytes,
-    /// How much the reader has.
-    taken: usize,
-    /// When he took it.
-    at: Duration,
+struct BufferedResponse {
+    body: Bytes,
+    /// Number of bytes already sent.
+    offset: usize,
+    /// Time of the last read.
+    last_read: Duration,
 }
 
-/// The answer was dropped for others' sake.
+/// Error returned when a response was evicted to make space for others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct GivenUp;
+pub(crate) struct Evicted;
 
-/// A reader's hold on his answer.
+/// Handle to a pending response. Dropping it releases the response.
 #[derive(Debug)]
-pub(crate) struct Kept {
-    unread: Arc<Unread>,
+pub(crate) struct ResponseHandle {
+    pending: Arc<PendingResponses>,
     id: u64,
 }
 
-impl Waiting {
+impl PendingState {
     fn remove(&mut self, id: u64) {
-        if let Some(answer) = self.answers.remove(&id) {
-            self.bytes -= answer.whole.len();
+        if let Some(response) = self.responses.remove(&id) {
+            self.bytes -= response.body.len();
         }
     }
 
-    fn make_room(&mut self, bytes: usize, now: Duration) {
-        while self.bytes + bytes > MANY {
-            let last = self.answers.iter().min_by_key(|(_, answer)| answer.at);
-            let Some((id, at)) = last.map(|(id, answer)| (*id, answer.at)) else {
+    fn evict_for(&mut self, bytes: usize, now: Duration) {
+        while self.bytes + bytes > SOFT_LIMIT_BYTES {
+            let oldest = self.responses.iter().min_by_key(|(_, response)| response.last_read);
+            let Some((id, last_read)) = oldest.map(|(id, response)| (*id, response.last_read)) else {
                 return;
             };
-            if self.bytes + bytes <= MOST && now.saturating_sub(at) < PATIENCE {
+            if self.bytes + bytes <= HARD_LIMIT_BYTES && now.saturating_sub(last_read) < IDLE_TIMEOUT {
                 return;
             }
             self.remove(id);
@@ -67,44 +67,44 @@ impl Waiting {
     }
 }
 
-impl Unread {
-    /// Keeps an answer until it is read, or there are too many.
-    pub(crate) fn keep(self: &Arc<Self>, whole: Bytes, now: Duration) -> Kept {
-        let mut waiting = self.0.lock();
-        waiting.make_room(whole.len(), now);
-        let id = waiting.next;
-        waiting.next += 1;
-        waiting.bytes += whole.len();
-        let answer = Answer {
-            whole,
-            taken: 0,
-            at: now,
+impl PendingResponses {
+    /// Buffers a response until it has been read or is evicted.
+    pub(crate) fn insert(self: &Arc<Self>, body: Bytes, now: Duration) -> ResponseHandle {
+        let mut state = self.0.lock();
+        state.evict_for(body.len(), now);
+        let id = state.next_id;
+        state.next_id += 1;
+        state.bytes += body.len();
+        let response = BufferedResponse {
+            body,
+            offset: 0,
+            last_read: now,
         };
-        waiting.answers.insert(id, answer);
-        Kept {
-            unread: Arc::clone(self),
+        state.responses.insert(id, response);
+        ResponseHandle {
+            pending: Arc::clone(self),
             id,
         }
     }
 }
 
-impl Kept {
-    /// The next portion; none: that was all.
-    pub(crate) fn take(&self, now: Duration) -> Result<Option<Bytes>, GivenUp> {
-        let mut waiting = self.unread.0.lock();
-        let answer = waiting.answers.get_mut(&self.id).ok_or(GivenUp)?;
-        let rest = answer.whole.get(answer.taken..).unwrap_or_default();
-        // A copy: a part of the whole would keep all of it in memory until the connection has sent it.
-        let portion = Bytes::copy_from_slice(&rest[..rest.len().min(PORTION)]);
-        answer.taken += portion.len();
-        answer.at = now;
-        Ok(Some(portion).filter(|portion| !portion.is_empty()))
+impl ResponseHandle {
+    /// Returns the next chunk, or `None` at the end.
+    pub(crate) fn next_chunk(&self, now: Duration) -> Result<Option<Bytes>, Evicted> {
+        let mut state = self.pending.0.lock();
+        let response = state.responses.get_mut(&self.id).ok_or(Evicted)?;
+        let rest = response.body.get(response.offset..).unwrap_or_default();
+        // Copy the chunk. A slice would keep the whole response in memory until the connection has sent it.
+        let chunk = Bytes::copy_from_slice(&rest[..rest.len().min(CHUNK_SIZE)]);
+        response.offset += chunk.len();
+        response.last_read = now;
+        Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
     }
 }
 
-impl Drop for Kept {
+impl Drop for ResponseHandle {
     fn drop(&mut self) {
-        self.unread.0.lock().remove(self.id);
+        self.pending.0.lock().remove(self.id);
     }
 }
 
@@ -118,50 +118,55 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn answer(bytes: usize) -> Bytes {
+    fn response_of_size(bytes: usize) -> Bytes {
         vec![1; bytes].into()
     }
 
     #[test]
-    fn a_reader_gets_all_of_it_in_portions() {
-        let unread = Arc::<Unread>::default();
-        let kept = unread.keep(answer(2 * PORTION + 1), seconds(0));
-        let mut portions = Vec::new();
-        while let Ok(Some(portion)) = kept.take(seconds(1)) {
-            portions.push(portion.len());
+    fn response_is_read_completely_in_chunks() {
+        let pending = Arc::<PendingResponses>::default();
+        let handle = pending.insert(response_of_size(2 * CHUNK_SIZE + 1), seconds(0));
+        let mut chunks = Vec::new();
+        while let Ok(Some(chunk)) = handle.next_chunk(seconds(1)) {
+            chunks.push(chunk.len());
         }
-        assert_eq!(portions, [PORTION, PORTION, 1]);
-        assert_eq!(kept.take(seconds(1)), Ok(None));
-        drop(kept);
-        let waiting = unread.0.lock();
-        assert_eq!((waiting.bytes, waiting.answers.len()), (0, 0));
+        assert_eq!(chunks, [CHUNK_SIZE, CHUNK_SIZE, 1]);
+        assert_eq!(handle.next_chunk(seconds(1)), Ok(None));
+        drop(handle);
+        let state = pending.0.lock();
+        assert_eq!((state.bytes, state.responses.len()), (0, 0));
     }
 
     #[test]
-    fn who_does_not_read_loses_his_answer_when_there_are_many() {
-        let unread = Arc::<Unread>::default();
-        let silent = unread.keep(answer(200 * MIB), seconds(0));
-        let reader = unread.keep(answer(50 * MIB), seconds(0));
-        reader.take(seconds(9)).unwrap();
-        let third = unread.keep(answer(50 * MIB), seconds(9));
-        assert!(silent.take(seconds(9)).is_ok(), "he has ten seconds");
-        let fourth = unread.keep(answer(50 * MIB), seconds(20));
-        assert_eq!(silent.take(seconds(20)), Err(GivenUp));
-        for kept in [&reader, &third, &fourth] {
-            assert!(kept.take(seconds(20)).is_ok(), "there is room for him");
+    fn idle_response_is_evicted_above_soft_limit() {
+        let pending = Arc::<PendingResponses>::default();
+        let idle = pending.insert(response_of_size(200 * MIB), seconds(0));
+        let reader = pending.insert(response_of_size(50 * MIB), seconds(0));
+        reader.next_chunk(seconds(9)).unwrap();
+        let third = pending.insert(response_of_size(50 * MIB), seconds(9));
+        assert!(idle.next_chunk(seconds(9)).is_ok(), "the idle timeout has not elapsed");
+        let fourth = pending.insert(response_of_size(50 * MIB), seconds(20));
+        assert_eq!(idle.next_chunk(seconds(20)), Err(Evicted));
+        for handle in [&reader, &third, &fourth] {
+            assert!(handle.next_chunk(seconds(20)).is_ok(), "the remaining responses fit");
         }
     }
 
     #[test]
-    fn there_is_a_limit_even_for_those_who_read() {
-        let unread = Arc::<Unread>::default();
-        let kept: Vec<_> = (0..5).map(|_| unread.keep(answer(250 * MIB), seconds(0))).collect();
-        let there: Vec<bool> = kept.iter().map(|kept| kept.take(seconds(0)).is_ok()).collect();
-        assert_eq!(there, [false, true, true, true, true]);
-        assert!(unread.0.lock().bytes <= MOST);
-        // One that is larger than the limit takes everybody's place, and stays.
-        let huge = unread.keep(answer(MOST + 1), seconds(0));
-        assert!(huge.take(seconds(0)).is_ok());
-        assert!(kept.iter().all(|kept| kept.take(seconds(0)).is_err()));
+    fn active_response_is_evicted_above_hard_limit() {
+        let pending = Arc::<PendingResponses>::default();
+        let handles: Vec<_> = (0..5)
+            .map(|_| pending.insert(response_of_size(250 * MIB), seconds(0)))
+            .collect();
+        let retained: Vec<bool> = handles
+            .iter()
+            .map(|handles| handles.next_chunk(seconds(0)).is_ok())
+            .collect();
+        assert_eq!(retained, [false, true, true, true, true]);
+        assert!(pending.0.lock().bytes <= HARD_LIMIT_BYTES);
+        // A response larger than the hard limit evicts all others and is kept.
+        let huge = pending.insert(response_of_size(HARD_LIMIT_BYTES + 1), seconds(0));
+        assert!(huge.next_chunk(seconds(0)).is_ok());
+        assert!(handles.iter().all(|handles| handles.next_chunk(seconds(0)).is_err()));
     }
 }

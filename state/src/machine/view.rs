@@ -1,4 +1,4 @@
-//! Reads of one space at one revision: by transactions while they are applied, and by readers beside them.
+//! Reads of one key space at one revision. Used both by transactions that are being applied and by concurrent readers.
 
 use crate::engine::{Cf, Engine};
 use crate::error::StoreError;
@@ -10,84 +10,87 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::HashMap;
 
-/// From so many values on, one pass over the engine is cheaper than a read for each.
-const PASS_FROM: usize = 12;
-/// Versions that a pass steps over before it seeks.
-const STEPS: usize = 6;
+/// Number of values from which one engine scan is cheaper than point reads.
+const MIN_VALUES_FOR_SCAN: usize = 12;
+/// Number of versions that a scan steps over before it seeks instead.
+const MAX_STEPS_BEFORE_SEEK: usize = 6;
 
 /// Values of revisions that are staged but not yet written.
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
+pub(crate) struct StagedValues {
     values: HashMap<i64, Vec<(Bytes, Bytes)>>,
 }
 
-impl Pending {
+impl StagedValues {
     pub(crate) fn insert(&mut self, revision: i64, key: Bytes, value: Bytes) {
         self.values.entry(revision).or_default().push((key, value));
     }
 
-    pub(crate) fn forget(&mut self, revision: i64) {
+    pub(crate) fn remove(&mut self, revision: i64) {
         self.values.remove(&revision);
     }
 
     fn get(&self, revision: i64, key: &[u8]) -> Option<Bytes> {
-        // At most as many as a transaction has operations.
+        // A linear search is fine, because a transaction has few operations.
         let values = self.values.get(&revision)?;
         values
             .iter()
-            .find(|(known, _)| known == key)
+            .find(|(candidate, _)| candidate == key)
             .map(|(_, value)| value.clone())
     }
 }
 
-/// A space as one reader sees it.
+/// A read view of a key space.
 pub(crate) struct View<'a> {
     pub(crate) engine: &'a dyn Engine,
     pub(crate) space: &'a Space,
-    pub(crate) pending: Option<&'a Pending>,
-    /// Newest revision that is seen.
+    pub(crate) pending: Option<&'a StagedValues>,
+    /// Latest revision that the view includes.
     pub(crate) at: i64,
-    /// Revision of the group, as answers show it.
+    /// Revision of the group, for response headers.
     pub(crate) revision: i64,
-    pub(crate) floor: i64,
+    pub(crate) compact_revision: i64,
 }
 
-/// What a range request finds, before values are read.
-pub(crate) struct Found {
+/// The index entries that match a range request, before their values are read.
+pub(crate) struct RangeMatches {
     hits: Vec<(Bytes, Version)>,
     count: i64,
     more: bool,
-    /// Whether `hits` ascend by key.
+    /// True if `hits` is in ascending key order.
     ascending: bool,
 }
 
-impl Found {
-    /// How many values are still to be read.
-    pub(crate) fn values(&self, req: &pb::RangeRequest) -> usize {
+impl RangeMatches {
+    /// Returns the number of values that must be read.
+    pub(crate) fn value_count(&self, req: &pb::RangeRequest) -> usize {
         if req.keys_only { 0 } else { self.hits.len() }
     }
 }
 
 impl View<'_> {
-    /// The revision that a range request reads at.
-    pub(crate) fn revision_of(&self, req: &pb::RangeRequest) -> Result<i64, StoreError> {
+    /// Returns the revision at which a range request reads.
+    pub(crate) fn read_revision(&self, req: &pb::RangeRequest) -> Result<i64, StoreError> {
         if req.revision > self.revision {
             return Err(StoreError::FutureRevision { current: self.revision });
         }
         let at = if req.revision <= 0 { self.at } else { req.revision };
-        if at < self.floor {
-            return Err(StoreError::Compacted { floor: self.floor });
+        if at < self.compact_revision {
+            return Err(StoreError::Compacted {
+                compact_revision: self.compact_revision,
+            });
         }
         Ok(at)
     }
 
-    /// Finds keys in the index. A value's order needs the values, so that one is limited by [`View::answer`].
-    pub(crate) fn find(&self, req: &pb::RangeRequest, at: i64) -> Found {
+    /// Looks up a range in the index. Sorting by value needs the values, so in that case [`View::build_response`]
+    /// applies the limit.
+    pub(crate) fn find(&self, req: &pb::RangeRequest, at: i64) -> RangeMatches {
         let range = KeyRange::new(&req.key, &req.range_end);
         let index = self.space.index.read();
         if req.count_only {
             let count = count(index.range(&range, at).count());
-            return Found {
+            return RangeMatches {
                 hits: Vec::new(),
                 count,
                 more: false,
@@ -99,22 +102,22 @@ impl View<'_> {
             .filter(|limit| *limit > 0)
             .unwrap_or(usize::MAX);
         let (target, order) = sorting(req);
-        if target == Target::Key && order == Order::Ascending && !filters(req) {
+        if target == Target::Key && order == Order::Ascending && !has_filters(req) {
             return find_in_order(&index, &range, at, limit);
         }
-        // Without an order etcd sorts what the limit has left, and one more. With one, it cuts what is sorted.
-        let cut_first = req.sort_order == i32::from(range_request::SortOrder::None) && !filters(req);
+        // Without a sort order, etcd takes `limit + 1` keys and then sorts them. With one, it sorts first.
+        let limit_before_sort = req.sort_order == i32::from(range_request::SortOrder::None) && !has_filters(req);
         let mut total = 0;
         let mut hits = Vec::new();
         for (key, version) in index.range(&range, at) {
             total += 1;
-            if passes(req, version) && (!cut_first || hits.len() <= limit) {
+            if passes_filters(req, version) && (!limit_before_sort || hits.len() <= limit) {
                 hits.push((Bytes::copy_from_slice(key), *version));
             }
         }
         drop(index);
         if target == Target::Value {
-            return Found {
+            return RangeMatches {
                 hits,
                 count: count(total),
                 more: false,
@@ -130,7 +133,7 @@ impl View<'_> {
         let more = hits.len() > limit;
         hits.truncate(limit);
         let ascending = target == Target::Key && order == Order::Ascending;
-        Found {
+        RangeMatches {
             hits,
             count: count(total),
             more,
@@ -138,18 +141,22 @@ impl View<'_> {
         }
     }
 
-    /// Reads the values of what was found. None: one was compacted away meanwhile.
-    pub(crate) fn answer(&self, req: &pb::RangeRequest, found: Found) -> Result<Option<pb::RangeResponse>, StoreError> {
+    /// Reads the values of the matches and builds the response. Returns `None` if a value was pruned concurrently.
+    pub(crate) fn build_response(
+        &self,
+        req: &pb::RangeRequest,
+        matches: RangeMatches,
+    ) -> Result<Option<pb::RangeResponse>, StoreError> {
         let (target, order) = sorting(req);
-        let mut more = found.more;
+        let mut more = matches.more;
         let by_value = target == Target::Value;
         let kvs = if req.keys_only && !by_value {
-            let bare = |(key, version): (Bytes, Version)| record::key_value(key, &version, Bytes::new());
-            Some(found.hits.into_iter().map(bare).collect())
-        } else if found.ascending && found.hits.len() >= PASS_FROM && self.pending.is_none() {
-            self.pass(found.hits)?
+            let without_value = |(key, version): (Bytes, Version)| record::key_value(key, &version, Bytes::new());
+            Some(matches.hits.into_iter().map(without_value).collect())
+        } else if matches.ascending && matches.hits.len() >= MIN_VALUES_FOR_SCAN && self.pending.is_none() {
+            self.scan_values(matches.hits)?
         } else {
-            self.points(found.hits)?
+            self.point_reads(matches.hits)?
         };
         let Some(mut kvs) = kvs else {
             return Ok(None);
@@ -168,11 +175,11 @@ impl View<'_> {
             header: header(self.revision),
             kvs,
             more,
-            count: found.count,
+            count: matches.count,
         }))
     }
 
-    fn points(&self, hits: Vec<(Bytes, Version)>) -> Result<Option<Vec<pb::KeyValue>>, StoreError> {
+    fn point_reads(&self, hits: Vec<(Bytes, Version)>) -> Result<Option<Vec<pb::KeyValue>>, StoreError> {
         let mut out = Vec::with_capacity(hits.len());
         for (key, version) in hits {
             let Some(value) = self.value(&key, &version)? else {
@@ -183,8 +190,8 @@ impl View<'_> {
         Ok(Some(out))
     }
 
-    /// One pass over the engine for hits in ascending order.
-    fn pass(&self, hits: Vec<(Bytes, Version)>) -> Result<Option<Vec<pb::KeyValue>>, StoreError> {
+    /// Reads the values of `hits`, which must be in ascending order, with one engine scan.
+    fn scan_values(&self, hits: Vec<(Bytes, Version)>) -> Result<Option<Vec<pb::KeyValue>>, StoreError> {
         let (Some(first), Some(last)) = (hits.first(), hits.last()) else {
             return Ok(Some(Vec::new()));
         };
@@ -194,19 +201,19 @@ impl View<'_> {
         let mut cursor = self.engine.cursor(Cf::Key, &start, &end)?;
         let mut out = Vec::with_capacity(hits.len());
         for (key, version) in hits {
-            let wanted = self.space.version_key(&key, version.modified);
+            let target_key = self.space.version_key(&key, version.modified);
             let mut steps = 0;
             let value = loop {
                 match cursor.current() {
-                    Some((at, _)) if at < wanted.as_slice() && steps == STEPS => {
+                    Some((at, _)) if at < target_key.as_slice() && steps == MAX_STEPS_BEFORE_SEEK => {
                         steps = 0;
-                        cursor.seek(&wanted)?;
+                        cursor.seek(&target_key)?;
                     }
-                    Some((at, _)) if at < wanted.as_slice() => {
+                    Some((at, _)) if at < target_key.as_slice() => {
                         steps += 1;
                         cursor.advance()?;
                     }
-                    Some((at, raw)) if at == wanted.as_slice() => {
+                    Some((at, raw)) if at == target_key.as_slice() => {
                         break record::version_value(&Bytes::copy_from_slice(raw))?;
                     }
                     Some(_) | None => return Ok(None),
@@ -217,7 +224,7 @@ impl View<'_> {
         Ok(Some(out))
     }
 
-    /// The value of a version; none if it was compacted away.
+    /// Returns the value of a version, or `None` if it has been pruned.
     pub(crate) fn value(&self, key: &Bytes, version: &Version) -> Result<Option<Bytes>, StoreError> {
         if let Some(value) = self.pending.and_then(|pending| pending.get(version.modified, key)) {
             return Ok(Some(value));
@@ -231,8 +238,8 @@ impl View<'_> {
         }
     }
 
-    /// Whether a compare holds, of every key in its range.
-    pub(crate) fn holds(&self, compare: &pb::Compare) -> Result<bool, StoreError> {
+    /// Returns true if the compare succeeds for every key in its range.
+    pub(crate) fn evaluate_compare(&self, compare: &pb::Compare) -> Result<bool, StoreError> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let target = compare::CompareTarget::try_from(compare.target).ok();
         let hits: Vec<(Bytes, Version)> = {
@@ -243,23 +250,24 @@ impl View<'_> {
                 .collect()
         };
         if hits.is_empty() {
-            // A missing value equals nothing, not even the empty value.
+            // A value compare always fails for a missing key, even against the empty value.
             let absent = Version::tombstone(0);
             return Ok(target != Some(compare::CompareTarget::Value) && compare_version(compare, target, &absent));
         }
         for (key, version) in hits {
-            let holds = if target == Some(compare::CompareTarget::Value) {
+            let succeeds = if target == Some(compare::CompareTarget::Value) {
                 let value = self.value(&key, &version)?;
-                let value = value.ok_or_else(|| StoreError::Corrupt("a present value is missing".to_owned()))?;
-                let want = match &compare.target_union {
-                    Some(compare::TargetUnion::Value(want)) => want.clone(),
+                let value =
+                    value.ok_or_else(|| StoreError::Corrupt("the value of a live key is missing".to_owned()))?;
+                let expected = match &compare.target_union {
+                    Some(compare::TargetUnion::Value(expected)) => expected.clone(),
                     _ => Bytes::new(),
                 };
-                result_holds(compare.result, value.cmp(&want))
+                ordering_matches(compare.result, value.cmp(&expected))
             } else {
                 compare_version(compare, target, &version)
             };
-            if !holds {
+            if !succeeds {
                 return Ok(false);
             }
         }
@@ -267,8 +275,8 @@ impl View<'_> {
     }
 }
 
-/// The fast path: counts everything but keeps only what fits.
-fn find_in_order(index: &Index, range: &KeyRange, at: i64, limit: usize) -> Found {
+/// Fast path for ascending key order: counts all keys but collects only the first `limit`.
+fn find_in_order(index: &Index, range: &KeyRange, at: i64, limit: usize) -> RangeMatches {
     let mut hits = Vec::new();
     let mut total = 0;
     for (key, version) in index.range(range, at) {
@@ -277,7 +285,7 @@ fn find_in_order(index: &Index, range: &KeyRange, at: i64, limit: usize) -> Foun
         }
         total += 1;
     }
-    Found {
+    RangeMatches {
         hits,
         count: count(total),
         more: total > limit,
@@ -289,7 +297,7 @@ fn count(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-/// An answer's header; the service fills in the rest.
+/// Returns a response header with only the revision set. The service fills in the rest.
 pub(crate) fn header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader {
         revision,
@@ -339,14 +347,14 @@ fn sort<T>(items: &mut [T], order: Order, compare: impl Fn(&T, &T) -> Ordering) 
     }
 }
 
-fn filters(req: &pb::RangeRequest) -> bool {
+fn has_filters(req: &pb::RangeRequest) -> bool {
     req.min_mod_revision != 0
         || req.max_mod_revision != 0
         || req.min_create_revision != 0
         || req.max_create_revision != 0
 }
 
-fn passes(req: &pb::RangeRequest, version: &Version) -> bool {
+fn passes_filters(req: &pb::RangeRequest, version: &Version) -> bool {
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(version.modified, req.min_mod_revision, req.max_mod_revision)
         && within(version.created, req.min_create_revision, req.max_create_revision)
@@ -355,52 +363,52 @@ fn passes(req: &pb::RangeRequest, version: &Version) -> bool {
 fn compare_version(compare: &pb::Compare, target: Option<compare::CompareTarget>, version: &Version) -> bool {
     use compare::{CompareTarget, TargetUnion};
     let union = compare.target_union.as_ref();
-    let (is, want) = match target {
+    let (actual, expected) = match target {
         Some(CompareTarget::Version) => (
             version.version,
-            if let Some(TargetUnion::Version(want)) = union {
-                *want
+            if let Some(TargetUnion::Version(expected)) = union {
+                *expected
             } else {
                 0
             },
         ),
         Some(CompareTarget::Create) => (
             version.created,
-            if let Some(TargetUnion::CreateRevision(want)) = union {
-                *want
+            if let Some(TargetUnion::CreateRevision(expected)) = union {
+                *expected
             } else {
                 0
             },
         ),
         Some(CompareTarget::Mod) => (
             version.modified,
-            if let Some(TargetUnion::ModRevision(want)) = union {
-                *want
+            if let Some(TargetUnion::ModRevision(expected)) = union {
+                *expected
             } else {
                 0
             },
         ),
         Some(CompareTarget::Lease) => (
             version.lease,
-            if let Some(TargetUnion::Lease(want)) = union {
-                *want
+            if let Some(TargetUnion::Lease(expected)) = union {
+                *expected
             } else {
                 0
             },
         ),
         Some(CompareTarget::Value) | None => (0, 0),
     };
-    result_holds(compare.result, is.cmp(&want))
+    ordering_matches(compare.result, actual.cmp(&expected))
 }
 
-fn result_holds(result: i32, is: Ordering) -> bool {
+fn ordering_matches(result: i32, actual: Ordering) -> bool {
     use compare::CompareResult;
     match CompareResult::try_from(result) {
-        Ok(CompareResult::Equal) => is == Ordering::Equal,
-        Ok(CompareResult::NotEqual) => is != Ordering::Equal,
-        Ok(CompareResult::Greater) => is == Ordering::Greater,
-        Ok(CompareResult::Less) => is == Ordering::Less,
-        // etcd lets an unknown comparison hold.
+        Ok(CompareResult::Equal) => actual == Ordering::Equal,
+        Ok(CompareResult::NotEqual) => actual != Ordering::Equal,
+        Ok(CompareResult::Greater) => actual == Ordering::Greater,
+        Ok(CompareResult::Less) => actual == Ordering::Less,
+        // In etcd, an unknown comparison succeeds.
         Err(_) => true,
     }
 }

@@ -1,4 +1,4 @@
-//! Generated commands for the machine, of several tenants, and what tells its states apart.
+//! Proptest strategies for commands of several tenants, and hashes for comparing state machines.
 
 use hanse_state::machine::Machine;
 use hanse_state::machine::level;
@@ -39,7 +39,7 @@ pub(crate) fn delete_op(from: u8, to: u8) -> pb::RequestOp {
     }
 }
 
-/// Any command, in any order, of several tenants.
+/// Generates an arbitrary command for one of several tenants.
 pub(crate) fn any_command() -> impl Strategy<Value = Command> {
     let op = prop_oneof![
         8 => (0u8..6, any::<u8>(), 0i64..4).prop_map(|(key, value, lease)| {
@@ -67,8 +67,8 @@ pub(crate) fn any_command() -> impl Strategy<Value = Command> {
         .prop_map(|(tenant, at, epoch, op)| Machine::command(at, &space(tenant), epoch, op))
 }
 
-/// The steps of a restore, perhaps not all of them.
-pub(crate) fn a_restore() -> impl Strategy<Value = Vec<Command>> {
+/// Generates the steps of a restore, which may be incomplete.
+pub(crate) fn any_restore() -> impl Strategy<Value = Vec<Command>> {
     let keys = proptest::collection::btree_map(0u8..6, (any::<u8>(), any::<bool>()), 0..4);
     (0u8..3, 1u64..4, 0i64..60_000, keys, 1i64..4, 1usize..=5).prop_map(|(tenant, id, at, keys, lease, steps)| {
         let row = |(key, (value, leased)): (&u8, &(u8, bool))| pb::KeyValue {
@@ -106,22 +106,22 @@ pub(crate) fn a_restore() -> impl Strategy<Value = Vec<Command>> {
     })
 }
 
-/// Commands, restores among them, whose steps lie among those of others.
+/// Generates a command sequence in which restores are interleaved with other commands.
 pub(crate) fn any_commands() -> impl Strategy<Value = Vec<Command>> {
-    let some = prop_oneof![12 => any_command().prop_map(|command| vec![command]), 1 => a_restore()];
-    let place = (some, 0usize..4);
-    proptest::collection::vec(place, 1..70).prop_map(|all| {
+    let group = prop_oneof![12 => any_command().prop_map(|command| vec![command]), 1 => any_restore()];
+    let placement = (group, 0usize..4);
+    proptest::collection::vec(placement, 1..70).prop_map(|all| {
         let mut out: Vec<Command> = Vec::new();
-        for (some, before) in all {
-            // The first of them before what came last, the others behind.
-            let at = if some.len() > 1 {
+        for (group, before) in all {
+            // Insert the first command before the most recent ones, and append the rest.
+            let at = if group.len() > 1 {
                 out.len().saturating_sub(before)
             } else {
                 out.len()
             };
-            let mut some = some.into_iter();
-            out.splice(at..at, some.next());
-            out.extend(some);
+            let mut group = group.into_iter();
+            out.splice(at..at, group.next());
+            out.extend(group);
         }
         out
     })
@@ -134,7 +134,7 @@ pub(crate) fn hashes(machine: &Machine) -> Vec<Result<(u64, i64), StoreError>> {
                 space: space(tenant),
                 epoch: None,
             })
-            .map(|h| (h.hash, h.floor))
+            .map(|h| (h.hash, h.compact_revision))
     };
     (0..3).map(hash).collect()
 }

@@ -1,4 +1,4 @@
-//! A store in this process, and short forms.
+//! A fixture with a local store, and request helpers.
 
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
@@ -9,7 +9,7 @@ use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::pb::{self, request_op::Request};
-use hanse_state::{Access, GroupId, LocalParts, LocalStore, Store};
+use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps, Store};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,20 +21,20 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    pub(crate) fn on(engine: SharedEngine) -> Self {
-        Self::of(GroupId::TENANTS, engine)
+    pub(crate) fn with_engine(engine: SharedEngine) -> Self {
+        Self::for_group(GroupId::TENANTS, engine)
     }
 
-    pub(crate) fn of(group: GroupId, engine: SharedEngine) -> Self {
+    pub(crate) fn for_group(group: GroupId, engine: SharedEngine) -> Self {
         let writer = LogWriter::start(engine, WriterOptions::default()).unwrap();
         let supervisor = Supervisor::default();
-        let parts = LocalParts {
+        let deps = LocalStoreDeps {
             writer: writer.clone(),
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
             supervisor: supervisor.clone(),
         };
-        let store = LocalStore::open(group, parts).unwrap();
+        let store = LocalStore::open(group, deps).unwrap();
         Self {
             store,
             supervisor,
@@ -43,11 +43,11 @@ impl Fixture {
     }
 
     pub(crate) fn memory() -> Self {
-        Self::on(Arc::new(MemoryEngine::new()))
+        Self::with_engine(Arc::new(MemoryEngine::new()))
     }
 
     pub(crate) fn rocks(dir: &Path) -> Self {
-        Self::on(Arc::new(RocksEngine::open(dir, &RocksOptions::default()).unwrap()))
+        Self::with_engine(Arc::new(RocksEngine::open(dir, &RocksOptions::default()).unwrap()))
     }
 
     pub(crate) async fn stop(self) {

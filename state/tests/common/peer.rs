@@ -1,4 +1,4 @@
-//! A real etcd as a child process, from the project's pinned tools.
+//! Runs a real etcd from the project's pinned tools as a child process.
 
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_state::pb::{self, maintenance_client::MaintenanceClient};
@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
-/// Where a pinned tool lies, if it was built on this machine.
+/// Returns the path of a pinned tool, if it is available on this machine.
 pub(crate) fn tool(name: &str) -> Option<PathBuf> {
     let from_path = || {
         let path = std::env::var_os("PATH")?;
@@ -39,7 +39,7 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// Starts an empty etcd; none if there is no program for it.
+    /// Starts an empty etcd. Returns `None` if the binary is not available.
     pub(crate) async fn start() -> Option<Self> {
         let program = tool("etcd")?;
         let dir = tempfile::tempdir().unwrap();
@@ -95,7 +95,7 @@ pub(crate) async fn wait_until_ready(channel: Channel) {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }

@@ -1,5 +1,5 @@
-//! The same calls to a real etcd and to this store give the same answers: generated sequences of every form of the KV,
-//! Lease and Watch services, revision by revision and error text by error text.
+//! Differential tests against a real etcd. Generated calls to the KV, Lease and Watch services must give the same
+//! responses, including revisions and error messages.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -23,7 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 
 const KEYS: [&str; 9] = ["a", "b", "c", "ab", "abc", "b\0", "b\0c", "zz", "m"];
 const LEASES: [i64; 3] = [11, 12, 13];
-/// Granted for a moment, so that its end is not a matter of timing.
+/// ID of a lease with a short TTL. It is revoked immediately, so that results do not depend on timing.
 const SHORT_LEASE: i64 = 90;
 const OPERATIONS: usize = 2500;
 
@@ -40,8 +40,8 @@ impl Random {
         self.below(100) < percent
     }
 
-    fn pick<T: Clone>(&self, of: &[T]) -> T {
-        of[self.below(of.len())].clone()
+    fn pick<T: Clone>(&self, items: &[T]) -> T {
+        items[self.below(items.len())].clone()
     }
 
     fn number(&self, n: usize) -> i64 {
@@ -135,8 +135,8 @@ impl Random {
         }
     }
 
-    /// etcd takes the end "all keys from here on" for an empty range when it looks for keys that a transaction changes
-    /// twice, and so lets those pass. This store refuses them.
+    /// Generates a delete with a bounded range. etcd's duplicate-key check treats an open-ended range as empty and
+    /// allows the transaction, while this store rejects it.
     fn bounded_delete(&self) -> pb::DeleteRangeRequest {
         let delete = self.delete();
         if delete.range_end == "\0" {
@@ -180,7 +180,7 @@ impl Random {
     }
 
     fn txn(&self, now: i64, depth: usize) -> pb::TxnRequest {
-        let ops = |most: usize| -> Vec<pb::RequestOp> {
+        let ops = |limit: usize| -> Vec<pb::RequestOp> {
             let op = |_| {
                 let request = match self.below(10) {
                     0..3 => Request::RequestRange(self.range(now)),
@@ -193,7 +193,7 @@ impl Random {
                     request: (!self.chance(1)).then_some(request),
                 }
             };
-            (0..self.below(most + 1)).map(op).collect()
+            (0..self.below(limit + 1)).map(op).collect()
         };
         let compare = (0..self.below(3)).map(|_| self.compare(now)).collect();
         pb::TxnRequest {
@@ -204,15 +204,15 @@ impl Random {
     }
 }
 
-/// A store behind the API.
+/// One of the two stores under comparison.
 #[derive(Clone)]
-struct Side {
+struct Backend {
     channel: Channel,
 }
 
-/// What does not depend on which server answered.
+/// A response without the fields that depend on the server.
 #[derive(Debug, PartialEq)]
-enum Answer {
+enum CallResult {
     Range(pb::RangeResponse),
     Put(pb::PutResponse),
     Delete(pb::DeleteRangeResponse),
@@ -220,10 +220,10 @@ enum Answer {
     Revision(i64),
     Lease(i64, i64, Vec<bytes::Bytes>),
     Leases(Vec<i64>),
-    Refused(tonic::Code, String),
+    Rejected(tonic::Code, String),
 }
 
-fn plain(header: &mut Option<pb::ResponseHeader>) {
+fn normalize_header(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
         *header = pb::ResponseHeader {
             revision: header.revision,
@@ -232,45 +232,45 @@ fn plain(header: &mut Option<pb::ResponseHeader>) {
     }
 }
 
-/// etcd's sort leaves equals in any order, so they are put into the order of keys here. What a limit cuts off among
-/// equals is any of them, so only the rest is compared.
-fn normal_range(req: &pb::RangeRequest, answer: &mut pb::RangeResponse) {
-    plain(&mut answer.header);
+/// Normalizes a range response. etcd's sort is unstable, so ties are ordered by key here. A limit may cut off any of
+/// the tied keys, so the last group of ties is ignored.
+fn normalize_range(req: &pb::RangeRequest, response: &mut pb::RangeResponse) {
+    normalize_header(&mut response.header);
     if req.keys_only {
-        // etcd 3.7 leaves the lease out here; 3.6, which this store says it is, does not.
-        answer.kvs.iter_mut().for_each(|kv| kv.lease = 0);
+        // etcd 3.7 omits the lease here. Version 3.6, which this store reports, does not.
+        response.kvs.iter_mut().for_each(|kv| kv.lease = 0);
     }
-    let by: fn(&pb::KeyValue) -> (i64, bytes::Bytes) = match req.sort_target {
+    let sort_key: fn(&pb::KeyValue) -> (i64, bytes::Bytes) = match req.sort_target {
         1 => |kv| (kv.version, bytes::Bytes::new()),
         2 => |kv| (kv.create_revision, bytes::Bytes::new()),
         3 => |kv| (kv.mod_revision, bytes::Bytes::new()),
         4 => |kv| (0, kv.value.clone()),
         _ => return,
     };
-    if answer.more || req.keys_only {
-        let last = answer.kvs.last().map(by);
-        answer.kvs.retain(|kv| Some(by(kv)) != last);
+    if response.more || req.keys_only {
+        let last = response.kvs.last().map(sort_key);
+        response.kvs.retain(|kv| Some(sort_key(kv)) != last);
     }
     let mut from = 0;
-    while from < answer.kvs.len() {
-        let equal = answer.kvs[from..]
+    while from < response.kvs.len() {
+        let equal = response.kvs[from..]
             .iter()
-            .take_while(|kv| by(kv) == by(&answer.kvs[from]))
+            .take_while(|kv| sort_key(kv) == sort_key(&response.kvs[from]))
             .count();
-        answer.kvs[from..from + equal].sort_by(|a, b| a.key.cmp(&b.key));
+        response.kvs[from..from + equal].sort_by(|a, b| a.key.cmp(&b.key));
         from += equal;
     }
 }
 
-fn normal_txn(req: &pb::TxnRequest, answer: &mut pb::TxnResponse) {
-    plain(&mut answer.header);
-    let ops = if answer.succeeded { &req.success } else { &req.failure };
-    for (op, response) in ops.iter().zip(&mut answer.responses) {
+fn normalize_txn(req: &pb::TxnRequest, actual: &mut pb::TxnResponse) {
+    normalize_header(&mut actual.header);
+    let ops = if actual.succeeded { &req.success } else { &req.failure };
+    for (op, response) in ops.iter().zip(&mut actual.responses) {
         match (&op.request, &mut response.response) {
-            (Some(Request::RequestRange(req)), Some(Response::ResponseRange(answer))) => normal_range(req, answer),
-            (Some(Request::RequestTxn(req)), Some(Response::ResponseTxn(answer))) => normal_txn(req, answer),
-            (_, Some(Response::ResponsePut(answer))) => plain(&mut answer.header),
-            (_, Some(Response::ResponseDeleteRange(answer))) => plain(&mut answer.header),
+            (Some(Request::RequestRange(req)), Some(Response::ResponseRange(actual))) => normalize_range(req, actual),
+            (Some(Request::RequestTxn(req)), Some(Response::ResponseTxn(actual))) => normalize_txn(req, actual),
+            (_, Some(Response::ResponsePut(actual))) => normalize_header(&mut actual.header),
+            (_, Some(Response::ResponseDeleteRange(actual))) => normalize_header(&mut actual.header),
             _ => {}
         }
     }
@@ -279,8 +279,8 @@ fn normal_txn(req: &pb::TxnRequest, answer: &mut pb::TxnResponse) {
 #[derive(Clone, Debug)]
 enum Call {
     Range(pb::RangeRequest),
-    /// The same list in parts.
-    Parts(pb::RangeRequest),
+    /// The same range, read with `RangeStream`.
+    RangeStream(pb::RangeRequest),
     Put(pb::PutRequest),
     Delete(pb::DeleteRangeRequest),
     Txn(pb::TxnRequest),
@@ -294,7 +294,7 @@ enum Call {
 fn call(random: &Random, now: i64) -> Call {
     match random.below(100) {
         0..25 => Call::Range(random.range(now)),
-        25..30 => Call::Parts(random.range(now)),
+        25..30 => Call::RangeStream(random.range(now)),
         30..55 => Call::Put(random.put()),
         55..65 => Call::Delete(random.delete()),
         65..90 => Call::Txn(random.txn(now, 2)),
@@ -307,84 +307,84 @@ fn call(random: &Random, now: i64) -> Call {
     }
 }
 
-impl Side {
-    async fn run(&self, call: Call) -> Answer {
-        match self.answer(call).await {
-            Ok(answer) => answer,
-            Err(status) => Answer::Refused(status.code(), status.message().to_owned()),
+impl Backend {
+    async fn run(&self, call: Call) -> CallResult {
+        match self.try_run(call).await {
+            Ok(response) => response,
+            Err(status) => CallResult::Rejected(status.code(), status.message().to_owned()),
         }
     }
 
-    async fn answer(&self, call: Call) -> Result<Answer, tonic::Status> {
+    async fn try_run(&self, call: Call) -> Result<CallResult, tonic::Status> {
         let mut kv = KvClient::new(self.channel.clone());
         let mut lease = LeaseClient::new(self.channel.clone());
         Ok(match call {
             Call::Range(req) => {
-                let mut answer = kv.range(req.clone()).await?.into_inner();
-                normal_range(&req, &mut answer);
-                Answer::Range(answer)
+                let mut response = kv.range(req.clone()).await?.into_inner();
+                normalize_range(&req, &mut response);
+                CallResult::Range(response)
             }
-            Call::Parts(mut req) => {
+            Call::RangeStream(mut req) => {
                 if req.sort_order == 0 {
-                    // etcd loses keys of a list in parts that has a target and no order.
+                    // etcd's `RangeStream` skips keys if there is a sort target but no sort order.
                     req.sort_target = 0;
                 }
-                let mut answer = pb::RangeResponse::default();
-                let mut parts = kv.range_stream(req.clone()).await?.into_inner();
-                while let Some(part) = parts.message().await? {
-                    let part = part.range_response.unwrap();
-                    answer.kvs.extend(part.kvs);
-                    (answer.header, answer.more, answer.count) = (part.header, part.more, part.count);
+                let mut response = pb::RangeResponse::default();
+                let mut chunks = kv.range_stream(req.clone()).await?.into_inner();
+                while let Some(chunk) = chunks.message().await? {
+                    let chunk = chunk.range_response.unwrap();
+                    response.kvs.extend(chunk.kvs);
+                    (response.header, response.more, response.count) = (chunk.header, chunk.more, chunk.count);
                 }
-                normal_range(&req, &mut answer);
-                Answer::Range(answer)
+                normalize_range(&req, &mut response);
+                CallResult::Range(response)
             }
             Call::Put(req) => {
-                let mut answer = kv.put(req).await?.into_inner();
-                plain(&mut answer.header);
-                Answer::Put(answer)
+                let mut response = kv.put(req).await?.into_inner();
+                normalize_header(&mut response.header);
+                CallResult::Put(response)
             }
             Call::Delete(req) => {
-                let mut answer = kv.delete_range(req).await?.into_inner();
-                plain(&mut answer.header);
-                Answer::Delete(answer)
+                let mut response = kv.delete_range(req).await?.into_inner();
+                normalize_header(&mut response.header);
+                CallResult::Delete(response)
             }
             Call::Txn(req) => {
-                let mut answer = kv.txn(req.clone()).await?.into_inner();
-                normal_txn(&req, &mut answer);
-                Answer::Txn(answer)
+                let mut response = kv.txn(req.clone()).await?.into_inner();
+                normalize_txn(&req, &mut response);
+                CallResult::Txn(response)
             }
             Call::Compact(revision) => {
-                let answer = kv
+                let response = kv
                     .compact(pb::CompactionRequest {
                         revision,
-                        // Waiting for the removal takes its time; sometimes is enough.
+                        // Physical compactions are slow, so request only some.
                         physical: revision % 8 == 0,
                     })
                     .await?
                     .into_inner();
-                Answer::Revision(answer.header.unwrap().revision)
+                CallResult::Revision(response.header.unwrap().revision)
             }
             Call::Grant(id, ttl) => {
-                let answer = lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await?.into_inner();
-                Answer::Lease(answer.id, answer.ttl, vec![])
+                let response = lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await?.into_inner();
+                CallResult::Lease(response.id, response.ttl, vec![])
             }
             Call::Revoke(id) => {
-                let answer = lease.lease_revoke(pb::LeaseRevokeRequest { id }).await?.into_inner();
-                Answer::Revision(answer.header.unwrap().revision)
+                let response = lease.lease_revoke(pb::LeaseRevokeRequest { id }).await?.into_inner();
+                CallResult::Revision(response.header.unwrap().revision)
             }
             Call::TimeToLive(id) => {
                 let req = pb::LeaseTimeToLiveRequest { id, keys: true };
-                let mut answer = lease.lease_time_to_live(req).await?.into_inner();
-                answer.keys.sort();
-                // Time passes between the two.
-                Answer::Lease(answer.granted_ttl, answer.ttl.min(1), answer.keys)
+                let mut response = lease.lease_time_to_live(req).await?.into_inner();
+                response.keys.sort();
+                // The remaining TTL differs, because time passes between the two calls.
+                CallResult::Lease(response.granted_ttl, response.ttl.min(1), response.keys)
             }
             Call::Leases => {
-                let answer = lease.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
-                let mut ids: Vec<_> = answer.leases.iter().map(|lease| lease.id).collect();
+                let response = lease.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
+                let mut ids: Vec<_> = response.leases.iter().map(|lease| lease.id).collect();
                 ids.sort_unstable();
-                Answer::Leases(ids)
+                CallResult::Leases(ids)
             }
         })
     }
@@ -405,30 +405,30 @@ impl Side {
     }
 }
 
-/// A watch stream; what is read is normalised as far as the two may differ.
+/// A watch stream whose responses are normalized where the two stores may differ.
 struct Stream {
     requests: mpsc::Sender<pb::WatchRequest>,
-    answers: tonic::Streaming<pb::WatchResponse>,
-    /// Watches that were created and not cancelled since. Without one etcd tells no progress.
+    responses: tonic::Streaming<pb::WatchResponse>,
+    /// Number of open watches. Without one, etcd does not respond to progress requests.
     open: usize,
 }
 
-/// For progress that etcd does not tell; what came until then is compared.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for a progress response that etcd may never send. The events received until then are compared.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Stream {
-    /// Opens a stream with its first watch: etcd sends the head of its answer only together with the first message.
-    async fn open(side: &Side, create: pb::WatchCreateRequest) -> Self {
+    /// Opens a stream with its first watch, because etcd sends the response headers only with the first message.
+    async fn open(backend: &Backend, create: pb::WatchCreateRequest) -> Self {
         let (requests, stream) = mpsc::channel(16);
         let first = pb::WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         requests.send(first).await.unwrap();
-        let mut client = WatchClient::new(side.channel.clone());
-        let answers = client.watch(ReceiverStream::new(stream)).await.unwrap().into_inner();
+        let mut client = WatchClient::new(backend.channel.clone());
+        let responses = client.watch(ReceiverStream::new(stream)).await.unwrap().into_inner();
         Self {
             requests,
-            answers,
+            responses,
             open: 0,
         }
     }
@@ -442,71 +442,71 @@ impl Stream {
             .unwrap();
     }
 
-    async fn answer(&mut self) -> pb::WatchResponse {
+    async fn next_response(&mut self) -> pb::WatchResponse {
         let clock = SystemClock::new();
-        let answer = timeout(&clock, Duration::from_secs(20), self.answers.message())
+        let response = timeout(&clock, Duration::from_secs(20), self.responses.message())
             .await
-            .expect("an answer in time");
-        let answer = answer.unwrap().expect("an open stream");
-        self.count(&answer);
-        answer
+            .expect("a response before the timeout");
+        let response = response.unwrap().expect("an open stream");
+        self.count(&response);
+        response
     }
 
-    fn count(&mut self, answer: &pb::WatchResponse) {
-        self.open += usize::from(answer.created);
-        self.open = self.open.saturating_sub(usize::from(answer.canceled));
+    fn count(&mut self, response: &pb::WatchResponse) {
+        self.open += usize::from(response.created);
+        self.open = self.open.saturating_sub(usize::from(response.canceled));
     }
 
-    /// Reads until everything up to `revision` has come. Answers what came, in order.
+    /// Reads until all events up to `revision` have arrived, and returns the responses in order.
     async fn collect(&mut self, revision: i64) -> Vec<pb::WatchResponse> {
         let clock = SystemClock::new();
         let mut all = Vec::new();
-        let end = clock.mono() + PATIENCE;
+        let end = clock.mono() + PROGRESS_TIMEOUT;
         while self.open > 0 && clock.mono() < end {
             self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
                 .await;
-            let Ok(answer) = timeout(&clock, Duration::from_millis(100), self.answers.message()).await else {
+            let Ok(response) = timeout(&clock, Duration::from_millis(100), self.responses.message()).await else {
                 continue;
             };
-            let answer = answer.unwrap().expect("an open stream");
-            if answer.watch_id == -1 && !answer.created {
-                assert!(answer.events.is_empty());
-                if answer.header.unwrap().revision >= revision {
+            let response = response.unwrap().expect("an open stream");
+            if response.watch_id == -1 && !response.created {
+                assert!(response.events.is_empty());
+                if response.header.unwrap().revision >= revision {
                     return all;
                 }
                 continue;
             }
-            self.count(&answer);
-            all.push(answer);
+            self.count(&response);
+            all.push(response);
         }
         all
     }
 
-    /// The same as [`show`] shows it: what was created, cancelled and seen.
+    /// Like `collect`, but formats the responses with [`format_response`].
     async fn drain(&mut self, revision: i64) -> Vec<String> {
         let mut seen = Vec::new();
-        for answer in self.collect(revision).await {
-            show(&answer, &mut seen);
+        for response in self.collect(revision).await {
+            format_response(&response, &mut seen);
         }
         seen
     }
 }
 
-fn show(answer: &pb::WatchResponse, seen: &mut Vec<String>) {
-    let id = answer.watch_id;
-    if answer.created || answer.canceled {
-        let (created, canceled, compacted) = (answer.created, answer.canceled, answer.compact_revision);
+fn format_response(response: &pb::WatchResponse, seen: &mut Vec<String>) {
+    let id = response.watch_id;
+    if response.created || response.canceled {
+        let (created, canceled, compacted) = (response.created, response.canceled, response.compact_revision);
         seen.push(format!(
             "{id}: created {created} canceled {canceled} compacted {compacted} {}",
-            answer.cancel_reason
+            response.cancel_reason
         ));
     }
-    for event in &answer.events {
+    for event in &response.events {
         seen.push(format!("{id}: {event:?}"));
     }
 }
 
-async fn both() -> Option<(Etcd, Fixture, [Side; 2])> {
+async fn start_backends() -> Option<(Etcd, Fixture, [Backend; 2])> {
     let Some(etcd) = Etcd::start().await else {
         println!("skipped: no etcd program; `cargo xtask kube-tools` builds it");
         return None;
@@ -521,13 +521,13 @@ async fn both() -> Option<(Etcd, Fixture, [Side; 2])> {
     tokio::spawn(serve);
     let channel = Endpoint::from_shared(address).unwrap().connect_lazy();
     wait_until_ready(channel.clone()).await;
-    let sides = [
-        Side {
+    let backends = [
+        Backend {
             channel: etcd.channel.clone(),
         },
-        Side { channel },
+        Backend { channel },
     ];
-    Some((etcd, fixture, sides))
+    Some((etcd, fixture, backends))
 }
 
 fn create(random: &Random, now: i64) -> pb::WatchCreateRequest {
@@ -554,8 +554,8 @@ fn create(random: &Random, now: i64) -> pb::WatchCreateRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn generated_calls_have_etcds_answers() {
-    let Some((_etcd, _fixture, [theirs, ours])) = both().await else {
+async fn generated_calls_match_etcd() {
+    let Some((_etcd, _fixture, [theirs, ours])) = start_backends().await else {
         return;
     };
     let random = Random(SeededRng::new(20_261_121));
@@ -566,9 +566,9 @@ async fn generated_calls_have_etcds_answers() {
         ..Default::default()
     };
     let mut live = Vec::new();
-    for side in [&theirs, &ours] {
-        let mut stream = Stream::open(side, req.clone()).await;
-        assert!(stream.answer().await.created);
+    for backend in [&theirs, &ours] {
+        let mut stream = Stream::open(backend, req.clone()).await;
+        assert!(stream.next_response().await.created);
         live.push(stream);
     }
     let mut now = 1;
@@ -594,8 +594,8 @@ async fn generated_calls_have_etcds_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn generated_watches_have_etcds_answers() {
-    let Some((_etcd, _fixture, [theirs, ours])) = both().await else {
+async fn generated_watches_match_etcd() {
+    let Some((_etcd, _fixture, [theirs, ours])) = start_backends().await else {
         return;
     };
     let random = Random(SeededRng::new(7));
@@ -610,23 +610,23 @@ async fn generated_watches_have_etcds_answers() {
         assert_eq!(have, want, "ours is left, etcd's right: {call:?}");
         now = theirs.now().await;
     }
-    let floor = Call::Compact(now - 250);
-    assert_eq!(ours.run(floor.clone()).await, theirs.run(floor).await);
+    let compaction = Call::Compact(now - 250);
+    assert_eq!(ours.run(compaction.clone()).await, theirs.run(compaction).await);
     for index in 0..150 {
         let create = create(&random, now);
-        let mut answers = Vec::new();
-        for side in [&theirs, &ours] {
-            let mut stream = Stream::open(side, create.clone()).await;
+        let mut responses = Vec::new();
+        for backend in [&theirs, &ours] {
+            let mut stream = Stream::open(backend, create.clone()).await;
             let mut seen = Vec::new();
-            let first = stream.answer().await;
-            show(&first, &mut seen);
+            let first = stream.next_response().await;
+            format_response(&first, &mut seen);
             let compacted = create.start_revision > 0 && create.start_revision < now - 250;
             if compacted && !first.canceled {
-                show(&stream.answer().await, &mut seen);
+                format_response(&stream.next_response().await, &mut seen);
             } else if !first.canceled && create.start_revision <= now {
                 seen.extend(stream.drain(now).await);
             }
-            // A second one of the same id, and the end of the first.
+            // Create another watch with an explicit ID, then cancel it.
             stream
                 .send(RequestUnion::CreateRequest(pb::WatchCreateRequest {
                     watch_id: 5,
@@ -636,10 +636,10 @@ async fn generated_watches_have_etcds_answers() {
             stream
                 .send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 5 }))
                 .await;
-            answers.push(seen);
+            responses.push(seen);
         }
         assert_eq!(
-            answers[1], answers[0],
+            responses[1], responses[0],
             "watch {index} (ours is left, etcd's right): {create:?}"
         );
     }

@@ -1,31 +1,31 @@
-//! Many short sequences, each on a store that looks empty to it: one that fails is made as short as it can be, and kept.
+//! Differential tests with many short call sequences. A failing sequence is shrunk and saved as a regression.
 //!
-//! Both stores go on from wherever the last sequence left them: everything is deleted and compacted, and revisions are counted
-//! from there on. `HANSE_DIFF_CASES` says how many sequences; the default suits a test run.
+//! Both stores are reused. Before each sequence, all keys are deleted and compacted, and revisions are counted from
+//! that point. `HANSE_DIFF_CASES` sets the number of sequences.
 
 use super::*;
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, FileFailurePersistence, TestCaseError, TestRunner};
 
-/// Sequences in a usual run.
-const CASES: u32 = 60;
-/// Sequences at the same time, if there are many: they wait for answers most of the time.
-const LANES: u32 = 6;
-/// Calls in one sequence.
-const CALLS: usize = 40;
+/// Default number of sequences.
+const DEFAULT_CASES: u32 = 60;
+/// Maximum number of sequences that run in parallel. They spend most of their time waiting for responses.
+const MAX_WORKERS: u32 = 6;
+/// Maximum number of calls in one sequence.
+const MAX_CALLS: usize = 40;
 
-/// A side, and the revision on it that a sequence calls 1.
-struct Started<'a> {
-    side: &'a Side,
+/// A backend, and its revision that corresponds to revision 1 of the sequence.
+struct SequenceBackend<'a> {
+    backend: &'a Backend,
     first: i64,
     live: Stream,
 }
 
-/// Revisions of a sequence to those of a side. What is not a revision (0, less, or a far future) stays.
-struct Shift(i64);
+/// Translates revisions between a sequence and a backend. Values of 0 or less are unchanged.
+struct RevisionShift(i64);
 
-impl Shift {
-    fn one(&self, revision: &mut i64) {
+impl RevisionShift {
+    fn revision(&self, revision: &mut i64) {
         if *revision > 0 {
             *revision += self.0;
         }
@@ -38,14 +38,17 @@ impl Shift {
             &mut req.max_create_revision,
             &mut req.revision,
         ];
-        bounds.into_iter().chain(more).for_each(|revision| self.one(revision));
+        bounds
+            .into_iter()
+            .chain(more)
+            .for_each(|revision| self.revision(revision));
     }
 
     fn txn(&self, req: &mut pb::TxnRequest) {
         use compare::TargetUnion as U;
         for compare in &mut req.compare {
             if let Some(U::CreateRevision(revision) | U::ModRevision(revision)) = &mut compare.target_union {
-                self.one(revision);
+                self.revision(revision);
             }
         }
         for op in req.success.iter_mut().chain(&mut req.failure) {
@@ -59,9 +62,9 @@ impl Shift {
 
     fn call(&self, mut call: Call) -> Call {
         match &mut call {
-            Call::Range(req) | Call::Parts(req) => self.range(req),
+            Call::Range(req) | Call::RangeStream(req) => self.range(req),
             Call::Txn(req) => self.txn(req),
-            Call::Compact(revision) => self.one(revision),
+            Call::Compact(revision) => self.revision(revision),
             Call::Put(_) | Call::Delete(_) | Call::Grant(..) | Call::Revoke(_) | Call::TimeToLive(_) | Call::Leases => {
             }
         }
@@ -70,20 +73,20 @@ impl Shift {
 
     fn header(&self, header: &mut Option<pb::ResponseHeader>) {
         if let Some(header) = header {
-            self.one(&mut header.revision);
+            self.revision(&mut header.revision);
         }
     }
 
     fn kvs<'a>(&self, kvs: impl IntoIterator<Item = &'a mut pb::KeyValue>) {
         for kv in kvs {
-            self.one(&mut kv.create_revision);
-            self.one(&mut kv.mod_revision);
+            self.revision(&mut kv.create_revision);
+            self.revision(&mut kv.mod_revision);
         }
     }
 
-    fn txn_answer(&self, answer: &mut pb::TxnResponse) {
-        self.header(&mut answer.header);
-        for response in &mut answer.responses {
+    fn txn_response(&self, txn_response: &mut pb::TxnResponse) {
+        self.header(&mut txn_response.header);
+        for response in &mut txn_response.responses {
             match &mut response.response {
                 Some(Response::ResponseRange(range)) => {
                     self.header(&mut range.header);
@@ -97,39 +100,39 @@ impl Shift {
                     self.header(&mut delete.header);
                     self.kvs(&mut delete.prev_kvs);
                 }
-                Some(Response::ResponseTxn(txn)) => self.txn_answer(txn),
+                Some(Response::ResponseTxn(txn)) => self.txn_response(txn),
                 None => {}
             }
         }
     }
 
-    fn answer(&self, mut answer: Answer) -> Answer {
-        match &mut answer {
-            Answer::Range(range) => {
+    fn result(&self, mut response: CallResult) -> CallResult {
+        match &mut response {
+            CallResult::Range(range) => {
                 self.header(&mut range.header);
                 self.kvs(&mut range.kvs);
             }
-            Answer::Put(put) => {
+            CallResult::Put(put) => {
                 self.header(&mut put.header);
                 self.kvs(&mut put.prev_kv);
             }
-            Answer::Delete(delete) => {
+            CallResult::Delete(delete) => {
                 self.header(&mut delete.header);
                 self.kvs(&mut delete.prev_kvs);
             }
-            Answer::Txn(txn) => self.txn_answer(txn),
-            Answer::Revision(revision) => self.one(revision),
-            Answer::Lease(..) | Answer::Leases(_) | Answer::Refused(..) => {}
+            CallResult::Txn(txn) => self.txn_response(txn),
+            CallResult::Revision(revision) => self.revision(revision),
+            CallResult::Lease(..) | CallResult::Leases(_) | CallResult::Rejected(..) => {}
         }
-        answer
+        response
     }
 
-    fn events(&self, mut answer: pb::WatchResponse) -> pb::WatchResponse {
-        for event in &mut answer.events {
+    fn events(&self, mut response: pb::WatchResponse) -> pb::WatchResponse {
+        for event in &mut response.events {
             self.kvs(event.kv.iter_mut().chain(&mut event.prev_kv));
         }
-        self.one(&mut answer.compact_revision);
-        answer
+        self.revision(&mut response.compact_revision);
+        response
     }
 }
 
@@ -143,12 +146,12 @@ fn everything(start_revision: i64) -> pb::WatchCreateRequest {
     }
 }
 
-impl Started<'_> {
-    /// Makes a side look empty, but for one key at revision 1.
-    async fn new(side: &Side) -> Started<'_> {
+impl SequenceBackend<'_> {
+    /// Resets a backend, so that it has a single key at revision 1 of the sequence.
+    async fn new(backend: &Backend) -> SequenceBackend<'_> {
         for lease in LEASES {
-            // It may not exist.
-            side.run(Call::Revoke(lease)).await;
+            // The lease may not exist.
+            backend.run(Call::Revoke(lease)).await;
         }
         let put = || {
             Call::Put(pb::PutRequest {
@@ -163,87 +166,89 @@ impl Started<'_> {
             ..Default::default()
         };
         for call in [put(), Call::Delete(all)] {
-            assert!(!matches!(side.run(call).await, Answer::Refused(..)));
+            assert!(!matches!(backend.run(call).await, CallResult::Rejected(..)));
         }
-        let compacted = side.run(Call::Compact(side.now().await)).await;
-        assert!(matches!(compacted, Answer::Revision(_)), "{compacted:?}");
-        // From now on, not from a revision: etcd catches up with a past one in the background, and a compaction may overtake it.
-        let mut live = Stream::open(side, everything(0)).await;
-        assert!(live.answer().await.created);
-        side.run(put()).await;
-        let first = side.now().await;
-        Started { side, first, live }
+        let compacted = backend.run(Call::Compact(backend.now().await)).await;
+        assert!(matches!(compacted, CallResult::Revision(_)), "{compacted:?}");
+        // Watch from now. etcd syncs a watcher on a past revision in the background, and a compaction could overtake
+        // it.
+        let mut live = Stream::open(backend, everything(0)).await;
+        assert!(live.next_response().await.created);
+        backend.run(put()).await;
+        let first = backend.now().await;
+        SequenceBackend { backend, first, live }
     }
 
-    fn there(&self) -> Shift {
-        Shift(self.first - 1)
+    fn to_backend(&self) -> RevisionShift {
+        RevisionShift(self.first - 1)
     }
 
-    fn back(&self) -> Shift {
-        Shift(1 - self.first)
+    fn to_sequence(&self) -> RevisionShift {
+        RevisionShift(1 - self.first)
     }
 
-    async fn run(&self, call: &Call) -> Answer {
-        let answer = self.side.run(self.there().call(call.clone())).await;
-        self.back().answer(answer)
+    async fn run(&self, call: &Call) -> CallResult {
+        let response = self.backend.run(self.to_backend().call(call.clone())).await;
+        self.to_sequence().result(response)
     }
 
     async fn now(&self) -> i64 {
-        self.side.now().await - self.first + 1
+        self.backend.now().await - self.first + 1
     }
 
-    async fn see(stream: &mut Stream, back: Shift, upto: i64) -> Vec<String> {
+    async fn collect_events(stream: &mut Stream, to_sequence: RevisionShift, up_to: i64) -> Vec<String> {
         let mut seen = Vec::new();
-        for answer in stream.collect(upto).await {
-            show(&back.events(answer), &mut seen);
+        for response in stream.collect(up_to).await {
+            format_response(&to_sequence.events(response), &mut seen);
         }
         seen
     }
 
-    /// What a new watch sees up to now.
+    /// Returns the events that a new watch receives up to revision `now`.
     async fn watch(&self, create: &pb::WatchCreateRequest, now: i64) -> Vec<String> {
         let mut create = create.clone();
         let start = create.start_revision;
-        self.there().one(&mut create.start_revision);
-        let mut stream = Stream::open(self.side, create).await;
-        let first = stream.answer().await;
+        self.to_backend().revision(&mut create.start_revision);
+        let mut stream = Stream::open(self.backend, create).await;
+        let first = stream.next_response().await;
         let (mut seen, ended) = (Vec::new(), first.canceled);
-        show(&self.back().events(first), &mut seen);
+        format_response(&self.to_sequence().events(first), &mut seen);
         if !ended && start <= now {
-            seen.extend(Self::see(&mut stream, self.back(), now + self.first - 1).await);
+            seen.extend(Self::collect_events(&mut stream, self.to_sequence(), now + self.first - 1).await);
         }
         seen
     }
 
     async fn live(&mut self, now: i64) -> Vec<String> {
-        let back = self.back();
-        Self::see(&mut self.live, back, now + self.first - 1).await
+        let to_sequence = self.to_sequence();
+        Self::collect_events(&mut self.live, to_sequence, now + self.first - 1).await
     }
 }
 
-/// A watch that the two must agree on: what lies exactly on the floor keeps its value before only here.
-fn watch_of(random: &Random, now: i64, floor: i64) -> pb::WatchCreateRequest {
+/// Generates a watch on which both stores must agree. Only this store keeps the previous value of an event exactly at
+/// the compact revision.
+fn generate_watch(random: &Random, now: i64, compact_revision: i64) -> pb::WatchCreateRequest {
     let start = if random.chance(30) {
         0
     } else {
         random.number(usize::try_from(now).unwrap() + 3)
     };
-    let compacted = start > 0 && start < floor;
+    let compacted = start > 0 && start < compact_revision;
     pb::WatchCreateRequest {
-        start_revision: if compacted { floor } else { start },
-        prev_kv: start > floor && random.chance(70),
+        start_revision: if compacted { compact_revision } else { start },
+        prev_kv: start > compact_revision && random.chance(70),
         watch_id: 0,
         ..create(random, now)
     }
 }
 
-async fn sequence([theirs, ours]: &[Side; 2], seeds: &[u64]) -> Result<(), String> {
-    let (mut theirs, mut ours) = (Started::new(theirs).await, Started::new(ours).await);
-    let (mut now, mut floor) = (1, 0);
+async fn sequence([theirs, ours]: &[Backend; 2], seeds: &[u64]) -> Result<(), String> {
+    let (mut theirs, mut ours) = (SequenceBackend::new(theirs).await, SequenceBackend::new(ours).await);
+    let (mut now, mut compact_revision) = (1, 0);
     for (index, seed) in seeds.iter().enumerate() {
         let random = Random(SeededRng::new(*seed));
         if random.chance(8) {
-            let create = watch_of(&random, now, floor);
+            let create = generate_watch(&random, now, compact_revision);
             let (want, have) = (theirs.watch(&create, now).await, ours.watch(&create, now).await);
             if have != want {
                 return Err(format!("watch {index}: {create:?}\nours: {have:#?}\netcd's: {want:#?}"));
@@ -255,8 +260,8 @@ async fn sequence([theirs, ours]: &[Side; 2], seeds: &[u64]) -> Result<(), Strin
         if have != want {
             return Err(format!("call {index}: {call:?}\nours: {have:?}\netcd's: {want:?}"));
         }
-        if let (Call::Compact(revision), Answer::Revision(_)) = (&call, &have) {
-            floor = *revision;
+        if let (Call::Compact(revision), CallResult::Revision(_)) = (&call, &have) {
+            compact_revision = *revision;
         }
         if let Call::Grant(SHORT_LEASE, _) = call {
             let revoke = Call::Revoke(SHORT_LEASE);
@@ -279,40 +284,42 @@ async fn sequence([theirs, ours]: &[Side; 2], seeds: &[u64]) -> Result<(), Strin
     }
 }
 
-/// Sends so many sequences to an etcd and a store of its own. None: there is no etcd.
-fn lane(cases: u32) -> Option<Result<(), String>> {
+/// Runs `cases` sequences against a dedicated etcd and store. Returns `None` if etcd is not available.
+fn run_worker(cases: u32) -> Option<Result<(), String>> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .unwrap();
-    let (_etcd, _fixture, sides) = runtime.block_on(both())?;
+    let (_etcd, _fixture, backends) = runtime.block_on(start_backends())?;
     let mut runner = TestRunner::new(Config {
         cases,
         source_file: Some(file!()),
         failure_persistence: Some(Box::new(FileFailurePersistence::WithSource("regressions"))),
         ..Config::default()
     });
-    // A call follows from its seed and the revision at which it is made, so any part of a sequence is one as well.
-    let seeds = proptest::collection::vec(proptest::num::u64::ANY.no_shrink(), 1..CALLS);
+    // A call depends only on its seed and the current revision, so any subsequence is also valid.
+    let seeds = proptest::collection::vec(proptest::num::u64::ANY.no_shrink(), 1..MAX_CALLS);
     let outcome = runner.run(&seeds, |seeds: Vec<u64>| {
-        runtime.block_on(sequence(&sides, &seeds)).map_err(TestCaseError::fail)
+        runtime
+            .block_on(sequence(&backends, &seeds))
+            .map_err(TestCaseError::fail)
     });
     Some(outcome.map_err(|error| error.to_string()))
 }
 
 #[test]
-fn short_sequences_have_etcds_answers() {
+fn short_sequences_match_etcd() {
     let cases = std::env::var("HANSE_DIFF_CASES")
         .ok()
-        .map_or(CASES, |cases| cases.parse().unwrap());
-    // Revisions are counted over a whole etcd, so sequences at the same time need one each.
-    let lanes = cases.div_ceil(CASES).min(LANES);
+        .map_or(DEFAULT_CASES, |cases| cases.parse().unwrap());
+    // Revisions are global to an etcd, so each parallel worker needs its own.
+    let workers = cases.div_ceil(DEFAULT_CASES).min(MAX_WORKERS);
     let outcomes: Vec<_> = std::thread::scope(|scope| {
-        let running: Vec<_> = (0..lanes)
-            .map(|_| scope.spawn(|| lane(cases.div_ceil(lanes))))
+        let running: Vec<_> = (0..workers)
+            .map(|_| scope.spawn(|| run_worker(cases.div_ceil(workers))))
             .collect();
-        running.into_iter().map(|lane| lane.join().unwrap()).collect()
+        running.into_iter().map(|worker| worker.join().unwrap()).collect()
     });
     let failed: Vec<String> = outcomes.into_iter().flatten().filter_map(Result::err).collect();
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));

@@ -1,14 +1,15 @@
-//! Files of the engine in which a bit flipped, that lack their end, or that are gone: what can still be read is what was written, or an
-//! error says so. Of a write-ahead log that is cut or gone a beginning may be left, which is told from a whole one elsewhere (`consensus/tests/loss`).
+//! Tests with engine files that have a flipped bit, are truncated or are missing. The engine must return the original
+//! data or an error. A truncated or missing write-ahead log may leave a prefix of the data, which the consensus layer
+//! detects (`consensus/tests/loss`).
 
 use hanse_state::engine::{Cf, Engine, EngineError, Reader, RocksEngine, RocksOptions, WriteBatch};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Places in each file.
-const PLACES: u64 = 9;
-/// Batches that are written after the last one that went into a table.
-const IN_LOG: usize = 20;
+/// Number of offsets to damage in each file.
+const OFFSETS_PER_FILE: u64 = 9;
+/// Number of batches written after the last flush, which exist only in the write-ahead log.
+const UNFLUSHED_BATCHES: usize = 20;
 
 type Rows = Vec<Vec<(bytes::Bytes, bytes::Bytes)>>;
 
@@ -23,7 +24,7 @@ fn options() -> RocksOptions {
 fn batch(number: usize) -> WriteBatch {
     let key = |family: &str| format!("{family}-{number:05}").into_bytes();
     let mut batch = WriteBatch::new();
-    // What is hard to compress, so that tables have some size.
+    // Use poorly compressible values, so that SST files have a realistic size.
     let value: Vec<u8> = (0..900).map(|n| (number * 31 + n * n * 7) as u8).collect();
     batch.put(Cf::Key, key("key"), value);
     batch.put(Cf::Rev, key("rev"), vec![number as u8; 50]);
@@ -40,7 +41,7 @@ fn rows(engine: &RocksEngine) -> Result<Rows, EngineError> {
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    // The first is locked by who uses the store, the others are for people.
+    // Skip RocksDB's `LOCK` and `LOG` files, which contain no data.
     let data = |path: &PathBuf| {
         let name = path.file_name().unwrap().to_str().unwrap();
         !name.starts_with("LO") && fs::metadata(path).unwrap().len() > 0
@@ -54,21 +55,19 @@ fn is_log(file: &Path) -> bool {
     file.extension().is_some_and(|end| end == "log")
 }
 
-/// Whether `rows` are what the first batches wrote of `whole`, all of each.
-fn is_beginning(rows: &Rows, whole: &Rows) -> bool {
-    let [of_keys, of_revisions, of_marks] =
+/// Returns true if `rows` is the result of a prefix of the batches that produced `whole`.
+fn is_prefix(rows: &Rows, original: &Rows) -> bool {
+    let [key_cf, rev_cf, meta_cf] =
         [Cf::Key, Cf::Rev, Cf::Meta].map(|cf| Cf::ALL.iter().position(|other| *other == cf).unwrap());
-    let last = rows[of_marks]
+    let last = rows[meta_cf]
         .first()
         .map(|(_, value)| std::str::from_utf8(value).unwrap().parse::<usize>().unwrap());
     let batches = last.map_or(0, |last| last + 1);
-    [of_keys, of_revisions]
-        .iter()
-        .all(|cf| rows[*cf] == whole[*cf][..batches])
+    [key_cf, rev_cf].iter().all(|cf| rows[*cf] == original[*cf][..batches])
 }
 
-/// Writes a store with tables and a log, and closes it. Answers what it holds.
-fn written(dir: &Path) -> Rows {
+/// Creates a store with SST files and a write-ahead log, closes it, and returns its contents.
+fn create_store(dir: &Path) -> Rows {
     let engine = RocksEngine::open(dir, &options()).unwrap();
     let mut number = 0;
     let tables = || {
@@ -82,14 +81,15 @@ fn written(dir: &Path) -> Rows {
         number += 1;
         assert!(number < 20_000, "nothing is put into tables");
     }
-    for number in number..number + IN_LOG {
+    for number in number..number + UNFLUSHED_BATCHES {
         engine.write(batch(number), true).unwrap();
     }
     rows(&engine).unwrap()
 }
 
-/// What a store finds whose `file` holds `content` instead; none: the file is gone.
-fn found(dir: &Path, file: &Path, content: Option<&[u8]>) -> Result<Rows, EngineError> {
+/// Opens a copy of the store in which `file` is replaced by `content`, or missing if that is `None`, and returns its
+/// contents.
+fn read_damaged(dir: &Path, file: &Path, content: Option<&[u8]>) -> Result<Rows, EngineError> {
     let work = tempfile::tempdir().unwrap();
     for each in files(dir) {
         let target = work.path().join(each.file_name().unwrap());
@@ -103,47 +103,47 @@ fn found(dir: &Path, file: &Path, content: Option<&[u8]>) -> Result<Rows, Engine
 }
 
 #[test]
-fn damaged_files_are_never_taken_for_what_was_written() {
+fn damaged_files_never_yield_wrong_data() {
     let dir = tempfile::tempdir().unwrap();
-    let whole = written(dir.path());
-    let mut refused = 0;
+    let original = create_store(dir.path());
+    let mut rejected = 0;
     for file in files(dir.path()) {
         let name = file.file_name().unwrap().to_str().unwrap();
         let content = fs::read(&file).unwrap();
-        let mut judge = |what: &str, outcome: Result<Rows, EngineError>| match outcome {
+        let mut check = |what: &str, outcome: Result<Rows, EngineError>| match outcome {
             Err(error) => {
                 let text = error.to_string();
                 assert!(!error.retryable(), "{name}, {what}: {text}");
-                refused += 1;
+                rejected += 1;
             }
-            Ok(rows) if rows == whole => {}
+            Ok(rows) if rows == original => {}
             Ok(rows) => assert!(
-                is_log(&file) && !what.ends_with("flipped") && is_beginning(&rows, &whole),
+                is_log(&file) && !what.ends_with("flipped") && is_prefix(&rows, &original),
                 "{name}, {what}: something else is served"
             ),
         };
         let size = content.len() as u64;
-        for place in (0..PLACES).map(|n| (size - 1) * n / (PLACES - 1)) {
-            let place = usize::try_from(place).unwrap();
+        for offset in (0..OFFSETS_PER_FILE).map(|n| (size - 1) * n / (OFFSETS_PER_FILE - 1)) {
+            let offset = usize::try_from(offset).unwrap();
             let mut flipped = content.clone();
-            flipped[place] ^= 1 << (place % 8);
-            judge(
-                &format!("bit {} of byte {place} flipped", place % 8),
-                found(dir.path(), &file, Some(&flipped)),
+            flipped[offset] ^= 1 << (offset % 8);
+            check(
+                &format!("bit {} of byte {offset} flipped", offset % 8),
+                read_damaged(dir.path(), &file, Some(&flipped)),
             );
-            judge(
-                &format!("cut at {place}"),
-                found(dir.path(), &file, Some(&content[..place])),
+            check(
+                &format!("cut at {offset}"),
+                read_damaged(dir.path(), &file, Some(&content[..offset])),
             );
         }
-        judge("gone", found(dir.path(), &file, None));
+        check("gone", read_damaged(dir.path(), &file, None));
     }
-    assert!(refused > 20, "{refused} damages were found");
+    assert!(rejected > 20, "{rejected} damages were found");
 }
 
-/// After a loss of power nothing beside the log knows of its last write.
+/// After a power failure, only the write-ahead log has a record of the last write.
 #[test]
-fn a_flipped_bit_in_the_last_write_is_named_and_can_be_cut_off() {
+fn bit_flip_in_last_write_is_reported_and_can_be_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let open = || RocksEngine::open(dir.path(), &options());
     let engine = open().unwrap();
@@ -158,8 +158,8 @@ fn a_flipped_bit_in_the_last_write_is_named_and_can_be_cut_off() {
     for _start in 0..2 {
         let error = open().unwrap_err();
         assert!(matches!(error, EngineError::Damaged { .. }), "{error}");
-        let place = format!("byte {at} of {}", log.display());
-        assert!(error.to_string().contains(&place), "{error}");
+        let location = format!("byte {at} of {}", log.display());
+        assert!(error.to_string().contains(&location), "{error}");
     }
     fs::write(&log, &content[..at]).unwrap();
     assert_eq!(rows(&open().unwrap()).unwrap(), before);

@@ -1,4 +1,4 @@
-//! A store whose power failed, and one whose files were damaged.
+//! Tests of recovery from power failures and damaged files.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 

@@ -1,5 +1,5 @@
-//! Power fails at any write or sync: what was acknowledged is there, the rest is done whole or not at all, and what is applied fits its
-//! marker.
+//! Simulates a power failure at every write and sync. Acknowledged writes must survive, other writes must be atomic,
+//! and the applied state must match its marker.
 
 use crate::commands::{any_commands, hashes};
 use crate::common::{Fixture, put_op, range};
@@ -11,53 +11,53 @@ use proptest::prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
 
-fn machine(engine: &CrashEngine, kept: usize) -> Machine {
-    let disk: SharedEngine = Arc::new(engine.after(kept).unwrap());
+fn machine(engine: &CrashEngine, survived: usize) -> Machine {
+    let disk: SharedEngine = Arc::new(engine.recover(survived).unwrap());
     Machine::open(GroupId::TENANTS, disk).unwrap()
 }
 
-/// What two machines in the same state have in common.
-type Facts = (i64, Option<i64>, Vec<Result<(u64, i64), StoreError>>);
+/// The values that are equal for two machines in the same state.
+type Fingerprint = (i64, Option<i64>, Vec<Result<(u64, i64), StoreError>>);
 
-fn facts(machine: &Machine) -> Facts {
+fn fingerprint(machine: &Machine) -> Fingerprint {
     (machine.revision(), machine.next_deadline(), hashes(machine))
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
-    /// As under Raft: nothing is synced here, because the log has it already, and the marker says where in the log to go on.
+    /// As under Raft, nothing is synced, because the commands are already in the log. The marker says where to resume.
     #[test]
-    fn after_any_loss_the_state_is_that_of_its_marker_and_goes_on(
+    fn recovered_state_matches_its_marker_and_can_resume(
         commands in any_commands(),
         cuts in proptest::collection::vec(1usize..8, 360),
     ) {
         let engine = Arc::new(CrashEngine::new());
-        let whole = Machine::open(GroupId::TENANTS, engine.clone()).unwrap();
-        // By the number of commands that were done.
-        let mut known = vec![None; commands.len() + 1];
-        known[0] = Some(facts(&whole));
+        let reference = Machine::open(GroupId::TENANTS, engine.clone()).unwrap();
+        // Expected state, indexed by the number of applied commands.
+        let mut expected = vec![None; commands.len() + 1];
+        expected[0] = Some(fingerprint(&reference));
         let (mut outcomes, mut done) = (Vec::new(), 0);
         for size in cuts {
             let next = commands.len().min(done + size);
             let marker = next.to_string();
-            outcomes.extend(whole.apply(commands[done..next].to_vec(), Some(marker.into())).unwrap());
+            outcomes.extend(reference.apply(commands[done..next].to_vec(), Some(marker.into())).unwrap());
             done = next;
-            known[done] = Some(facts(&whole));
-            // Removal of what was compacted is under way at any time.
-            whole.prune(2).unwrap();
+            expected[done] = Some(fingerprint(&reference));
+            // Keep pruning in progress throughout.
+            reference.prune(2).unwrap();
             if done == commands.len() {
                 break;
             }
         }
-        for kept in engine.survivors() {
-            let found = machine(&engine, kept);
+        for survived in engine.surviving_batches() {
+            let found = machine(&engine, survived);
             let marker = found.marker().unwrap();
             let done = marker.map_or(0, |marker| std::str::from_utf8(&marker).unwrap().parse().unwrap());
-            prop_assert_eq!(Some(facts(&found)), known[done].clone(), "{} batches survived", kept);
+            prop_assert_eq!(Some(fingerprint(&found)), expected[done].clone(), "{} batches survived", survived);
             let rest = found.apply(commands[done..].to_vec(), None).unwrap();
             prop_assert_eq!(rest.as_slice(), &outcomes[done..]);
-            prop_assert_eq!(facts(&found), facts(&whole));
+            prop_assert_eq!(fingerprint(&found), fingerprint(&reference));
         }
     }
 }
@@ -66,12 +66,12 @@ const CLIENTS: usize = 3;
 /// Transactions of each client.
 const WRITES: i64 = 5;
 
-/// What one client knows.
+/// Progress of one client.
 #[derive(Clone, Copy, Debug, Default)]
-struct Known {
-    /// Its last transaction that was acknowledged.
+struct ClientProgress {
+    /// Number of its last acknowledged transaction.
     acknowledged: i64,
-    /// The last that it sent.
+    /// Number of the last transaction that it sent.
     sent: i64,
 }
 
@@ -79,11 +79,11 @@ fn access() -> Access {
     Access::tenant("t")
 }
 
-/// Writes two keys at a time, until the store is dead.
-async fn client(store: Arc<dyn Store>, client: usize) -> Known {
-    let mut known = Known::default();
+/// Writes two keys per transaction until the store fails.
+async fn client(store: Arc<dyn Store>, client: usize) -> ClientProgress {
+    let mut progress = ClientProgress::default();
     for number in 1..=WRITES {
-        known.sent = number;
+        progress.sent = number;
         let put = |end: &str| put_op(&format!("{client}-{end}"), &number.to_string());
         let txn = pb::TxnRequest {
             success: vec![put("a"), put("b")],
@@ -92,9 +92,9 @@ async fn client(store: Arc<dyn Store>, client: usize) -> Known {
         if store.txn(&access(), txn).await.is_err() {
             break;
         }
-        known.acknowledged = number;
+        progress.acknowledged = number;
     }
-    known
+    progress
 }
 
 fn stored(machine: &Machine, client: usize, end: &str) -> i64 {
@@ -103,8 +103,8 @@ fn stored(machine: &Machine, client: usize, end: &str) -> i64 {
         success: vec![pb::RequestOp { request: Some(read) }],
         ..Default::default()
     };
-    let answer = machine.read_txn(&access(), &txn).unwrap().responses.remove(0);
-    let Some(pb::response_op::Response::ResponseRange(found)) = answer.response else {
+    let response = machine.read_txn(&access(), &txn).unwrap().responses.remove(0);
+    let Some(pb::response_op::Response::ResponseRange(found)) = response.response else {
         panic!("no range")
     };
     let value = found
@@ -115,31 +115,34 @@ fn stored(machine: &Machine, client: usize, end: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_store_acknowledged_outlives_a_loss_of_power_at_any_write() {
+async fn acknowledged_writes_survive_power_failure_at_any_point() {
     let mut losses = 0;
     for call in 0.. {
-        let engine = Arc::new(CrashEngine::dying_at(call));
-        let fixture = Fixture::on(engine.clone());
+        let engine = Arc::new(CrashEngine::failing_at(call));
+        let fixture = Fixture::with_engine(engine.clone());
         let store: Arc<dyn Store> = fixture.store.clone();
         let lease = store.lease_grant(&access(), 7, 600).await.is_ok();
         let clients = (0..CLIENTS).map(|n| client(store.clone(), n));
-        let known = futures::future::join_all(clients).await;
+        let progress = futures::future::join_all(clients).await;
         let compacted = store.compact(&access(), 2).await.is_ok();
         drop(store);
         fixture.supervisor.shut_down(Duration::from_secs(10)).await;
-        for kept in engine.survivors() {
-            let machine = machine(&engine, kept);
-            let case = format!("power failed at call {call}, {kept} batches survived: {known:?}");
-            for (client, known) in known.iter().enumerate() {
+        for survived in engine.surviving_batches() {
+            let machine = machine(&engine, survived);
+            let case = format!("power failed at call {call}, {survived} batches survived: {progress:?}");
+            for (client, progress) in progress.iter().enumerate() {
                 let (a, b) = (stored(&machine, client, "a"), stored(&machine, client, "b"));
                 assert_eq!(a, b, "half a transaction of client {client}; {case}");
                 assert!(
-                    (known.acknowledged..=known.sent).contains(&a),
+                    (progress.acknowledged..=progress.sent).contains(&a),
                     "{a} of client {client}; {case}"
                 );
             }
             assert!(!lease || machine.leases(&access()).unwrap() == [7], "{case}");
-            assert!(!compacted || machine.usage(&access()).unwrap().floor == 2, "{case}");
+            assert!(
+                !compacted || machine.usage(&access()).unwrap().compact_revision == 2,
+                "{case}"
+            );
         }
         if compacted {
             break;

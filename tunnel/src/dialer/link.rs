@@ -1,7 +1,7 @@
-//! One connection to one server, from its greeting to its end.
+//! Lifecycle of one connection from the agent to one server.
 
 use super::{ConnectionInfo, Inner, ServerAddress, watchdog};
-use crate::api::Upgraded;
+use crate::api::UpgradeOutcome;
 use crate::code::Code;
 use crate::error::TunnelError;
 use crate::exchange::reader::FrameReader;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// A connection that has been greeted.
+/// A connection that has completed the hello exchange.
 pub(super) struct Link {
     pub(super) id: u64,
     pub(super) server: String,
@@ -30,26 +30,26 @@ pub(super) struct Link {
     pub(super) conn: Conn,
     pub(super) suspect: AtomicBool,
     draining: AtomicBool,
-    stay_away_millis: AtomicU32,
-    // By the monotonic clock.
+    reconnect_delay_millis: AtomicU32,
+    // These deadlines are on the monotonic clock.
     avoid_until_millis: AtomicU64,
     doubt_until_millis: AtomicU64,
-    // The same: since when the server has known no leader; 0: it serves.
+    // Monotonic time since which the server has known of no leader, or 0 if it is serving.
     leaderless_since_millis: AtomicU64,
-    since: Timestamp,
+    connected_at: Timestamp,
     version: String,
     probe: Notify,
 }
 
-/// How a connection ended.
+/// Reason for the end of a connection.
 pub(super) struct LinkEnd {
-    /// For people.
-    pub(super) text: String,
-    /// How long the server wants to be left alone.
-    pub(super) stay_away: Duration,
-    /// Whether another agent with the same identity took over.
+    /// Human-readable description.
+    pub(super) message: String,
+    /// Delay that the server requested before a reconnect.
+    pub(super) reconnect_delay: Duration,
+    /// True if another agent with the same identity took over.
     pub(super) superseded: bool,
-    /// Whether the agent was revoked.
+    /// True if the agent was revoked.
     pub(super) revoked: bool,
 }
 
@@ -61,7 +61,7 @@ impl Link {
         ConnectionInfo {
             server: self.server.clone(),
             protocol: self.protocol,
-            since: self.since,
+            connected_at: self.connected_at,
             rtt: self.conn.rtt(),
             draining: self.is_draining(),
             suspect: self.is_suspect(),
@@ -77,7 +77,7 @@ impl Link {
         self.suspect.load(Ordering::Relaxed)
     }
 
-    /// Prefers others until then.
+    /// Deprioritizes this link until the monotonic time `mono`.
     pub(super) fn avoid_until(&self, mono: Duration) {
         self.avoid_until_millis.store(millis(mono), Ordering::Relaxed);
     }
@@ -86,7 +86,8 @@ impl Link {
         millis(mono) < self.avoid_until_millis.load(Ordering::Relaxed)
     }
 
-    /// Its server may have died a moment ago; by then its silence would tell.
+    /// Marks the link as needing a probe until `mono`. Its server may have just died, and by then the watchdog would
+    /// have noticed.
     pub(super) fn doubt_until(&self, mono: Duration) {
         self.doubt_until_millis.store(millis(mono), Ordering::Relaxed);
     }
@@ -95,25 +96,26 @@ impl Link {
         millis(mono) < self.doubt_until_millis.load(Ordering::Relaxed)
     }
 
-    /// Notes that its server knows no leader of the store.
-    pub(super) fn knows_no_leader(&self, mono: Duration) {
+    /// Records that the server knows of no store leader.
+    pub(super) fn mark_leaderless(&self, mono: Duration) {
         let now = millis(mono).max(1);
-        // The first time counts.
-        let _known = self
+        // Keep the earliest time.
+        let _already_set = self
             .leaderless_since_millis
             .compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed)
             .is_err();
     }
 
-    /// Notes that its server's store answers. If it was avoided for want of a leader, that is over.
-    pub(super) fn serves(&self) {
+    /// Records that the server's store is serving. This ends any avoidance that was due to a missing leader.
+    pub(super) fn mark_serving(&self) {
         if self.leaderless_since_millis.swap(0, Ordering::Relaxed) != 0 {
             self.avoid_until(Duration::ZERO);
         }
     }
 
-    /// Since when its server has known no leader, while it is avoided.
-    pub(super) fn leaderless(&self, mono: Duration) -> Duration {
+    /// Returns the monotonic time since which the server has known of no leader, or zero unless the link is avoided for
+    /// that reason.
+    pub(super) fn leaderless_since(&self, mono: Duration) -> Duration {
         let since = self.leaderless_since_millis.load(Ordering::Relaxed);
         Duration::from_millis(if self.is_avoided(mono) { since } else { 0 })
     }
@@ -123,7 +125,7 @@ fn millis(mono: Duration) -> u64 {
     u64::try_from(mono.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Connects and greets.
+/// Connects to a server and performs the hello exchange.
 pub(super) async fn connect(
     dialer: &Inner,
     server: &ServerAddress,
@@ -135,13 +137,17 @@ pub(super) async fn connect(
         if let Some(key) = conn.peer_key()
             && dialer.servers.read().refused_keys.contains(&key)
         {
-            let fault = format!("at {} is a server that was removed for good", server.address);
-            conn.close(Code::PolicyDenied, "removed for good");
-            return Err(TunnelError::Identity { fault });
+            let reason = format!("the server at {} was permanently removed", server.address);
+            conn.close(Code::PolicyDenied, "permanently removed");
+            return Err(TunnelError::Identity { reason });
         }
         match greet(dialer, &conn).await {
             Ok((welcome, control)) => Ok((conn, welcome, control)),
-            Err(_) if conn.ended().is_some_and(|ended| ended.code == Some(Code::Revoked)) => {
+            Err(_)
+                if conn
+                    .close_reason()
+                    .is_some_and(|ended| ended.code == Some(Code::Revoked)) =>
+            {
                 Err(TunnelError::Revoked {
                     peer: conn.peer().to_owned(),
                 })
@@ -149,13 +155,13 @@ pub(super) async fn connect(
             Err(error) => Err(error),
         }
     };
-    let (conn, welcome, control) = timeout(&*dialer.parts.clock, dialer.settings.dial, greeted)
+    let (conn, welcome, control) = timeout(&*dialer.deps.clock, dialer.settings.dial_timeout, greeted)
         .await
         .map_err(|_elapsed| {
-            let fault = "no answer; check the address and that UDP is not blocked on the way".to_owned();
+            let reason = "no response; check the address and that UDP is not blocked".to_owned();
             TunnelError::Connect {
                 server: server.name.clone(),
-                fault,
+                reason,
             }
         })??;
     let link = Link {
@@ -165,11 +171,11 @@ pub(super) async fn connect(
         conn,
         suspect: AtomicBool::new(false),
         draining: AtomicBool::new(false),
-        stay_away_millis: AtomicU32::new(0),
+        reconnect_delay_millis: AtomicU32::new(0),
         avoid_until_millis: AtomicU64::new(0),
         doubt_until_millis: AtomicU64::new(0),
         leaderless_since_millis: AtomicU64::new(0),
-        since: dialer.parts.clock.wall(),
+        connected_at: dialer.deps.clock.wall(),
         version: welcome.version,
         probe: Notify::new(),
     };
@@ -191,26 +197,26 @@ async fn greet(dialer: &Inner, conn: &Conn) -> Result<(Welcome, ControlStream), 
     Ok((wire::read(Kind::Welcome, bytes)?, (writer, reader)))
 }
 
-/// Serves the connection until it ends, or its server is `gone` from those to be connected to.
+/// Serves the connection until it ends, or until `removed` is cancelled.
 pub(super) async fn serve(
     dialer: &Arc<Inner>,
     link: &Arc<Link>,
     (writer, reader): ControlStream,
-    gone: &CancellationToken,
+    removed: &CancellationToken,
 ) -> LinkEnd {
     let work = async {
         let outcome = tokio::select! {
-            outcome = listen(dialer, link, reader) => outcome,
+            outcome = read_control(dialer, link, reader) => outcome,
             outcome = accept(dialer, link) => outcome,
-            outcome = answer_probes(dialer, link, writer) => outcome,
-            () = watch(dialer, link) => Ok(()),
-            () = leave(dialer, link, gone) => Ok(()),
+            outcome = run_probes(dialer, link, writer) => outcome,
+            () = run_watchdog(dialer, link) => Ok(()),
+            () = drain_when_removed(dialer, link, removed) => Ok(()),
         };
         match outcome {
-            Ok(()) => link.conn.close(Code::None, "the session is over"),
+            Ok(()) => link.conn.close(Code::None, "session closed"),
             Err(error) => link.conn.close(error.code(), &error.to_string()),
         }
-        // The reason is what the connection says, not what a stream saw of it.
+        // Report the connection's close reason, not the error that a stream saw.
         std::future::pending::<()>().await;
     };
     let ended = tokio::select! {
@@ -218,7 +224,7 @@ pub(super) async fn serve(
         ended = link.conn.closed() => Some(ended),
         () = work => None,
     };
-    let dead = ended.as_ref().is_some_and(|ended| ended.silent) || link.is_suspect();
+    let dead = ended.as_ref().is_some_and(|ended| ended.unresponsive) || link.is_suspect();
     if dead && link.protocol == Protocol::Store {
         for control in dialer
             .links_of(Protocol::Control)
@@ -231,24 +237,24 @@ pub(super) async fn serve(
     LinkEnd {
         superseded: ended.as_ref().is_some_and(|ended| ended.code == Some(Code::Superseded)),
         revoked: ended.as_ref().is_some_and(|ended| ended.code == Some(Code::Revoked)),
-        text: if link.is_suspect() {
-            "no sign of life".into()
+        message: if link.is_suspect() {
+            "the peer stopped responding".into()
         } else {
-            ended.map_or(String::new(), |ended| ended.text)
+            ended.map_or(String::new(), |ended| ended.message)
         },
-        stay_away: Duration::from_millis(link.stay_away_millis.load(Ordering::Relaxed).into()),
+        reconnect_delay: Duration::from_millis(link.reconnect_delay_millis.load(Ordering::Relaxed).into()),
     }
 }
 
-/// Gives nothing new to a server that is none any more, and lets what is under way end.
-async fn leave(dialer: &Inner, link: &Link, gone: &CancellationToken) {
-    gone.cancelled().await;
+/// Waits until the server is removed, then stops sending it new calls and gives those in flight time to finish.
+async fn drain_when_removed(dialer: &Inner, link: &Link, removed: &CancellationToken) {
+    removed.cancelled().await;
     link.draining.store(true, Ordering::Relaxed);
-    dialer.bump();
-    dialer.parts.clock.sleep(dialer.settings.drain_grace).await;
+    dialer.notify_changed();
+    dialer.deps.clock.sleep(dialer.settings.drain_grace).await;
 }
 
-async fn watch(dialer: &Inner, link: &Link) {
+async fn run_watchdog(dialer: &Inner, link: &Link) {
     match link.protocol {
         Protocol::Store => watchdog::watch(dialer, link).await,
         Protocol::Control | Protocol::Enrol => std::future::pending().await,
@@ -256,7 +262,7 @@ async fn watch(dialer: &Inner, link: &Link) {
 }
 
 /// Reads the control stream.
-async fn listen(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
+async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
     loop {
         match reader.next().await? {
             Some(Item::Message(Kind::Intent, intent)) if link.protocol == Protocol::Control => {
@@ -267,16 +273,16 @@ async fn listen(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicRecv>) 
             }
             Some(Item::Message(Kind::Drain, bytes)) => {
                 let drain: Drain = wire::read(Kind::Drain, bytes)?;
-                let most = u32::try_from(dialer.settings.backoff.1.as_millis()).unwrap_or(u32::MAX);
-                link.stay_away_millis
-                    .store(drain.reconnect_after_millis.min(most), Ordering::Relaxed);
+                let max_delay = u32::try_from(dialer.settings.backoff.1.as_millis()).unwrap_or(u32::MAX);
+                link.reconnect_delay_millis
+                    .store(drain.reconnect_after_millis.min(max_delay), Ordering::Relaxed);
                 link.draining.store(true, Ordering::Relaxed);
                 tracing::info!(
                     server = link.server,
                     closes_in_millis = drain.close_in_millis,
-                    "the server drains"
+                    "the server is draining"
                 );
-                dialer.bump();
+                dialer.notify_changed();
             }
             Some(Item::Message(Kind::Ping, _)) => {}
             Some(_) => return Err(TunnelError::malformed("control stream", "an unexpected message")),
@@ -285,29 +291,29 @@ async fn listen(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicRecv>) 
     }
 }
 
-/// Checks the other end on demand: sends something that must be acknowledged.
-async fn answer_probes(dialer: &Inner, link: &Link, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
+/// Probes the server on demand: sends a ping, and closes the connection if nothing is received in time.
+async fn run_probes(dialer: &Inner, link: &Link, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
     loop {
         link.probe.notified().await;
         frame::put(Kind::Ping, &[], writer.buffer())?;
         writer.flush().await?;
         let before = link.conn.received();
-        dialer.parts.clock.sleep(dialer.settings.life_wait).await;
+        dialer.deps.clock.sleep(dialer.settings.liveness_timeout).await;
         if link.conn.received() == before {
             link.suspect.store(true, Ordering::Relaxed);
-            link.conn.close(Code::Silent, "no sign of life");
+            link.conn.close(Code::Unresponsive, "liveness check failed");
         }
     }
 }
 
-/// Takes in the requests that the server passes. How many at a time is the stream limit's business.
+/// Accepts the requests that the server forwards. The stream limit bounds their concurrency.
 async fn accept(dialer: &Arc<Inner>, link: &Arc<Link>) -> Result<(), TunnelError> {
     loop {
         let (streams, guard) = link.conn.accept(dialer.settings.streams_max).await?;
         let (dialer, link) = (Arc::clone(dialer), Arc::clone(link));
-        let supervisor = dialer.parts.supervisor.clone();
+        let supervisor = dialer.deps.supervisor.clone();
         supervisor.spawn(TaskKind::Session, "tunnel exchange", async move {
-            if let Err(error) = request(&dialer, &link, streams, guard).await {
+            if let Err(error) = serve_request(&dialer, &link, streams, guard).await {
                 tracing::debug!(server = link.server, %error, "an exchange with a server failed");
             }
             Ok(())
@@ -315,33 +321,36 @@ async fn accept(dialer: &Arc<Inner>, link: &Arc<Link>) -> Result<(), TunnelError
     }
 }
 
-async fn request(
+async fn serve_request(
     dialer: &Inner,
     link: &Link,
     streams: (QuicSend, QuicRecv),
     _guard: StreamGuard,
 ) -> Result<(), TunnelError> {
-    let clock = &*dialer.parts.clock;
+    let clock = &*dialer.deps.clock;
     let accepting = server::accept(streams, link.conn.peer());
-    let (head, exchange) = timeout(clock, dialer.settings.handshake, accepting)
+    let (head, exchange) = timeout(clock, dialer.settings.handshake_timeout, accepting)
         .await
         .map_err(TunnelError::deadline("the head of a request"))??;
     match head {
         Head::Request(head) if head.upgrade => {
-            let handler: futures::future::BoxFuture<'_, Upgraded> = dialer.events.upgrade(&link.server, head);
-            exchange.answer_upgrade(clock, handler).await
+            let handler: futures::future::BoxFuture<'_, UpgradeOutcome> = dialer.events.upgrade(&link.server, head);
+            exchange.serve_upgrade(clock, handler).await
         }
         Head::Request(head) => {
             exchange
-                .answer(|body| dialer.events.request(&link.server, head, body))
+                .serve(|body| dialer.events.request(&link.server, head, body))
                 .await
         }
-        Head::Store(_) => Err(TunnelError::malformed("stream", "a store call where a request must be")),
+        Head::Store(_) => Err(TunnelError::malformed(
+            "stream",
+            "expected a request, but got a store call",
+        )),
     }
 }
 
-/// Hands a report over and waits until it is taken.
-pub(super) async fn report(dialer: &Inner, link: &Link, report: &Bytes) -> Result<(), TunnelError> {
+/// Sends a report and waits for its acknowledgement.
+pub(super) async fn send_report(dialer: &Inner, link: &Link, report: &Bytes) -> Result<(), TunnelError> {
     let exchange = async {
         let (send, recv) = link.conn.open(0).await?;
         let mut writer = FrameWriter::new(send, link.conn.peer());
@@ -350,7 +359,7 @@ pub(super) async fn report(dialer: &Inner, link: &Link, report: &Bytes) -> Resul
         writer.finish().await?;
         reader.message(&[Kind::Ack]).await.map(|_ack| ())
     };
-    timeout(&*dialer.parts.clock, dialer.settings.life_wait, exchange)
+    timeout(&*dialer.deps.clock, dialer.settings.liveness_timeout, exchange)
         .await
         .map_err(TunnelError::deadline("a report's acknowledgement"))?
 }

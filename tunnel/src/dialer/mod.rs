@@ -1,7 +1,9 @@
-//! The agent's side: stays connected to all servers, serves what they ask, and reaches any of them.
+//! The agent's end of the tunnel: stays connected to all servers, serves their requests, and sends store calls and
+//! reports to any of them.
 //!
-//! To each server there are two connections: one for users' requests, which lives through short faults, and one for store calls,
-//! on which a dead server is noticed fast. Store calls use the preferred server, or else the nearest that shows signs of life.
+//! There are two connections to each server. The control connection carries users' requests and survives short outages.
+//! The store connection carries store calls and detects a dead server quickly. Store calls use a preferred server, or
+//! else the nearest one that is responsive.
 
 mod link;
 mod store;
@@ -12,7 +14,7 @@ pub use watchdog::suspect_after;
 
 use crate::api::{AgentEvents, Body, Uplink};
 use crate::error::TunnelError;
-use crate::hub::Parts;
+use crate::hub::TunnelDeps;
 use crate::identity::{Credentials, Identity, Protocol};
 use crate::quic::Connector;
 use crate::settings::Settings;
@@ -20,7 +22,7 @@ use crate::wire::StoreHead;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::members::SERVERS_MAX;
+use hanse_api::members::MAX_SERVERS;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
@@ -35,76 +37,78 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// An agent that was pushed out by another with the same certificate does not come back sooner, so that the two do not take turns
-/// many times a second.
-const SUPERSEDED_WAIT: Duration = Duration::from_secs(5);
+/// Minimum delay before reconnecting after another agent with the same certificate took over. It keeps the two from
+/// displacing each other many times a second.
+const SUPERSEDED_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A server to connect to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServerAddress {
-    /// Its name, which its certificate must carry.
+    /// Name of the server, which its certificate must contain.
     pub name: String,
     /// Host and UDP port.
     pub address: String,
 }
 
-/// Whom to stay connected to.
+/// The servers to stay connected to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Servers {
     /// All servers.
     pub all: Vec<ServerAddress>,
-    /// Names of those that get store calls and reports while they live.
+    /// Names of the servers that get store calls and reports while they are healthy.
     pub preferred: BTreeSet<String>,
-    /// Keys of servers that were removed ([`hanse_runtime::pki::cert_key_sha256`]): whoever shows one is no server.
+    /// Key hashes of removed servers ([`hanse_runtime::pki::cert_key_sha256`]). A peer that presents one of these keys
+    /// is rejected.
     pub refused_keys: BTreeSet<String>,
 }
 
 impl Servers {
     fn check(&self) -> Result<(), TunnelError> {
         let count = self.all.len();
-        if (1..=SERVERS_MAX).contains(&count) {
+        if (1..=MAX_SERVERS).contains(&count) {
             return Ok(());
         }
         Err(TunnelError::Credentials {
             what: "reading the list of servers",
-            fault: format!("between 1 and {SERVERS_MAX} servers must be given, not {count}"),
+            reason: format!("between 1 and {MAX_SERVERS} servers must be given, not {count}"),
         })
     }
 }
 
-/// What a dialer needs to start.
+/// Configuration of a [`Dialer`].
 #[derive(Debug)]
 pub struct DialerConfig {
-    /// Whom to stay connected to at first; [`Dialer::follow`] changes it.
+    /// Initial set of servers. [`Dialer::set_servers`] changes it.
     pub servers: Servers,
-    /// The agent's key and certificate, with an agent's identity.
+    /// The agent's key and certificate, which must have an agent identity.
     pub credentials: Credentials,
-    /// Version of the program, told to servers.
+    /// Version of the binary, reported to servers.
     pub version: String,
-    /// Whether to keep connections for store calls. Agents that host no control plane by `process` do without.
+    /// Enables connections for store calls. Agents that host no control plane with the `process` driver do not need
+    /// them.
     pub store: bool,
-    /// The address to dial from; any when not given.
+    /// Source address for connections, or `None` for any.
     pub local: Option<IpAddr>,
-    /// Numbers of the transport.
+    /// Transport settings.
     pub settings: Settings,
 }
 
-/// A live connection, for status.
+/// Status of a live connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionInfo {
     /// Name of the server.
     pub server: String,
-    /// What it carries.
+    /// Protocol of the connection.
     pub protocol: Protocol,
-    /// Since when.
-    pub since: Timestamp,
-    /// Smoothed round trip.
+    /// Time at which the connection was established.
+    pub connected_at: Timestamp,
+    /// Smoothed round-trip time.
     pub rtt: Duration,
-    /// Whether the server shuts down.
+    /// True if the server is shutting down.
     pub draining: bool,
-    /// Whether it has been silent for suspiciously long.
+    /// True if the connection has been silent for long enough to be suspect.
     pub suspect: bool,
-    /// Version of the server's program.
+    /// Version of the server's binary.
     pub version: String,
 }
 
@@ -114,22 +118,22 @@ struct Inner {
     boot_id: String,
     version: String,
     servers: RwLock<Servers>,
-    // A connection's tasks end with its token.
+    // Cancelling a server's token ends its connection tasks.
     connected_to: Mutex<BTreeMap<ServerAddress, CancellationToken>>,
     store: bool,
     local: Option<IpAddr>,
     settings: Settings,
-    parts: Parts,
+    deps: TunnelDeps,
     connector: RwLock<Arc<Connector>>,
     events: Arc<dyn AgentEvents>,
     links: RwLock<Vec<Arc<Link>>>,
-    // Bumped when a link comes, goes, becomes suspect or drains.
+    // Incremented when a link is added or removed, changes its suspect state, or starts draining.
     changed: watch::Sender<u64>,
     revoked: watch::Sender<bool>,
     reports: watch::Sender<Option<Bytes>>,
     next_link: AtomicU64,
-    // When the servers were last asked who serves, on the clock's `mono`. Held while they are.
-    asked_around: futures::lock::Mutex<Duration>,
+    // Monotonic time at which the last round of leader probes ended. The lock is held during a round.
+    last_probe_round: futures::lock::Mutex<Duration>,
 }
 
 /// The agent's end of all tunnels. Cheap to clone.
@@ -147,21 +151,26 @@ impl fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// Starts to connect, and goes on until [`Phase::Agents`] of the process's shutdown.
-    pub fn start(config: DialerConfig, parts: Parts, events: Arc<dyn AgentEvents>) -> Result<Self, TunnelError> {
+    /// Starts connecting, and keeps the connections up until [`Phase::Agents`] of the process's shutdown.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the credentials are not a valid agent's, the number of servers is out of range, or no UDP
+    /// socket can be bound.
+    pub fn start(config: DialerConfig, deps: TunnelDeps, events: Arc<dyn AgentEvents>) -> Result<Self, TunnelError> {
         let cluster = own_cluster(&config.credentials)?;
         config.servers.check()?;
         let connector = Connector::new(&config.credentials, &config.settings, config.local)?;
         let inner = Arc::new(Inner {
             cluster,
-            boot_id: parts.rng.uuid(),
+            boot_id: deps.rng.uuid(),
             version: config.version,
             servers: RwLock::default(),
             connected_to: Mutex::default(),
             store: config.store,
             local: config.local,
             settings: config.settings,
-            parts,
+            deps,
             connector: RwLock::new(Arc::new(connector)),
             events,
             links: RwLock::default(),
@@ -169,27 +178,35 @@ impl Dialer {
             revoked: watch::Sender::new(false),
             reports: watch::Sender::new(None),
             next_link: AtomicU64::new(1),
-            asked_around: futures::lock::Mutex::default(),
+            last_probe_round: futures::lock::Mutex::default(),
         });
         inner.spawn_tasks();
-        inner.follow(config.servers);
+        inner.set_servers(config.servers);
         Ok(Self { inner })
     }
 
-    /// Stays connected to these servers from now on. Calls that are under way at others may end.
-    pub fn follow(&self, servers: Servers) -> Result<(), TunnelError> {
+    /// Replaces the set of servers. Calls in flight to removed servers may fail.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the number of servers is out of range.
+    pub fn set_servers(&self, servers: Servers) -> Result<(), TunnelError> {
         servers.check()?;
-        self.inner.follow(servers);
+        self.inner.set_servers(servers);
         Ok(())
     }
 
-    /// Shows another certificate from now on; connections that are there stay. It must be of the same cluster.
+    /// Uses new credentials for future connections. Existing connections are unaffected.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the credentials are invalid or belong to another cluster, or if no UDP socket can be bound.
     pub fn renew(&self, credentials: &Credentials) -> Result<(), TunnelError> {
         let cluster = own_cluster(credentials)?;
         if cluster != self.inner.cluster {
             return Err(TunnelError::Identity {
-                fault: format!(
-                    "the new certificate is of cluster {cluster}, not {}",
+                reason: format!(
+                    "the new certificate is for cluster {cluster}, not {}",
                     self.inner.cluster
                 ),
             });
@@ -199,32 +216,33 @@ impl Dialer {
         Ok(())
     }
 
-    /// Whether a server refused the agent as revoked since one last took it.
+    /// Returns a receiver that is true if a server has rejected the agent as revoked since its last successful
+    /// connection.
     pub fn revoked(&self) -> watch::Receiver<bool> {
         self.inner.revoked.subscribe()
     }
 
-    /// The live connections.
+    /// Returns the live connections.
     pub fn connections(&self) -> Vec<ConnectionInfo> {
         self.inner.links.read().iter().map(|link| link.info()).collect()
     }
 
-    /// Changes whenever a connection comes, goes, or changes its health.
+    /// Returns a receiver that is notified whenever a connection opens, closes, or changes its health.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.inner.changed.subscribe()
     }
 }
 
-/// The cluster that the credentials speak for, if they are an agent's and whole.
+/// Returns the cluster of an agent's credentials, after checking that the key matches the certificate.
 fn own_cluster(credentials: &Credentials) -> Result<String, TunnelError> {
     let Identity::Agent(cluster) = credentials.identity()? else {
         return Err(TunnelError::Identity {
-            fault: "the tunnel's own certificate is not an agent's".into(),
+            reason: "the tunnel's own certificate is not an agent's".into(),
         });
     };
-    if !credentials.key_fits() {
+    if !credentials.key_matches() {
         return Err(TunnelError::Identity {
-            fault: "the tunnel's own certificate is for another key".into(),
+            reason: "the tunnel's own certificate is for another key".into(),
         });
     }
     Ok(cluster)
@@ -241,26 +259,26 @@ impl Uplink for Dialer {
     }
 }
 
-/// Takes the link out of the list when its connection is over, however that came.
-struct Listed<'a> {
+/// Removes a link from the list when dropped, however its connection ended.
+struct LinkGuard<'a> {
     inner: &'a Inner,
     id: u64,
 }
 
-impl Drop for Listed<'_> {
+impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         self.inner.links.write().retain(|link| link.id != self.id);
-        self.inner.bump();
+        self.inner.notify_changed();
     }
 }
 
 impl Inner {
-    fn bump(&self) {
+    fn notify_changed(&self) {
         self.changed.send_modify(|n| *n += 1);
     }
 
     fn stopping(&self) -> CancellationToken {
-        self.parts.supervisor.shutdown_token().phase(Phase::Agents)
+        self.deps.supervisor.shutdown_token().phase(Phase::Agents)
     }
 
     fn links_of(&self, protocol: Protocol) -> Vec<Arc<Link>> {
@@ -276,99 +294,108 @@ impl Inner {
         Arc::clone(&self.connector.read())
     }
 
-    /// Connects to those that are new, and leaves those that are not among `servers` any more.
-    fn follow(self: &Arc<Self>, servers: Servers) {
+    /// Connects to new servers, and disconnects from those that are no longer in `servers`.
+    fn set_servers(self: &Arc<Self>, servers: Servers) {
         let mut connected_to = self.connected_to.lock();
         let all: BTreeSet<ServerAddress> = servers.all.iter().cloned().collect();
         *self.servers.write() = servers;
-        connected_to.retain(|server, gone| {
+        connected_to.retain(|server, removed| {
             let stays = all.contains(server);
             if !stays {
-                tracing::info!(server = server.name, address = server.address, "no server any more");
-                gone.cancel();
+                tracing::info!(
+                    server = server.name,
+                    address = server.address,
+                    "disconnecting from a removed server"
+                );
+                removed.cancel();
             }
             stays
         });
         for server in all {
             connected_to.entry(server).or_insert_with_key(|server| {
-                let gone = CancellationToken::new();
-                self.connect_to(server, &gone);
-                gone
+                let removed = CancellationToken::new();
+                self.connect_to(server, &removed);
+                removed
             });
         }
         drop(connected_to);
-        self.bump();
+        self.notify_changed();
     }
 
-    fn connect_to(self: &Arc<Self>, server: &ServerAddress, gone: &CancellationToken) {
+    fn connect_to(self: &Arc<Self>, server: &ServerAddress, removed: &CancellationToken) {
         let protocols = [Some(Protocol::Control), self.store.then_some(Protocol::Store)];
         for protocol in protocols.into_iter().flatten() {
-            let (dialer, server, gone) = (Arc::clone(self), server.clone(), gone.clone());
+            let (dialer, server, removed) = (Arc::clone(self), server.clone(), removed.clone());
             let name = format!("tunnel {} {}", protocol.name(), server.name);
-            self.parts.supervisor.spawn(TaskKind::Session, name, async move {
-                dialer.keep(&server, protocol, &gone).await;
+            self.deps.supervisor.spawn(TaskKind::Session, name, async move {
+                dialer.maintain_connection(&server, protocol, &removed).await;
                 Ok(())
             });
         }
     }
 
     fn spawn_tasks(self: &Arc<Self>) {
-        let supervisor = &self.parts.supervisor;
+        let supervisor = &self.deps.supervisor;
         let reporting = Arc::clone(self);
         supervisor.spawn(TaskKind::Session, "tunnel reports", async move {
             reporting.deliver_reports().await;
             Ok(())
         });
-        let leaving = Arc::clone(self);
+        let closing = Arc::clone(self);
         supervisor.spawn(TaskKind::Session, "tunnel farewell", async move {
-            leaving.stopping().cancelled().await;
-            leaving.connector().close(&*leaving.parts.clock).await;
+            closing.stopping().cancelled().await;
+            closing.connector().close(&*closing.deps.clock).await;
             Ok(())
         });
     }
 
-    /// Keeps one connection, dialing again with growing waits, until the server is `gone`.
-    async fn keep(self: Arc<Self>, server: &ServerAddress, protocol: Protocol, gone: &CancellationToken) {
+    /// Maintains one connection, reconnecting with backoff, until `removed` is cancelled.
+    async fn maintain_connection(
+        self: Arc<Self>,
+        server: &ServerAddress,
+        protocol: Protocol,
+        removed: &CancellationToken,
+    ) {
         let (min, max) = self.settings.backoff;
         let mut backoff = Backoff::new(min, max);
         let stopping = self.stopping();
         loop {
-            let began = self.parts.clock.mono();
+            let began = self.deps.clock.mono();
             let end = tokio::select! {
                 () = stopping.cancelled() => return,
-                end = self.connect_and_serve(server, protocol, gone) => end,
+                end = self.connect_and_serve(server, protocol, removed) => end,
             };
-            if gone.is_cancelled() {
+            if removed.is_cancelled() {
                 return;
             }
-            let refused = match &end {
+            let is_revoked = match &end {
                 Ok(end) => end.revoked,
                 Err(error) => matches!(error, TunnelError::Revoked { .. }),
             };
-            if refused {
-                self.revoked.send_if_modified(|known| !std::mem::replace(known, true));
+            if is_revoked {
+                self.revoked.send_if_modified(|flag| !std::mem::replace(flag, true));
             }
-            if self.parts.clock.mono().saturating_sub(began) >= self.settings.stable_after {
+            if self.deps.clock.mono().saturating_sub(began) >= self.settings.stable_after {
                 backoff.reset();
             }
-            let first = backoff.tries() == 0;
-            let mut wait = backoff.next(&*self.parts.rng);
+            let first = backoff.attempts() == 0;
+            let mut wait = backoff.next(&*self.deps.rng);
             match &end {
                 Ok(end) => {
                     tracing::info!(
                         server = server.name,
                         protocol = protocol.name(),
-                        why = end.text,
+                        why = end.message,
                         "disconnected"
                     );
-                    // Not all agents of a server that restarts come back at the same moment.
-                    wait += end.stay_away.mul_f64(0.5 + self.parts.rng.unit());
+                    // Add jitter, so that the agents of a restarting server do not all reconnect at once.
+                    wait += end.reconnect_delay.mul_f64(0.5 + self.deps.rng.unit());
                     if end.superseded {
-                        wait = wait.max(SUPERSEDED_WAIT);
+                        wait = wait.max(SUPERSEDED_BACKOFF);
                     }
                 }
                 Err(error) if first => {
-                    tracing::warn!(server = server.name, protocol = protocol.name(), %error, "cannot connect; trying on");
+                    tracing::warn!(server = server.name, protocol = protocol.name(), %error, "cannot connect; retrying");
                 }
                 Err(error) => {
                     tracing::debug!(server = server.name, protocol = protocol.name(), %error, "cannot connect");
@@ -376,8 +403,8 @@ impl Inner {
             }
             tokio::select! {
                 () = stopping.cancelled() => return,
-                () = gone.cancelled() => return,
-                () = self.parts.clock.sleep(wait) => {}
+                () = removed.cancelled() => return,
+                () = self.deps.clock.sleep(wait) => {}
             }
         }
     }
@@ -386,24 +413,24 @@ impl Inner {
         self: &Arc<Self>,
         server: &ServerAddress,
         protocol: Protocol,
-        gone: &CancellationToken,
+        removed: &CancellationToken,
     ) -> Result<LinkEnd, TunnelError> {
         let (link, control) = tokio::select! {
             linked = link::connect(self, server, protocol) => linked?,
-            () = gone.cancelled() => return Err(TunnelError::NotConnected { peer: server.name.clone() }),
+            () = removed.cancelled() => return Err(TunnelError::NotConnected { peer: server.name.clone() }),
         };
-        self.revoked.send_if_modified(|known| std::mem::replace(known, false));
+        self.revoked.send_if_modified(|flag| std::mem::replace(flag, false));
         self.links.write().push(Arc::clone(&link));
-        let _listed = Listed {
+        let _guard = LinkGuard {
             inner: self,
             id: link.id,
         };
-        self.bump();
+        self.notify_changed();
         tracing::info!(server = server.name, protocol = protocol.name(), "connected");
-        Ok(link::serve(self, &link, control, gone).await)
+        Ok(link::serve(self, &link, control, removed).await)
     }
 
-    /// Hands the latest report to a server, the preferred one if it takes it, and tries on until one has it.
+    /// Delivers the latest report, to a preferred server if possible, and retries until a server has acknowledged it.
     async fn deliver_reports(&self) {
         let mut reports = self.reports.subscribe();
         let mut changed = self.changed.subscribe();
@@ -416,21 +443,21 @@ impl Inner {
                 Some(report) => self.deliver(&report).await,
                 None => true,
             };
-            let again = async {
+            let retry = async {
                 if delivered {
                     std::future::pending::<()>().await;
                 }
-                let wait = backoff.next(&*self.parts.rng);
+                let wait = backoff.next(&*self.deps.rng);
                 tokio::select! {
-                    () = self.parts.clock.sleep(wait) => {}
-                    // Fails only when the dialer is gone, and then this loop is too.
+                    () = self.deps.clock.sleep(wait) => {}
+                    // This fails only if the dialer has been dropped, which cannot happen while this loop runs.
                     _changed = changed.changed() => {}
                 }
             };
             tokio::select! {
                 () = stopping.cancelled() => return,
                 new = reports.changed() => if new.is_err() { return },
-                () = again => {}
+                () = retry => {}
             }
             if delivered {
                 backoff.reset();
@@ -442,10 +469,10 @@ impl Inner {
         let mut links = self.links_of(Protocol::Control);
         links.sort_by_key(|link| (link.is_draining(), !self.prefers(link), link.conn.rtt()));
         for link in links {
-            match link::report(self, &link, report).await {
+            match link::send_report(self, &link, report).await {
                 Ok(()) => return true,
                 Err(error) => {
-                    tracing::debug!(server = link.server, %error, "a report was not taken; trying the next server")
+                    tracing::debug!(server = link.server, %error, "failed to deliver a report; trying the next server")
                 }
             }
         }

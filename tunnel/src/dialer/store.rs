@@ -1,14 +1,16 @@
-//! Store calls: which connection takes one, and what is safe to repeat.
+//! Routing, retries and hedging of store calls.
 //!
-//! A call whose connection dies is asked again on another when it changes nothing (a read), or when the server certainly has not
-//! seen it. Anything else fails with an error that says that the outcome is unknown. Reads do not wait for a connection to be
-//! declared dead: as soon as it is suspect they are asked elsewhere too, and the first answer counts.
+//! A call whose connection fails is retried on another one if it is a read, or if the server certainly has not received
+//! it. Any other call fails with an error that marks its outcome as unknown. Reads do not wait for a connection to be
+//! declared dead: as soon as it is suspect they are also sent to another server, and the first response wins.
 //!
-//! A server may be there and cut off from the others, so that it knows no leader. Each call is therefore first asked so that such a
-//! server turns it away at once, and comes after the others for a while. Only when nobody knows a leader is one asked to wait.
+//! A server may be reachable but partitioned from the others, so that it knows of no leader. Calls are therefore first
+//! sent with `needs_leader`, which makes such a server reject them at once. It is then avoided for a while. A call
+//! waits for a leader only if no server knows of one.
 //!
-//! More often it knows none because the leader has just died, and the connection to that one still looks sound. So once a server
-//! cannot serve, the others are in doubt: they get a harmless question first, and the call goes to one that has answered it.
+//! More often, a server knows of no leader because the leader has just died, and the connection to the dead leader
+//! still looks healthy. So once one server cannot serve, the others are in doubt: they are probed with a read-only call
+//! first, and the real call goes to one that has responded.
 
 use super::Inner;
 use super::link::Link;
@@ -28,34 +30,35 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Largest message of a call that is kept for asking again; etcd takes 1.5 MiB.
+/// Maximum size of a unary call's message, which is buffered for retries. etcd accepts 1.5 MiB.
 const UNARY_MAX: usize = 8 << 20;
-/// How many connections one call tries at most.
+/// Maximum number of connections that one call tries.
 const ATTEMPTS_MAX: usize = 3;
-/// How long a call waits for a free stream before it tries another connection.
+/// Time that a call waits for a free stream before it tries another connection.
 const STREAM_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a server whose store could not serve comes after the others.
-const AVOID: Duration = Duration::from_secs(5);
-/// The harmless question, and its empty gRPC message.
-const QUESTION: (&str, &[u8]) = ("/etcdserverpb.Maintenance/Status", &[0; 5]);
-/// Pause before a server that cannot serve is asked it again; short beside an election between regions.
-const ASK_AGAIN: Duration = Duration::from_millis(40);
+/// Time for which a server is deprioritized after its store could not serve.
+const AVOID_DURATION: Duration = Duration::from_secs(5);
+/// Method and empty gRPC message of the read-only probe.
+const PROBE: (&str, &[u8]) = ("/etcdserverpb.Maintenance/Status", &[0; 5]);
+/// Delay before probing a server again that cannot serve. It is short compared with a cross-region election.
+const PROBE_RETRY_DELAY: Duration = Duration::from_millis(40);
 
 type Outcome = Result<http::Response<Body>, TunnelError>;
 
-/// What may be done with a call whose connection fails.
+/// Retry class of a store call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallClass {
-    /// One message each way, changes nothing: may be asked again, and of two servers at once.
+    /// Unary and read-only. It may be retried, and sent to two servers at once.
     Read,
-    /// One message each way, may change something: asked again only when certainly not delivered.
+    /// Unary and possibly mutating. It is retried only if it was certainly not delivered.
     Write,
-    /// Many messages: ends with its connection.
+    /// Streaming. It fails with its connection.
     Stream,
 }
 
-/// The class of a gRPC method of etcd's API. Unknown methods count as streams: nothing is assumed of them.
+/// Returns the class of a gRPC method of etcd's API. Unknown methods are treated as streams, which is the safest
+/// assumption.
 pub fn classify_call(path: &str) -> CallClass {
     match path {
         "/etcdserverpb.KV/Range"
@@ -75,21 +78,24 @@ pub fn classify_call(path: &str) -> CallClass {
     }
 }
 
-/// What the choice of a connection depends on.
+/// The properties of a connection that determine its rank.
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
     preferred: bool,
     suspect: bool,
     doubted: bool,
     avoided: bool,
-    /// Since when its server has known no leader, if it is avoided for that.
-    leaderless: Duration,
+    /// Time since which the server has known of no leader, or zero unless it is avoided for that reason.
+    leaderless_since: Duration,
     draining: bool,
     rtt: Duration,
 }
 
-/// The best of `candidates`: alive before doubted and suspect, serving before not serving, preferred before others, near before far; never
-/// one that drains. Of those that know no leader, the one that had one last: the others may be cut off.
+/// Returns the index of the best candidate, never one that is draining.
+///
+/// Candidates are ranked by these criteria, in order: not suspect, not in doubt, not avoided, preferred, lowest
+/// round-trip time. Among servers without a leader, the one that had a leader most recently wins, because the others
+/// may be partitioned.
 fn choose(candidates: &[Candidate]) -> Option<usize> {
     let usable = candidates
         .iter()
@@ -97,51 +103,52 @@ fn choose(candidates: &[Candidate]) -> Option<usize> {
         .filter(|(_, candidate)| !candidate.draining);
     usable
         .min_by_key(|(_, c)| {
-            let health = (c.suspect, c.doubted, c.avoided, Reverse(c.leaderless));
+            let health = (c.suspect, c.doubted, c.avoided, Reverse(c.leaderless_since));
             (health, !c.preferred, c.rtt)
         })
         .map(|(index, _)| index)
 }
 
-/// Whether the whole answer is gRPC's UNAVAILABLE: the server is there, but its store has no leader or is behind.
-fn says_unavailable<B>(response: &http::Response<B>) -> bool {
+/// Returns true for a trailers-only gRPC UNAVAILABLE response: the server is reachable, but its store has no leader or
+/// is behind.
+fn is_unavailable<B>(response: &http::Response<B>) -> bool {
     response
         .headers()
         .get("grpc-status")
         .is_some_and(|status| status == "14")
 }
 
-/// Whether the server is there and its store is not.
+/// Returns true if the server is reachable but its store cannot serve.
 fn cannot_serve(outcome: &Outcome) -> bool {
     outcome
         .as_ref()
-        .map_or_else(|error| matches!(error, TunnelError::NoLeader { .. }), says_unavailable)
+        .map_or_else(|error| matches!(error, TunnelError::NoLeader { .. }), is_unavailable)
 }
 
-/// Completes at the next change after which no connection that was asked shows signs of life.
-async fn all_suspect(asked: &[Arc<Link>], changed: &mut watch::Receiver<u64>) {
+/// Waits for a link change after which all of `links` are suspect or closed.
+async fn all_suspect(links: &[Arc<Link>], changed: &mut watch::Receiver<u64>) {
     loop {
         if changed.changed().await.is_err() {
-            // The dialer is gone, and so are its connections: their calls are about to fail.
+            // The dialer has been dropped with its connections, so their calls are about to fail.
             std::future::pending::<()>().await;
         }
-        if asked.iter().all(|link| link.is_suspect() || link.conn.is_closed()) {
+        if links.iter().all(|link| link.is_suspect() || link.conn.is_closed()) {
             return;
         }
     }
 }
 
-fn framed(head: &StoreHead) -> Result<BytesMut, TunnelError> {
+fn encode_head(head: &StoreHead) -> Result<BytesMut, TunnelError> {
     let mut frame = BytesMut::new();
     head.put(&mut frame).map(|()| frame)
 }
 
 impl Inner {
-    /// The best store connection that is not among `tried`.
+    /// Returns the best store connection that is not in `tried`.
     fn pick(&self, tried: &BTreeSet<u64>) -> Option<Arc<Link>> {
         let mut links = self.links_of(Protocol::Store);
         links.retain(|link| !tried.contains(&link.id) && !link.conn.is_closed());
-        let now = self.parts.clock.mono();
+        let now = self.deps.clock.mono();
         let candidates: Vec<Candidate> = links
             .iter()
             .map(|link| Candidate {
@@ -149,7 +156,7 @@ impl Inner {
                 suspect: link.is_suspect(),
                 doubted: link.is_doubted(now),
                 avoided: link.is_avoided(now),
-                leaderless: link.leaderless(now),
+                leaderless_since: link.leaderless_since(now),
                 draining: link.is_draining(),
                 rtt: link.conn.rtt(),
             })
@@ -157,7 +164,7 @@ impl Inner {
         choose(&candidates).map(|index| links.swap_remove(index))
     }
 
-    /// The same; waits for one to come up.
+    /// Like [`Self::pick`], but waits for a connection to become available.
     async fn pick_or_wait(&self, tried: &BTreeSet<u64>) -> Result<Arc<Link>, TunnelError> {
         let mut changed = self.changed.subscribe();
         let waiting = async {
@@ -170,7 +177,7 @@ impl Inner {
                 }
             }
         };
-        let found = timeout(&*self.parts.clock, self.settings.connect_wait, waiting).await;
+        let found = timeout(&*self.deps.clock, self.settings.connect_timeout, waiting).await;
         found.ok().flatten().ok_or_else(|| TunnelError::NotConnected {
             peer: "any server".into(),
         })
@@ -180,7 +187,7 @@ impl Inner {
         let class = classify_call(&head.path);
         if class == CallClass::Stream {
             self.find_leader(&head).await?;
-            return self.stream(framed(&head)?, body).await;
+            return self.stream(encode_head(&head)?, body).await;
         }
         let message =
             Limited::new(body, UNARY_MAX)
@@ -196,9 +203,9 @@ impl Inner {
         let message = message.to_bytes();
         let mut refusals = 0;
         loop {
-            // In an election, or with no quorum anywhere, the store itself says how long a leader is waited for.
+            // During an election, or without any quorum, the store decides how long to wait for a leader.
             head.needs_leader = self.find_leader(&head).await? && refusals < ATTEMPTS_MAX;
-            let frame = framed(&head)?;
+            let frame = encode_head(&head)?;
             let outcome = match class {
                 CallClass::Read => self.read(frame, message.clone()).await,
                 CallClass::Write | CallClass::Stream => self.write(frame, message.clone()).await,
@@ -210,68 +217,70 @@ impl Inner {
         }
     }
 
-    /// Whether the best server is thought to know a leader. Asks around first, in the name of `call`'s tenant, when none is known to serve.
+    /// Returns true if the best server is believed to know of a leader. If no server is known to be serving, probes
+    /// them first, on behalf of `call`'s tenant.
     async fn find_leader(&self, call: &StoreHead) -> Result<bool, TunnelError> {
-        let (clock, best) = (&*self.parts.clock, || self.pick(&BTreeSet::new()));
+        let (clock, best) = (&*self.deps.clock, || self.pick(&BTreeSet::new()));
         let now = clock.mono();
         if best().is_none_or(|link| !link.is_avoided(now) && !link.is_doubted(now)) {
             return Ok(true);
         }
-        let question = framed(&StoreHead {
-            path: QUESTION.0.to_owned(),
+        let probe_head = encode_head(&StoreHead {
+            path: PROBE.0.to_owned(),
             needs_leader: true,
             ..call.clone()
         })?;
-        // One call asks for all that wait: servers in an election have better to do than to answer each.
+        // One round of probes serves all waiting calls, to limit the load on servers during an election.
         let round = async {
-            let mut ended = self.asked_around.lock().await;
-            if *ended <= now {
-                self.ask_around(question).await;
-                *ended = clock.mono();
+            let mut last_round = self.last_probe_round.lock().await;
+            if *last_round <= now {
+                self.probe_all(probe_head).await;
+                *last_round = clock.mono();
             }
         };
-        // Boxed: it is rare, and its state would be part of that of every call. Who has not answered in time stays in doubt.
+        // Boxed, because this path is rare and its state would otherwise enlarge every call's future. Servers that do
+        // not respond in time remain in doubt.
         timeout(clock, self.settings.hedge_after, Box::pin(round)).await.ok();
-        Ok(best().is_none_or(|link| link.leaderless(clock.mono()).is_zero()))
+        Ok(best().is_none_or(|link| link.leaderless_since(clock.mono()).is_zero()))
     }
 
-    /// Asks all servers at once until one serves, or each has answered or is suspect.
-    async fn ask_around(&self, question: BytesMut) {
-        let mut silent = self.links_of(Protocol::Store);
-        silent.retain(|link| !link.is_draining() && !link.is_suspect());
-        let mut asked = FuturesUnordered::new();
-        for link in &silent {
-            asked.push(self.ask(Arc::clone(link), question.clone(), None));
+    /// Probes all servers concurrently, until one is serving or each has responded or become suspect.
+    async fn probe_all(&self, probe_head: BytesMut) {
+        let mut pending = self.links_of(Protocol::Store);
+        pending.retain(|link| !link.is_draining() && !link.is_suspect());
+        let mut probes = FuturesUnordered::new();
+        for link in &pending {
+            probes.push(self.probe(Arc::clone(link), probe_head.clone(), None));
         }
-        while let Some((link, serves)) = asked.next().await {
-            silent.retain(|other| other.id != link.id && !other.is_suspect());
-            if serves || silent.is_empty() {
+        while let Some((link, serves)) = probes.next().await {
+            pending.retain(|other| other.id != link.id && !other.is_suspect());
+            if serves || pending.is_empty() {
                 return;
             }
-            asked.push(self.ask(link, question.clone(), Some(ASK_AGAIN)));
+            probes.push(self.probe(link, probe_head.clone(), Some(PROBE_RETRY_DELAY)));
         }
     }
 
-    /// Whether the server of `link` serves, after `pause`.
-    async fn ask(&self, link: Arc<Link>, question: BytesMut, pause: Option<Duration>) -> (Arc<Link>, bool) {
+    /// Probes the server of `link` after `pause`, and returns the link and whether the server is serving.
+    async fn probe(&self, link: Arc<Link>, probe_head: BytesMut, pause: Option<Duration>) -> (Arc<Link>, bool) {
         if let Some(pause) = pause {
-            self.parts.clock.sleep(pause).await;
+            self.deps.clock.sleep(pause).await;
         }
-        let outcome = self.exchange(&link, question, Bytes::from_static(QUESTION.1)).await;
-        self.judge_server(&link, &outcome);
-        let serves = outcome.is_ok() && !link.is_avoided(self.parts.clock.mono());
+        let outcome = self.exchange(&link, probe_head, Bytes::from_static(PROBE.1)).await;
+        self.record_server_outcome(&link, &outcome);
+        let serves = outcome.is_ok() && !link.is_avoided(self.deps.clock.mono());
         (link, serves)
     }
 
-    /// Once, on the best connection that has a free stream.
+    /// Sends a streaming call once, on the best connection that has a free stream.
     async fn stream(&self, frame: BytesMut, body: Body) -> Outcome {
         let mut tried = BTreeSet::new();
         loop {
             let link = self.pick_or_wait(&tried).await?;
             match self.open(&link).await {
                 Ok(streams) => {
-                    let call = client::call(streams, link.conn.peer(), frame, body, &self.parts.supervisor);
-                    return self.judge_all(&link, call.await);
+                    let call = client::call(streams, link.conn.peer(), frame, body, &self.deps.supervisor);
+                    return self.record_outcome(&link, call.await);
                 }
                 Err(error) if tried.len() + 1 >= ATTEMPTS_MAX => return Err(error),
                 Err(_try_next) => tried.insert(link.id),
@@ -279,7 +288,8 @@ impl Inner {
         }
     }
 
-    /// One after the other, for as long as each certainly has not been delivered. A server that knows no leader ends that.
+    /// Sends a write to one server after another, as long as each attempt was certainly not delivered. A `NoLeader`
+    /// error is returned at once.
     async fn write(&self, frame: BytesMut, message: Bytes) -> Outcome {
         let mut tried = BTreeSet::new();
         loop {
@@ -288,41 +298,42 @@ impl Inner {
             match self.attempt(&link, frame.clone(), message.clone()).await {
                 Err(error @ TunnelError::NoLeader { .. }) => return Err(error),
                 Err(error) if error.certainly_not_delivered() && error.retryable() && tried.len() < ATTEMPTS_MAX => {
-                    tracing::debug!(server = link.server, %error, "a store call goes to the next server");
+                    tracing::debug!(server = link.server, %error, "retrying a store call on the next server");
                 }
                 outcome => return outcome,
             }
         }
     }
 
-    /// The first good answer of up to [`ATTEMPTS_MAX`] connections; a further one is asked when the asked ones fail, are suspect,
-    /// let one wait, or say that their store cannot serve now.
+    /// Sends a read and returns the first successful response from up to [`ATTEMPTS_MAX`] connections. Another
+    /// connection is tried when the current ones fail, become suspect, are slow, or report that their store cannot
+    /// serve.
     async fn read(&self, frame: BytesMut, message: Bytes) -> Outcome {
         let mut changed = self.changed.subscribe();
         let mut tried = BTreeSet::new();
-        let mut asked: Vec<Arc<Link>> = Vec::new();
+        let mut used_links: Vec<Arc<Link>> = Vec::new();
         let mut running = FuturesUnordered::new();
-        let mut worse = None;
+        let mut fallback = None;
         loop {
-            if asked.len() < ATTEMPTS_MAX {
-                let next = match (running.is_empty(), &worse) {
+            if used_links.len() < ATTEMPTS_MAX {
+                let next = match (running.is_empty(), &fallback) {
                     (true, Some(Err(TunnelError::NoLeader { .. }))) => None,
                     (true, None | Some(Err(_))) => Some(self.pick_or_wait(&tried).await),
-                    // There is an answer already, if a poor one: no waiting for a connection to come up.
+                    // There is already a fallback response, so do not wait for a new connection.
                     (true, Some(Ok(_))) | (false, _) => self.pick(&tried).map(Ok),
                 };
                 match next {
                     Some(Ok(link)) => {
                         tried.insert(link.id);
                         running.push(self.attempt_owned(Arc::clone(&link), frame.clone(), message.clone()));
-                        asked.push(link);
+                        used_links.push(link);
                     }
-                    Some(Err(error)) => return worse.unwrap_or(Err(error)),
+                    Some(Err(error)) => return fallback.unwrap_or(Err(error)),
                     None => {}
                 }
             }
             if running.is_empty() {
-                return worse.unwrap_or_else(|| {
+                return fallback.unwrap_or_else(|| {
                     Err(TunnelError::NotConnected {
                         peer: "any server".into(),
                     })
@@ -331,13 +342,13 @@ impl Inner {
             tokio::select! {
                 biased;
                 Some(outcome) = running.next() => match outcome {
-                    Err(error @ TunnelError::NoLeader { .. }) if !matches!(worse, Some(Ok(_))) => worse = Some(Err(error)),
-                    Err(error) if error.retryable() => worse = worse.or(Some(Err(error))),
-                    Ok(response) if says_unavailable(&response) => worse = Some(Ok(response)),
-                    answer => return answer,
+                    Err(error @ TunnelError::NoLeader { .. }) if !matches!(fallback, Some(Ok(_))) => fallback = Some(Err(error)),
+                    Err(error) if error.retryable() => fallback = fallback.or(Some(Err(error))),
+                    Ok(response) if is_unavailable(&response) => fallback = Some(Ok(response)),
+                    outcome => return outcome,
                 },
-                () = all_suspect(&asked, &mut changed) => {}
-                () = self.parts.clock.sleep(self.settings.hedge_after), if asked.len() < 2 => {}
+                () = all_suspect(&used_links, &mut changed) => {}
+                () = self.deps.clock.sleep(self.settings.hedge_after), if used_links.len() < 2 => {}
             }
         }
     }
@@ -347,18 +358,18 @@ impl Inner {
     }
 
     async fn attempt(&self, link: &Link, frame: BytesMut, message: Bytes) -> Outcome {
-        self.judge_all(link, self.exchange(link, frame, message).await)
+        self.record_outcome(link, self.exchange(link, frame, message).await)
     }
 
     async fn exchange(&self, link: &Link, frame: BytesMut, message: Bytes) -> Outcome {
         let (streams, body) = (self.open(link).await?, full_body(message));
-        client::call(streams, link.conn.peer(), frame, body, &self.parts.supervisor).await
+        client::call(streams, link.conn.peer(), frame, body, &self.deps.supervisor).await
     }
 
-    /// Remembers what the outcome of a call says of its server, and of the others.
-    fn judge_all(&self, link: &Link, outcome: Outcome) -> Outcome {
+    /// Updates the health of the call's server from its outcome. If that server cannot serve, puts the others in doubt.
+    fn record_outcome(&self, link: &Link, outcome: Outcome) -> Outcome {
         if cannot_serve(&outcome) {
-            let until = self.parts.clock.mono() + AVOID;
+            let until = self.deps.clock.mono() + AVOID_DURATION;
             for other in self
                 .links_of(Protocol::Store)
                 .iter()
@@ -367,27 +378,27 @@ impl Inner {
                 other.doubt_until(until);
             }
         }
-        self.judge_server(link, &outcome);
+        self.record_server_outcome(link, &outcome);
         outcome
     }
 
-    /// Remembers what an outcome says of its own server.
-    fn judge_server(&self, link: &Link, outcome: &Outcome) {
-        let now = self.parts.clock.mono();
+    /// Updates the health of the call's server from its outcome.
+    fn record_server_outcome(&self, link: &Link, outcome: &Outcome) {
+        let now = self.deps.clock.mono();
         match outcome {
-            Err(TunnelError::NoLeader { .. }) => link.knows_no_leader(now),
-            Err(_no_answer) => return,
-            Ok(response) if says_unavailable(response) => {}
-            Ok(_) => link.serves(),
+            Err(TunnelError::NoLeader { .. }) => link.mark_leaderless(now),
+            Err(_no_response) => return,
+            Ok(response) if is_unavailable(response) => {}
+            Ok(_) => link.mark_serving(),
         }
         link.doubt_until(Duration::ZERO);
         if cannot_serve(outcome) {
-            link.avoid_until(now + AVOID);
+            link.avoid_until(now + AVOID_DURATION);
         }
     }
 
     async fn open(&self, link: &Link) -> Result<(crate::quic::QuicSend, crate::quic::QuicRecv), TunnelError> {
-        timeout(&*self.parts.clock, STREAM_WAIT, link.conn.open(0))
+        timeout(&*self.deps.clock, STREAM_WAIT, link.conn.open(0))
             .await
             .map_err(|_elapsed| TunnelError::Busy {
                 peer: link.conn.peer().to_owned(),
@@ -400,7 +411,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_reads_are_asked_twice() {
+    fn only_read_only_methods_are_classified_as_reads() {
         assert_eq!(classify_call("/etcdserverpb.KV/Range"), CallClass::Read);
         assert_eq!(classify_call("/etcdserverpb.Maintenance/Status"), CallClass::Read);
         assert_eq!(classify_call("/etcdserverpb.KV/Txn"), CallClass::Write);
@@ -411,14 +422,14 @@ mod tests {
     }
 
     #[test]
-    fn the_best_connection() {
+    fn best_connection_is_chosen_by_health_preference_and_rtt() {
         let ms = Duration::from_millis;
         let c = |flags: &str, rtt| Candidate {
             preferred: flags.contains('p'),
             suspect: flags.contains('s'),
             doubted: flags.contains('?'),
             avoided: flags.contains('a'),
-            leaderless: if flags.contains('l') { ms(rtt) } else { Duration::ZERO },
+            leaderless_since: if flags.contains('l') { ms(rtt) } else { Duration::ZERO },
             draining: flags.contains('d'),
             rtt: ms(rtt),
         };
@@ -430,7 +441,7 @@ mod tests {
             (&[c("pa", 1), c("", 20)], Some(1)),
             (&[c("s", 1), c("a", 20)], Some(1)),
             (&[c("ps", 1), c("d", 20)], Some(0)),
-            // The preferred one has known no leader for longer than the others, which are electing one.
+            // The preferred server has been without a leader for longer than the others, which are holding an election.
             (&[c("pal", 1), c("al", 20), c("al", 19)], Some(1)),
             (&[c("p?", 1), c("al", 20)], Some(1)),
             (&[c("ps", 1), c("?", 20)], Some(1)),

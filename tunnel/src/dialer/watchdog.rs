@@ -1,4 +1,4 @@
-//! Decides when a silent connection is suspect, and when it is dead. Pure, except for the loop that asks.
+//! Failure detector for store connections: marks a silent connection as suspect, and later as dead.
 
 use super::Inner;
 use super::link::Link;
@@ -6,15 +6,16 @@ use crate::code::Code;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How many round trips of silence are nothing unusual: a keep-alive, its acknowledgement, and one loss.
+/// Number of round trips of silence that are normal: a keep-alive, its acknowledgement, and one lost packet.
 const ROUND_TRIPS: u32 = 3;
 
-/// After how much silence a connection is suspect: as configured, or more where the round trip is long. It is dead after twice that.
+/// Returns the silence after which a connection is suspect: the configured value, or more on a high-latency link. The
+/// connection is dead after twice that time.
 pub fn suspect_after(configured: Duration, keep_alive: Duration, rtt: Duration) -> Duration {
     configured.max(keep_alive + rtt * ROUND_TRIPS)
 }
 
-/// What silence means so far.
+/// Health of a connection, judged by its silence so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Health {
     Alive,
@@ -22,7 +23,7 @@ enum Health {
     Dead,
 }
 
-/// Counts steps without a sign of life.
+/// Counts consecutive steps in which nothing was received.
 #[derive(Debug, Default)]
 struct Silence {
     received: u64,
@@ -30,7 +31,8 @@ struct Silence {
 }
 
 impl Silence {
-    /// Takes in what has been received by now; `limit` is the silence that makes suspect.
+    /// Advances by one step. `received` is the connection's datagram count, and `limit` the silence after which it is
+    /// suspect.
     fn step(&mut self, received: u64, step: Duration, limit: Duration) -> Health {
         if received != self.received {
             self.received = received;
@@ -49,20 +51,20 @@ impl Silence {
     }
 }
 
-/// Watches a store connection until it is dead, and closes it then.
+/// Monitors a store connection, and closes it once it is dead.
 pub(super) async fn watch(dialer: &Inner, link: &Link) {
     let settings = &dialer.settings;
     let mut silence = Silence::default();
     loop {
-        dialer.parts.clock.sleep(settings.watchdog_step).await;
+        dialer.deps.clock.sleep(settings.watchdog_step).await;
         let limit = suspect_after(settings.suspect_after, settings.store.keep_alive, link.conn.rtt());
         let health = silence.step(link.conn.received(), settings.watchdog_step, limit);
         let suspect = health != Health::Alive;
         if link.suspect.swap(suspect, Ordering::Relaxed) != suspect {
-            dialer.bump();
+            dialer.notify_changed();
         }
         if health == Health::Dead {
-            link.conn.close(Code::Silent, "no sign of life");
+            link.conn.close(Code::Unresponsive, "liveness check failed");
             return;
         }
     }
@@ -76,7 +78,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(1);
 
     #[test]
-    fn silence_makes_suspect_then_dead_and_a_sign_of_life_resets() {
+    fn silence_leads_to_suspect_then_dead_and_traffic_resets_it() {
         let mut silence = Silence::default();
         assert_eq!(silence.step(1, STEP, LIMIT), Health::Alive);
         let seen: Vec<Health> = (0..10).map(|_| silence.step(1, STEP, LIMIT)).collect();
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn long_paths_get_more_patience() {
+    fn high_latency_links_get_a_longer_timeout() {
         let keep_alive = Duration::from_millis(400);
         assert_eq!(suspect_after(LIMIT, keep_alive, Duration::from_millis(80)), LIMIT);
         assert_eq!(

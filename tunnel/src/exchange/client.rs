@@ -1,10 +1,10 @@
-//! The asking end of an exchange.
+//! The client end of an exchange.
 
-use crate::api::{Body, TunnelIo, Upgraded, empty_body};
+use crate::api::{Body, TunnelIo, UpgradeOutcome, empty_body};
 use crate::code::Code;
 use crate::error::TunnelError;
 use crate::exchange::reader::{FrameReader, IncomingBody, RawReader};
-use crate::exchange::writer::{FrameWriter, Sent};
+use crate::exchange::writer::{FrameWriter, SendOutcome};
 use crate::frame::Grammar;
 use crate::stream::{RecvHalf, SendHalf};
 use bytes::BytesMut;
@@ -12,8 +12,10 @@ use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use http_body_util::BodyExt;
 use tokio_util::sync::CancellationToken;
 
-/// Sends `head` (a whole frame) and `body`, and answers with what comes back. The body may still be on its way when the
-/// head of the answer is there; then a task goes on sending it for as long as somebody holds the answer.
+/// Sends `head` (an encoded frame) and `body`, and returns the response.
+///
+/// The response head may arrive before the body has been sent. A task then continues the upload until the response is
+/// dropped.
 pub(crate) async fn call<S: SendHalf, R: RecvHalf>(
     (send, recv): (S, R),
     peer: &str,
@@ -31,15 +33,15 @@ pub(crate) async fn call<S: SendHalf, R: RecvHalf>(
         response = reader.response() => (response?, true),
     };
     let guard = uploading.then(|| {
-        let given_up = CancellationToken::new();
-        let guard = given_up.clone().drop_guard();
+        let cancelled = CancellationToken::new();
+        let guard = cancelled.clone().drop_guard();
         supervisor.spawn(TaskKind::Session, "tunnel upload", async move {
             tokio::select! {
                 biased;
-                () = given_up.cancelled() => {}
+                () = cancelled.cancelled() => {}
                 sent = upload => {
                     if let Err(error) = sent {
-                        // The other end sees the break as well and fails the answer, which somebody is reading.
+                        // The peer also sees the reset and fails the response, so the caller gets the error there.
                         tracing::debug!(%error, "an upload through the tunnel ended early");
                     }
                 }
@@ -51,9 +53,10 @@ pub(crate) async fn call<S: SendHalf, R: RecvHalf>(
     Ok(response.map(|()| IncomingBody::new(reader, guard).boxed_unsync()))
 }
 
-/// The upload is over: an answer may come even when it was refused, as servers answer early.
+/// Reads the response after the upload has ended. A server may respond early and stop the upload, so that is not an
+/// error.
 async fn after_upload<R: RecvHalf>(
-    sent: Result<Sent, TunnelError>,
+    sent: Result<SendOutcome, TunnelError>,
     reader: &mut FrameReader<R>,
 ) -> Result<http::Response<()>, TunnelError> {
     match sent {
@@ -63,12 +66,12 @@ async fn after_upload<R: RecvHalf>(
     }
 }
 
-/// Asks to switch protocols. Nothing but the head is sent before the answer.
+/// Requests a protocol upgrade. Only the head is sent before the response arrives.
 pub(crate) async fn upgrade<S: SendHalf, R: RecvHalf>(
     (send, recv): (S, R),
     peer: &str,
     head: BytesMut,
-) -> Result<Upgraded, TunnelError> {
+) -> Result<UpgradeOutcome, TunnelError> {
     let mut reader = FrameReader::new(recv, Grammar::Exchange, peer, Code::Cancelled);
     let mut writer = FrameWriter::new(send, peer);
     *writer.buffer() = head;
@@ -76,13 +79,13 @@ pub(crate) async fn upgrade<S: SendHalf, R: RecvHalf>(
     let response = reader.response().await?;
     if response.status() == http::StatusCode::SWITCHING_PROTOCOLS {
         let io = TunnelIo::new(tokio::io::join(RawReader::new(reader), writer.into_inner()));
-        return Ok(Upgraded::Switched { response, io });
+        return Ok(UpgradeOutcome::Switched { response, io });
     }
     if let Err(error) = writer.send_body(empty_body()).await {
-        // The answer is there; that the other end no longer listens takes nothing from it.
-        tracing::debug!(%error, "the end of a request that was not switched was not taken");
+        // The response has arrived, so it does not matter that the peer no longer reads.
+        tracing::debug!(%error, "failed to finish a request whose upgrade was rejected");
     }
-    Ok(Upgraded::Answered(
+    Ok(UpgradeOutcome::NotSwitched(
         response.map(|()| IncomingBody::new(reader, None).boxed_unsync()),
     ))
 }

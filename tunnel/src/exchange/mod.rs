@@ -1,8 +1,8 @@
-//! One HTTP exchange over one pair of byte streams: head, body in frames, trailers, end.
+//! One HTTP exchange over one pair of byte streams: head, DATA frames, trailers, end of stream.
 //!
-//! Generic over the streams, so that it is tested without a network and runs over any transport. Rules that both ends keep:
-//! a body ends with exactly one trailers frame (maybe empty), and then the direction is ended cleanly; whatever ends
-//! otherwise was cut short and is an error. Breaking a direction off carries a [`crate::code::Code`].
+//! The code is generic over the streams, so it runs over any transport and is tested without a network. A body ends
+//! with exactly one trailers frame, which may be empty, followed by a clean end of the stream. Any other ending is a
+//! truncation and an error. An aborted stream carries a [`crate::code::Code`].
 
 pub(crate) mod client;
 pub(crate) mod reader;

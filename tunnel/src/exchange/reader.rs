@@ -1,4 +1,4 @@
-//! The receiving direction: messages, bodies, and what is left when a stream turns raw.
+//! The receive half of an exchange: reads messages, bodies, and the raw bytes of upgraded streams.
 
 use crate::code::Code;
 use crate::error::TunnelError;
@@ -12,14 +12,14 @@ use std::task::{Context, Poll, ready};
 use tokio::io::ReadBuf;
 use tokio_util::sync::DropGuard;
 
-/// Space to read into at first.
+/// Initial read size, in bytes.
 const READ_MIN: usize = 8 << 10;
-/// Space to read into while a body flows.
+/// Read size while a large body is streaming, in bytes.
 const READ_BULK: usize = 64 << 10;
 
-/// Reads frames. Dropping it before the end tells the other end to stop sending.
+/// Reads frames from a stream. Dropping it before the end of the stream makes the peer stop sending.
 pub(crate) struct FrameReader<R: RecvHalf> {
-    // `None` once the stream was taken out or came to its end.
+    // `None` once the stream has ended or been taken out.
     recv: Option<R>,
     buffer: BytesMut,
     decoder: Decoder,
@@ -29,7 +29,7 @@ pub(crate) struct FrameReader<R: RecvHalf> {
 }
 
 impl<R: RecvHalf> FrameReader<R> {
-    /// A reader at the start of a stream from `peer`.
+    /// Creates a reader at the start of a stream from `peer`.
     pub(crate) fn new(recv: R, grammar: Grammar, peer: &str, on_drop: Code) -> Self {
         let decoder = Decoder::new(grammar);
         Self {
@@ -55,9 +55,10 @@ impl<R: RecvHalf> FrameReader<R> {
             let Some(recv) = &mut self.recv else {
                 return Poll::Ready(Ok(None));
             };
-            // A body that fills the buffer gets larger reads; an idle stream keeps little memory.
+            // A body that fills the buffer gets larger reads, while an idle stream uses little memory.
             let wanted = if self.bulk { READ_BULK } else { READ_MIN };
-            // What was read before still holds the buffer, so more space is a new one: not for the mere end of a stream.
+            // Earlier items still share the buffer, so reserving allocates a new one. Avoid that if only the end of the
+            // stream remains.
             if self.buffer.capacity() - self.buffer.len() < wanted / 4 {
                 self.buffer.reserve(wanted);
             }
@@ -77,12 +78,12 @@ impl<R: RecvHalf> FrameReader<R> {
         }
     }
 
-    /// The next item; `None` at the clean end of the stream.
+    /// Returns the next item, or `None` at the clean end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<Item>, TunnelError> {
         std::future::poll_fn(|cx| self.poll_item(cx)).await
     }
 
-    /// The next item, which must be a message of one of `kinds`.
+    /// Returns the next item, which must be a message of one of `kinds`.
     pub(crate) async fn message(&mut self, kinds: &[Kind]) -> Result<(Kind, Bytes), TunnelError> {
         match self.next().await? {
             Some(Item::Message(kind, bytes)) if kinds.contains(&kind) => Ok((kind, bytes)),
@@ -92,7 +93,7 @@ impl<R: RecvHalf> FrameReader<R> {
         }
     }
 
-    /// The head of a response.
+    /// Reads a response head.
     pub(crate) async fn response(&mut self) -> Result<http::Response<()>, TunnelError> {
         let (_, bytes) = self.message(&[Kind::ResponseHead]).await?;
         wire::read_response(bytes).inspect_err(|error| self.stop(error.code()))
@@ -100,17 +101,17 @@ impl<R: RecvHalf> FrameReader<R> {
 
     fn unexpected(&mut self, kind: Kind) -> TunnelError {
         self.stop(Code::Malformed);
-        TunnelError::malformed("stream", format!("a {} came where none may", kind.name()))
+        TunnelError::malformed("stream", format!("unexpected {}", kind.name()))
     }
 
-    /// Tells the other end that nothing more is read.
+    /// Notifies the peer that nothing more will be read.
     pub(crate) fn stop(&mut self, code: Code) {
         if let Some(mut recv) = self.recv.take() {
             recv.stop(code);
         }
     }
 
-    /// The stream itself with what was read ahead, for raw use. `None` when it has ended.
+    /// Returns the underlying stream, or `None` if it has ended, and the bytes that were already buffered.
     pub(crate) fn into_raw(mut self) -> (Option<R>, Bytes) {
         (self.recv.take(), std::mem::take(&mut self.buffer).freeze())
     }
@@ -122,16 +123,16 @@ impl<R: RecvHalf> Drop for FrameReader<R> {
     }
 }
 
-/// The body of a message that is being received.
+/// The body of an incoming message.
 pub(crate) struct IncomingBody<R: RecvHalf> {
     reader: FrameReader<R>,
     done: bool,
-    // Cancels the upload that belongs to the exchange when the response is dropped or over.
+    // Cancels the exchange's upload when the response is dropped.
     _upload: Option<DropGuard>,
 }
 
 impl<R: RecvHalf> IncomingBody<R> {
-    /// The body that follows a head.
+    /// Creates the body that follows a head on `reader`.
     pub(crate) fn new(reader: FrameReader<R>, upload: Option<DropGuard>) -> Self {
         Self {
             reader,
@@ -143,9 +144,9 @@ impl<R: RecvHalf> IncomingBody<R> {
     fn end(&mut self, cx: &mut Context<'_>, bytes: Bytes) -> Option<Result<Frame<Bytes>, TunnelError>> {
         self.done = true;
         self.reader.on_drop = Code::None;
-        // The end of the stream mostly came with the trailers. Seeing it now saves telling the other end to stop.
+        // The end of the stream usually arrives with the trailers. Reading it now avoids sending STOP_SENDING.
         if let Poll::Ready(Ok(Some(_))) = self.reader.poll_item(cx) {
-            return Some(Err(TunnelError::malformed("body", "something follows its trailers")));
+            return Some(Err(TunnelError::malformed("body", "data follows its trailers")));
         }
         match wire::read_trailers(bytes) {
             Ok(trailers) if trailers.is_empty() => None,
@@ -179,19 +180,19 @@ impl<R: RecvHalf> HttpBody for IncomingBody<R> {
     }
 }
 
-/// Reads what was read ahead, then the stream.
+/// Raw reader for an upgraded stream. It returns the buffered bytes first.
 pub(crate) struct RawReader<R: RecvHalf> {
-    ahead: Bytes,
+    buffered: Bytes,
     recv: Option<R>,
     ended: bool,
 }
 
 impl<R: RecvHalf> RawReader<R> {
-    /// The raw rest of a stream.
+    /// Takes over the rest of `reader`'s stream.
     pub(crate) fn new(reader: FrameReader<R>) -> Self {
-        let (recv, ahead) = reader.into_raw();
+        let (recv, buffered) = reader.into_raw();
         Self {
-            ahead,
+            buffered,
             recv,
             ended: false,
         }
@@ -200,9 +201,9 @@ impl<R: RecvHalf> RawReader<R> {
 
 impl<R: RecvHalf> tokio::io::AsyncRead for RawReader<R> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
-        if !self.ahead.is_empty() {
-            let len = buf.remaining().min(self.ahead.len());
-            buf.put_slice(&self.ahead.split_to(len));
+        if !self.buffered.is_empty() {
+            let len = buf.remaining().min(self.buffered.len());
+            buf.put_slice(&self.buffered.split_to(len));
             return Poll::Ready(Ok(()));
         }
         let before = buf.filled().len();

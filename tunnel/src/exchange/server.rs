@@ -1,6 +1,6 @@
-//! The answering end of an exchange.
+//! The server end of an exchange.
 
-use crate::api::{Body, TunnelIo, Upgraded, take_refusal};
+use crate::api::{Body, TunnelIo, UpgradeOutcome, take_refusal};
 use crate::code::Code;
 use crate::error::TunnelError;
 use crate::exchange::reader::{FrameReader, IncomingBody, RawReader};
@@ -12,7 +12,7 @@ use crate::wire::{self, RequestHead, StoreHead};
 use hanse_runtime::clock::Clock;
 use http_body_util::BodyExt;
 
-/// A head that came in.
+/// The head of an incoming exchange.
 #[derive(Debug)]
 pub(crate) enum Head {
     /// A Kubernetes API request.
@@ -21,18 +21,18 @@ pub(crate) enum Head {
     Store(StoreHead),
 }
 
-/// An exchange whose head has come in.
+/// An exchange whose head has been read.
 pub(crate) struct Exchange<S: SendHalf, R: RecvHalf> {
     writer: FrameWriter<S>,
     reader: FrameReader<R>,
 }
 
-/// Reads the head. On failure both directions are broken off with the fitting code.
+/// Reads the head of an exchange. On failure, aborts both halves with the matching code.
 pub(crate) async fn accept<S: SendHalf, R: RecvHalf>(
     (send, recv): (S, R),
     peer: &str,
 ) -> Result<(Head, Exchange<S, R>), TunnelError> {
-    // The rest of a request body is simply not needed once the answer is out.
+    // Once the response has been sent, the rest of the request body is not needed.
     let mut reader = FrameReader::new(recv, Grammar::Exchange, peer, Code::None);
     let mut writer = FrameWriter::new(send, peer);
     let head = match reader.message(&[Kind::RequestHead, Kind::StoreHead]).await {
@@ -50,51 +50,51 @@ pub(crate) async fn accept<S: SendHalf, R: RecvHalf>(
     }
 }
 
-/// Turns a stream away unread.
-pub(crate) fn turn_away<S: SendHalf, R: RecvHalf>((mut send, mut recv): (S, R), code: Code) {
+/// Rejects a stream without reading it.
+pub(crate) fn reject<S: SendHalf, R: RecvHalf>((mut send, mut recv): (S, R), code: Code) {
     send.reset(code);
     recv.stop(code);
 }
 
 impl<S: SendHalf, R: RecvHalf> Exchange<S, R> {
-    /// Answers with what `handler` makes of the body. When the asking end gives up, `handler` is dropped.
-    pub(crate) async fn answer<F, A>(self, handler: F) -> Result<(), TunnelError>
+    /// Runs `handler` on the request body and sends its response. The handler is dropped if the client cancels.
+    pub(crate) async fn serve<F, A>(self, handler: F) -> Result<(), TunnelError>
     where
         F: FnOnce(Body) -> A,
         A: Future<Output = http::Response<Body>>,
     {
         let Self { mut writer, reader } = self;
-        let gone = writer.stopped();
+        let stopped = writer.stopped();
         let body = IncomingBody::new(reader, None).boxed_unsync();
         let response = tokio::select! {
             biased;
             response = handler(body) => response,
-            fault = gone => {
+            error = stopped => {
                 writer.reset(Code::Cancelled);
-                return Err(fault.into_error("the caller"));
+                return Err(error.into_error("the caller"));
             }
         };
         respond(&mut writer, response).await
     }
 
-    /// Answers a request to switch protocols, and copies both ways for as long as it lasts.
-    pub(crate) async fn answer_upgrade<A>(self, clock: &dyn Clock, handler: A) -> Result<(), TunnelError>
+    /// Serves a protocol upgrade. If the handler switches protocols, splices the streams until they end.
+    pub(crate) async fn serve_upgrade<A>(self, clock: &dyn Clock, handler: A) -> Result<(), TunnelError>
     where
-        A: Future<Output = Upgraded>,
+        A: Future<Output = UpgradeOutcome>,
     {
         let Self { mut writer, reader } = self;
-        let gone = writer.stopped();
+        let stopped = writer.stopped();
         let upgraded = tokio::select! {
             biased;
             upgraded = handler => upgraded,
-            fault = gone => {
+            error = stopped => {
                 writer.reset(Code::Cancelled);
-                return Err(fault.into_error("the caller"));
+                return Err(error.into_error("the caller"));
             }
         };
         let (response, upstream) = match upgraded {
-            Upgraded::Answered(response) => return respond(&mut writer, response).await,
-            Upgraded::Switched { response, io } => (response, io),
+            UpgradeOutcome::NotSwitched(response) => return respond(&mut writer, response).await,
+            UpgradeOutcome::Switched { response, io } => (response, io),
         };
         if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
             writer.reset(Code::UpstreamReset);
@@ -115,12 +115,15 @@ async fn respond<S: SendHalf>(
     writer: &mut FrameWriter<S>,
     mut response: http::Response<Body>,
 ) -> Result<(), TunnelError> {
-    let refused = take_refusal(&mut response);
+    let rejection = take_refusal(&mut response);
     let switched = response.status() == http::StatusCode::SWITCHING_PROTOCOLS;
     let (parts, body) = response.into_parts();
-    let head = match refused {
+    let head = match rejection {
         Some(error) => Err(error),
-        None if switched => Err(TunnelError::malformed("response", "a 101 that was not asked for")),
+        None if switched => Err(TunnelError::malformed(
+            "response",
+            "a 101 to a request that is not an upgrade",
+        )),
         None => wire::put_response(parts.status, &parts.headers, writer.buffer()),
     };
     if let Err(error) = head {

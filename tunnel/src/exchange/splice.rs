@@ -1,4 +1,4 @@
-//! Copies bytes both ways between two raw streams.
+//! Bidirectional copy between two raw streams.
 
 use crate::api::TunnelIo;
 use crate::error::TunnelError;
@@ -9,22 +9,28 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 
-/// How long the second direction may stay silent after the first has ended.
+/// Idle timeout for the remaining direction after the other has ended.
 pub const LINGER: Duration = Duration::from_secs(10);
-/// Bytes in flight per direction.
+/// Buffer size per direction, in bytes.
 const BUFFER: usize = 32 << 10;
 
-/// Copies between `a` and `b` until both directions have ended. The end of one direction is passed on as a half-close; the other
-/// goes on until it ends too, or has been silent for [`LINGER`]. When either stream fails, both are dropped and so
-/// broken off. There is no other time limit: an idle shell is fine.
+/// Copies between `a` and `b` until both directions have ended.
+///
+/// The end of one direction is forwarded as a half-close. The other direction continues until it also ends, or has been
+/// idle for [`LINGER`]. There is no other timeout, so an idle shell stays open.
+///
+/// # Errors
+///
+/// Returns an error if either stream fails, or if a half-closed connection times out. Both streams are then dropped,
+/// which aborts them.
 pub async fn splice(a: TunnelIo, b: TunnelIo, clock: &dyn Clock) -> Result<(), TunnelError> {
     let (mut a_read, mut a_write) = tokio::io::split(a);
     let (mut b_read, mut b_write) = tokio::io::split(b);
     let progress = Progress::default();
-    let forth = copy(&mut a_read, &mut b_write, &progress);
-    let back = copy(&mut b_read, &mut a_write, &progress);
+    let a_to_b = copy(&mut a_read, &mut b_write, &progress);
+    let b_to_a = copy(&mut b_read, &mut a_write, &progress);
     let both = async {
-        tokio::try_join!(forth, back)
+        tokio::try_join!(a_to_b, b_to_a)
             .map(|((), ())| ())
             .map_err(TunnelError::Io)
     };
@@ -35,15 +41,15 @@ pub async fn splice(a: TunnelIo, b: TunnelIo, clock: &dyn Clock) -> Result<(), T
         () = progress.half_closed.notified() => {}
     }
     loop {
-        let before = progress.moved.load(Ordering::Relaxed);
+        let before = progress.bytes_copied.load(Ordering::Relaxed);
         tokio::select! {
             biased;
             outcome = &mut both => return outcome,
             () = clock.sleep(LINGER) => {}
         }
-        if progress.moved.load(Ordering::Relaxed) == before {
+        if progress.bytes_copied.load(Ordering::Relaxed) == before {
             return Err(TunnelError::Deadline {
-                what: "the open half of a switched connection".into(),
+                what: "the open half of an upgraded connection".into(),
             });
         }
     }
@@ -52,7 +58,7 @@ pub async fn splice(a: TunnelIo, b: TunnelIo, clock: &dyn Clock) -> Result<(), T
 #[derive(Default)]
 struct Progress {
     half_closed: Notify,
-    moved: AtomicU64,
+    bytes_copied: AtomicU64,
 }
 
 async fn copy<R, W>(from: &mut R, to: &mut W, progress: &Progress) -> io::Result<()>
@@ -68,7 +74,7 @@ where
         }
         to.write_all(&buffer[..len]).await?;
         to.flush().await?;
-        progress.moved.fetch_add(len as u64, Ordering::Relaxed);
+        progress.bytes_copied.fetch_add(len as u64, Ordering::Relaxed);
     }
     to.shutdown().await?;
     progress.half_closed.notify_one();

@@ -1,5 +1,5 @@
 use super::{client, server};
-use crate::api::{Body, Upgraded, empty_body, full_body, refuse};
+use crate::api::{Body, UpgradeOutcome, empty_body, full_body, refuse};
 use crate::code::Code;
 use crate::error::TunnelError;
 use crate::frame::{self, Kind};
@@ -32,8 +32,8 @@ fn head(upgrade: bool) -> BytesMut {
     out
 }
 
-/// A body that the test feeds.
-fn fed_body() -> (mpsc::Sender<Result<Frame<Bytes>, TunnelError>>, Body) {
+/// Returns a streaming body and the sender that feeds it.
+fn channel_body() -> (mpsc::Sender<Result<Frame<Bytes>, TunnelError>>, Body) {
     let (feed, fed) = mpsc::channel(1);
     let stream = futures::stream::unfold(fed, |mut fed| async move { Some((fed.recv().await?, fed)) });
     (feed, StreamBody::new(stream).boxed_unsync())
@@ -43,20 +43,20 @@ fn data(text: &'static str) -> Result<Frame<Bytes>, TunnelError> {
     Ok(Frame::data(Bytes::from_static(text.as_bytes())))
 }
 
-async fn answer<F, A>(streams: (MemorySend, MemoryRecv), handler: F) -> Result<(), TunnelError>
+async fn serve<F, A>(streams: (MemorySend, MemoryRecv), handler: F) -> Result<(), TunnelError>
 where
     F: FnOnce(Body) -> A,
     A: Future<Output = Response<Body>>,
 {
     let (_, exchange) = server::accept(streams, "client").await?;
-    exchange.answer(handler).await
+    exchange.serve(handler).await
 }
 
 #[tokio::test]
-async fn bodies_and_trailers_go_both_ways() {
+async fn bodies_and_trailers_are_sent_in_both_directions() {
     let (ours, theirs) = streams();
     let supervisor = Supervisor::default();
-    let serving = answer(theirs, |body| async {
+    let serving = serve(theirs, |body| async {
         let got = body.collect().await.unwrap();
         assert_eq!(got.trailers().unwrap()["t"], "1");
         let mut trailers = HeaderMap::new();
@@ -66,7 +66,7 @@ async fn bodies_and_trailers_go_both_ways() {
             .boxed_unsync();
         Response::builder().status(201).header("a", "b").body(body).unwrap()
     });
-    let asking = async {
+    let calling = async {
         let mut trailers = HeaderMap::new();
         trailers.insert("t", HeaderValue::from_static("1"));
         let big = Bytes::from(vec![7; 300_000]);
@@ -84,17 +84,17 @@ async fn bodies_and_trailers_go_both_ways() {
         assert_eq!(got.trailers().unwrap()["grpc-status"], "0");
         assert_eq!(got.to_bytes(), big);
     };
-    let (served, ()) = tokio::join!(serving, asking);
+    let (served, ()) = tokio::join!(serving, calling);
     served.unwrap();
 }
 
 #[tokio::test]
-async fn the_answer_may_begin_and_end_while_the_request_goes_on() {
+async fn response_may_finish_before_the_request_body() {
     let (ours, theirs) = streams();
     let supervisor = Supervisor::default();
-    let (feed, body) = fed_body();
-    let serving = tokio::spawn(answer(theirs, |mut body| async move {
-        let echo = async_echo(&mut body).await;
+    let (feed, body) = channel_body();
+    let serving = tokio::spawn(serve(theirs, |mut body| async move {
+        let echo = first_chunk(&mut body).await;
         Response::new(full_body(echo))
     }));
     feed.send(data("first")).await.unwrap();
@@ -103,29 +103,29 @@ async fn the_answer_may_begin_and_end_while_the_request_goes_on() {
         .unwrap();
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "first");
     serving.await.unwrap().unwrap();
-    // Nobody holds the answer any more, so nobody goes on uploading.
+    // The response has been dropped, so the upload stops.
     feed.closed().await;
 }
 
-async fn async_echo(body: &mut Body) -> Bytes {
+async fn first_chunk(body: &mut Body) -> Bytes {
     body.frame().await.unwrap().unwrap().into_data().unwrap()
 }
 
 #[tokio::test]
-async fn each_failure_reaches_the_other_end_by_its_class() {
+async fn error_class_is_preserved_across_the_tunnel() {
     let supervisor = Supervisor::default();
     let refusals: [(fn() -> TunnelError, bool); 4] = [
         (
             || TunnelError::NotDialed {
                 peer: "x".into(),
-                fault: "refused".into(),
+                reason: "refused".into(),
             },
             true,
         ),
         (
             || TunnelError::PolicyDenied {
                 peer: "x".into(),
-                fault: "no".into(),
+                reason: "no".into(),
             },
             true,
         ),
@@ -134,22 +134,22 @@ async fn each_failure_reaches_the_other_end_by_its_class() {
     ];
     for (error, undelivered) in refusals {
         let (ours, theirs) = streams();
-        let serving = answer(theirs, |_body| async { refuse(error()) });
-        let asking = client::call(ours, "server", head(false), empty_body(), &supervisor);
-        let (served, asked) = tokio::join!(serving, asking);
+        let serving = serve(theirs, |_body| async { refuse(error()) });
+        let calling = client::call(ours, "server", head(false), empty_body(), &supervisor);
+        let (served, called) = tokio::join!(serving, calling);
         assert!(served.is_err());
-        let got = asked.unwrap_err();
+        let got = called.unwrap_err();
         assert_eq!(std::mem::discriminant(&got), std::mem::discriminant(&error()), "{got}");
         assert_eq!(got.certainly_not_delivered(), undelivered);
     }
 }
 
 #[tokio::test]
-async fn a_body_that_breaks_off_is_an_error_and_not_an_end() {
+async fn aborted_body_is_an_error() {
     let supervisor = Supervisor::default();
     let (ours, theirs) = streams();
-    let (feed, body) = fed_body();
-    let serving = tokio::spawn(answer(theirs, |_body| async { Response::new(body) }));
+    let (feed, body) = channel_body();
+    let serving = tokio::spawn(serve(theirs, |_body| async { Response::new(body) }));
     let response = client::call(ours, "server", head(false), empty_body(), &supervisor)
         .await
         .unwrap();
@@ -157,31 +157,31 @@ async fn a_body_that_breaks_off_is_an_error_and_not_an_end() {
     feed.send(data("some")).await.unwrap();
     assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "some");
     feed.send(Err(TunnelError::Body("pipe broke".into()))).await.unwrap();
-    let fault = body.frame().await.unwrap().unwrap_err();
-    assert!(matches!(fault, TunnelError::UpstreamReset { .. }), "{fault}");
+    let error = body.frame().await.unwrap().unwrap_err();
+    assert!(matches!(error, TunnelError::UpstreamReset { .. }), "{error}");
     assert!(body.frame().await.is_none());
     assert!(serving.await.unwrap().is_err());
 }
 
 #[tokio::test]
-async fn giving_up_is_seen_by_the_handler_at_every_stage() {
+async fn cancellation_reaches_the_handler_at_every_stage() {
     let supervisor = Supervisor::default();
     let dropped = || {
         let (alive, gone) = mpsc::channel::<()>(1);
         (alive, gone)
     };
-    // Before the head of the answer.
+    // Before the response head.
     let (ours, theirs) = streams();
     let (alive, mut gone) = dropped();
-    let serving = tokio::spawn(answer(theirs, |_body| async move {
+    let serving = tokio::spawn(serve(theirs, |_body| async move {
         let _alive = alive;
         std::future::pending().await
     }));
     {
-        let asking = client::call(ours, "server", head(false), empty_body(), &supervisor);
-        tokio::pin!(asking);
+        let calling = client::call(ours, "server", head(false), empty_body(), &supervisor);
+        tokio::pin!(calling);
         tokio::select! {
-            _never = &mut asking => panic!("there is no answer"),
+            _never = &mut calling => panic!("there is no answer"),
             () = tokio::task::yield_now() => {}
         }
     }
@@ -190,10 +190,10 @@ async fn giving_up_is_seen_by_the_handler_at_every_stage() {
         serving.await.unwrap().unwrap_err(),
         TunnelError::Cancelled { .. }
     ));
-    // In the middle of the body of the answer.
+    // In the middle of the response body.
     let (ours, theirs) = streams();
-    let (feed, body) = fed_body();
-    let serving = tokio::spawn(answer(theirs, |_body| async { Response::new(body) }));
+    let (feed, body) = channel_body();
+    let serving = tokio::spawn(serve(theirs, |_body| async { Response::new(body) }));
     let response = client::call(ours, "server", head(false), empty_body(), &supervisor)
         .await
         .unwrap();
@@ -207,27 +207,27 @@ async fn giving_up_is_seen_by_the_handler_at_every_stage() {
 }
 
 #[tokio::test]
-async fn heads_over_the_limit_are_refused_at_both_ends() {
+async fn oversized_heads_are_rejected_at_both_ends() {
     let supervisor = Supervisor::default();
-    // A server that does not know its own limits.
+    // A server that exceeds the limit.
     let (ours, mut theirs) = streams();
     let mut wire = vec![Kind::ResponseHead as u8, 0, 0x20, 0, 0];
     wire.extend_from_slice(&[0; 100]);
     theirs.0.write_all(&wire).await.unwrap();
-    let fault = client::call(ours, "server", head(false), empty_body(), &supervisor)
+    let error = client::call(ours, "server", head(false), empty_body(), &supervisor)
         .await
         .unwrap_err();
     assert!(
         matches!(
-            fault,
+            error,
             TunnelError::TooLarge {
                 limit: frame::HEAD_MAX,
                 ..
             }
         ),
-        "{fault}"
+        "{error}"
     );
-    // A client that does not know them.
+    // A client that exceeds the limit.
     let (mut ours, theirs) = streams();
     ours.0
         .write_all(&[Kind::RequestHead as u8, 0, 0x20, 0, 0])
@@ -237,26 +237,26 @@ async fn heads_over_the_limit_are_refused_at_both_ends() {
         server::accept(theirs, "client").await,
         Err(TunnelError::TooLarge { .. })
     ));
-    let told = ours.0.stopped().await;
-    assert_eq!(told, crate::stream::StreamFault::Stopped(Code::TooLarge));
-    // A handler whose headers do not fit.
+    let stop_reason = ours.0.stopped().await;
+    assert_eq!(stop_reason, crate::stream::StreamError::Stopped(Code::TooLarge));
+    // A handler whose response headers exceed the limit.
     let (ours, theirs) = streams();
-    let serving = answer(theirs, |_body| async {
+    let serving = serve(theirs, |_body| async {
         Response::builder()
             .header("x", "y".repeat(frame::HEAD_MAX))
             .body(empty_body())
             .unwrap()
     });
-    let (served, asked) = tokio::join!(
+    let (served, called) = tokio::join!(
         serving,
         client::call(ours, "server", head(false), empty_body(), &supervisor)
     );
     assert!(matches!(served, Err(TunnelError::TooLarge { .. })));
-    assert!(matches!(asked, Err(TunnelError::TooLarge { .. })));
+    assert!(matches!(called, Err(TunnelError::TooLarge { .. })));
 }
 
 #[tokio::test]
-async fn a_switch_is_raw_and_half_closes_both_ways() {
+async fn upgraded_stream_is_raw_and_supports_half_close() {
     let (ours, theirs) = streams();
     let (upstream, mut far) = tokio::io::duplex(64);
     let clock = Arc::new(SystemClock::new());
@@ -266,10 +266,11 @@ async fn a_switch_is_raw_and_half_closes_both_ways() {
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         let io = crate::api::TunnelIo::new(upstream);
         exchange
-            .answer_upgrade(&*clock, async { Upgraded::Switched { response, io } })
+            .serve_upgrade(&*clock, async { UpgradeOutcome::Switched { response, io } })
             .await
     });
-    let Upgraded::Switched { response, mut io } = client::upgrade(ours, "server", head(true)).await.unwrap() else {
+    let UpgradeOutcome::Switched { response, mut io } = client::upgrade(ours, "server", head(true)).await.unwrap()
+    else {
         panic!("not switched")
     };
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
@@ -279,50 +280,50 @@ async fn a_switch_is_raw_and_half_closes_both_ways() {
     assert_eq!(&six, b"banner");
     io.write_all(b"last words").await.unwrap();
     io.shutdown().await.unwrap();
-    let mut heard = Vec::new();
-    far.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard, b"last words");
+    let mut received = Vec::new();
+    far.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, b"last words");
     far.write_all(b"answer after the half-close").await.unwrap();
     far.shutdown().await.unwrap();
-    let mut heard = Vec::new();
-    io.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard, b"answer after the half-close");
+    let mut received = Vec::new();
+    io.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, b"answer after the half-close");
     serving.await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_switch_that_is_refused_is_an_ordinary_answer() {
+async fn rejected_upgrade_is_an_ordinary_response() {
     let (ours, theirs) = streams();
     let serving = tokio::spawn(async move {
         let (_, exchange) = server::accept(theirs, "client").await?;
         let response = Response::builder().status(403).body(full_body("no")).unwrap();
         exchange
-            .answer_upgrade(&SystemClock::new(), async { Upgraded::Answered(response) })
+            .serve_upgrade(&SystemClock::new(), async { UpgradeOutcome::NotSwitched(response) })
             .await
     });
-    let Upgraded::Answered(response) = client::upgrade(ours, "server", head(true)).await.unwrap() else {
+    let UpgradeOutcome::NotSwitched(response) = client::upgrade(ours, "server", head(true)).await.unwrap() else {
         panic!("switched")
     };
     assert_eq!(response.status(), 403);
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "no");
     serving.await.unwrap().unwrap();
-    // And an answer that claims to have switched, where nobody asked, is not passed on.
+    // A 101 response to a request that is not an upgrade is not forwarded.
     let (ours, theirs) = streams();
     let supervisor = Supervisor::default();
-    let serving = answer(theirs, |_body| async {
+    let serving = serve(theirs, |_body| async {
         Response::builder().status(101).body(empty_body()).unwrap()
     });
-    let (served, asked) = tokio::join!(
+    let (served, called) = tokio::join!(
         serving,
         client::call(ours, "server", head(false), empty_body(), &supervisor)
     );
-    assert!(served.is_err() && asked.is_err());
+    assert!(served.is_err() && called.is_err());
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn no_bytes_of_a_peer_make_either_end_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400), kind in 0u8..16) {
+    fn arbitrary_peer_bytes_do_not_panic_either_end(bytes in proptest::collection::vec(any::<u8>(), 0..400), kind in 0u8..16) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let mut framed = BytesMut::new();
@@ -339,7 +340,7 @@ proptest! {
                 let (mut ours, theirs) = streams();
                 ours.0.write_all(&wire).await.unwrap();
                 ours.0.shutdown().await.unwrap();
-                let _outcome = answer(theirs, |body| async {
+                let _outcome = serve(theirs, |body| async {
                     let whole = body.collect().await.map(|all| all.to_bytes()).unwrap_or_default();
                     Response::new(full_body(whole))
                 }).await.is_ok();

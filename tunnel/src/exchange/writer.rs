@@ -1,10 +1,10 @@
-//! The sending direction: messages and bodies.
+//! The send half of an exchange: writes messages and bodies.
 
 use crate::api::Body;
 use crate::code::Code;
 use crate::error::TunnelError;
 use crate::frame::{self, DATA_MAX, Kind};
-use crate::stream::{SendHalf, StreamFault, classify, is_not_needed};
+use crate::stream::{SendHalf, StreamError, classify, is_clean_stop};
 use crate::wire;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::FutureExt as _;
@@ -13,29 +13,29 @@ use http_body_util::BodyExt;
 use std::io;
 use tokio::io::AsyncWriteExt;
 
-/// Data up to this size is copied behind its frame header, so that both go out in one write.
+/// Maximum size of a chunk that is copied behind its frame header, so that both are sent in one write.
 const COPY_MAX: usize = 16 << 10;
-/// What is collected at most before it goes out.
-const COLLECT_MAX: usize = 64 << 10;
+/// Number of buffered bytes at which the buffer is flushed.
+const FLUSH_THRESHOLD: usize = 64 << 10;
 
-/// Writes frames. Dropping it before [`FrameWriter::finish`] breaks the direction off.
+/// Writes frames to a stream. Dropping it before [`FrameWriter::finish`] resets the stream.
 pub(crate) struct FrameWriter<S: SendHalf> {
     send: S,
     buffer: BytesMut,
     peer: String,
 }
 
-/// How sending a body ended.
+/// Outcome of sending a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sent {
-    /// All of it.
-    All,
-    /// The other end did not need the rest.
-    Enough,
+pub(crate) enum SendOutcome {
+    /// The whole body was sent.
+    Complete,
+    /// The peer did not need the rest.
+    StoppedByPeer,
 }
 
 impl<S: SendHalf> FrameWriter<S> {
-    /// A writer at the start of a stream to `peer`.
+    /// Creates a writer at the start of a stream to `peer`.
     pub(crate) fn new(send: S, peer: &str) -> Self {
         Self {
             send,
@@ -44,12 +44,12 @@ impl<S: SendHalf> FrameWriter<S> {
         }
     }
 
-    /// Where to put frames before [`FrameWriter::flush`].
+    /// Returns the buffer to which frames are appended before [`FrameWriter::flush`].
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// Sends what is in the buffer.
+    /// Sends the buffered frames.
     pub(crate) async fn flush(&mut self) -> Result<(), TunnelError> {
         self.flush_io().await.map_err(|error| classify(error, &self.peer))
     }
@@ -61,7 +61,7 @@ impl<S: SendHalf> FrameWriter<S> {
         self.send.flush().await
     }
 
-    /// Ends the direction cleanly.
+    /// Flushes the buffer and finishes the stream cleanly.
     pub(crate) async fn finish(&mut self) -> Result<(), TunnelError> {
         self.finish_io().await.map_err(|error| classify(error, &self.peer))
     }
@@ -71,58 +71,58 @@ impl<S: SendHalf> FrameWriter<S> {
         self.send.shutdown().await
     }
 
-    /// Breaks the direction off.
+    /// Aborts the stream with `code`.
     pub(crate) fn reset(&mut self, code: Code) {
         self.send.reset(code);
     }
 
-    /// The stream itself, for raw use. The buffer must have been flushed.
+    /// Returns the underlying stream. The buffer must have been flushed.
     pub(crate) fn into_inner(self) -> S {
         self.send
     }
 
-    /// What `SendHalf::stopped` says.
-    pub(crate) fn stopped(&self) -> futures::future::BoxFuture<'static, StreamFault> {
+    /// See `SendHalf::stopped`.
+    pub(crate) fn stopped(&self) -> futures::future::BoxFuture<'static, StreamError> {
         self.send.stopped()
     }
 
-    /// Sends `body` and its end. The direction is over afterwards, one way or the other.
-    pub(crate) async fn send_body(&mut self, mut body: Body) -> Result<Sent, TunnelError> {
+    /// Sends `body` and its trailers. Afterwards the stream is either finished or reset.
+    pub(crate) async fn send_body(&mut self, mut body: Body) -> Result<SendOutcome, TunnelError> {
         match self.pump(&mut body).await {
-            Ok(()) => Ok(Sent::All),
-            Err(Fault::Stream(error)) if is_not_needed(&error) => {
+            Ok(()) => Ok(SendOutcome::Complete),
+            Err(SendError::Stream(error)) if is_clean_stop(&error) => {
                 self.reset(Code::None);
-                Ok(Sent::Enough)
+                Ok(SendOutcome::StoppedByPeer)
             }
-            Err(Fault::Stream(error)) => {
+            Err(SendError::Stream(error)) => {
                 self.reset(Code::Cancelled);
                 Err(classify(error, &self.peer))
             }
-            Err(Fault::Source(error)) => {
+            Err(SendError::Source(error)) => {
                 self.reset(error.code());
                 Err(error)
             }
         }
     }
 
-    async fn pump(&mut self, body: &mut Body) -> Result<(), Fault> {
-        // Without waiting for the other end's word where the whole body is at hand, as it is for most calls.
+    async fn pump(&mut self, body: &mut Body) -> Result<(), SendError> {
+        // Created lazily: most bodies are available at once, and never need to watch for the peer stopping.
         let mut stopped = None;
         while !http_body::Body::is_end_stream(body) {
-            let frame = match frame_at_hand(body).await {
+            let frame = match ready_frame(body).await {
                 Some(frame) => frame,
                 None => {
-                    self.flush_io().await.map_err(Fault::Stream)?;
+                    self.flush_io().await.map_err(SendError::Stream)?;
                     let stopped = stopped.get_or_insert_with(|| self.send.stopped());
                     tokio::select! {
                         biased;
                         frame = body.frame() => frame,
-                        fault = stopped => return Err(Fault::Stream(fault.into())),
+                        error = stopped => return Err(SendError::Stream(error.into())),
                     }
                 }
             };
             let Some(frame) = frame else { break };
-            match frame.map_err(Fault::Source)?.into_data() {
+            match frame.map_err(SendError::Source)?.into_data() {
                 Ok(data) => self.data(data).await?,
                 Err(other) => {
                     let trailers = other.into_trailers().unwrap_or_default();
@@ -133,32 +133,34 @@ impl<S: SendHalf> FrameWriter<S> {
         self.end(&HeaderMap::new()).await
     }
 
-    async fn data(&mut self, mut data: Bytes) -> Result<(), Fault> {
+    async fn data(&mut self, mut data: Bytes) -> Result<(), SendError> {
         while data.has_remaining() {
-            let piece = data.split_to(data.len().min(DATA_MAX));
-            if piece.len() <= COPY_MAX {
-                frame::put(Kind::Data, &piece, &mut self.buffer).map_err(Fault::Source)?;
-                if self.buffer.len() >= COLLECT_MAX {
-                    self.flush_io().await.map_err(Fault::Stream)?;
+            let chunk = data.split_to(data.len().min(DATA_MAX));
+            if chunk.len() <= COPY_MAX {
+                frame::put(Kind::Data, &chunk, &mut self.buffer).map_err(SendError::Source)?;
+                if self.buffer.len() >= FLUSH_THRESHOLD {
+                    self.flush_io().await.map_err(SendError::Stream)?;
                 }
                 continue;
             }
-            frame::put_header(Kind::Data, piece.len(), &mut self.buffer).map_err(Fault::Source)?;
-            self.flush_io().await.map_err(Fault::Stream)?;
-            self.send.write_all(&piece).await.map_err(Fault::Stream)?;
+            frame::put_header(Kind::Data, chunk.len(), &mut self.buffer).map_err(SendError::Source)?;
+            self.flush_io().await.map_err(SendError::Stream)?;
+            self.send.write_all(&chunk).await.map_err(SendError::Stream)?;
         }
         Ok(())
     }
 
-    async fn end(&mut self, trailers: &HeaderMap) -> Result<(), Fault> {
-        wire::put_trailers(trailers, &mut self.buffer).map_err(Fault::Source)?;
-        self.finish_io().await.map_err(Fault::Stream)
+    async fn end(&mut self, trailers: &HeaderMap) -> Result<(), SendError> {
+        wire::put_trailers(trailers, &mut self.buffer).map_err(SendError::Source)?;
+        self.finish_io().await.map_err(SendError::Stream)
     }
 }
 
-/// The next frame, if it comes as soon as the other tasks had their turn: whoever makes a body mostly hands over one piece at a
-/// time, and each that went out alone would wake everybody up to the caller.
-pub async fn frame_at_hand(body: &mut Body) -> Option<Option<Result<http_body::Frame<Bytes>, TunnelError>>> {
+/// Returns the next frame of `body` if it is ready now or after one yield to the scheduler, and `None` otherwise.
+///
+/// Producers usually supply one chunk at a time. Sending each chunk separately would wake every task on the path to the
+/// caller, so writers use this to batch them.
+pub async fn ready_frame(body: &mut Body) -> Option<Option<Result<http_body::Frame<Bytes>, TunnelError>>> {
     if let Some(frame) = body.frame().now_or_never() {
         return Some(frame);
     }
@@ -166,7 +168,7 @@ pub async fn frame_at_hand(body: &mut Body) -> Option<Option<Result<http_body::F
     body.frame().now_or_never()
 }
 
-enum Fault {
+enum SendError {
     Stream(io::Error),
     Source(TunnelError),
 }

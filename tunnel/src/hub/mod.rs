@@ -1,21 +1,22 @@
-//! The server's side: takes agents in, reaches them, and hands on what they send.
+//! The server's end of the tunnel: accepts agents, forwards requests to them, and passes their calls and reports to the
+//! server.
 //!
-//! One session per agent and protocol; the newest wins. Sessions are soft state of this process: nothing of them is stored.
+//! There is one session per agent and protocol, and the newest wins. Sessions exist only in this process's memory.
 
 mod session;
 
-use crate::api::{AgentHub, Body, ServerEvents, SessionInfo, Upgraded};
+use crate::api::{AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome};
 use crate::code::Code;
 use crate::error::TunnelError;
 use crate::exchange::client;
 use crate::identity::{Credentials, Identity, Protocol};
-use crate::quic::{Arriving, Conn, Listener, QuicRecv, QuicSend};
+use crate::quic::{Conn, IncomingConn, Listener, QuicRecv, QuicSend};
 use crate::settings::Settings;
 use crate::wire::{self, RequestHead};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -31,63 +32,65 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Streams of switched connections (shells) come before bulk.
+/// Priority of upgraded streams, such as shells. It is above that of bulk traffic.
 const PRIORITY_INTERACTIVE: i32 = 1;
-/// The control stream comes before all others.
+/// Priority of the control stream, which is above all others.
 pub(crate) const PRIORITY_CONTROL: i32 = 2;
 
-/// How long a draining server turns calls away before it closes connections at the earliest.
+/// Minimum time for which a draining server rejects calls before it closes its connections.
 const DRAIN_NOTICE: Duration = Duration::from_millis(250);
 
-/// The key by which the agent of a cluster is known, by the cluster's name: its hash ([`hanse_runtime::pki::cert_key_sha256`]), or
-/// nothing if none is good. Of clusters that are not in it, any certificate of ours is good.
+/// The accepted agent key of each cluster, keyed by the cluster's name.
+///
+/// The value is the key's hash ([`hanse_runtime::pki::cert_key_sha256`]), or empty if no key is accepted. For clusters
+/// that are not in the map, any certificate issued by the installation's CA is accepted.
 pub type AgentKeys = BTreeMap<String, String>;
 
-/// What a hub needs to start.
+/// Configuration of a [`Hub`].
 #[derive(Debug)]
 pub struct HubConfig {
-    /// UDP address to listen on; port 0 takes a free one.
+    /// UDP address to listen on. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// The server's key and certificate, with a server's identity.
+    /// The server's key and certificate, which must have a server identity.
     pub credentials: Credentials,
-    /// Version of the program, told to agents.
+    /// Version of the binary, reported to agents.
     pub version: String,
-    /// Numbers of the transport.
+    /// Transport settings.
     pub settings: Settings,
-    /// Threads for the store calls of loud tenants.
-    pub lanes: Lanes,
+    /// Lower-priority threads for the store calls of noisy tenants.
+    pub lanes: CpuIsolation,
 }
 
-/// What a process gives its parts.
+/// Dependencies of the hub and the dialer.
 #[derive(Clone)]
-pub struct Parts {
-    /// Time.
+pub struct TunnelDeps {
+    /// Source of time.
     pub clock: SharedClock,
-    /// Randomness.
+    /// Source of randomness.
     pub rng: SharedRng,
-    /// Runs the tasks.
+    /// Supervisor that runs the tunnel's tasks.
     pub supervisor: Supervisor,
 }
 
-impl fmt::Debug for Parts {
+impl fmt::Debug for TunnelDeps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Parts")
+        f.debug_struct("TunnelDeps")
             .field("supervisor", &self.supervisor)
             .finish_non_exhaustive()
     }
 }
 
-/// The sessions of one agent here.
+/// The sessions of one agent with this server.
 #[derive(Default)]
-struct Slots {
+struct AgentSessions {
     control: Option<Arc<Session>>,
     store: Option<Arc<Session>>,
-    // Boot id of the session that was pushed out last: when it comes back, two agents fight over one identity.
-    pushed_out: Option<String>,
+    // Boot ID of the most recently superseded session. If it reconnects, two agents are sharing one identity.
+    superseded_boot_id: Option<String>,
 }
 
-impl Slots {
-    fn of(&mut self, protocol: Protocol) -> &mut Option<Arc<Session>> {
+impl AgentSessions {
+    fn slot_mut(&mut self, protocol: Protocol) -> &mut Option<Arc<Session>> {
         match protocol {
             Protocol::Store => &mut self.store,
             Protocol::Control | Protocol::Enrol => &mut self.control,
@@ -100,11 +103,11 @@ struct Inner {
     name: String,
     version: String,
     settings: Settings,
-    parts: Parts,
+    deps: TunnelDeps,
     listener: Listener,
-    lanes: Lanes,
+    lanes: CpuIsolation,
     events: Arc<dyn ServerEvents>,
-    sessions: RwLock<BTreeMap<String, Slots>>,
+    sessions: RwLock<BTreeMap<String, AgentSessions>>,
     agent_keys: RwLock<AgentKeys>,
     members: watch::Sender<Option<Bytes>>,
     changes: watch::Sender<u64>,
@@ -130,26 +133,30 @@ impl fmt::Debug for Hub {
 }
 
 impl Hub {
-    /// Listens, and serves until the process shuts down: no new agents from [`Phase::Refuse`] on, and in [`Phase::Agents`] those
-    /// that are there are sent away.
-    pub fn start(config: HubConfig, parts: Parts, events: Arc<dyn ServerEvents>) -> Result<Self, TunnelError> {
+    /// Starts listening, and serves until the process shuts down. New agents are refused from [`Phase::Refuse`] on, and
+    /// connected agents are drained in [`Phase::Agents`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the credentials are not a valid server's, or if the address cannot be bound.
+    pub fn start(config: HubConfig, deps: TunnelDeps, events: Arc<dyn ServerEvents>) -> Result<Self, TunnelError> {
         let Identity::Server(name) = config.credentials.identity()? else {
             return Err(TunnelError::Identity {
-                fault: "the tunnel's own certificate is not a server's".into(),
+                reason: "the tunnel's own certificate is not a server's".into(),
             });
         };
-        if !config.credentials.key_fits() {
+        if !config.credentials.key_matches() {
             return Err(TunnelError::Identity {
-                fault: "the tunnel's own certificate is for another key".into(),
+                reason: "the tunnel's own certificate is for another key".into(),
             });
         }
-        let rng = Arc::clone(&parts.rng);
+        let rng = Arc::clone(&deps.rng);
         let listener = Listener::bind(config.listen, &config.credentials, &config.settings, rng)?;
         let inner = Arc::new(Inner {
             name,
             version: config.version,
             settings: config.settings,
-            parts,
+            deps,
             listener,
             lanes: config.lanes,
             events,
@@ -163,59 +170,63 @@ impl Hub {
             draining: CancellationToken::new(),
             exchanges: TaskTracker::new(),
         });
-        let supervisor = inner.parts.supervisor.clone();
+        let supervisor = inner.deps.supervisor.clone();
         let accepting = Arc::clone(&inner);
         supervisor.spawn(TaskKind::Listener, "tunnel listener", async move {
             accepting.accept().await
         });
-        let leaving = Arc::clone(&inner);
+        let draining = Arc::clone(&inner);
         supervisor.spawn(TaskKind::Session, "tunnel drain", async move {
-            leaving
-                .parts
+            draining
+                .deps
                 .supervisor
                 .shutdown_token()
                 .phase(Phase::Agents)
                 .cancelled()
                 .await;
-            leaving.drain().await;
+            draining.drain().await;
             Ok(())
         });
         Ok(Self { inner })
     }
 
-    /// The UDP address that it listens on.
+    /// Returns the UDP address that the hub listens on.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the socket's address cannot be read.
     pub fn local_addr(&self) -> Result<SocketAddr, TunnelError> {
         self.inner.listener.local_addr()
     }
 
-    /// Lets agents in by these keys only, and ends the sessions of others.
-    pub fn admit_only(&self, agent_keys: AgentKeys) {
+    /// Replaces the accepted agent keys, and disconnects agents whose key is no longer accepted.
+    pub fn set_agent_keys(&self, agent_keys: AgentKeys) {
         *self.inner.agent_keys.write() = agent_keys;
-        let strangers: Vec<String> = {
+        let revoked: Vec<String> = {
             let sessions = self.inner.sessions.read();
-            let stranger = |slots: &Slots| {
+            let is_revoked = |slots: &AgentSessions| {
                 let mut all = [&slots.control, &slots.store].into_iter().flatten();
-                all.any(|session| !self.inner.admits(&session.info.cluster, &session.key))
+                all.any(|session| !self.inner.accepts_key(&session.info.cluster, &session.key))
             };
-            let strangers = sessions.iter().filter(|(_, slots)| stranger(slots));
-            strangers.map(|(cluster, _)| cluster.clone()).collect()
+            let revoked = sessions.iter().filter(|(_, slots)| is_revoked(slots));
+            revoked.map(|(cluster, _)| cluster.clone()).collect()
         };
-        for cluster in strangers {
+        for cluster in revoked {
             tracing::warn!(
                 cluster,
-                "the agent of this cluster was revoked, or another one enrolled: it is disconnected"
+                "disconnecting the agent of this cluster: it was revoked, or another agent has enrolled"
             );
             self.disconnect(&cluster);
         }
     }
 
-    /// Tells all agents, and those that connect later, who the servers are, in a form that the tunnel does not know. Only the
-    /// latest counts.
-    pub fn tell_members(&self, members: Bytes) {
+    /// Sends the list of servers to all agents, including those that connect later. The list is opaque to the tunnel,
+    /// and replaces any earlier one.
+    pub fn set_members(&self, members: Bytes) {
         self.inner.members.send_replace(Some(members));
     }
 
-    /// Ends all sessions of an agent, such as one whose certificate was revoked. It may dial again.
+    /// Closes all sessions of an agent, for example after its revocation. The agent may reconnect.
     pub fn disconnect(&self, cluster: &str) {
         let slots = self.inner.sessions.write().remove(cluster);
         let Some(slots) = slots else { return };
@@ -225,8 +236,8 @@ impl Hub {
         self.inner.changes.send_modify(|n| *n += 1);
     }
 
-    /// Tells all agents to go elsewhere, lets exchanges end for the configured time, then closes. Done by itself in
-    /// [`Phase::Agents`].
+    /// Notifies all agents of the shutdown, waits for the grace period for exchanges to finish, and closes the
+    /// connections. This happens automatically in [`Phase::Agents`].
     pub async fn drain(&self) {
         self.inner.drain().await;
     }
@@ -245,31 +256,31 @@ impl Hub {
     }
 
     async fn open(&self, session: &Session, priority: i32) -> Result<(QuicSend, QuicRecv), TunnelError> {
-        let wait = self.inner.settings.connect_wait;
-        timeout(&*self.inner.parts.clock, wait, session.conn.open(priority))
+        let wait = self.inner.settings.connect_timeout;
+        timeout(&*self.inner.deps.clock, wait, session.conn.open(priority))
             .await
             .map_err(|_elapsed| TunnelError::Busy {
                 peer: session.conn.peer().to_owned(),
             })?
     }
 
-    /// Runs an exchange; while its answer is awaited, checks now and then that the agent lives at all. A dead agent's
-    /// connection is closed, and the exchange fails with it.
-    async fn alive<T>(
+    /// Runs an exchange, and periodically probes the agent while waiting for the response. If the agent is dead, its
+    /// connection is closed and the exchange fails.
+    async fn with_liveness_probes<T>(
         &self,
         session: &Session,
         exchange: impl Future<Output = Result<T, TunnelError>>,
     ) -> Result<T, TunnelError> {
         let checks = async {
             loop {
-                self.inner.parts.clock.sleep(self.inner.settings.probe_after).await;
+                self.inner.deps.clock.sleep(self.inner.settings.probe_after).await;
                 session.probe.notify_one();
             }
         };
         tokio::select! {
             biased;
             outcome = exchange => outcome,
-            () = checks => Err(TunnelError::lost(session.conn.peer(), "no sign of life from the other end")),
+            () = checks => Err(TunnelError::lost(session.conn.peer(), "the peer stopped responding")),
         }
     }
 }
@@ -281,22 +292,22 @@ impl AgentHub for Hub {
         let mut frame = BytesMut::new();
         head.put(&mut frame)?;
         let streams = self.open(&session, 0).await?;
-        let call = client::call(streams, session.conn.peer(), frame, body, &self.inner.parts.supervisor);
-        self.alive(&session, std::pin::pin!(call)).await
+        let call = client::call(streams, session.conn.peer(), frame, body, &self.inner.deps.supervisor);
+        self.with_liveness_probes(&session, std::pin::pin!(call)).await
     }
 
-    async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<Upgraded, TunnelError> {
+    async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
         let session = self.session(cluster)?;
         let mut frame = BytesMut::new();
         RequestHead { upgrade: true, ..head }.put(&mut frame)?;
         let streams = self.open(&session, PRIORITY_INTERACTIVE).await?;
-        self.alive(&session, client::upgrade(streams, session.conn.peer(), frame))
+        self.with_liveness_probes(&session, client::upgrade(streams, session.conn.peer(), frame))
             .await
     }
 
     fn shares_assertions(&self, cluster: &str) -> bool {
         self.session(cluster)
-            .is_ok_and(|session| session.level >= wire::SHARED_ASSERTIONS)
+            .is_ok_and(|session| session.level >= wire::SHARED_ASSERTIONS_LEVEL)
     }
 
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool {
@@ -323,68 +334,69 @@ impl AgentHub for Hub {
     }
 }
 
-/// Counts something for as long as it lives.
-struct Counted<'a>(&'a AtomicUsize);
+/// Increments a counter until this guard is dropped.
+struct CounterGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Counted<'a> {
+impl<'a> CounterGuard<'a> {
     fn new(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(count)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for CounterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Inner {
-    /// Whether the agent of `cluster` may connect by this key.
-    fn admits(&self, cluster: &str, key: &str) -> bool {
+    /// Returns true if the agent of `cluster` may connect with this key.
+    fn accepts_key(&self, cluster: &str, key: &str) -> bool {
         let keys = self.agent_keys.read();
-        keys.get(cluster).is_none_or(|good| good == key && !key.is_empty())
+        keys.get(cluster)
+            .is_none_or(|accepted| accepted == key && !key.is_empty())
     }
 
     async fn accept(self: Arc<Self>) -> Result<(), hanse_runtime::BoxError> {
-        let refuse = self.parts.supervisor.shutdown_token().phase(Phase::Refuse);
+        let refuse = self.deps.supervisor.shutdown_token().phase(Phase::Refuse);
         loop {
-            let arriving = tokio::select! {
+            let incoming = tokio::select! {
                 () = refuse.cancelled() => {
                     self.listener.refuse_new();
                     return Ok(());
                 }
-                arriving = self.listener.next() => arriving,
+                incoming = self.listener.next() => incoming,
             };
-            let Some(arriving) = arriving else {
-                // Closed from within, by a drain that somebody asked for.
+            let Some(incoming) = incoming else {
+                // The listener was closed by an explicit drain.
                 return Ok(());
             };
             let in_progress = self.handshakes.load(Ordering::Relaxed);
-            let Some(arriving) = arriving.screen(in_progress, &self.settings) else {
+            let Some(incoming) = incoming.screen(in_progress, &self.settings) else {
                 continue;
             };
             let hub = Arc::clone(&self);
-            self.parts
+            self.deps
                 .supervisor
                 .spawn(TaskKind::Session, "tunnel session", async move {
-                    hub.receive(arriving).await;
+                    hub.serve_connection(incoming).await;
                     Ok(())
                 });
         }
     }
 
-    async fn receive(self: Arc<Self>, arriving: Arriving) {
-        let clock = Arc::clone(&self.parts.clock);
-        let shaken = {
-            let _counted = Counted::new(&self.handshakes);
-            timeout(&*clock, self.settings.handshake, arriving.handshake()).await
+    async fn serve_connection(self: Arc<Self>, incoming: IncomingConn) {
+        let clock = Arc::clone(&self.deps.clock);
+        let handshake = {
+            let _counted = CounterGuard::new(&self.handshakes);
+            timeout(&*clock, self.settings.handshake_timeout, incoming.handshake()).await
         };
-        let outcome = match shaken {
+        let outcome = match handshake {
             Ok(Ok((conn, Protocol::Enrol, _))) => self.enrol(conn).await,
             Ok(Ok((conn, protocol, Some(cluster)))) => session::run(&self, conn, protocol, cluster).await,
             Ok(Ok((_, _, None))) => Err(TunnelError::Identity {
-                fault: "no certificate was shown".into(),
+                reason: "no certificate was shown".into(),
             }),
             Ok(Err(error)) => Err(error),
             Err(_elapsed) => Err(TunnelError::Deadline {
@@ -397,16 +409,16 @@ impl Inner {
     }
 
     async fn enrol(&self, conn: Conn) -> Result<(), TunnelError> {
-        let counted = Counted::new(&self.enrolments);
+        let counted = CounterGuard::new(&self.enrolments);
         if counted.0.load(Ordering::Relaxed) > self.settings.enrolments_max {
             conn.close(Code::Busy, "too many enrolments at once; try again");
             return Err(TunnelError::Busy {
                 peer: format!("server {}", self.name),
             });
         }
-        let limit = (self.settings.handshake, &self.parts.clock);
+        let limit = (self.settings.handshake_timeout, &self.deps.clock);
         let outcome = crate::enrol::serve(&conn, &*self.events, limit).await;
-        conn.close(Code::None, "enrolment is over");
+        conn.close(Code::None, "enrolment finished");
         outcome
     }
 
@@ -418,21 +430,18 @@ impl Inner {
         self.listener.refuse_new();
         self.exchanges.close();
         if !self.sessions.read().is_empty() {
-            // Calls that are on their way cross the news that this server drains; they are turned away unread.
-            self.parts
-                .clock
-                .sleep(DRAIN_NOTICE.min(self.settings.drain_grace))
-                .await;
+            // Calls that were sent before the agent received the drain notice are rejected without being read.
+            self.deps.clock.sleep(DRAIN_NOTICE.min(self.settings.drain_grace)).await;
         }
-        let waited = timeout(&*self.parts.clock, self.settings.drain_grace, self.exchanges.wait()).await;
+        let waited = timeout(&*self.deps.clock, self.settings.drain_grace, self.exchanges.wait()).await;
         if waited.is_err() {
             tracing::debug!(
                 left = self.exchanges.len(),
-                "exchanges that were still going on are broken off"
+                "aborting exchanges that did not finish within the grace period"
             );
         }
         self.listener
-            .close(Code::Draining, "the server shuts down", &*self.parts.clock)
+            .close(Code::Draining, "the server is shutting down", &*self.deps.clock)
             .await;
     }
 }

@@ -1,4 +1,4 @@
-//! One connection of an agent, from its greeting to its end.
+//! Lifecycle of one agent connection at the server.
 
 use super::{Inner, PRIORITY_CONTROL};
 use crate::api::SessionInfo;
@@ -9,45 +9,45 @@ use crate::exchange::server::{self, Head};
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{self, Grammar, Kind};
 use crate::identity::Protocol;
-use crate::quic::{Conn, Ended, QuicRecv, QuicSend, StreamGuard};
+use crate::quic::{CloseReason, Conn, QuicRecv, QuicSend, StreamGuard};
 use crate::wire::{self, Drain, Hello, Welcome};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::lanes::Connection;
+use hanse_runtime::lanes::ConnectionAccount;
 use hanse_runtime::supervisor::TaskKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{Notify, watch};
 
-/// How long a sent-away agent should stay away at least.
+/// Reconnect delay that a draining server requests from its agents.
 const RECONNECT_AFTER_MILLIS: u32 = 1000;
 
-/// An agent's connection that has been greeted.
+/// An agent's connection that has completed the hello exchange.
 pub(super) struct Session {
     id: u64,
     protocol: Protocol,
     pub(super) conn: Conn,
     pub(super) info: SessionInfo,
-    /// Hash of the key that the agent showed.
+    /// Hash of the agent's public key.
     pub(super) key: String,
-    /// What it understands, see [`wire::LEVEL`].
+    /// Protocol level that the agent supports. See [`wire::LEVEL`].
     pub(super) level: u32,
     pub(super) intents: watch::Sender<Option<Bytes>>,
-    /// Asks for a check that the agent lives.
+    /// Triggers a liveness probe.
     pub(super) probe: Notify,
 }
 
 type ControlStream = (FrameWriter<QuicSend>, FrameReader<QuicRecv>);
 
-/// Greets the agent and serves it until the connection ends.
+/// Performs the hello exchange, and serves the agent until the connection ends.
 pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluster: String) -> Result<(), TunnelError> {
-    let clock = &*hub.parts.clock;
+    let clock = &*hub.deps.clock;
     let key = conn.peer_key().unwrap_or_default();
-    if !hub.admits(&cluster, &key) {
-        return Err(refuse(&conn, &cluster));
+    if !hub.accepts_key(&cluster, &key) {
+        return Err(reject_revoked(&conn, &cluster));
     }
-    let greeted = timeout(clock, hub.settings.handshake, greet(hub, &conn)).await;
+    let greeted = timeout(clock, hub.settings.handshake_timeout, greet(hub, &conn)).await;
     let (hello, control) = match greeted.map_err(TunnelError::deadline("an agent's greeting")) {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(error)) | Err(error) => {
@@ -57,7 +57,7 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
     };
     let info = SessionInfo {
         cluster,
-        since: hub.parts.clock.wall(),
+        connected_at: hub.deps.clock.wall(),
         remote: conn.remote(),
         version: hello.version,
         boot_id: hello.boot_id,
@@ -72,33 +72,33 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
         intents: watch::Sender::new(None),
         probe: Notify::new(),
     });
-    hub.enter(&session)?;
+    hub.register(&session)?;
     tracing::info!(cluster = session.info.cluster, protocol = protocol.name(), remote = %session.info.remote, "agent connected");
     let ended = serve(hub, &session, control).await;
-    hub.leave(&session, &ended);
+    hub.unregister(&session, &ended);
     tracing::info!(
         cluster = session.info.cluster,
         protocol = protocol.name(),
-        why = ended.text,
+        why = ended.message,
         "agent disconnected"
     );
     Ok(())
 }
 
-/// Sends an agent away that is not the one of its cluster any more.
-fn refuse(conn: &Conn, cluster: &str) -> TunnelError {
+/// Closes the connection of an agent whose key is no longer accepted.
+fn reject_revoked(conn: &Conn, cluster: &str) -> TunnelError {
     conn.close(
         Code::Revoked,
         "this agent was revoked, or another one of its cluster enrolled since",
     );
     TunnelError::Identity {
-        fault: format!("the agent of cluster {cluster} showed a key that is not good any more"),
+        reason: format!("the agent of cluster {cluster} presented a key that is no longer accepted"),
     }
 }
 
 async fn greet(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStream), TunnelError> {
     let ((send, recv), guard) = conn.accept(0).await?;
-    // The control stream does not count as use.
+    // The control stream does not count towards stream usage.
     drop(guard);
     send.prioritise(PRIORITY_CONTROL);
     let mut reader = FrameReader::new(recv, Grammar::Control, conn.peer(), Code::None);
@@ -117,31 +117,31 @@ async fn greet(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStream), Tunne
 }
 
 impl Inner {
-    /// Makes `session` the one of its agent; an older one is closed.
-    fn enter(&self, session: &Arc<Session>) -> Result<(), TunnelError> {
+    /// Registers `session` as its agent's current one, and closes any older session.
+    fn register(&self, session: &Arc<Session>) -> Result<(), TunnelError> {
         let mut sessions = self.sessions.write();
-        // It may have been revoked while it was greeted.
-        if !self.admits(&session.info.cluster, &session.key) {
-            return Err(refuse(&session.conn, &session.info.cluster));
+        // The agent may have been revoked during the hello exchange.
+        if !self.accepts_key(&session.info.cluster, &session.key) {
+            return Err(reject_revoked(&session.conn, &session.info.cluster));
         }
         if !sessions.contains_key(&session.info.cluster) && sessions.len() >= self.settings.sessions_max {
             session
                 .conn
-                .close(Code::Busy, "this server has all the agents it takes");
+                .close(Code::Busy, "this server has reached its limit of agents");
             return Err(TunnelError::Busy {
                 peer: format!("server {}", self.name),
             });
         }
         let slots = sessions.entry(session.info.cluster.clone()).or_default();
-        let older = slots.of(session.protocol).replace(Arc::clone(session));
+        let older = slots.slot_mut(session.protocol).replace(Arc::clone(session));
         if let Some(older) = older.filter(|older| !older.conn.is_closed()) {
             if older.info.boot_id != session.info.boot_id {
-                let fight =
-                    slots.pushed_out.replace(older.info.boot_id.clone()).as_ref() == Some(&session.info.boot_id);
-                if fight {
+                let is_duplicate = slots.superseded_boot_id.replace(older.info.boot_id.clone()).as_ref()
+                    == Some(&session.info.boot_id);
+                if is_duplicate {
                     tracing::error!(
                         cluster = session.info.cluster,
-                        "two agents use the certificate of this cluster in turn; stop one of them"
+                        "two agents are using this cluster's certificate and displacing each other; stop one of them"
                     );
                 }
             }
@@ -151,28 +151,29 @@ impl Inner {
         }
         drop(sessions);
         if session.protocol == Protocol::Store {
-            session.conn.allow(self.settings.store_streams);
+            session.conn.set_stream_limit(self.settings.store_streams);
         } else {
             self.changes.send_modify(|n| *n += 1);
         }
         Ok(())
     }
 
-    fn leave(&self, session: &Arc<Session>, ended: &Ended) {
+    fn unregister(&self, session: &Arc<Session>, ended: &CloseReason) {
         let mut sessions = self.sessions.write();
         let Some(slots) = sessions.get_mut(&session.info.cluster) else {
             return;
         };
-        let slot = slots.of(session.protocol);
+        let slot = slots.slot_mut(session.protocol);
         if slot.as_ref().is_none_or(|current| current.id != session.id) {
             return;
         }
         *slot = None;
-        if let (Protocol::Store, true, Some(control)) = (session.protocol, ended.silent, &slots.control) {
-            // The path or the agent is dead. Users' requests should not have to find out.
+        if let (Protocol::Store, true, Some(control)) = (session.protocol, ended.unresponsive, &slots.control) {
+            // The network path or the agent is dead. Probe the control connection now, so that users' requests do not
+            // have to discover it.
             control.probe.notify_one();
         }
-        if slots.control.is_none() && slots.store.is_none() && slots.pushed_out.is_none() {
+        if slots.control.is_none() && slots.store.is_none() && slots.superseded_boot_id.is_none() {
             sessions.remove(&session.info.cluster);
         }
         drop(sessions);
@@ -182,38 +183,38 @@ impl Inner {
     }
 }
 
-async fn serve(hub: &Arc<Inner>, session: &Arc<Session>, (writer, reader): ControlStream) -> Ended {
-    let talk = async {
+async fn serve(hub: &Arc<Inner>, session: &Arc<Session>, (writer, reader): ControlStream) -> CloseReason {
+    let work = async {
         let outcome = tokio::select! {
-            outcome = talk(hub, session, writer) => outcome,
-            outcome = listen(reader) => outcome,
+            outcome = write_control(hub, session, writer) => outcome,
+            outcome = read_control(reader) => outcome,
             outcome = accept(hub, session) => outcome,
         };
         if let Err(error) = outcome {
             session.conn.close(error.code(), &error.to_string());
         } else {
-            session.conn.close(Code::None, "the session is over");
+            session.conn.close(Code::None, "session closed");
         }
-        // The reason is what the connection says, not what a stream saw of it.
+        // Report the connection's close reason, not the error that a stream saw.
         std::future::pending::<()>().await;
     };
     tokio::select! {
         biased;
         ended = session.conn.closed() => ended,
-        () = talk => Ended { code: None, silent: false, text: String::new() },
+        () = work => CloseReason { code: None, unresponsive: false, message: String::new() },
     }
 }
 
 /// Writes the control stream.
-async fn talk(hub: &Inner, session: &Session, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
+async fn write_control(hub: &Inner, session: &Session, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
     let mut intents = session.intents.subscribe();
     let mut members = hub.members.subscribe();
-    // Both may have been set before anybody subscribed.
+    // Both may have been set before this task subscribed.
     intents.mark_changed();
     members.mark_changed();
-    let is_told = session.level >= 1 && session.protocol == Protocol::Control;
-    let mut told = false;
-    let (mut verdict, mut before) = (None, 0);
+    let wants_members = session.level >= 1 && session.protocol == Protocol::Control;
+    let mut drain_sent = false;
+    let (mut probe_timer, mut before) = (None, 0);
     loop {
         tokio::select! {
             changed = intents.changed() => {
@@ -226,7 +227,7 @@ async fn talk(hub: &Inner, session: &Session, mut writer: FrameWriter<QuicSend>)
                     tracing::error!(cluster = session.info.cluster, %error, "an intent cannot be sent");
                 }
             }
-            changed = members.changed(), if is_told => {
+            changed = members.changed(), if wants_members => {
                 if changed.is_err() {
                     return Ok(());
                 }
@@ -236,21 +237,21 @@ async fn talk(hub: &Inner, session: &Session, mut writer: FrameWriter<QuicSend>)
                     tracing::error!(cluster = session.info.cluster, %error, "the list of servers cannot be sent");
                 }
             }
-            () = hub.draining.cancelled(), if !told => {
-                told = true;
+            () = hub.draining.cancelled(), if !drain_sent => {
+                drain_sent = true;
                 let close_in_millis = u32::try_from(hub.settings.drain_grace.as_millis()).unwrap_or(u32::MAX);
                 let drain = Drain { close_in_millis, reconnect_after_millis: RECONNECT_AFTER_MILLIS };
                 wire::put(Kind::Drain, &drain, writer.buffer())?;
             }
-            () = session.probe.notified(), if verdict.is_none() => {
+            () = session.probe.notified(), if probe_timer.is_none() => {
                 frame::put(Kind::Ping, &[], writer.buffer())?;
                 before = session.conn.received();
-                verdict = Some(hub.parts.clock.sleep(hub.settings.life_wait));
+                probe_timer = Some(hub.deps.clock.sleep(hub.settings.liveness_timeout));
             }
-            () = due(&mut verdict) => {
-                verdict = None;
+            () = expired(&mut probe_timer) => {
+                probe_timer = None;
                 if session.conn.received() == before {
-                    session.conn.close(Code::Silent, "no sign of life");
+                    session.conn.close(Code::Unresponsive, "liveness check failed");
                 }
             }
         }
@@ -258,52 +259,52 @@ async fn talk(hub: &Inner, session: &Session, mut writer: FrameWriter<QuicSend>)
     }
 }
 
-/// Completes when the time has come, if there is one.
-async fn due(time: &mut Option<BoxFuture<'static, ()>>) {
-    match time {
-        Some(time) => time.await,
+/// Waits for the timer, or forever if there is none.
+async fn expired(timer: &mut Option<BoxFuture<'static, ()>>) {
+    match timer {
+        Some(timer) => timer.await,
         None => std::future::pending().await,
     }
 }
 
-/// Reads the control stream: nothing that matters comes, but its end does.
-async fn listen(mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
+/// Reads the control stream. The agent sends only pings, so this mainly detects the stream's end.
+async fn read_control(mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
     loop {
         match reader.next().await? {
             Some(frame::Item::Message(Kind::Ping, _)) => {}
-            Some(_) => return Err(TunnelError::malformed("control stream", "only pings may come")),
+            Some(_) => return Err(TunnelError::malformed("control stream", "only pings are allowed")),
             None => return Ok(()),
         }
     }
 }
 
-/// Takes in what the agent opens: reports, or store calls. How many at a time is the stream limit's business.
+/// Accepts the streams that the agent opens: reports or store calls. The stream limit bounds their concurrency.
 async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelError> {
-    // A report is small and rare; more of its streams would only help an agent that misbehaves.
-    let most = if session.protocol == Protocol::Store {
+    // Reports are small and rare, so a higher stream limit would only help a misbehaving agent.
+    let stream_limit = if session.protocol == Protocol::Store {
         hub.settings.streams_max
     } else {
         0
     };
     loop {
-        let (streams, guard) = session.conn.accept(most).await?;
+        let (streams, guard) = session.conn.accept(stream_limit).await?;
         if hub.draining.is_cancelled() {
-            server::turn_away(streams, Code::Draining);
+            server::reject(streams, Code::Draining);
             continue;
         }
         if hub.exchanges.len() >= hub.settings.exchanges_max {
-            server::turn_away(streams, Code::Busy);
+            server::reject(streams, Code::Busy);
             continue;
         }
         let (hub, session) = (Arc::clone(hub), Arc::clone(session));
         let tracker = hub.exchanges.clone();
-        let supervisor = hub.parts.supervisor.clone();
+        let supervisor = hub.deps.supervisor.clone();
         let task = async move {
             let outcome = match session.protocol {
                 Protocol::Store => {
                     let caller = hub.lanes.connection();
                     let called = store_call(Arc::clone(&hub), Arc::clone(&session), (streams, guard), caller.clone());
-                    caller.keep(called).await
+                    caller.run(called).await
                 }
                 Protocol::Control | Protocol::Enrol => report(&hub, &session, streams, guard).await,
             };
@@ -316,25 +317,28 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
     }
 }
 
-/// Its caller is the tenant.
+/// Serves one store call, and attributes its CPU time to the tenant.
 async fn store_call(
     hub: Arc<Inner>,
     session: Arc<Session>,
     (streams, _guard): ((QuicSend, QuicRecv), StreamGuard),
-    caller: Connection,
+    caller: ConnectionAccount,
 ) -> Result<(), TunnelError> {
     let accepting = server::accept(streams, session.conn.peer());
-    let (head, exchange) = timeout(&*hub.parts.clock, hub.settings.handshake, accepting)
+    let (head, exchange) = timeout(&*hub.deps.clock, hub.settings.handshake_timeout, accepting)
         .await
         .map_err(TunnelError::deadline("the head of a store call"))??;
     match head {
         Head::Store(head) => {
-            caller.is(&format!("tenant {}", head.tenant));
+            caller.set_caller(&format!("tenant {}", head.tenant));
             exchange
-                .answer(|body| hub.events.store_call(&session.info.cluster, head, body))
+                .serve(|body| hub.events.store_call(&session.info.cluster, head, body))
                 .await
         }
-        Head::Request(_) => Err(TunnelError::malformed("stream", "a request where a store call must be")),
+        Head::Request(_) => Err(TunnelError::malformed(
+            "stream",
+            "expected a store call, but got a request",
+        )),
     }
 }
 
@@ -348,8 +352,8 @@ async fn report(
     let mut reader = FrameReader::new(recv, Grammar::Report, peer, Code::None);
     let mut writer = FrameWriter::new(send, peer);
     let reading = timeout(
-        &*hub.parts.clock,
-        hub.settings.handshake,
+        &*hub.deps.clock,
+        hub.settings.handshake_timeout,
         reader.message(&[Kind::Report]),
     );
     let (_, report) = reading.await.map_err(TunnelError::deadline("a report"))??;

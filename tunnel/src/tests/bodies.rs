@@ -1,4 +1,4 @@
-//! Requests, bodies, switches, aborts.
+//! Tests of requests, bodies, upgrades and cancellation.
 
 use super::*;
 use http_body::Frame;
@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 const MIB: usize = 1 << 20;
 
-/// Megabytes of zeros; counts what was taken out.
+/// Returns a body of `count` MiB of zeros. `taken` counts the MiB that have been read from it.
 fn megabytes(count: u64, taken: Arc<AtomicU64>) -> Body {
     let chunks = futures::stream::unfold(0, move |n| {
         let taken = Arc::clone(&taken);
@@ -22,7 +22,7 @@ fn megabytes(count: u64, taken: Arc<AtomicU64>) -> Body {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_go_through_with_bodies_and_trailers() {
+async fn requests_carry_bodies_and_trailers() {
     let world = World::new();
     let server = world.server("s1");
     let handler: Handler = Box::new(|head, body| {
@@ -39,7 +39,7 @@ async fn requests_go_through_with_bodies_and_trailers() {
         })
     });
     let agent = world.agent("eu", &[("s1", server.address)], handler);
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     let mut trailers = HeaderMap::new();
     trailers.insert("sent", "1".parse().unwrap());
     let body = full_body(vec![5; 3 * MIB])
@@ -67,7 +67,7 @@ async fn requests_go_through_with_bodies_and_trailers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_reader_holds_back_its_own_stream_only() {
+async fn slow_reader_blocks_only_its_own_stream() {
     let world = World::new();
     let server = world.server("s1");
     let taken = Arc::new(AtomicU64::new(0));
@@ -81,13 +81,13 @@ async fn a_slow_reader_holds_back_its_own_stream_only() {
         Box::pin(async move { Response::new(body) })
     });
     let _agent = world.agent("eu", &[("s1", server.address)], handler);
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     let mut big = soon("head", server.hub.request("eu", request("/big"), empty_body()))
         .await
         .unwrap()
         .into_body();
     let mut got = big.frame().await.unwrap().unwrap().into_data().unwrap().len();
-    // Others go on while nobody reads the big one.
+    // Other streams make progress while the large one is not being read.
     for _ in 0..50 {
         let small = soon("small", server.hub.request("eu", request("/small"), empty_body()))
             .await
@@ -101,7 +101,7 @@ async fn a_slow_reader_holds_back_its_own_stream_only() {
         );
     }
     let ahead = taken.load(Ordering::Relaxed);
-    assert!(ahead < 40, "{ahead} MiB were sent to somebody who does not read");
+    assert!(ahead < 40, "{ahead} MiB were sent to a client that is not reading");
     while let Some(frame) = soon("rest", big.frame()).await {
         got += frame.unwrap().into_data().unwrap().len();
     }
@@ -113,7 +113,7 @@ async fn uploads_stream_too() {
     let world = World::new();
     let server = world.server("s1");
     let _agent = world.agent("eu", &[("s1", server.address)], echo());
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     let body = megabytes(10, Arc::default());
     let response = soon("answer", server.hub.request("eu", request("/up"), body))
         .await
@@ -130,26 +130,26 @@ async fn uploads_stream_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn switched_connections_carry_both_ways_and_half_close() {
+async fn upgraded_connections_are_bidirectional_and_half_close() {
     let world = World::new();
     let server = world.server("s1");
     let _agent = world.agent("eu", &[("s1", server.address)], echo());
-    server.agents(&["eu"]).await;
-    let refused = soon("refusal", server.hub.upgrade("eu", request("/other")))
+    server.wait_for_agents(&["eu"]).await;
+    let rejected = soon("refusal", server.hub.upgrade("eu", request("/other")))
         .await
         .unwrap();
-    let Upgraded::Answered(refused) = refused else {
+    let UpgradeOutcome::NotSwitched(rejected) = rejected else {
         panic!("switched")
     };
-    assert_eq!(refused.status(), 403);
+    assert_eq!(rejected.status(), 403);
     assert_eq!(
-        soon("text", refused.into_body().collect()).await.unwrap().to_bytes(),
+        soon("text", rejected.into_body().collect()).await.unwrap().to_bytes(),
         "no"
     );
     let switched = soon("switch", server.hub.upgrade("eu", request("/switch")))
         .await
         .unwrap();
-    let Upgraded::Switched { response, io } = switched else {
+    let UpgradeOutcome::Switched { response, io } = switched else {
         panic!("not switched")
     };
     assert_eq!(response.headers()["upgrade"], "echo");
@@ -161,42 +161,43 @@ async fn switched_connections_carry_both_ways_and_half_close() {
         write.shutdown().await.unwrap();
         write
     });
-    let mut heard = Vec::new();
-    soon("echo", read.read_to_end(&mut heard)).await.unwrap();
-    assert!(heard == expected);
+    let mut received = Vec::new();
+    soon("echo", read.read_to_end(&mut received)).await.unwrap();
+    assert!(received == expected);
     writing.await.unwrap();
 }
 
-/// Says when it is dropped.
-struct Tell(String, mpsc::Sender<String>);
+/// Sends an event when it is dropped.
+struct DropNotifier(String, mpsc::Sender<String>);
 
-impl Drop for Tell {
+impl Drop for DropNotifier {
     fn drop(&mut self) {
         self.1.try_send(format!("ended {}", self.0)).unwrap();
     }
 }
 
-/// Answers `/never` never, `/hang` with a body that does not end, and `/break` with one that breaks off when told to.
-fn breaking(told: mpsc::Sender<String>, when: Arc<Notify>) -> Handler {
+/// Returns a handler that never responds to `/never`, streams forever for `/hang`, and fails the body of `/break` when
+/// notified.
+fn breaking(events_in: mpsc::Sender<String>, when: Arc<Notify>) -> Handler {
     Box::new(move |head, _| {
         let when = Arc::clone(&when);
         let path = head.path_and_query.to_string();
-        told.try_send(format!("began {path}")).unwrap();
-        let tell = Tell(path.clone(), told.clone());
+        events_in.try_send(format!("began {path}")).unwrap();
+        let notifier = DropNotifier(path.clone(), events_in.clone());
         Box::pin(async move {
             if path == "/never" {
-                let _tell = tell;
+                let _notifier = notifier;
                 return std::future::pending().await;
             }
             let breaks = path == "/break";
-            let frames = futures::stream::unfold((tell, 0), move |(tell, n)| {
+            let frames = futures::stream::unfold((notifier, 0), move |(notifier, n)| {
                 let when = Arc::clone(&when);
                 async move {
                     match n {
-                        0 => Some((Ok(Frame::data(Bytes::from_static(b"some"))), (tell, 1))),
+                        0 => Some((Ok(Frame::data(Bytes::from_static(b"some"))), (notifier, 1))),
                         1 if breaks => {
                             when.notified().await;
-                            Some((Err(TunnelError::Body("broke".into())), (tell, 2)))
+                            Some((Err(TunnelError::Body("broke".into())), (notifier, 2)))
                         }
                         _ => std::future::pending().await,
                     }
@@ -208,18 +209,18 @@ fn breaking(told: mpsc::Sender<String>, when: Arc<Notify>) -> Handler {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn aborts_and_cancels_are_seen_by_the_other_end() {
+async fn aborts_and_cancellations_reach_the_peer() {
     let world = World::new();
     let server = world.server("s1");
-    let (told, mut events) = mpsc::channel(4096);
-    // A reset may overtake what was sent before it: break only after that was read.
+    let (events_in, mut events) = mpsc::channel(4096);
+    // A reset may overtake earlier data, so fail the body only after that data has been read.
     let now = Arc::new(Notify::new());
     let when = Arc::clone(&now);
-    let handler = breaking(told, when);
+    let handler = breaking(events_in, when);
     let _agent = world.agent("eu", &[("s1", server.address)], handler);
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     let mut expect = async |want: &str| assert_eq!(soon(want, events.recv()).await.unwrap(), want);
-    // The upstream breaks in the middle: no clean end.
+    // The upstream fails midway, so the stream must not end cleanly.
     let mut body = soon("head", server.hub.request("eu", request("/break"), empty_body()))
         .await
         .unwrap()
@@ -234,7 +235,7 @@ async fn aborts_and_cancels_are_seen_by_the_other_end() {
     assert!(matches!(outcome, Err(TunnelError::UpstreamReset { .. })), "{outcome:?}");
     expect("began /break").await;
     expect("ended /break").await;
-    // The reader goes away in the middle.
+    // The reader drops the body midway.
     let mut body = soon("head", server.hub.request("eu", request("/hang"), empty_body()))
         .await
         .unwrap()
@@ -243,24 +244,24 @@ async fn aborts_and_cancels_are_seen_by_the_other_end() {
     expect("began /hang").await;
     drop(body);
     expect("ended /hang").await;
-    // The caller goes away before there is an answer.
+    // The caller cancels before the response arrives.
     let hub = server.hub.clone();
-    let asking = tokio::spawn(async move { hub.request("eu", request("/never"), empty_body()).await.is_ok() });
+    let calling = tokio::spawn(async move { hub.request("eu", request("/never"), empty_body()).await.is_ok() });
     expect("began /never").await;
-    asking.abort();
+    calling.abort();
     expect("ended /never").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_head_that_does_not_fit_is_refused_before_it_is_sent() {
+async fn oversized_head_is_rejected_before_it_is_sent() {
     let world = World::new();
     let server = world.server("s1");
     let _agent = world.agent("eu", &[("s1", server.address)], echo());
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     let big = RequestHead {
         assertion: vec![0; 2 * MIB],
         ..request("/")
     };
-    let fault = server.hub.request("eu", big, empty_body()).await.unwrap_err();
-    assert!(matches!(fault, TunnelError::TooLarge { .. }), "{fault}");
+    let error = server.hub.request("eu", big, empty_body()).await.unwrap_err();
+    assert!(matches!(error, TunnelError::TooLarge { .. }), "{error}");
 }

@@ -1,20 +1,20 @@
-//! Enrolment of new agents.
+//! Tests of the enrolment of agents and servers.
 
 use super::*;
-use crate::enrol::{EnrolmentToken, Newcomer, enrol, join};
-use crate::identity::{Chains, Identity, Protocol, ServerTrust};
+use crate::enrol::{EnrolmentToken, JoiningServer, enrol, join};
+use crate::identity::{ChainVerifier, Identity, Protocol, ServerTrust};
 use crate::quic::{connect_to_enrol, connect_without_certificate};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki::{self, LeafSpec};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// A server that enrols cluster `us` once per token.
+/// Starts a server that enrols the cluster `us` once per token.
 fn enrolling(world: &World) -> (ServerHandle, EnrolmentToken) {
     issuing(world, "hanse://agent/us")
 }
 
-/// A server that issues a certificate with the name `uri` once per token, to whoever asks.
+/// Starts a server that issues one certificate with the identity `uri` per token, to any requester.
 fn issuing(world: &World, uri: &str) -> (ServerHandle, EnrolmentToken) {
     let uri = uri.to_owned();
     let ca = world.pki.authority();
@@ -40,7 +40,7 @@ fn issuing(world: &World, uri: &str) -> (ServerHandle, EnrolmentToken) {
         let cert_pem = authority
             .sign_csr(csr, &spec, SystemClock::new().wall())
             .map_err(|error| error.to_string())?;
-        Ok(Enrolled {
+        Ok(EnrolledAgent {
             cert_pem,
             ca_pem: authority.cert_pem().to_owned(),
             cluster: "us".into(),
@@ -68,7 +68,7 @@ fn clock() -> SharedClock {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_makes_one_agent() {
+async fn token_enrols_exactly_one_agent() {
     let world = World::new();
     let (server, token) = enrolling(&world);
     let address = server.address.to_string();
@@ -79,42 +79,42 @@ async fn a_token_makes_one_agent() {
     assert_eq!(enrolled.cluster, "us");
     let credentials = Credentials::from_pem(&enrolled.cert_pem, &key, &enrolled.ca_pem).unwrap();
     let _agent = world.agent_with(credentials, &[("s1", server.address)], echo());
-    server.agents(&["us"]).await;
+    server.wait_for_agents(&["us"]).await;
     soon("answer", server.hub.request("us", request("/"), empty_body()))
         .await
         .unwrap();
-    // The token is spent.
+    // The token has been used.
     let again = soon("refusal", enrol(&address, &token, &key, &world.settings, &clock()))
         .await
         .unwrap_err();
     assert!(again.to_string().contains("used already"), "{again}");
     let unknown = EnrolmentToken::compose("id2", "secret", token.ca_pin()).unwrap();
-    let fault = soon("refusal", enrol(&address, &unknown, &key, &world.settings, &clock()))
+    let error = soon("refusal", enrol(&address, &unknown, &key, &world.settings, &clock()))
         .await
         .unwrap_err();
-    assert!(matches!(fault, TunnelError::EnrolmentRefused { .. }), "{fault}");
+    assert!(matches!(error, TunnelError::EnrolmentRefused { .. }), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_of_another_authority_never_sees_the_token() {
+async fn token_is_not_sent_to_a_server_of_another_ca() {
     let world = World::new();
     let (server, token) = enrolling(&world);
     let other = pki::sha256_hex(&TestPki::new(SystemClock::new().wall()).unwrap().ca().unwrap());
     let wrong = EnrolmentToken::compose(token.id(), token.secret(), &other).unwrap();
     let (key, _) = pki::generate_csr("x").unwrap();
     let address = server.address.to_string();
-    let fault = soon("refusal", enrol(&address, &wrong, &key, &world.settings, &clock()))
+    let error = soon("refusal", enrol(&address, &wrong, &key, &world.settings, &clock()))
         .await
         .unwrap_err();
-    assert!(matches!(fault, TunnelError::Connect { .. }), "{fault}");
-    // The good one still works: it was not spent.
+    assert!(matches!(error, TunnelError::Connect { .. }), "{error}");
+    // The real token still works, so it was never sent.
     soon("enrolment", enrol(&address, &token, &key, &world.settings, &clock()))
         .await
         .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_certificate_nothing_else_is_spoken() {
+async fn client_without_certificate_can_only_enrol() {
     let world = World::new();
     let (server, token) = enrolling(&world);
     let address = server.address.to_string();
@@ -127,31 +127,35 @@ async fn without_a_certificate_nothing_else_is_spoken() {
     tokio::io::AsyncWriteExt::write_all(&mut send, &hello).await.unwrap();
     soon("end", conn.closed()).await;
     for protocol in [Protocol::Control, Protocol::Store] {
-        let trust = ServerTrust::Authority(Chains::new(&world.pki.ca().unwrap()).unwrap());
+        let trust = ServerTrust::Authority(ChainVerifier::new(&world.pki.ca().unwrap()).unwrap());
         let conn = connect_without_certificate(&address, trust, protocol, &world.settings)
             .await
             .unwrap();
         let ended = soon("end", conn.closed()).await;
-        assert!(ended.text.contains("no client certificate was shown"), "{}", ended.text);
+        assert!(
+            ended.message.contains("no client certificate was shown"),
+            "{}",
+            ended.message
+        );
     }
     assert!(server.hub.sessions().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_joins_by_the_same_door_and_takes_only_its_own_name() {
+async fn server_enrols_and_accepts_only_its_own_name() {
     let world = World::new();
-    let (clock, limit) = (clock(), world.settings.handshake);
+    let (clock, limit) = (clock(), world.settings.handshake_timeout);
     let (key, _) = pki::generate_csr("x").unwrap();
-    let newcomer = Newcomer {
+    let newcomer = JoiningServer {
         name: "us-1".into(),
-        about: Bytes::from_static(b"me"),
+        description: Bytes::from_static(b"me"),
     };
     let (server, token) = issuing(&world, "hanse://server/us-1");
     let address = server.address.to_string();
     let joining = join(&address, &token, &key, &newcomer, &world.settings, (limit, &clock));
     let admitted = soon("place", joining).await.unwrap();
     assert_eq!(
-        (admitted.name.as_str(), &admitted.place[..]),
+        (admitted.name.as_str(), &admitted.join_info[..]),
         ("us-1", &b"place of me"[..])
     );
     let credentials = Credentials::from_pem(&admitted.cert_pem, &key, &admitted.ca_pem).unwrap();
@@ -160,11 +164,11 @@ async fn a_server_joins_by_the_same_door_and_takes_only_its_own_name() {
         let (server, token) = issuing(&world, uri);
         let address = server.address.to_string();
         let joining = join(&address, &token, &key, &newcomer, &world.settings, (limit, &clock));
-        let fault = soon("place", joining).await.unwrap_err();
-        assert!(matches!(fault, TunnelError::Identity { .. }), "{uri}: {fault}");
+        let error = soon("place", joining).await.unwrap_err();
+        assert!(matches!(error, TunnelError::Identity { .. }), "{uri}: {error}");
     }
     let (server, token) = issuing(&world, "hanse://server/us");
     let address = server.address.to_string();
-    let fault = soon("enrolment", enrol(&address, &token, &key, &world.settings, &clock)).await;
-    assert!(matches!(fault, Err(TunnelError::Identity { .. })), "{fault:?}");
+    let error = soon("enrolment", enrol(&address, &token, &key, &world.settings, &clock)).await;
+    assert!(matches!(error, Err(TunnelError::Identity { .. })), "{error:?}");
 }

@@ -1,4 +1,4 @@
-//! Hub and dialer over real QUIC on the loopback interface.
+//! Tests of the hub and the dialer over real QUIC on loopback.
 
 mod bodies;
 mod enrolment;
@@ -7,11 +7,12 @@ mod sessions;
 mod store;
 
 use crate::api::{
-    Admitted, AgentEvents, AgentHub, Body, Enrolled, ServerEvents, TunnelIo, Upgraded, empty_body, full_body,
+    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, TunnelIo, UpgradeOutcome, empty_body,
+    full_body,
 };
 use crate::dialer::{Dialer, DialerConfig, ServerAddress, Servers};
 use crate::error::TunnelError;
-use crate::hub::{Hub, HubConfig, Parts};
+use crate::hub::{Hub, HubConfig, TunnelDeps};
 use crate::identity::Credentials;
 use crate::settings::Settings;
 use crate::testing::TestPki;
@@ -20,7 +21,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::lanes::Lanes;
+use hanse_runtime::lanes::CpuIsolation;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use http::{HeaderMap, Method, Response};
@@ -30,10 +31,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 type Handler = Box<dyn Fn(RequestHead, Body) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
-type EnrolHandler = Box<dyn Fn(&str, &str) -> Result<Enrolled, String> + Send + Sync>;
+type EnrolHandler = Box<dyn Fn(&str, &str) -> Result<EnrolledAgent, String> + Send + Sync>;
 type StoreHandler = Box<dyn Fn(StoreHead, Body) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// An agent that answers with what the test says, and tells the test of intents.
+/// Agent that responds through the test's handler, and forwards intents to the test.
 struct TestAgent {
     handler: Handler,
     intents: mpsc::Sender<(String, Bytes)>,
@@ -46,10 +47,10 @@ impl AgentEvents for TestAgent {
         (self.handler)(head, body).await
     }
 
-    /// Switches `/switch` to an echo; refuses others.
-    async fn upgrade(&self, _server: &str, head: RequestHead) -> Upgraded {
+    /// Upgrades `/switch` to an echo stream, and rejects other paths.
+    async fn upgrade(&self, _server: &str, head: RequestHead) -> UpgradeOutcome {
         if head.path_and_query.as_str() != "/switch" {
-            return Upgraded::Answered(Response::builder().status(403).body(full_body("no")).unwrap());
+            return UpgradeOutcome::NotSwitched(Response::builder().status(403).body(full_body("no")).unwrap());
         }
         let (near, far) = tokio::io::duplex(1024);
         tokio::spawn(async move {
@@ -62,7 +63,7 @@ impl AgentEvents for TestAgent {
             .header("upgrade", "echo")
             .body(())
             .unwrap();
-        Upgraded::Switched {
+        UpgradeOutcome::Switched {
             response,
             io: TunnelIo::new(near),
         }
@@ -77,7 +78,7 @@ impl AgentEvents for TestAgent {
     }
 }
 
-/// A server that answers store calls with what the test says, and tells the test of reports.
+/// Server that responds to store calls through the test's handler, and forwards reports to the test.
 struct TestServer {
     name: String,
     handler: StoreHandler,
@@ -97,22 +98,22 @@ impl ServerEvents for TestServer {
         (self.handler)(head, body).await
     }
 
-    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<Enrolled, String> {
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, String> {
         (self.enrol)(token, csr_pem)
     }
 
-    async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<Admitted, String> {
-        let Enrolled { cert_pem, ca_pem, .. } = (self.enrol)(token, csr_pem)?;
-        Ok(Admitted {
+    async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, String> {
+        let EnrolledAgent { cert_pem, ca_pem, .. } = (self.enrol)(token, csr_pem)?;
+        Ok(EnrolledServer {
             cert_pem,
             ca_pem,
             name: "us-1".to_owned(),
-            place: [b"place of ", &newcomer[..]].concat().into(),
+            join_info: [b"place of ", &newcomer[..]].concat().into(),
         })
     }
 }
 
-/// A whole system in one process.
+/// A whole installation in one process.
 struct World {
     pki: TestPki,
     settings: Settings,
@@ -120,7 +121,7 @@ struct World {
     reports_in: mpsc::Sender<(String, String, Bytes)>,
 }
 
-/// One server with its own supervisor, so that it can be shut down alone.
+/// A server with its own supervisor, so that it can be shut down independently.
 struct ServerHandle {
     hub: Hub,
     address: SocketAddr,
@@ -135,8 +136,8 @@ struct AgentHandle {
     members: mpsc::Receiver<Bytes>,
 }
 
-fn parts(supervisor: &Supervisor) -> Parts {
-    Parts {
+fn deps(supervisor: &Supervisor) -> TunnelDeps {
+    TunnelDeps {
         clock: SystemClock::shared(),
         rng: SystemRng::shared(),
         supervisor: supervisor.clone(),
@@ -201,9 +202,9 @@ impl World {
             credentials,
             version: "v-test".into(),
             settings,
-            lanes: Lanes::start(SystemClock::shared()).unwrap(),
+            lanes: CpuIsolation::start(SystemClock::shared()).unwrap(),
         };
-        let hub = Hub::start(config, parts(&supervisor), events)?;
+        let hub = Hub::start(config, deps(&supervisor), events)?;
         let address = hub.local_addr()?;
         Ok(ServerHandle {
             hub,
@@ -221,14 +222,14 @@ impl World {
         })
     }
 
-    /// A server with these credentials.
+    /// Starts a server with these credentials.
     fn server_of(&self, credentials: Credentials) -> ServerHandle {
         self.server_with(credentials, any_port(), Supervisor::default(), self.events("s1"))
             .unwrap()
     }
 
-    /// A server on a port that another has just left; its last tasks may still hold it.
-    async fn server_again(&self, name: &str, listen: SocketAddr) -> ServerHandle {
+    /// Starts a server on a port that another has just used, retrying until the port is released.
+    async fn restart_server(&self, name: &str, listen: SocketAddr) -> ServerHandle {
         soon("free port", async {
             loop {
                 let credentials = self.pki.server(name).unwrap();
@@ -278,7 +279,7 @@ impl World {
             intents: intents_in,
             members: members_in,
         });
-        let dialer = Dialer::start(config, parts(&supervisor), events).unwrap();
+        let dialer = Dialer::start(config, deps(&supervisor), events).unwrap();
         AgentHandle {
             dialer,
             supervisor,
@@ -292,7 +293,7 @@ fn any_port() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, 0))
 }
 
-/// Answers with method, path and body.
+/// Returns a handler that echoes the method, path and body.
 fn echo() -> Handler {
     Box::new(|head, body| {
         Box::pin(async move {
@@ -326,18 +327,18 @@ fn store_call(method: &str) -> StoreHead {
     }
 }
 
-/// Long enough for anything on a busy machine; nothing waits for it unless it is broken.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for every wait, generous enough for a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future)
+    tokio::time::timeout(TIMEOUT, future)
         .await
-        .unwrap_or_else(|_| panic!("{what}: not within {PATIENCE:?}"))
+        .unwrap_or_else(|_| panic!("{what}: not within {TIMEOUT:?}"))
 }
 
 impl ServerHandle {
-    /// Waits until the agents with a session here are these.
-    async fn agents(&self, want: &[&str]) {
+    /// Waits until exactly these agents are connected.
+    async fn wait_for_agents(&self, want: &[&str]) {
         let mut changes = self.hub.changes();
         soon("sessions", async {
             while self
@@ -356,7 +357,7 @@ impl ServerHandle {
 }
 
 impl AgentHandle {
-    /// Waits until it has `count` healthy connections.
+    /// Waits until the agent has `count` healthy connections.
     async fn connected(&self, count: usize) {
         let mut changes = self.dialer.changes();
         soon("connections", async {

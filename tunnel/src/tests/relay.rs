@@ -1,4 +1,4 @@
-//! A UDP relay that can be cut: how a server looks whose host loses its power.
+//! A UDP relay that can be cut, to simulate a server whose host loses power.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -22,13 +22,13 @@ impl Relay {
         Self { address, target, task }
     }
 
-    /// From now on everything is lost.
+    /// Drops all datagrams from now on.
     pub(super) fn cut(&self) {
         self.target.send_replace(None);
     }
 
-    /// From now on everything goes to another server.
-    pub(super) fn turn_to(&self, server: SocketAddr) {
+    /// Forwards all datagrams to `server` from now on.
+    pub(super) fn redirect_to(&self, server: SocketAddr) {
         self.target.send_replace(Some(server));
     }
 }
@@ -48,14 +48,14 @@ async fn forward(front: Arc<UdpSocket>, target: watch::Receiver<Option<SocketAdd
         if let Entry::Vacant(entry) = backs.entry(client) {
             let back = Arc::new(UdpSocket::bind(super::any_port()).await.unwrap());
             entry.insert(Arc::clone(&back));
-            tokio::spawn(answer(Arc::clone(&front), back, client, target.clone()));
+            tokio::spawn(forward_replies(Arc::clone(&front), back, client, target.clone()));
         }
-        // A refused datagram is a lost one.
+        // A failed send is treated as packet loss.
         let _sent = backs[&client].send_to(&buffer[..len], server).await.is_ok();
     }
 }
 
-async fn answer(
+async fn forward_replies(
     front: Arc<UdpSocket>,
     back: Arc<UdpSocket>,
     client: SocketAddr,
@@ -64,7 +64,7 @@ async fn answer(
     let mut buffer = vec![0; 65536];
     loop {
         tokio::select! {
-            // Ends with the relay.
+            // Stop when the relay is dropped.
             changed = target.changed() => if changed.is_err() { return },
             got = back.recv_from(&mut buffer) => {
                 let Ok((len, from)) = got else { continue };

@@ -1,4 +1,4 @@
-//! Who gets in, who stays, and what happens when either end goes away.
+//! Tests of sessions: authentication, replacement, and the loss of either end.
 
 use super::relay::Relay;
 use super::*;
@@ -8,7 +8,7 @@ use crate::quic::Connector;
 use http_body_util::BodyExt;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_and_impostors_stay_outside() {
+async fn foreign_and_mismatched_certificates_are_rejected() {
     let world = World::new();
     let server = world.server("s1");
     let address = server.address.to_string();
@@ -18,45 +18,45 @@ async fn strangers_and_impostors_stay_outside() {
     let connect = async |credentials: Credentials, name: &str| {
         let connector = Connector::new(&credentials, &world.settings, None).unwrap();
         let conn = connector.connect(name, &address, Protocol::Control).await?;
-        // The server checks the client after the client's own handshake is over: use the connection.
+        // The server verifies the client after the client's handshake has completed, so wait for the close.
         let ended = soon("verdict", conn.closed()).await;
-        Err::<(), _>(TunnelError::lost("server", ended.text))
+        Err::<(), _>(TunnelError::lost("server", ended.message))
     };
-    // Of another system: we do not believe the server.
-    let fault = connect(theirs.clone(), "s1").await.unwrap_err();
-    assert!(fault.to_string().contains("BadSignature"), "{fault}");
-    // Believes the server, but shows a certificate of another system.
+    // Credentials of another installation: the client does not trust the server.
+    let error = connect(theirs.clone(), "s1").await.unwrap_err();
+    assert!(error.to_string().contains("BadSignature"), "{error}");
+    // The client trusts the server, but presents a certificate of another installation.
     let forged = Credentials {
         ca: ours.ca.clone(),
         ..theirs
     };
-    let fault = connect(forged, "s1").await.unwrap_err();
+    let error = connect(forged, "s1").await.unwrap_err();
     assert!(
-        matches!(fault, TunnelError::Lost { .. }) && fault.to_string().contains("handshake failed"),
-        "{fault}"
+        matches!(error, TunnelError::Lost { .. }) && error.to_string().contains("handshake failed"),
+        "{error}"
     );
-    // A server's certificate does not make an agent.
-    let fault = connect(world.pki.server("s2").unwrap(), "s1").await.unwrap_err();
-    assert!(fault.to_string().contains("must not connect as an agent"), "{fault}");
-    // Another server answers than the one that was dialed.
-    let fault = connect(ours, "s2").await.unwrap_err();
-    assert!(matches!(fault, TunnelError::Identity { .. }), "{fault}");
+    // A server's certificate cannot be used as an agent's.
+    let error = connect(world.pki.server("s2").unwrap(), "s1").await.unwrap_err();
+    assert!(error.to_string().contains("must not connect as an agent"), "{error}");
+    // The server is not the one that was dialed.
+    let error = connect(ours, "s2").await.unwrap_err();
+    assert!(matches!(error, TunnelError::Identity { .. }), "{error}");
     assert!(server.hub.sessions().is_empty());
-    // Without any certificate only enrolment is spoken: see `enrolment`.
+    // Without a certificate, only enrolment is allowed: see `enrolment`.
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_newest_session_of_an_agent_wins() {
     let world = World::new();
     let server = world.server("s1");
-    let who = |name: &'static str| -> Handler {
+    let responding_with = |name: &'static str| -> Handler {
         Box::new(move |_, _| Box::pin(async move { Response::new(full_body(name)) }))
     };
-    let old = world.agent("eu", &[("s1", server.address)], who("old"));
-    server.agents(&["eu"]).await;
+    let old = world.agent("eu", &[("s1", server.address)], responding_with("old"));
+    server.wait_for_agents(&["eu"]).await;
     old.connected(2).await;
     let first = server.hub.sessions().remove(0).boot_id;
-    let new = world.agent("eu", &[("s1", server.address)], who("new"));
+    let new = world.agent("eu", &[("s1", server.address)], responding_with("new"));
     new.connected(2).await;
     let mut changes = server.hub.changes();
     soon("take-over", async {
@@ -74,7 +74,7 @@ async fn the_newest_session_of_an_agent_wins() {
         .await
         .unwrap();
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "new");
-    // The old one keeps away for a while instead of taking the session back at once.
+    // The old agent backs off instead of taking the session back at once.
     old.connected(0).await;
     assert_eq!(server.hub.sessions().len(), 1);
     server.hub.disconnect("eu");
@@ -83,12 +83,12 @@ async fn the_newest_session_of_an_agent_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn intents_reach_the_agent_and_the_latest_counts() {
+async fn intents_reach_the_agent_and_the_latest_wins() {
     let world = World::new();
     let server = world.server("s1");
     assert!(!server.hub.send_intent("eu", Bytes::from_static(b"early")));
     let mut agent = world.agent("eu", &[("s1", server.address)], echo());
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     let large = Bytes::from(vec![1; 3 << 20]);
     assert!(server.hub.send_intent("eu", large.clone()));
     let (from, got) = soon("intent", agent.intents.recv()).await.unwrap();
@@ -119,23 +119,23 @@ async fn reports_go_to_the_preferred_server_and_else_to_another() {
     agent.dialer.report(Bytes::from_static(b"b"));
     let got = soon("report", world.reports.recv()).await.unwrap();
     assert_eq!(got, ("s2".into(), "eu".into(), Bytes::from_static(b"b")));
-    // With no server left it is kept until one is there.
+    // With no server left, the report is retained until one is available.
     two.supervisor.shut_down(Duration::from_secs(5)).await;
     agent.connected(0).await;
     agent.dialer.report(Bytes::from_static(b"c"));
     let address = two.address;
     drop(two);
-    let _two = world.server_again("s2", address).await;
+    let _two = world.restart_server("s2", address).await;
     let got = soon("report", world.reports.recv()).await.unwrap();
     assert_eq!(got.2, "c");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agents_come_back_after_a_clean_restart() {
+async fn agents_reconnect_after_a_clean_restart() {
     let world = World::new();
     let server = world.server("s1");
     let agent = world.agent("eu", &[("s1", server.address)], echo());
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     agent.connected(2).await;
     server.supervisor.shut_down(Duration::from_secs(5)).await;
     assert!(
@@ -143,12 +143,12 @@ async fn agents_come_back_after_a_clean_restart() {
         "{:?}",
         server.supervisor.running()
     );
-    let refused = server.hub.request("eu", request("/"), empty_body()).await.unwrap_err();
-    assert!(matches!(refused, TunnelError::Draining { .. }) && refused.certainly_not_delivered());
+    let rejected = server.hub.request("eu", request("/"), empty_body()).await.unwrap_err();
+    assert!(matches!(rejected, TunnelError::Draining { .. }) && rejected.certainly_not_delivered());
     let address = server.address;
     drop(server);
-    let again = world.server_again("s1", address).await;
-    again.agents(&["eu"]).await;
+    let again = world.restart_server("s1", address).await;
+    again.wait_for_agents(&["eu"]).await;
     soon("answer", again.hub.request("eu", request("/"), empty_body()))
         .await
         .unwrap();
@@ -158,22 +158,22 @@ async fn agents_come_back_after_a_clean_restart() {
         "{:?}",
         agent.supervisor.running()
     );
-    again.agents(&[]).await;
+    again.wait_for_agents(&[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agents_come_back_at_once_after_a_crash() {
+async fn agents_reconnect_immediately_after_a_crash() {
     let world = World::new();
     let credentials = world.pki.server("s1").unwrap();
     let server = world.server_of(credentials.clone());
     let relay = Relay::to(server.address).await;
     let agent = world.agent("eu", &[("s1", relay.address)], echo());
     agent.connected(2).await;
-    // The next process of the same server knows nothing of the old connections, and says so by stateless resets.
+    // The restarted server does not know the old connections, and sends stateless resets for them.
     let next = world.server_of(credentials);
-    relay.turn_to(next.address);
+    relay.redirect_to(next.address);
     let began = tokio::time::Instant::now();
-    next.agents(&["eu"]).await;
+    next.wait_for_agents(&["eu"]).await;
     let took = began.elapsed();
     println!("an agent was back {took:?} after a crashed server's successor listened");
     assert!(took < Duration::from_secs(3), "{took:?}");
@@ -183,32 +183,32 @@ async fn agents_come_back_at_once_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_to_an_agent_that_fell_silent_fails_soon() {
+async fn request_to_an_unresponsive_agent_fails_quickly() {
     let world = World::new();
     let server = world.server("s1");
     let relay = Relay::to(server.address).await;
     let agent = world.agent("eu", &[("s1", relay.address)], echo());
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     agent.connected(2).await;
     relay.cut();
     let began = tokio::time::Instant::now();
-    let fault = soon("failure", server.hub.request("eu", request("/"), empty_body()))
+    let error = soon("failure", server.hub.request("eu", request("/"), empty_body()))
         .await
         .unwrap_err();
     let took = began.elapsed();
     assert!(
-        matches!(fault, TunnelError::Lost { .. }) && !fault.certainly_not_delivered(),
-        "{fault}"
+        matches!(error, TunnelError::Lost { .. }) && !error.certainly_not_delivered(),
+        "{error}"
     );
     println!("agent silent: a request failed after {took:?}");
     assert!(took < Duration::from_secs(12), "{took:?}");
-    server.agents(&[]).await;
-    let fault = server.hub.request("eu", request("/"), empty_body()).await.unwrap_err();
-    assert!(fault.certainly_not_delivered());
+    server.wait_for_agents(&[]).await;
+    let error = server.hub.request("eu", request("/"), empty_body()).await.unwrap_err();
+    assert!(error.certainly_not_delivered());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_streams_are_allowed_when_they_are_used() {
+async fn stream_limit_grows_with_use() {
     let mut world = World::new();
     world.settings.request_streams = 8;
     let server = world.server("s1");
@@ -218,7 +218,7 @@ async fn more_streams_are_allowed_when_they_are_used() {
         Box::pin(std::future::pending())
     });
     let _agent = world.agent("eu", &[("s1", server.address)], handler);
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     let waiting: Vec<_> = (0..100)
         .map(|_| {
             let hub = server.hub.clone();
@@ -247,69 +247,70 @@ async fn a_session_that_breaks_the_protocol_is_closed() {
         .await
         .unwrap();
     let ended = soon("end", conn.closed()).await;
-    assert_eq!(ended.code, Some(Code::Malformed), "{}", ended.text);
+    assert_eq!(ended.code, Some(Code::Malformed), "{}", ended.message);
     assert!(server.hub.sessions().is_empty());
 }
 
-/// Connection id that the sender of a QUIC packet with a long header chose for its peer (RFC 9000, 17.2). New with each attempt.
-fn chosen_id(packet: &[u8]) -> Option<&[u8]> {
+/// Returns the destination connection ID of a QUIC long-header packet (RFC 9000, section 17.2). Each connection attempt
+/// uses a new one.
+fn destination_id(packet: &[u8]) -> Option<&[u8]> {
     let length = usize::from(*packet.get(5)?);
     (packet[0] & 0x80 != 0).then(|| packet.get(6..6 + length)).flatten()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_server_is_dialed_anew_before_the_attempt_grows_slow() {
+async fn unresponsive_server_is_redialed_after_the_dial_timeout() {
     let mut world = World::new();
-    world.settings.dial = Duration::from_millis(300);
+    world.settings.dial_timeout = Duration::from_millis(300);
     let never = Duration::from_secs(600);
-    world.settings.handshake = never;
+    world.settings.handshake_timeout = never;
     (world.settings.control.idle, world.settings.store.idle) = (never, never);
     let silent = tokio::net::UdpSocket::bind(any_port()).await.unwrap();
     let address = silent.local_addr().unwrap();
     let agent = world.agent("eu", &[("s1", address)], echo());
-    // One attempt each of the control and the store connection, and then others.
+    // One attempt each for the control and the store connection, followed by new attempts.
     let mut attempts = std::collections::BTreeSet::new();
     let mut packet = [0; 2048];
     while attempts.len() < 4 {
         let length = soon("another attempt", silent.recv(&mut packet)).await.unwrap();
-        attempts.extend(chosen_id(&packet[..length]).map(<[u8]>::to_vec));
+        attempts.extend(destination_id(&packet[..length]).map(<[u8]>::to_vec));
     }
     drop(silent);
     let server = world.server_at("s1", address, echo_store("s1"));
-    server.agents(&["eu"]).await;
+    server.wait_for_agents(&["eu"]).await;
     agent.connected(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_follows_the_servers_that_it_is_told() {
+async fn agent_follows_changes_to_the_server_list() {
     let world = World::new();
     let (one, two) = (world.server("s1"), world.server("s2"));
     let mut agent = world.agent("eu", &[("s1", one.address)], echo());
-    one.hub.tell_members(Bytes::from_static(b"first"));
+    one.hub.set_members(Bytes::from_static(b"first"));
     assert_eq!(soon("list", agent.members.recv()).await.unwrap(), "first");
-    one.hub.tell_members(Bytes::from_static(b"second"));
+    one.hub.set_members(Bytes::from_static(b"second"));
     assert_eq!(soon("list", agent.members.recv()).await.unwrap(), "second");
     let server = |name: &str, at: SocketAddr| ServerAddress {
         name: name.to_owned(),
         address: at.to_string(),
     };
-    let follow = |all: Vec<ServerAddress>, refused: Option<String>| {
-        let refused_keys = refused.into_iter().collect();
+    let follow = |all: Vec<ServerAddress>, rejected: Option<String>| {
+        let refused_keys = rejected.into_iter().collect();
         let servers = Servers {
             all,
             refused_keys,
             ..Servers::default()
         };
-        agent.dialer.follow(servers)
+        agent.dialer.set_servers(servers)
     };
     let (first, second) = (server("s1", one.address), server("s2", two.address));
     follow(vec![first.clone(), second.clone()], None).unwrap();
-    two.agents(&["eu"]).await;
+    two.wait_for_agents(&["eu"]).await;
     follow(vec![second], None).unwrap();
-    one.agents(&[]).await;
+    one.wait_for_agents(&[]).await;
     agent.connected(2).await;
-    assert!(follow(Vec::new(), None).is_err(), "nobody is left without a server");
-    // The key of a server that was removed opens nothing, whatever its certificate says.
+    assert!(follow(Vec::new(), None).is_err(), "an empty server list is rejected");
+    // The key of a removed server is rejected, even with a valid certificate.
     let key = |name: &str| {
         let own = world.pki.server(name).unwrap();
         let key = hanse_runtime::pki::cert_key_sha256(&own.chain[0]).unwrap();
@@ -321,32 +322,34 @@ async fn an_agent_follows_the_servers_that_it_is_told() {
     agent.connected(0).await;
     let connector = Connector::new(&world.pki.agent("eu").unwrap(), &world.settings, None).unwrap();
     let address = thief.address.to_string();
-    // It is there, and would be taken for the server that it was.
+    // The server is reachable, and its certificate would otherwise be accepted.
     let conn = soon("thief", connector.connect("s3", &address, Protocol::Control)).await;
     assert!(conn.is_ok());
     assert!(thief.hub.sessions().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_that_was_revoked_is_sent_away_until_it_has_a_new_key() {
+async fn revoked_agent_is_rejected_until_it_has_a_new_key() {
     let world = World::new();
     let server = world.server("s1");
     let (old, new) = (world.pki.agent("eu").unwrap(), world.pki.agent("eu").unwrap());
-    let hash = |of: &Credentials| hanse_runtime::pki::cert_key_sha256(&of.chain[0]).unwrap();
+    let hash = |credentials: &Credentials| hanse_runtime::pki::cert_key_sha256(&credentials.chain[0]).unwrap();
     let agent = world.agent_with(old.clone(), &[("s1", server.address)], echo());
     let bystander = world.agent("us", &[("s1", server.address)], echo());
     agent.connected(2).await;
     bystander.connected(2).await;
-    server.hub.admit_only([("eu".to_owned(), hash(&old))].into());
+    server.hub.set_agent_keys([("eu".to_owned(), hash(&old))].into());
     assert!(!*agent.dialer.revoked().borrow());
-    server.hub.admit_only([("eu".to_owned(), String::new())].into());
+    server.hub.set_agent_keys([("eu".to_owned(), String::new())].into());
     let mut revoked = agent.dialer.revoked();
-    soon("word of it", revoked.wait_for(|revoked| *revoked)).await.unwrap();
-    server.agents(&["us"]).await;
-    server.hub.admit_only([("eu".to_owned(), hash(&new))].into());
+    soon("revocation notice", revoked.wait_for(|revoked| *revoked))
+        .await
+        .unwrap();
+    server.wait_for_agents(&["us"]).await;
+    server.hub.set_agent_keys([("eu".to_owned(), hash(&new))].into());
     assert!(agent.dialer.renew(&world.pki.agent("us").unwrap()).is_err());
     agent.dialer.renew(&new).unwrap();
-    server.agents(&["eu", "us"]).await;
+    server.wait_for_agents(&["eu", "us"]).await;
     soon("good again", revoked.wait_for(|revoked| !*revoked)).await.unwrap();
-    assert_eq!(bystander.dialer.connections().len(), 2, "nobody else was disconnected");
+    assert_eq!(bystander.dialer.connections().len(), 2, "other agents stay connected");
 }

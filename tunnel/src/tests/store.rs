@@ -1,4 +1,4 @@
-//! Store calls, and what becomes of them when a server dies.
+//! Tests of store calls and their failover.
 
 use super::relay::Relay;
 use super::*;
@@ -12,7 +12,7 @@ const READ: &str = "KV/Range";
 const WRITE: &str = "KV/Txn";
 const WATCH: &str = "Watch/Watch";
 
-async fn ask(agent: &AgentHandle, method: &str) -> Result<String, TunnelError> {
+async fn call_store(agent: &AgentHandle, method: &str) -> Result<String, TunnelError> {
     let response = agent.dialer.store_call(store_call(method), full_body("q")).await?;
     let server = response.headers()["server"].to_str().unwrap().to_owned();
     assert_eq!(response.headers()["tenant"], "t1");
@@ -20,7 +20,7 @@ async fn ask(agent: &AgentHandle, method: &str) -> Result<String, TunnelError> {
     Ok(server)
 }
 
-/// A watch: echoes each message, for as long as messages come.
+/// Returns a handler that behaves like a watch: it echoes each message until the request ends.
 fn streaming(name: &'static str) -> StoreHandler {
     Box::new(move |_, body| {
         Box::pin(async move {
@@ -45,14 +45,14 @@ async fn streams_run_both_ways_and_end_with_trailers() {
     let body = StreamBody::new(fed).boxed_unsync();
     feed.send(Ok(Frame::data(Bytes::from_static(b"first")))).await.unwrap();
     let call = agent.dialer.store_call(store_call(WATCH), body);
-    let mut answer = soon("head", call).await.unwrap().into_body();
-    let first = soon("first", answer.frame()).await.unwrap().unwrap();
+    let mut response = soon("head", call).await.unwrap().into_body();
+    let first = soon("first", response.frame()).await.unwrap().unwrap();
     assert_eq!(first.into_data().unwrap(), "first");
     for n in 0..20 {
         let message = Bytes::from(format!("event {n}"));
         feed.send(Ok(Frame::data(message.clone()))).await.unwrap();
         assert_eq!(
-            soon("event", answer.frame())
+            soon("event", response.frame())
                 .await
                 .unwrap()
                 .unwrap()
@@ -62,9 +62,9 @@ async fn streams_run_both_ways_and_end_with_trailers() {
         );
     }
     drop(feed);
-    let last = soon("trailers", answer.frame()).await.unwrap().unwrap();
+    let last = soon("trailers", response.frame()).await.unwrap().unwrap();
     assert_eq!(last.into_trailers().unwrap()["grpc-status"], "0");
-    assert!(answer.frame().await.is_none());
+    assert!(response.frame().await.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -78,12 +78,12 @@ async fn many_watches_fit_at_once() {
     for _ in 0..400 {
         let first = futures::stream::iter([Ok(Frame::data(Bytes::from_static(b"w")))]);
         let body = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending())).boxed_unsync();
-        let mut answer = soon("head", agent.dialer.store_call(store_call(WATCH), body))
+        let mut response = soon("head", agent.dialer.store_call(store_call(WATCH), body))
             .await
             .unwrap()
             .into_body();
-        soon("first", answer.frame()).await.unwrap().unwrap();
-        watches.push(answer);
+        soon("first", response.frame()).await.unwrap().unwrap();
+        watches.push(response);
     }
     let one_more = soon("head", agent.dialer.store_call(store_call(READ), full_body("x")))
         .await
@@ -94,14 +94,14 @@ async fn many_watches_fit_at_once() {
     );
 }
 
-struct Three {
+struct ThreeServers {
     _world: World,
     servers: Vec<ServerHandle>,
     relays: Vec<Relay>,
     agent: AgentHandle,
 }
 
-async fn three() -> Three {
+async fn three_servers() -> ThreeServers {
     let world = World::new();
     let names = ["s1", "s2", "s3"];
     let servers: Vec<ServerHandle> = names.iter().map(|name| world.server(name)).collect();
@@ -115,7 +115,7 @@ async fn three() -> Three {
         .collect();
     let agent = world.agent("eu", &addresses, echo());
     agent.connected(6).await;
-    Three {
+    ThreeServers {
         _world: world,
         servers,
         relays,
@@ -124,9 +124,9 @@ async fn three() -> Three {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_a_server_falls_silent_calls_go_on_elsewhere_within_seconds() {
-    let three = three().await;
-    assert_eq!(ask(&three.agent, READ).await.unwrap(), "s1");
+async fn calls_fail_over_within_seconds_when_a_server_is_unresponsive() {
+    let three = three_servers().await;
+    assert_eq!(call_store(&three.agent, READ).await.unwrap(), "s1");
     let watch_body = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, TunnelError>>()).boxed_unsync();
     let hanging = StoreHead {
         path: "/etcdserverpb.Watch/Watch".into(),
@@ -137,37 +137,37 @@ async fn when_a_server_falls_silent_calls_go_on_elsewhere_within_seconds() {
     three.relays[0].cut();
     let began = Instant::now();
     let (read, write) = tokio::join!(
-        async { (soon("read", ask(&three.agent, READ)).await, began.elapsed()) },
-        async { (soon("write", ask(&three.agent, WRITE)).await, began.elapsed()) },
+        async { (soon("read", call_store(&three.agent, READ)).await, began.elapsed()) },
+        async { (soon("write", call_store(&three.agent, WRITE)).await, began.elapsed()) },
     );
-    // The read was repeated elsewhere; nobody can know of the write.
+    // The read was retried on another server. The outcome of the write is unknown.
     assert_ne!(read.0.unwrap(), "s1");
-    let fault = write.0.unwrap_err();
-    assert!(!fault.certainly_not_delivered() && fault.retryable(), "{fault}");
-    assert_eq!(fault.grpc().0, 14);
+    let error = write.0.unwrap_err();
+    assert!(!error.certainly_not_delivered() && error.retryable(), "{error}");
+    assert_eq!(error.grpc_status().0, 14);
     let lost = soon("watch", watch).await.unwrap().unwrap_err();
     assert!(lost.retryable(), "{lost}");
-    // Anything new goes to a live server at once.
+    // New calls go to a live server at once.
     let began_again = Instant::now();
-    assert_ne!(soon("write", ask(&three.agent, WRITE)).await.unwrap(), "s1");
+    assert_ne!(soon("write", call_store(&three.agent, WRITE)).await.unwrap(), "s1");
     let (again, read, write) = (began_again.elapsed(), read.1, write.1);
     println!("server silent: read answered after {read:?}, write failed after {write:?}, next write took {again:?}");
     assert!(read < Duration::from_secs(3), "{read:?}");
     assert!(write < Duration::from_secs(5), "{write:?}");
     assert!(again < Duration::from_secs(2), "{again:?}");
-    // It comes back, and is preferred again.
-    three.relays[0].turn_to(three.servers[0].address);
+    // The server recovers and is preferred again.
+    three.relays[0].redirect_to(three.servers[0].address);
     three.agent.connected(6).await;
-    assert_eq!(soon("read", ask(&three.agent, READ)).await.unwrap(), "s1");
+    assert_eq!(soon("read", call_store(&three.agent, READ)).await.unwrap(), "s1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_drains_loses_no_call() {
-    let three = three().await;
+async fn draining_server_loses_no_call() {
+    let three = three_servers().await;
     let (served_in, mut served) = mpsc::channel(4096);
     let dialer = three.agent.dialer.clone();
     let calling = tokio::spawn(async move {
-        // Ends when nobody listens any more.
+        // Ends when the receiver is dropped.
         loop {
             let response = dialer.store_call(store_call(WRITE), full_body("q")).await.unwrap();
             let server = response.headers()["server"].to_str().unwrap().to_owned();
@@ -194,7 +194,7 @@ async fn a_server_that_drains_loses_no_call() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_whose_store_cannot_serve_is_passed_over() {
+async fn server_whose_store_is_unavailable_is_avoided() {
     let world = World::new();
     let cut_off: StoreHandler = Box::new(|_, _| {
         let response = Response::builder()
@@ -206,26 +206,26 @@ async fn a_server_whose_store_cannot_serve_is_passed_over() {
     let one = world.server_at("s1", any_port(), cut_off);
     let lonely = world.agent("us", &[("s1", one.address)], echo());
     lonely.connected(2).await;
-    // With nobody else to ask, the poor answer is the answer.
-    assert_eq!(soon("read", ask(&lonely, READ)).await.unwrap(), "s1");
+    // With no other server to try, the UNAVAILABLE response is returned.
+    assert_eq!(soon("read", call_store(&lonely, READ)).await.unwrap(), "s1");
     let two = world.server("s2");
     let agent = world.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
-    // A write is not repeated: the store may have done it all the same. But others go elsewhere for a while.
-    assert_eq!(soon("write", ask(&agent, WRITE)).await.unwrap(), "s1");
-    assert_eq!(soon("write", ask(&agent, WRITE)).await.unwrap(), "s2");
+    // A write is not retried, because the store may have applied it. Later calls avoid the server for a while.
+    assert_eq!(soon("write", call_store(&agent, WRITE)).await.unwrap(), "s1");
+    assert_eq!(soon("write", call_store(&agent, WRITE)).await.unwrap(), "s2");
     let agent = world.agent("ap", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
-    assert_eq!(soon("read", ask(&agent, READ)).await.unwrap(), "s2");
+    assert_eq!(soon("read", call_store(&agent, READ)).await.unwrap(), "s2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_that_was_turned_away_goes_to_the_next_server() {
+async fn rejected_call_is_retried_on_the_next_server() {
     let world = World::new();
     let behind: StoreHandler = Box::new(|_, _| {
         let error = TunnelError::NotDialed {
             peer: "s1".into(),
-            fault: "behind".into(),
+            reason: "behind".into(),
         };
         Box::pin(async move { crate::api::refuse(error) })
     });
@@ -234,76 +234,78 @@ async fn a_call_that_was_turned_away_goes_to_the_next_server() {
     let agent = world.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     for method in [READ, WRITE] {
-        assert_eq!(soon("call", ask(&agent, method)).await.unwrap(), "s2");
+        assert_eq!(soon("call", call_store(&agent, method)).await.unwrap(), "s2");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_any_server_a_call_fails_as_undelivered() {
     let mut world = World::new();
-    world.settings.connect_wait = Duration::from_millis(100);
-    let nobody = std::net::UdpSocket::bind(any_port()).unwrap();
-    let agent = world.agent("eu", &[("s1", nobody.local_addr().unwrap())], echo());
+    world.settings.connect_timeout = Duration::from_millis(100);
+    let unused_socket = std::net::UdpSocket::bind(any_port()).unwrap();
+    let agent = world.agent("eu", &[("s1", unused_socket.local_addr().unwrap())], echo());
     for method in [READ, WRITE, WATCH] {
-        let fault = soon("failure", ask(&agent, method)).await.unwrap_err();
-        assert!(fault.certainly_not_delivered(), "{fault}");
-        assert_eq!(fault.grpc(), (14, "there is no connection available"));
+        let error = soon("failure", call_store(&agent, method)).await.unwrap_err();
+        assert!(error.certainly_not_delivered(), "{error}");
+        assert_eq!(error.grpc_status(), (14, "there is no connection available"));
     }
 }
 
-/// Turns calls away that need a leader, for as long as the flag says that there is none.
-fn leaderless(name: &'static str, none: &Arc<AtomicBool>, patient: &Arc<AtomicUsize>) -> StoreHandler {
-    let (none, patient) = (Arc::clone(none), Arc::clone(patient));
-    let answer = echo_store(name);
+/// Returns a handler that rejects calls with `needs_leader` while `no_leader` is set. `waiting_calls` counts the calls
+/// without that flag.
+fn leaderless(name: &'static str, no_leader: &Arc<AtomicBool>, waiting_calls: &Arc<AtomicUsize>) -> StoreHandler {
+    let (no_leader, waiting_calls) = (Arc::clone(no_leader), Arc::clone(waiting_calls));
+    let echo = echo_store(name);
     Box::new(move |head, body| {
-        if none.load(Ordering::SeqCst) && head.needs_leader {
+        if no_leader.load(Ordering::SeqCst) && head.needs_leader {
             let error = TunnelError::NoLeader { peer: name.into() };
             return Box::pin(async move { crate::api::refuse(error) });
         }
-        patient.fetch_add(usize::from(!head.needs_leader), Ordering::SeqCst);
-        answer(head, body)
+        waiting_calls.fetch_add(usize::from(!head.needs_leader), Ordering::SeqCst);
+        echo(head, body)
     })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_knows_no_leader_is_passed_over_and_one_is_waited_for_only_when_nobody_knows_one() {
+async fn leaderless_server_is_avoided_unless_all_are_leaderless() {
     let world = World::new();
-    let (one_is, two_is) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(false)));
-    let patient = Arc::new(AtomicUsize::new(0));
-    let one = world.server_at("s1", any_port(), leaderless("s1", &one_is, &patient));
-    let two = world.server_at("s2", any_port(), leaderless("s2", &two_is, &patient));
+    let (one_leaderless, two_leaderless) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(false)));
+    let waiting_calls = Arc::new(AtomicUsize::new(0));
+    let one = world.server_at("s1", any_port(), leaderless("s1", &one_leaderless, &waiting_calls));
+    let two = world.server_at("s2", any_port(), leaderless("s2", &two_leaderless, &waiting_calls));
     let agent = world.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     for method in [WRITE, READ, WRITE] {
-        assert_eq!(soon("call", ask(&agent, method)).await.unwrap(), "s2");
+        assert_eq!(soon("call", call_store(&agent, method)).await.unwrap(), "s2");
     }
-    assert_eq!(patient.load(Ordering::SeqCst), 0);
-    // Now both elect. The one that had a leader last is asked to wait: the other one may be cut off.
-    two_is.store(true, Ordering::SeqCst);
+    assert_eq!(waiting_calls.load(Ordering::SeqCst), 0);
+    // Now neither knows of a leader. The call waits at the one that had a leader last, because the other may be
+    // partitioned.
+    two_leaderless.store(true, Ordering::SeqCst);
     for method in [WRITE, READ] {
-        assert_eq!(soon("patient call", ask(&agent, method)).await.unwrap(), "s2");
+        assert_eq!(soon("patient call", call_store(&agent, method)).await.unwrap(), "s2");
     }
-    assert_eq!(patient.load(Ordering::SeqCst), 2);
+    assert_eq!(waiting_calls.load(Ordering::SeqCst), 2);
 }
 
-/// Servers know of their leader's death long before an agent finds its silence suspect.
+/// Servers detect their leader's death long before an agent considers its connection suspect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn during_an_election_no_call_goes_to_the_dead_leader() {
     for elected in [true, false] {
         let mut world = World::new();
         if elected {
-            // The calls go on because there is a leader, not because the old one is given up.
+            // The calls must succeed because a new leader was elected, not because the old one timed out.
             world.settings.suspect_after = Duration::from_secs(600);
             world.settings.hedge_after = Duration::from_secs(600);
         }
         let refusals = if elected { 8 } else { usize::MAX };
         let electing = |name: &'static str| {
-            let (asked, answer) = (AtomicUsize::new(0), echo_store(name));
+            let (probes, echo) = (AtomicUsize::new(0), echo_store(name));
             let handler: StoreHandler = Box::new(move |head, body| {
-                if head.needs_leader && asked.fetch_add(1, Ordering::SeqCst) < refusals {
+                if head.needs_leader && probes.fetch_add(1, Ordering::SeqCst) < refusals {
                     return Box::pin(async move { crate::api::refuse(TunnelError::NoLeader { peer: name.into() }) });
                 }
-                answer(head, body)
+                echo(head, body)
             });
             world.server_at(name, any_port(), handler)
         };
@@ -314,9 +316,9 @@ async fn during_an_election_no_call_goes_to_the_dead_leader() {
         agent.connected(6).await;
         relay.cut();
         for methods in [[WRITE, READ], [WRITE, WATCH]] {
-            let calls = futures::future::try_join_all(methods.map(|method| ask(&agent, method)));
-            let answers = soon("calls", calls).await;
-            assert!(answers.is_ok(), "elected: {elected}, {methods:?}: {answers:?}");
+            let calls = futures::future::try_join_all(methods.map(|method| call_store(&agent, method)));
+            let responses = soon("calls", calls).await;
+            assert!(responses.is_ok(), "elected: {elected}, {methods:?}: {responses:?}");
         }
     }
 }

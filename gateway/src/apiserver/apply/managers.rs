@@ -1,38 +1,39 @@
-//! Who manages which fields: `metadata.managedFields`, what a write does to it, and server-side apply.
+//! Field management: `metadata.managedFields`, and how updates and server-side apply change it.
 //!
-//! A plain write takes the fields that it changes away from everybody else. An apply says all that its manager wants: what
-//! he no longer names goes unless others manage it too, and what others manage with another value is a conflict.
+//! An update takes ownership of the fields that it changes. An apply states its manager's complete intent: a field that
+//! it no longer lists is removed unless another manager owns it, and changing a field that another manager owns is a
+//! conflict.
 
-use super::set::{Element, Set};
+use super::set::{FieldSet, PathElement};
 use super::typed::{compare, fields_of, merge, remove, with_containers};
-use crate::apiserver::schema::Node;
+use crate::apiserver::schema::SchemaNode;
 use hanse_api::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Most managers that made plain writes; the oldest beyond are put together (as in Kubernetes).
+/// Maximum number of update managers. The oldest ones beyond it are merged (as in Kubernetes).
 const MAX_UPDATERS: usize = 10;
-/// Name of those that were put together.
+/// Name of the manager into which old ones are merged.
 const ANCIENT: &str = "ancient-changes";
-/// Manager of what an object held before its fields had managers.
+/// Manager of the fields that an object had before tracking began.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
-/// How a manager writes.
+/// Kind of write that a manager performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Operation {
     /// Server-side apply.
     Apply,
-    /// Everything else.
+    /// Any other write.
     Update,
 }
 
-/// Somebody who writes objects.
+/// Identity of a field manager.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Manager {
     pub(crate) operation: Operation,
     pub(crate) name: String,
-    /// Group and version that he writes in.
+    /// API group and version of its writes.
     pub(crate) version: String,
     /// `status`, or empty.
     pub(crate) subresource: String,
@@ -52,35 +53,35 @@ impl fmt::Display for Manager {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Fields {
-    set: Set,
-    /// When it last changed, as on the wire; empty when nobody said.
+struct ManagerEntry {
+    set: FieldSet,
+    /// Time of the last change in its wire format, or empty if unknown.
     time: String,
 }
 
-/// The managers of one object.
+/// The fields that each manager owns in one object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Managed(BTreeMap<Manager, Fields>);
+pub(crate) struct ManagedFields(BTreeMap<Manager, ManagerEntry>);
 
-/// A field that another manager holds with another value.
+/// A field that another manager owns with a different value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Conflict {
     pub(crate) manager: Manager,
     pub(crate) path: String,
 }
 
-/// What a write is made under.
+/// Context of a write.
 #[derive(Clone, Debug)]
-pub(crate) struct Rules<'a> {
+pub(crate) struct WriteContext<'a> {
     /// Schema of the object.
-    pub(crate) node: &'a Node,
+    pub(crate) node: &'a SchemaNode,
     /// Fields that the endpoint does not write.
-    pub(crate) ignored: Set,
+    pub(crate) ignored: FieldSet,
     pub(crate) now: Timestamp,
 }
 
-/// What nobody manages.
-fn unmanaged() -> Set {
+/// Returns the fields that are never managed.
+fn unmanaged() -> FieldSet {
     let meta = |name| ["metadata", name];
     let names = [
         "name",
@@ -94,23 +95,23 @@ fn unmanaged() -> Set {
         "selfLink",
         "managedFields",
     ];
-    // Their container is nobody's either, but what else is in it may be somebody's.
-    let mut set = Set::of(&[&["apiVersion"], &["kind"]]);
+    // `metadata` itself is unmanaged too, but its other fields can be managed.
+    let mut set = FieldSet::from_paths(&[&["apiVersion"], &["kind"]]);
     for name in names {
-        set = set.union(&Set::of(&[&meta(name)]));
+        set = set.union(&FieldSet::from_paths(&[&meta(name)]));
     }
     set
 }
 
-/// A set without what nobody manages.
-fn managed_of(set: &Set) -> Set {
-    let mut managed = set.outside(&unmanaged());
-    managed.members.remove(&Element::field("metadata"));
+/// Returns `set` without the fields that are never managed.
+fn strip_unmanaged(set: &FieldSet) -> FieldSet {
+    let mut managed = set.recursive_difference(&unmanaged());
+    managed.members.remove(&PathElement::field("metadata"));
     managed
 }
 
-impl Managed {
-    /// From `metadata.managedFields`; nothing when it cannot be read.
+impl ManagedFields {
+    /// Decodes `metadata.managedFields`. Returns `None` if it is malformed.
     pub(crate) fn decode(entries: &Value) -> Option<Self> {
         let mut managed = Self::default();
         for entry in entries.as_array()? {
@@ -126,8 +127,8 @@ impl Managed {
                 version: text("apiVersion"),
                 subresource: text("subresource"),
             };
-            let fields = Fields {
-                set: Set::decode(&entry["fieldsV1"])?,
+            let fields = ManagerEntry {
+                set: FieldSet::decode(&entry["fieldsV1"])?,
                 time: text("time"),
             };
             managed.0.insert(manager, fields);
@@ -135,11 +136,11 @@ impl Managed {
         Some(managed)
     }
 
-    /// As `metadata.managedFields`, in Kubernetes' order.
+    /// Encodes `metadata.managedFields`, in Kubernetes' order.
     pub(crate) fn encode(&self) -> Value {
-        let mut entries: Vec<(&Manager, &Fields)> = self.0.iter().collect();
+        let mut entries: Vec<(&Manager, &ManagerEntry)> = self.0.iter().collect();
         entries.sort_by_key(|(m, f)| (m.operation, &f.time, &m.name, &m.version, &m.subresource));
-        let entry = |(manager, fields): (&Manager, &Fields)| {
+        let entry = |(manager, fields): (&Manager, &ManagerEntry)| {
             let mut entry = json!({
                 "manager": manager.name,
                 "operation": format!("{:?}", manager.operation),
@@ -162,7 +163,7 @@ impl Managed {
         self.0.is_empty()
     }
 
-    /// Whether both say the same, whenever it was said.
+    /// Returns true if both have the same managers and fields, ignoring timestamps.
     pub(crate) fn same_fields(&self, other: &Self) -> bool {
         self.0.len() == other.0.len()
             && self
@@ -171,9 +172,9 @@ impl Managed {
                 .all(|(manager, fields)| other.0.get(manager).is_some_and(|f| f.set == fields.set))
     }
 
-    fn forget(&mut self, manager: &Manager, gone: &Set) {
+    fn disown(&mut self, manager: &Manager, removed: &FieldSet) {
         if let Some(fields) = self.0.get_mut(manager) {
-            fields.set = fields.set.difference(gone);
+            fields.set = fields.set.difference(removed);
         }
     }
 
@@ -181,46 +182,52 @@ impl Managed {
         self.0.retain(|_, fields| !fields.set.is_empty());
     }
 
-    /// Those who hold fields of `written`, with them.
-    fn holders(&self, written: &Set, but: Option<&Manager>) -> Vec<(Manager, Set)> {
-        let held = |(manager, fields): (&Manager, &Fields)| {
+    /// Returns the managers other than `except` that own fields in `written`, with those fields.
+    fn owners_of(&self, written: &FieldSet, except: Option<&Manager>) -> Vec<(Manager, FieldSet)> {
+        let owned = |(manager, fields): (&Manager, &ManagerEntry)| {
             let set = fields.set.intersection(written);
-            (Some(manager) != but && !set.is_empty()).then(|| (manager.clone(), set))
+            (Some(manager) != except && !set.is_empty()).then(|| (manager.clone(), set))
         };
-        self.0.iter().filter_map(held).collect()
+        self.0.iter().filter_map(owned).collect()
     }
 
-    fn lose(&mut self, conflicts: &[(Manager, Set)], removed: &Set) {
+    fn release(&mut self, conflicts: &[(Manager, FieldSet)], removed: &FieldSet) {
         for (manager, set) in conflicts {
-            self.forget(manager, set);
+            self.disown(manager, set);
         }
         for fields in self.0.values_mut() {
             fields.set = fields.set.difference(removed);
         }
     }
 
-    /// After a plain write by `manager` that made `new` of `live`. Both without `managedFields`.
-    pub(crate) fn updated(mut self, rules: &Rules<'_>, live: &Value, new: &Value, manager: &Manager) -> Self {
-        let difference = compare(rules.node, live, new);
-        let written = difference.written().outside(&rules.ignored);
-        let conflicts = self.holders(&written, None);
-        self.lose(&conflicts, &difference.removed.outside(&rules.ignored));
-        let own = managed_of(&written);
-        if !own.is_empty() {
+    /// Records an update by `manager` from `live` to `new`. Neither may contain `managedFields`.
+    pub(crate) fn record_update(
+        mut self,
+        context: &WriteContext<'_>,
+        live: &Value,
+        new: &Value,
+        manager: &Manager,
+    ) -> Self {
+        let difference = compare(context.node, live, new);
+        let written = difference.written().recursive_difference(&context.ignored);
+        let conflicts = self.owners_of(&written, None);
+        self.release(&conflicts, &difference.removed.recursive_difference(&context.ignored));
+        let owned = strip_unmanaged(&written);
+        if !owned.is_empty() {
             let fields = self.0.entry(manager.clone()).or_default();
-            fields.set = std::mem::take(&mut fields.set).union(&own);
-            fields.time = rules.now.to_string();
+            fields.set = std::mem::take(&mut fields.set).union(&owned);
+            fields.time = context.now.to_string();
         }
         self.drop_empty();
-        self.cap();
+        self.cap_updaters();
         self
     }
 
-    /// After an apply of `config` by `manager` on `live`, with the object that comes of it; none when nothing of it
-    /// changes. Both without `managedFields`.
-    pub(crate) fn applied(
+    /// Applies `config` to `live` as `manager`. Returns the new object, or `None` if it is unchanged, and the new
+    /// managed fields. Neither input may contain `managedFields`.
+    pub(crate) fn apply(
         mut self,
-        rules: &Rules<'_>,
+        context: &WriteContext<'_>,
         live: &Value,
         config: &Value,
         manager: &Manager,
@@ -232,33 +239,34 @@ impl Managed {
                 name: BEFORE_FIRST_APPLY.into(),
                 ..manager.clone()
             };
-            self = self.updated(rules, &json!({}), live, &before);
+            self = self.record_update(context, &json!({}), live, &before);
         }
-        let merged = merge(rules.node, live, config);
-        // With the name and what else nobody manages until it is known what goes: what this manager says stays.
-        let set = fields_of(rules.node, config).outside(&rules.ignored);
+        let merged = merge(context.node, live, config);
+        // Keep unmanaged fields such as the name in the set until after pruning, so that everything in `config`
+        // survives.
+        let set = fields_of(context.node, config).recursive_difference(&context.ignored);
         let last = self.0.insert(
             manager.clone(),
-            Fields {
+            ManagerEntry {
                 set,
                 time: String::new(),
             },
         );
-        if let (Some(last), Some(mine)) = (&last, self.0.get_mut(manager)) {
-            mine.time.clone_from(&last.time);
+        if let (Some(last), Some(entry)) = (&last, self.0.get_mut(manager)) {
+            entry.time.clone_from(&last.time);
         }
         let new = match &last {
-            Some(last) => self.pruned(rules.node, &merged, &last.set),
+            Some(last) => self.prune(context.node, &merged, &last.set),
             None => merged,
         };
-        if let Some(mine) = self.0.get_mut(manager) {
-            mine.set = managed_of(&mine.set);
+        if let Some(entry) = self.0.get_mut(manager) {
+            entry.set = strip_unmanaged(&entry.set);
         }
-        let difference = compare(rules.node, live, &new);
-        let written = difference.written().outside(&rules.ignored);
-        let conflicts = self.holders(&written, Some(manager));
+        let difference = compare(context.node, live, &new);
+        let written = difference.written().recursive_difference(&context.ignored);
+        let conflicts = self.owners_of(&written, Some(manager));
         if !force && !conflicts.is_empty() {
-            let all = |(manager, set): (Manager, Set)| {
+            let all = |(manager, set): (Manager, FieldSet)| {
                 let conflict = move |path| Conflict {
                     manager: manager.clone(),
                     path,
@@ -267,37 +275,37 @@ impl Managed {
             };
             return Err(conflicts.into_iter().flat_map(all).collect());
         }
-        self.lose(&conflicts, &difference.removed.outside(&rules.ignored));
+        self.release(&conflicts, &difference.removed.recursive_difference(&context.ignored));
         self.drop_empty();
         if difference.is_empty() {
             return Ok((None, self));
         }
-        if let Some(mine) = self.0.get_mut(manager) {
-            mine.time = rules.now.to_string();
+        if let Some(entry) = self.0.get_mut(manager) {
+            entry.time = context.now.to_string();
         }
         Ok((Some(new), self))
     }
 
-    /// Takes away what the manager named the last time, does not name now, and nobody else holds.
-    fn pruned(&self, node: &Node, merged: &Value, last: &Set) -> Value {
-        let nothing = || json!({});
-        let of = |value: &Value| with_containers(node, &fields_of(node, value));
+    /// Removes the fields that the manager applied last time and that no manager owns now.
+    fn prune(&self, node: &SchemaNode, merged: &Value, last: &FieldSet) -> Value {
+        let empty = || json!({});
+        let all_fields = |value: &Value| with_containers(node, &fields_of(node, value));
         let last = with_containers(node, last);
-        let held = self
+        let owned = self
             .0
             .values()
-            .fold(Set::default(), |all, fields| all.union(&fields.set));
-        let held = with_containers(node, &held);
-        let all = of(merged);
-        let first = remove(node, merged, &last).unwrap_or_else(nothing);
-        let unheld = all.difference(&of(&first).union(&held));
-        let second = remove(node, merged, &unheld).unwrap_or_else(nothing);
-        let gone = all.difference(&of(&second)).intersection(&last);
-        remove(node, merged, &gone).unwrap_or_else(nothing)
+            .fold(FieldSet::default(), |all, fields| all.union(&fields.set));
+        let owned = with_containers(node, &owned);
+        let all = all_fields(merged);
+        let first = remove(node, merged, &last).unwrap_or_else(empty);
+        let unowned = all.difference(&all_fields(&first).union(&owned));
+        let second = remove(node, merged, &unowned).unwrap_or_else(empty);
+        let removed = all.difference(&all_fields(&second)).intersection(&last);
+        remove(node, merged, &removed).unwrap_or_else(empty)
     }
 
-    /// Puts the oldest plain writers together.
-    fn cap(&mut self) {
+    /// Merges the oldest update managers to stay within `MAX_UPDATERS`.
+    fn cap_updaters(&mut self) {
         let mut updaters: Vec<(String, Manager)> = self
             .0
             .iter()
@@ -309,7 +317,7 @@ impl Managed {
         }
         updaters.sort();
         let surplus = updaters.len() - MAX_UPDATERS + 1;
-        let mut ancient = Fields::default();
+        let mut ancient = ManagerEntry::default();
         for (_, manager) in updaters.iter().take(surplus) {
             if let Some(fields) = self.0.remove(manager) {
                 ancient.set = ancient.set.union(&fields.set);
@@ -335,15 +343,15 @@ mod tests {
     use crate::apiserver::schema::{self, compile};
     use crate::kinds::find;
 
-    fn rules(node: &Node, second: i64) -> Rules<'_> {
-        Rules {
+    fn context(node: &SchemaNode, second: i64) -> WriteContext<'_> {
+        WriteContext {
             node,
-            ignored: Set::default(),
+            ignored: FieldSet::default(),
             now: Timestamp::from_millis(second * 1000),
         }
     }
 
-    fn who(operation: Operation, name: &str) -> Manager {
+    fn manager(operation: Operation, name: &str) -> Manager {
         Manager {
             operation,
             name: name.into(),
@@ -352,8 +360,8 @@ mod tests {
         }
     }
 
-    fn project() -> &'static Node {
-        &schema::of(find("management.loft.sh", "v1", "projects").unwrap()).root
+    fn project() -> &'static SchemaNode {
+        &schema::for_kind(find("management.loft.sh", "v1", "projects").unwrap()).root
     }
 
     fn object(spec: Value, labels: Value) -> Value {
@@ -362,105 +370,113 @@ mod tests {
 
     #[test]
     fn two_managers_share_an_object() {
-        let (node, ann, bob) = (project(), who(Operation::Apply, "ann"), who(Operation::Apply, "bob"));
+        let (node, ann, bob) = (
+            project(),
+            manager(Operation::Apply, "ann"),
+            manager(Operation::Apply, "bob"),
+        );
         let first = object(json!({ "displayName": "A" }), json!({ "x": "1" }));
-        let (live, managed) = Managed::default()
-            .applied(&rules(node, 1), &json!({}), &first, &ann, false)
+        let (live, managed) = ManagedFields::default()
+            .apply(&context(node, 1), &json!({}), &first, &ann, false)
             .unwrap();
         let live = live.unwrap();
-        // The same value is shared, another is a conflict.
+        // Applying the same value shares ownership. A different value is a conflict.
         let same = object(json!({ "displayName": "A" }), json!({ "y": "2" }));
-        let (live, managed) = managed.applied(&rules(node, 2), &live, &same, &bob, false).unwrap();
+        let (live, managed) = managed.apply(&context(node, 2), &live, &same, &bob, false).unwrap();
         let live = live.unwrap();
         let other = object(json!({ "displayName": "B" }), json!({ "y": "2" }));
         let conflicts = managed
             .clone()
-            .applied(&rules(node, 3), &live, &other, &bob, false)
+            .apply(&context(node, 3), &live, &other, &bob, false)
             .unwrap_err();
         assert_eq!(conflicts.len(), 1);
         assert_eq!(
             (conflicts[0].manager.name.as_str(), conflicts[0].path.as_str()),
             ("ann", ".spec.displayName")
         );
-        let (forced, managed) = managed.applied(&rules(node, 4), &live, &other, &bob, true).unwrap();
+        let (forced, managed) = managed.apply(&context(node, 4), &live, &other, &bob, true).unwrap();
         let forced = forced.unwrap();
         assert_eq!(forced["spec"]["displayName"], "B");
-        // Ann no longer holds the name: when she leaves it out it stays, her label goes.
+        // Ann no longer owns the display name, so omitting it keeps it. Her label is removed.
         let less = object(json!({}), json!({}));
-        let (left, managed) = managed.applied(&rules(node, 5), &forced, &less, &ann, false).unwrap();
+        let (left, managed) = managed.apply(&context(node, 5), &forced, &less, &ann, false).unwrap();
         let left = left.unwrap();
         assert_eq!(left["spec"]["displayName"], "B");
         assert_eq!(left["metadata"]["labels"], json!({ "y": "2" }));
-        // An apply that changes nothing says so.
-        let (again, _) = managed.applied(&rules(node, 6), &left, &other, &bob, false).unwrap();
+        // An apply that changes nothing returns `None`.
+        let (again, _) = managed.apply(&context(node, 6), &left, &other, &bob, false).unwrap();
         assert_eq!(again, None);
     }
 
-    /// The metadata that goes with the label holds the name.
+    /// Pruning the last label must not prune the rest of `metadata`.
     #[test]
-    fn an_object_keeps_its_name_when_the_only_manager_of_metadata_lets_go() {
-        let (node, ann) = (project(), who(Operation::Apply, "ann"));
+    fn pruning_the_last_label_keeps_the_name() {
+        let (node, ann) = (project(), manager(Operation::Apply, "ann"));
         let spec = json!({ "displayName": "A" });
         let labelled = object(spec.clone(), json!({ "x": "1" }));
-        let (live, managed) = Managed::default()
-            .applied(&rules(node, 1), &json!({}), &labelled, &ann, false)
+        let (live, managed) = ManagedFields::default()
+            .apply(&context(node, 1), &json!({}), &labelled, &ann, false)
             .unwrap();
         let mut live = live.unwrap();
         live["metadata"]["uid"] = "u".into();
         let bare = json!({ "metadata": { "name": "a" }, "spec": spec });
-        let (left, managed) = managed.applied(&rules(node, 2), &live, &bare, &ann, true).unwrap();
+        let (left, managed) = managed.apply(&context(node, 2), &live, &bare, &ann, true).unwrap();
         assert_eq!(left.unwrap()["metadata"]["name"], "a");
         let entries = managed.encode();
         assert_eq!(entries[0]["fieldsV1"], json!({ "f:spec": { "f:displayName": {} } }));
     }
 
     #[test]
-    fn plain_writes_take_what_they_change() {
-        let (node, ann, cli) = (project(), who(Operation::Apply, "ann"), who(Operation::Update, "cli"));
+    fn updates_take_ownership_of_changed_fields() {
+        let (node, ann, cli) = (
+            project(),
+            manager(Operation::Apply, "ann"),
+            manager(Operation::Update, "cli"),
+        );
         let first = object(json!({ "displayName": "A" }), json!({}));
-        let (live, managed) = Managed::default()
-            .applied(&rules(node, 1), &json!({}), &first, &ann, false)
+        let (live, managed) = ManagedFields::default()
+            .apply(&context(node, 1), &json!({}), &first, &ann, false)
             .unwrap();
         let live = live.unwrap();
         let changed = object(json!({ "displayName": "B" }), json!({}));
-        let managed = managed.updated(&rules(node, 2), &live, &changed, &cli);
+        let managed = managed.record_update(&context(node, 2), &live, &changed, &cli);
         let entries = managed.encode();
         assert_eq!(entries[1]["fieldsV1"], json!({ "f:spec": { "f:displayName": {} } }));
         assert_eq!(entries[1]["time"], "1970-01-01T00:00:02Z");
         let conflicts = managed
-            .applied(&rules(node, 3), &changed, &first, &ann, false)
+            .apply(&context(node, 3), &changed, &first, &ann, false)
             .unwrap_err();
         assert_eq!(conflicts[0].manager.to_string(), "\"cli\" using g/v1");
     }
 
     #[test]
-    fn what_was_there_before_has_a_manager_too() {
+    fn preexisting_fields_belong_to_before_first_apply() {
         let live = object(json!({ "displayName": "A" }), json!({}));
-        let ann = who(Operation::Apply, "ann");
+        let ann = manager(Operation::Apply, "ann");
         let other = object(json!({ "displayName": "B" }), json!({}));
-        let conflicts = Managed::default()
-            .applied(&rules(project(), 1), &live, &other, &ann, false)
+        let conflicts = ManagedFields::default()
+            .apply(&context(project(), 1), &live, &other, &ann, false)
             .unwrap_err();
         assert_eq!(conflicts[0].manager.name, BEFORE_FIRST_APPLY);
     }
 
     #[test]
-    fn many_writers_are_put_together() {
+    fn oldest_updaters_are_merged() {
         let node = compile(&json!({ "type": "object", "additionalProperties": { "type": "string" } }));
-        let mut managed = Managed::default();
+        let mut managed = ManagedFields::default();
         for i in 0..15 {
             let new = json!({ format!("k{i}"): "v" });
-            managed = managed.updated(
-                &rules(&node, i),
+            managed = managed.record_update(
+                &context(&node, i),
                 &json!({}),
                 &new,
-                &who(Operation::Update, &format!("m{i}")),
+                &manager(Operation::Update, &format!("m{i}")),
             );
         }
         let entries = managed.encode();
         assert_eq!(entries.as_array().unwrap().len(), MAX_UPDATERS);
         assert_eq!(entries[0]["manager"], ANCIENT);
         assert!(entries[0]["fieldsV1"].get("f:k0").is_some());
-        assert_eq!(Managed::decode(&entries), Some(managed));
+        assert_eq!(ManagedFields::decode(&entries), Some(managed));
     }
 }

@@ -1,63 +1,64 @@
-//! Server-side apply and `metadata.managedFields`. `set`, `typed` and `managers` are pure; here they meet requests.
+//! Server-side apply and `metadata.managedFields`. This module connects the pure logic in `set`, `typed` and `managers`
+//! to requests.
 
 mod managers;
 mod set;
 mod typed;
 
 use super::negotiation::decode_as;
-use super::options::MAX_MANAGER;
-use super::{Call, fields, object, schema};
+use super::options::MAX_MANAGER_LEN;
+use super::{ResourceRequest, fields, object, schema};
 use crate::kinds::api_version;
 use hanse_api::Timestamp;
 use hanse_api::status::{Cause, Details, Reason, Status};
 use http::header::USER_AGENT;
-pub(crate) use managers::Managed;
-use managers::{Conflict, Manager, Operation, Rules};
+pub(crate) use managers::ManagedFields;
+use managers::{Conflict, Manager, Operation, WriteContext};
 use serde_json::{Value, json};
-use set::Set;
+use set::FieldSet;
 use std::collections::BTreeMap;
 
-/// Media type of an apply.
-pub(crate) const MEDIA: &str = "application/apply-patch+yaml";
-/// Most conflicts that are named.
+/// Media type of an apply patch.
+pub(crate) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
+/// Maximum number of conflicts to report.
 const MAX_CONFLICTS: usize = 200;
 
-/// An apply, read.
+/// A parsed apply request.
 #[derive(Debug)]
-pub(crate) struct Apply {
+pub(crate) struct ApplyRequest {
     pub(crate) config: Value,
     force: bool,
     manager: Manager,
 }
 
-/// Reads an apply from its body. Gives what the caller is to be warned of.
-pub(crate) fn read(call: &Call<'_>, body: &[u8]) -> Result<(Apply, Vec<String>), Box<Status>> {
-    let (mut config, warnings) = fields::check(call, decode_as(MEDIA, body)?, Vec::new())?;
+/// Parses an apply request. Returns it with the warnings for the client.
+pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> Result<(ApplyRequest, Vec<String>), Box<Status>> {
+    let (mut config, warnings) = fields::check(call, decode_as(MEDIA_TYPE, body)?, Vec::new())?;
     super::drop_nulls(&mut config);
-    let bad = |message: &str| Err(Box::new(Status::new(Reason::BadRequest, message)));
+    let bad_request = |message: &str| Err(Box::new(Status::new(Reason::BadRequest, message)));
     if config["apiVersion"].as_str().is_none_or(str::is_empty) || config["kind"].as_str().is_none_or(str::is_empty) {
-        return bad("apiVersion and kind must be set in an object to be applied");
+        return bad_request("apiVersion and kind must be set in an object to be applied");
     }
     super::create::check_type(call, &config)?;
     if config["metadata"].get("managedFields").is_some() {
-        return bad("metadata.managedFields must be nil");
+        return bad_request("metadata.managedFields must be nil");
     }
-    let node = &schema::of(call.kind).root;
+    let node = &schema::for_kind(call.kind).root;
     if let Some(path) = typed::duplicate_item(node, &config) {
-        return bad(&format!("duplicate entries for key {path}"));
+        return bad_request(&format!("duplicate entries for key {path}"));
     }
     let manager = manager(call, Operation::Apply);
     let force = call.query.flag("force");
-    Ok((Apply { config, force, manager }, warnings))
+    Ok((ApplyRequest { config, force, manager }, warnings))
 }
 
-/// Who writes: `fieldManager`, or else the program that the caller says he is.
-fn manager(call: &Call<'_>, operation: Operation) -> Manager {
+/// Returns the field manager: `fieldManager`, or else the product name in `User-Agent`.
+fn manager(call: &ResourceRequest<'_>, operation: Operation) -> Manager {
     let given = call.query.first("fieldManager").unwrap_or_default();
     let agent = || {
         let text = call.headers.get(USER_AGENT).and_then(|v| v.to_str().ok());
         let program = text.and_then(|t| t.split('/').next()).unwrap_or_default();
-        program.chars().take(MAX_MANAGER).collect::<String>()
+        program.chars().take(MAX_MANAGER_LEN).collect::<String>()
     };
     let name = if given.is_empty() { agent() } else { given.to_owned() };
     Manager {
@@ -68,24 +69,24 @@ fn manager(call: &Call<'_>, operation: Operation) -> Manager {
     }
 }
 
-fn rules(call: &Call<'_>, now: Timestamp) -> Rules<'static> {
-    let ignored = if call.status() {
-        // Of metadata only what the status endpoint writes by itself may change, which nobody manages.
-        Set::of(&[&["metadata"], &["spec"]])
+fn write_context(call: &ResourceRequest<'_>, now: Timestamp) -> WriteContext<'static> {
+    let ignored = if call.is_status() {
+        // The status subresource cannot change `metadata` or `spec`, so it does not manage them.
+        FieldSet::from_paths(&[&["metadata"], &["spec"]])
     } else if call.kind.has_status() {
-        Set::of(&[&["status"]])
+        FieldSet::from_paths(&[&["status"]])
     } else {
-        Set::default()
+        FieldSet::default()
     };
-    Rules {
-        node: &schema::of(call.kind).root,
+    WriteContext {
+        node: &schema::for_kind(call.kind).root,
         ignored,
         now,
     }
 }
 
-/// The object without its managers.
-fn bare(object: &Value) -> Value {
+/// Returns a copy of the object without `managedFields`.
+fn without_managed_fields(object: &Value) -> Value {
     let mut bare = object.clone();
     if bare.get("metadata").is_some() {
         object::meta_mut(&mut bare).remove("managedFields");
@@ -97,54 +98,57 @@ fn entries(object: &Value) -> &Value {
     &object["metadata"]["managedFields"]
 }
 
-/// Managers that a write starts from: those that its author sends, or else those of the object. One empty entry resets
-/// them.
-pub(crate) fn base(live: &Value, sent: &Value) -> Managed {
-    if *entries(sent) == json!([{}]) {
-        return Managed::default();
+/// Returns the managed fields that a write starts from: those in the request, or else those of the live object. A
+/// single empty entry resets them.
+pub(crate) fn base_managed_fields(live: &Value, requested: &Value) -> ManagedFields {
+    if *entries(requested) == json!([{}]) {
+        return ManagedFields::default();
     }
-    let sent = Managed::decode(entries(sent)).filter(|m| !m.is_empty());
-    sent.or_else(|| Managed::decode(entries(live))).unwrap_or_default()
+    let requested = ManagedFields::decode(entries(requested)).filter(|m| !m.is_empty());
+    requested
+        .or_else(|| ManagedFields::decode(entries(live)))
+        .unwrap_or_default()
 }
 
-/// Enters into `new` who manages what after a plain write.
-pub(crate) fn track(
-    call: &Call<'_>,
-    base: Managed,
+/// Updates the managed fields in `new` after a write other than apply.
+pub(crate) fn track_update(
+    call: &ResourceRequest<'_>,
+    base: ManagedFields,
     live: Option<&Value>,
     new: &mut Value,
     now: Timestamp,
 ) -> Result<(), Box<Status>> {
     let tracked = match live {
-        // What nobody managed before stays so until the first apply.
+        // An object without managed fields stays untracked until its first apply.
         Some(_) if base.is_empty() => base,
-        Some(live) => base.updated(
-            &rules(call, now),
-            &bare(live),
-            &bare(new),
+        Some(live) => base.record_update(
+            &write_context(call, now),
+            &without_managed_fields(live),
+            &without_managed_fields(new),
             &manager(call, Operation::Update),
         ),
-        None => base.updated(
-            &rules(call, now),
+        None => base.record_update(
+            &write_context(call, now),
             &call
                 .kind
                 .native()
                 .map_or_else(|| json!({}), |native| native.message.empty()),
-            &bare(new),
+            &without_managed_fields(new),
             &manager(call, Operation::Update),
         ),
     };
-    enter(live, new, &tracked);
+    set_managed_fields(live, new, &tracked);
     Ok(())
 }
 
-/// Writes the managers into an object; the old entries where nothing but times differs.
-pub(crate) fn enter(live: Option<&Value>, new: &mut Value, managed: &Managed) {
+/// Writes `managed` into `new`. Keeps the old entries if only their timestamps would change.
+pub(crate) fn set_managed_fields(live: Option<&Value>, new: &mut Value, managed: &ManagedFields) {
     let old = live.map(entries).filter(|old| !old.is_null());
-    let same = |old: &&Value| {
-        live.map(bare) == Some(bare(new)) && Managed::decode(old).is_some_and(|had| had.same_fields(managed))
+    let unchanged = |old: &&Value| {
+        live.map(without_managed_fields) == Some(without_managed_fields(new))
+            && ManagedFields::decode(old).is_some_and(|previous| previous.same_fields(managed))
     };
-    let entries = match old.filter(same) {
+    let entries = match old.filter(unchanged) {
         Some(old) => old.clone(),
         None => managed.encode(),
     };
@@ -156,29 +160,40 @@ pub(crate) fn enter(live: Option<&Value>, new: &mut Value, managed: &Managed) {
     }
 }
 
-/// What an apply makes of `live`, and who manages what then.
-pub(crate) fn applied(
-    call: &Call<'_>,
-    apply: &Apply,
+/// Applies the configuration to `live`. Returns the new object and its managed fields.
+pub(crate) fn apply_to(
+    call: &ResourceRequest<'_>,
+    apply: &ApplyRequest,
     live: &Value,
     now: Timestamp,
-) -> Result<(Value, Managed), Box<Status>> {
-    let managed = Managed::decode(entries(live)).unwrap_or_default();
-    let plain = bare(live);
-    let outcome = managed.applied(&rules(call, now), &plain, &apply.config, &apply.manager, apply.force);
-    let (new, managed) = outcome.map_err(|conflicts| conflicting(&conflicts))?;
-    Ok((new.unwrap_or(plain), managed))
+) -> Result<(Value, ManagedFields), Box<Status>> {
+    let managed = ManagedFields::decode(entries(live)).unwrap_or_default();
+    let stripped = without_managed_fields(live);
+    let outcome = managed.apply(
+        &write_context(call, now),
+        &stripped,
+        &apply.config,
+        &apply.manager,
+        apply.force,
+    );
+    let (new, managed) = outcome.map_err(|conflicts| conflict_error(&conflicts))?;
+    Ok((new.unwrap_or(stripped), managed))
 }
 
-/// Who manages what of an object that an apply makes.
-pub(crate) fn made(call: &Call<'_>, apply: &Apply, now: Timestamp) -> Managed {
-    let nothing = json!({});
-    let outcome = Managed::default().applied(&rules(call, now), &nothing, &apply.config, &apply.manager, true);
+/// Returns the managed fields of an object that an apply creates.
+pub(crate) fn initial_managed_fields(
+    call: &ResourceRequest<'_>,
+    apply: &ApplyRequest,
+    now: Timestamp,
+) -> ManagedFields {
+    let empty = json!({});
+    let outcome =
+        ManagedFields::default().apply(&write_context(call, now), &empty, &apply.config, &apply.manager, true);
     outcome.map(|(_, managed)| managed).unwrap_or_default()
 }
 
-/// 409 in the words of Kubernetes.
-fn conflicting(conflicts: &[Conflict]) -> Box<Status> {
+/// Returns the 409 error for apply conflicts, with Kubernetes' wording.
+fn conflict_error(conflicts: &[Conflict]) -> Box<Status> {
     let cause = |conflict: &Conflict| Cause {
         reason: "FieldManagerConflict".into(),
         message: format!("conflict with {}", conflict.manager),

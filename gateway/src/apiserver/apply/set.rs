@@ -1,17 +1,17 @@
-//! Sets of fields of an object: who manages what is told in these. On the wire they are Kubernetes' `FieldsV1`.
+//! Sets of field paths, which record field ownership. Their wire format is Kubernetes' `FieldsV1`.
 //!
-//! A set is a tree: at each step an element names a field, or an item of a list by its keys or its value.
+//! A set is a tree. Each path element names a field, or a list item by its keys or its value.
 
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Deepest set that is read from a body.
+/// Maximum depth of a decoded set.
 const MAX_DEPTH: usize = 64;
 
-/// One step into an object.
+/// One element of a field path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Element {
+pub(crate) enum PathElement {
     /// A field, or a key of a map.
     Field(String),
     /// The item of a list whose keys have these values (canonical JSON of an object).
@@ -20,8 +20,8 @@ pub(crate) enum Element {
     Item(String),
 }
 
-impl Element {
-    /// A field.
+impl PathElement {
+    /// Returns the element for the field `name`.
     pub(crate) fn field(name: &str) -> Self {
         Self::Field(name.to_owned())
     }
@@ -35,7 +35,7 @@ impl Element {
     }
 
     fn decode(text: &str) -> Option<Self> {
-        // Written anew, so that equal items are equal texts.
+        // Re-serialize, so that equal items compare equal as strings.
         let canonical = |json: &str| serde_json::from_str::<Value>(json).ok().map(|v| v.to_string());
         match text.split_once(':')? {
             ("f", name) => Some(Self::Field(name.to_owned())),
@@ -46,7 +46,7 @@ impl Element {
     }
 }
 
-impl fmt::Display for Element {
+impl fmt::Display for PathElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Field(name) => write!(f, ".{name}"),
@@ -60,117 +60,117 @@ impl fmt::Display for Element {
     }
 }
 
-/// A set of fields.
+/// A set of field paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Set {
-    /// Fields that belong to the set themselves.
-    pub(crate) members: BTreeSet<Element>,
-    /// What belongs to it below a field. Never empty sets.
-    pub(crate) below: BTreeMap<Element, Set>,
+pub(crate) struct FieldSet {
+    /// Paths that end at this level.
+    pub(crate) members: BTreeSet<PathElement>,
+    /// Longer paths, by their first element. These sets are never empty.
+    pub(crate) children: BTreeMap<PathElement, FieldSet>,
 }
 
-impl Set {
-    /// The set of these paths of plain fields.
-    pub(crate) fn of(paths: &[&[&str]]) -> Self {
+impl FieldSet {
+    /// Builds a set from paths of field names.
+    pub(crate) fn from_paths(paths: &[&[&str]]) -> Self {
         let mut set = Self::default();
         for path in paths {
-            set.insert(&path.iter().map(|p| Element::field(p)).collect::<Vec<_>>());
+            set.insert(&path.iter().map(|p| PathElement::field(p)).collect::<Vec<_>>());
         }
         set
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.members.is_empty() && self.below.is_empty()
+        self.members.is_empty() && self.children.is_empty()
     }
 
     /// Adds a path.
-    pub(crate) fn insert(&mut self, path: &[Element]) {
+    pub(crate) fn insert(&mut self, path: &[PathElement]) {
         match path {
             [] => {}
             [last] => {
                 self.members.insert(last.clone());
             }
-            [first, rest @ ..] => self.below.entry(first.clone()).or_default().insert(rest),
+            [first, rest @ ..] => self.children.entry(first.clone()).or_default().insert(rest),
         }
     }
 
-    /// What is in either.
+    /// Returns the paths that are in either set.
     pub(crate) fn union(mut self, other: &Self) -> Self {
         self.members.extend(other.members.iter().cloned());
-        for (element, theirs) in &other.below {
-            let ours = self.below.remove(element).unwrap_or_default();
-            self.below.insert(element.clone(), ours.union(theirs));
+        for (element, theirs) in &other.children {
+            let ours = self.children.remove(element).unwrap_or_default();
+            self.children.insert(element.clone(), ours.union(theirs));
         }
         self
     }
 
-    /// What is in both.
+    /// Returns the paths that are in both sets.
     pub(crate) fn intersection(&self, other: &Self) -> Self {
-        let both = |(element, ours): (&Element, &Self)| {
-            let kept = ours.intersection(other.below.get(element)?);
-            (!kept.is_empty()).then(|| (element.clone(), kept))
+        let both = |(element, ours): (&PathElement, &Self)| {
+            let remaining = ours.intersection(other.children.get(element)?);
+            (!remaining.is_empty()).then(|| (element.clone(), remaining))
         };
         Self {
             members: self.members.intersection(&other.members).cloned().collect(),
-            below: self.below.iter().filter_map(both).collect(),
+            children: self.children.iter().filter_map(both).collect(),
         }
     }
 
-    /// What is in this one only.
+    /// Returns the paths that are not in `other`.
     pub(crate) fn difference(&self, other: &Self) -> Self {
-        let rest = |(element, ours): (&Element, &Self)| {
-            let kept = match other.below.get(element) {
+        let rest = |(element, ours): (&PathElement, &Self)| {
+            let remaining = match other.children.get(element) {
                 Some(theirs) => ours.difference(theirs),
                 None => ours.clone(),
             };
-            (!kept.is_empty()).then(|| (element.clone(), kept))
+            (!remaining.is_empty()).then(|| (element.clone(), remaining))
         };
         Self {
             members: self.members.difference(&other.members).cloned().collect(),
-            below: self.below.iter().filter_map(rest).collect(),
+            children: self.children.iter().filter_map(rest).collect(),
         }
     }
 
-    /// What is neither in `other` nor below one of its members.
-    pub(crate) fn outside(&self, other: &Self) -> Self {
-        let rest = |(element, ours): (&Element, &Self)| {
+    /// Returns the paths that are neither in `other` nor under one of its members.
+    pub(crate) fn recursive_difference(&self, other: &Self) -> Self {
+        let rest = |(element, ours): (&PathElement, &Self)| {
             if other.members.contains(element) {
                 return None;
             }
-            let kept = match other.below.get(element) {
-                Some(theirs) => ours.outside(theirs),
+            let remaining = match other.children.get(element) {
+                Some(theirs) => ours.recursive_difference(theirs),
                 None => ours.clone(),
             };
-            (!kept.is_empty()).then(|| (element.clone(), kept))
+            (!remaining.is_empty()).then(|| (element.clone(), remaining))
         };
         Self {
             members: self.members.difference(&other.members).cloned().collect(),
-            below: self.below.iter().filter_map(rest).collect(),
+            children: self.children.iter().filter_map(rest).collect(),
         }
     }
 
-    /// Every path as people read it, in order.
+    /// Returns all paths in human-readable form, in order.
     pub(crate) fn paths(&self) -> Vec<String> {
         let mut all = Vec::new();
         self.walk("", &mut all);
         all
     }
 
-    fn walk(&self, above: &str, all: &mut Vec<String>) {
-        all.extend(self.members.iter().map(|m| format!("{above}{m}")));
-        for (element, below) in &self.below {
-            below.walk(&format!("{above}{element}"), all);
+    fn walk(&self, prefix: &str, all: &mut Vec<String>) {
+        all.extend(self.members.iter().map(|m| format!("{prefix}{m}")));
+        for (element, children) in &self.children {
+            children.walk(&format!("{prefix}{element}"), all);
         }
     }
 
-    /// As `FieldsV1`.
+    /// Encodes the set as `FieldsV1`.
     pub(crate) fn encode(&self) -> Value {
         let mut map = Map::new();
         for member in &self.members {
             map.insert(member.encode(), Value::Object(Map::new()));
         }
-        for (element, below) in &self.below {
-            let mut inner = below.encode();
+        for (element, children) in &self.children {
+            let mut inner = children.encode();
             if self.members.contains(element)
                 && let Some(inner) = inner.as_object_mut()
             {
@@ -181,25 +181,25 @@ impl Set {
         Value::Object(map)
     }
 
-    /// From `FieldsV1`; nothing when it is none.
+    /// Decodes `FieldsV1`. Returns `None` if it is malformed.
     pub(crate) fn decode(fields: &Value) -> Option<Self> {
-        Self::read(fields, 0)
+        Self::decode_at_depth(fields, 0)
     }
 
-    fn read(fields: &Value, depth: usize) -> Option<Self> {
+    fn decode_at_depth(fields: &Value, depth: usize) -> Option<Self> {
         let mut set = Self::default();
         for (key, inner) in fields.as_object().filter(|_| depth < MAX_DEPTH)? {
             if key == "." {
                 continue;
             }
-            let element = Element::decode(key)?;
+            let element = PathElement::decode(key)?;
             let map = inner.as_object()?;
             if map.is_empty() || map.contains_key(".") {
                 set.members.insert(element.clone());
             }
-            let below = Self::read(inner, depth + 1)?;
-            if !below.is_empty() {
-                set.below.insert(element, below);
+            let children = Self::decode_at_depth(inner, depth + 1)?;
+            if !children.is_empty() {
+                set.children.insert(element, children);
             }
         }
         Some(set)
@@ -212,12 +212,12 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    fn set(value: Value) -> Set {
-        Set::decode(&value).unwrap()
+    fn set(value: Value) -> FieldSet {
+        FieldSet::decode(&value).unwrap()
     }
 
     #[test]
-    fn wire_form() {
+    fn fields_v1_round_trips() {
         let text = json!({ "f:metadata": { "f:labels": { ".": {}, "f:a": {} } },
                            "f:status": { "f:conditions": { "k:{\"type\":\"Ready\"}": { ".": {}, "f:status": {} } } },
                            "f:finalizers": { "v:\"x\"": {} } });
@@ -239,22 +239,22 @@ mod tests {
             json!({ "f:a": 1 }),
             json!({ "k:{": {} }),
         ] {
-            assert_eq!(Set::decode(&bad), None, "{bad}");
+            assert_eq!(FieldSet::decode(&bad), None, "{bad}");
         }
     }
 
     #[test]
-    fn outside_leaves_out_what_is_below() {
+    fn recursive_difference_removes_descendants() {
         let all = set(json!({ "f:status": { "f:a": {} }, "f:spec": { "f:a": {}, "f:b": {} } }));
-        let rest = all.outside(&Set::of(&[&["status"], &["spec", "a"]]));
+        let rest = all.recursive_difference(&FieldSet::from_paths(&[&["status"], &["spec", "a"]]));
         assert_eq!(rest.paths(), [".spec.b"]);
     }
 
-    fn any_set() -> impl Strategy<Value = Set> {
+    fn any_set() -> impl Strategy<Value = FieldSet> {
         prop::collection::vec(prop::collection::vec("[a-c]", 1..4), 0..8).prop_map(|paths| {
-            let mut set = Set::default();
+            let mut set = FieldSet::default();
             for path in paths {
-                set.insert(&path.into_iter().map(Element::Field).collect::<Vec<_>>());
+                set.insert(&path.into_iter().map(PathElement::Field).collect::<Vec<_>>());
             }
             set
         })
@@ -262,12 +262,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn algebra(a in any_set(), b in any_set()) {
+        fn set_operations_are_consistent(a in any_set(), b in any_set()) {
             let (both, only) = (a.intersection(&b), a.difference(&b));
             prop_assert_eq!(both.clone().union(&only), a.clone());
             prop_assert!(only.intersection(&b).is_empty());
             prop_assert_eq!(&a.clone().union(&b), &b.clone().union(&a));
-            prop_assert_eq!(Set::decode(&a.encode()), Some(a));
+            prop_assert_eq!(FieldSet::decode(&a.encode()), Some(a));
         }
     }
 }

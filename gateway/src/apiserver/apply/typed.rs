@@ -1,43 +1,45 @@
-//! What the algebra of fields does to values: which fields a value sets, what differs between two, one laid over another,
-//! and one without some fields. All by the schema's tree; where that knows nothing, maps count by key and lists as one.
+//! Schema-aware operations on values: list their fields, compare, merge, and remove fields. Without a schema, maps are
+//! granular and lists are atomic.
 
-use super::set::{Element, Set};
-use crate::apiserver::schema::{Node, Order};
+use super::set::{FieldSet, PathElement};
+use crate::apiserver::schema::{ListType, SchemaNode};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-const OPEN: &Node = &Node::Open;
+const ANY: &SchemaNode = &SchemaNode::Any;
 
-/// The schema of a field of a map, and whether the schema names it.
-fn field<'a>(node: &'a Node, key: &str) -> (&'a Node, bool) {
+/// Returns the schema of a map's field, and whether the schema declares that field.
+fn field<'a>(node: &'a SchemaNode, key: &str) -> (&'a SchemaNode, bool) {
     match node {
-        Node::Object(fields) => fields.get(key).map_or((OPEN, false), |n| (n, true)),
-        Node::Map(inner) => (inner, false),
-        Node::Open | Node::Leaf | Node::List(..) | Node::Whole(_) => (OPEN, false),
+        SchemaNode::Object(fields) => fields.get(key).map_or((ANY, false), |n| (n, true)),
+        SchemaNode::Map(inner) => (inner, false),
+        SchemaNode::Any | SchemaNode::Scalar | SchemaNode::List(..) | SchemaNode::Atomic(_) => (ANY, false),
     }
 }
 
-/// The items of a list that counts by item, with what tells them apart; nothing for one that counts as a whole.
-fn items<'a, 'v>(node: &'a Node, list: &'v [Value]) -> Option<(&'a Node, Vec<(Element, &'v Value)>)> {
-    let Node::List(inner, order) = node else { return None };
+/// Returns the item schema and the items of an associative list with their path elements, or `None` for an atomic list.
+fn items<'a, 'v>(node: &'a SchemaNode, list: &'v [Value]) -> Option<(&'a SchemaNode, Vec<(PathElement, &'v Value)>)> {
+    let SchemaNode::List(inner, order) = node else {
+        return None;
+    };
     let element = |item: &Value| match order {
-        Order::Atomic => None,
-        Order::Set => Some(Element::Item(item.to_string())),
-        Order::Keys(keys) => {
+        ListType::Atomic => None,
+        ListType::Set => Some(PathElement::Item(item.to_string())),
+        ListType::Keys(keys) => {
             let part = |key: &String| item.get(key).map(|v| (key.clone(), v.clone()));
             let keys: Map<String, Value> = keys.iter().filter_map(part).collect();
-            Some(Element::Keys(Value::Object(keys).to_string()))
+            Some(PathElement::Keys(Value::Object(keys).to_string()))
         }
     };
-    if *order == Order::Atomic {
+    if *order == ListType::Atomic {
         return None;
     }
     let found = list.iter().filter_map(|item| Some((element(item)?, item))).collect();
     Some((inner, found))
 }
 
-/// A fault when a list that counts by item holds one twice.
-pub(super) fn duplicate_item(node: &Node, value: &Value) -> Option<String> {
+/// Returns the path of the first duplicate item in an associative list.
+pub(super) fn duplicate_item(node: &SchemaNode, value: &Value) -> Option<String> {
     match value {
         Value::Object(map) => map
             .iter()
@@ -48,7 +50,7 @@ pub(super) fn duplicate_item(node: &Node, value: &Value) -> Option<String> {
             found.into_iter().find_map(|(element, item)| {
                 let text = element.to_string();
                 if seen.insert(element) {
-                    duplicate_item(inner, item).map(|below| format!("{text}{below}"))
+                    duplicate_item(inner, item).map(|child| format!("{text}{child}"))
                 } else {
                     Some(text)
                 }
@@ -58,27 +60,27 @@ pub(super) fn duplicate_item(node: &Node, value: &Value) -> Option<String> {
     }
 }
 
-/// The fields that `value` sets.
-pub(super) fn fields_of(node: &Node, value: &Value) -> Set {
-    let mut set = Set::default();
+/// Returns the fields that `value` sets.
+pub(super) fn fields_of(node: &SchemaNode, value: &Value) -> FieldSet {
+    let mut set = FieldSet::default();
     match value {
         _ if is_leaf(node, value) => {}
         Value::Object(map) => {
             for (key, inner) in map {
-                let (below, named) = field(node, key);
-                let element = Element::field(key);
-                let nothing = inner.is_null() || inner.as_object().is_some_and(Map::is_empty);
-                if nothing || !named || is_leaf(below, inner) {
+                let (child, declared) = field(node, key);
+                let element = PathElement::field(key);
+                let is_empty = inner.is_null() || inner.as_object().is_some_and(Map::is_empty);
+                if is_empty || !declared || is_leaf(child, inner) {
                     set.members.insert(element.clone());
                 }
-                put(&mut set, element, fields_of(below, inner));
+                insert_child(&mut set, element, fields_of(child, inner));
             }
         }
         Value::Array(list) => {
-            let (inner, all) = items(node, list).unwrap_or((OPEN, Vec::new()));
+            let (inner, all) = items(node, list).unwrap_or((ANY, Vec::new()));
             for (element, item) in all {
                 set.members.insert(element.clone());
-                put(&mut set, element, fields_of(inner, item));
+                insert_child(&mut set, element, fields_of(inner, item));
             }
         }
         _ => {}
@@ -86,84 +88,99 @@ pub(super) fn fields_of(node: &Node, value: &Value) -> Set {
     set
 }
 
-fn put(set: &mut Set, element: Element, below: Set) {
-    if !below.is_empty() {
-        set.below.insert(element, below);
+fn insert_child(set: &mut FieldSet, element: PathElement, child: FieldSet) {
+    if !child.is_empty() {
+        set.children.insert(element, child);
     }
 }
 
-/// Whether a value has nothing below it that counts by itself.
-fn is_leaf(node: &Node, value: &Value) -> bool {
+/// Returns true if a value is managed as a whole.
+fn is_leaf(node: &SchemaNode, value: &Value) -> bool {
     match value {
-        Value::Object(_) => matches!(node, Node::Whole(_)),
+        Value::Object(_) => matches!(node, SchemaNode::Atomic(_)),
         Value::Array(list) => items(node, list).is_none(),
         _ => true,
     }
 }
 
-/// What differs between two values.
+/// Differences between two values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Difference {
-    pub(super) added: Set,
-    pub(super) modified: Set,
-    pub(super) removed: Set,
+pub(super) struct Comparison {
+    pub(super) added: FieldSet,
+    pub(super) modified: FieldSet,
+    pub(super) removed: FieldSet,
 }
 
-impl Difference {
+impl Comparison {
     pub(super) fn is_empty(&self) -> bool {
         self.added.is_empty() && self.modified.is_empty() && self.removed.is_empty()
     }
 
-    /// Fields that have a new value.
-    pub(super) fn written(&self) -> Set {
+    /// Returns the fields that were added or modified.
+    pub(super) fn written(&self) -> FieldSet {
         self.modified.clone().union(&self.added)
     }
 
-    fn put(&mut self, element: &Element, below: Self) {
-        put(&mut self.added, element.clone(), below.added);
-        put(&mut self.modified, element.clone(), below.modified);
-        put(&mut self.removed, element.clone(), below.removed);
+    fn insert_child(&mut self, element: &PathElement, child: Self) {
+        insert_child(&mut self.added, element.clone(), child.added);
+        insert_child(&mut self.modified, element.clone(), child.modified);
+        insert_child(&mut self.removed, element.clone(), child.removed);
     }
 }
 
-/// What differs between `old` and `new`.
-pub(super) fn compare(node: &Node, old: &Value, new: &Value) -> Difference {
-    let nothing = Map::new();
+/// Compares `old` with `new`.
+pub(super) fn compare(node: &SchemaNode, old: &Value, new: &Value) -> Comparison {
+    let empty = Map::new();
     let map = |value: &Value| value.as_object().map(Map::len);
-    let mut found = Difference::default();
-    let (was, is) = (old.as_object().unwrap_or(&nothing), new.as_object().unwrap_or(&nothing));
+    let mut comparison = Comparison::default();
+    let (old_items, new_items) = (old.as_object().unwrap_or(&empty), new.as_object().unwrap_or(&empty));
     if map(old).is_some() || map(new).is_some() {
-        let mut keys: Vec<&String> = was.keys().chain(is.keys()).collect();
+        let mut keys: Vec<&String> = old_items.keys().chain(new_items.keys()).collect();
         keys.sort();
         keys.dedup();
         for key in keys {
-            step(
+            compare_element(
                 field(node, key).0,
-                &Element::field(key),
-                was.get(key),
-                is.get(key),
-                &mut found,
+                &PathElement::field(key),
+                old_items.get(key),
+                new_items.get(key),
+                &mut comparison,
             );
         }
-        return found;
+        return comparison;
     }
     let list = |value: &Value| {
         let items = value.as_array().and_then(|l| items(node, l));
         items.map(|(_, all)| all.into_iter().map(|(e, v)| (e, v.clone())).collect::<BTreeMap<_, _>>())
     };
-    let (was, is) = (list(old).unwrap_or_default(), list(new).unwrap_or_default());
+    let (old_items, new_items) = (list(old).unwrap_or_default(), list(new).unwrap_or_default());
     let inner = match node {
-        Node::List(inner, _) => inner,
-        _ => OPEN,
+        SchemaNode::List(inner, _) => inner,
+        _ => ANY,
     };
-    for element in was.keys().chain(is.keys().filter(|e| !was.contains_key(*e))) {
-        step(inner, element, was.get(element), is.get(element), &mut found);
+    for element in old_items
+        .keys()
+        .chain(new_items.keys().filter(|e| !old_items.contains_key(*e)))
+    {
+        compare_element(
+            inner,
+            element,
+            old_items.get(element),
+            new_items.get(element),
+            &mut comparison,
+        );
     }
-    found
+    comparison
 }
 
-/// Compares what is at one element of two containers.
-fn step(node: &Node, element: &Element, old: Option<&Value>, new: Option<&Value>, found: &mut Difference) {
+/// Compares the values at one element of two containers.
+fn compare_element(
+    node: &SchemaNode,
+    element: &PathElement,
+    old: Option<&Value>,
+    new: Option<&Value>,
+    comparison: &mut Comparison,
+) {
     let empty = |value: Option<&Value>| match value {
         None | Some(Value::Null) => true,
         Some(Value::Object(map)) => map.is_empty(),
@@ -171,32 +188,32 @@ fn step(node: &Node, element: &Element, old: Option<&Value>, new: Option<&Value>
         Some(_) => false,
     };
     let leaf = |value: Option<&Value>| value.is_some_and(|v| is_leaf(node, v));
-    let whole = leaf(old) || leaf(new) || (empty(old) && empty(new));
+    let is_atomic = leaf(old) || leaf(new) || (empty(old) && empty(new));
     match (old, new) {
-        (Some(old), Some(new)) if whole && old != new => {
-            found.modified.members.insert(element.clone());
+        (Some(old), Some(new)) if is_atomic && old != new => {
+            comparison.modified.members.insert(element.clone());
         }
         (None, Some(_)) => {
-            found.added.members.insert(element.clone());
+            comparison.added.members.insert(element.clone());
         }
         (Some(_), None) => {
-            found.removed.members.insert(element.clone());
+            comparison.removed.members.insert(element.clone());
         }
         _ => {}
     }
-    if !whole {
-        let below = compare(node, old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null));
-        found.put(element, below);
+    if !is_atomic {
+        let child = compare(node, old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null));
+        comparison.insert_child(element, child);
     }
 }
 
-/// `over` laid over `live`: its values win, and what it does not speak of stays.
-pub(super) fn merge(node: &Node, live: &Value, over: &Value) -> Value {
-    match (live, over) {
-        _ if matches!(node, Node::Whole(_)) => over.clone(),
-        (Value::Object(live), Value::Object(over)) => {
+/// Merges `overlay` into `live`. Its values win, and fields that it omits are kept.
+pub(super) fn merge(node: &SchemaNode, live: &Value, overlay: &Value) -> Value {
+    match (live, overlay) {
+        _ if matches!(node, SchemaNode::Atomic(_)) => overlay.clone(),
+        (Value::Object(live), Value::Object(overlay)) => {
             let mut merged = live.clone();
-            for (key, value) in over {
+            for (key, value) in overlay {
                 let new = match live.get(key) {
                     Some(old) => merge(field(node, key).0, old, value),
                     None => value.clone(),
@@ -205,18 +222,19 @@ pub(super) fn merge(node: &Node, live: &Value, over: &Value) -> Value {
             }
             Value::Object(merged)
         }
-        (Value::Array(live), Value::Array(over)) => match (items(node, live), items(node, over)) {
+        (Value::Array(live), Value::Array(overlay)) => match (items(node, live), items(node, overlay)) {
             (Some((inner, old)), Some((_, new))) => Value::Array(merge_items(inner, &old, &new)),
-            _ => Value::Array(over.clone()),
+            _ => Value::Array(overlay.clone()),
         },
-        (_, over) => over.clone(),
+        (_, overlay) => overlay.clone(),
     }
 }
 
-/// Items in the order of `new`, those of `old` alone where they stood between them.
-fn merge_items(node: &Node, old: &[(Element, &Value)], new: &[(Element, &Value)]) -> Vec<Value> {
-    let in_old: BTreeMap<&Element, &Value> = old.iter().map(|(e, v)| (e, *v)).collect();
-    let in_new: BTreeMap<&Element, &Value> = new.iter().map(|(e, v)| (e, *v)).collect();
+/// Merges two associative lists. Items follow the order of `new`, and those only in `old` keep their relative
+/// positions.
+fn merge_items(node: &SchemaNode, old: &[(PathElement, &Value)], new: &[(PathElement, &Value)]) -> Vec<Value> {
+    let in_old: BTreeMap<&PathElement, &Value> = old.iter().map(|(e, v)| (e, *v)).collect();
+    let in_new: BTreeMap<&PathElement, &Value> = new.iter().map(|(e, v)| (e, *v)).collect();
     let mut shared = new.iter().map(|(e, _)| e).filter(|e| in_old.contains_key(e)).peekable();
     let (mut left, mut right) = (old.iter().peekable(), new.iter().peekable());
     let mut merged = Vec::new();
@@ -227,7 +245,7 @@ fn merge_items(node: &Node, old: &[(Element, &Value)], new: &[(Element, &Value)]
                 left.next();
                 continue;
             }
-            // One that stands elsewhere in the new order is taken from there.
+            // This item appears elsewhere in the new order and is emitted there.
             if right.peek().is_some_and(|(e, _)| e != element) && shared.peek().is_some_and(|s| *s != element) {
                 left.next();
                 continue;
@@ -235,7 +253,7 @@ fn merge_items(node: &Node, old: &[(Element, &Value)], new: &[(Element, &Value)]
         }
         let Some((element, value)) = right.next() else { break };
         match in_old.get(element) {
-            Some(was) => merged.push(merge(node, was, value)),
+            Some(old_value) => merged.push(merge(node, old_value, value)),
             None => merged.push((*value).clone()),
         }
         if left.peek().is_some_and(|(e, _)| e == element) {
@@ -248,63 +266,63 @@ fn merge_items(node: &Node, old: &[(Element, &Value)], new: &[(Element, &Value)]
     merged
 }
 
-/// `value` without the fields in `gone`; nothing when nothing of a container is left.
-pub(super) fn remove(node: &Node, value: &Value, gone: &Set) -> Option<Value> {
+/// Returns `value` without the fields in `to_remove`, or `None` if a container becomes empty.
+pub(super) fn remove(node: &SchemaNode, value: &Value, to_remove: &FieldSet) -> Option<Value> {
     match value {
         Value::Object(map) => {
-            let mut kept = Map::new();
+            let mut remaining = Map::new();
             for (key, inner) in map {
-                let element = Element::field(key);
-                if gone.members.contains(&element) {
+                let element = PathElement::field(key);
+                if to_remove.members.contains(&element) {
                     continue;
                 }
-                let left = match gone.below.get(&element) {
-                    Some(below) => remove(field(node, key).0, inner, below),
+                let left = match to_remove.children.get(&element) {
+                    Some(child) => remove(field(node, key).0, inner, child),
                     None => Some(inner.clone()),
                 };
                 if let Some(left) = left {
-                    kept.insert(key.clone(), left);
+                    remaining.insert(key.clone(), left);
                 }
             }
-            (!kept.is_empty()).then_some(Value::Object(kept))
+            (!remaining.is_empty()).then_some(Value::Object(remaining))
         }
         Value::Array(list) => {
             let Some((inner, all)) = items(node, list) else {
                 return Some(value.clone());
             };
-            let kept: Vec<Value> = all
+            let remaining: Vec<Value> = all
                 .into_iter()
-                .filter(|(element, _)| !gone.members.contains(element))
-                .filter_map(|(element, item)| match gone.below.get(&element) {
-                    Some(below) => remove(inner, item, below),
+                .filter(|(element, _)| !to_remove.members.contains(element))
+                .filter_map(|(element, item)| match to_remove.children.get(&element) {
+                    Some(child) => remove(inner, item, child),
                     None => Some(item.clone()),
                 })
                 .collect();
-            (!kept.is_empty()).then_some(Value::Array(kept))
+            (!remaining.is_empty()).then_some(Value::Array(remaining))
         }
         _ => Some(value.clone()),
     }
 }
 
-/// The set with every named field that it reaches into as a member: a container is there where something in it is.
-pub(super) fn with_containers(node: &Node, set: &Set) -> Set {
-    let mut out = Set {
+/// Returns `set` plus every declared field that contains one of its paths.
+pub(super) fn with_containers(node: &SchemaNode, set: &FieldSet) -> FieldSet {
+    let mut out = FieldSet {
         members: set.members.clone(),
-        below: BTreeMap::new(),
+        children: BTreeMap::new(),
     };
-    for (element, below) in &set.below {
+    for (element, child) in &set.children {
         let inner = match (element, node) {
-            (Element::Field(name), _) => {
-                let (inner, named) = field(node, name);
-                if named {
+            (PathElement::Field(name), _) => {
+                let (inner, declared) = field(node, name);
+                if declared {
                     out.members.insert(element.clone());
                 }
                 inner
             }
-            (_, Node::List(inner, _)) => inner,
-            _ => OPEN,
+            (_, SchemaNode::List(inner, _)) => inner,
+            _ => ANY,
         };
-        out.below.insert(element.clone(), with_containers(inner, below));
+        out.children.insert(element.clone(), with_containers(inner, child));
     }
     out
 }
@@ -315,7 +333,7 @@ mod tests {
     use crate::apiserver::schema::compile;
     use serde_json::json;
 
-    fn node() -> Node {
+    fn node() -> SchemaNode {
         compile(&json!({ "type": "object", "properties": {
             "text": { "type": "string" },
             "labels": { "type": "object", "additionalProperties": { "type": "string" } },
@@ -334,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn fields() {
+    fn fields_of_follows_the_schema() {
         assert_eq!(
             fields_of(&node(), &sample()).encode(),
             json!({
@@ -348,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn differences() {
+    fn compare_reports_added_modified_and_removed_fields() {
         let found = compare(&node(), &json!({ "text": "a" }), &sample());
         assert!(found.modified.is_empty() && found.removed.is_empty());
         assert_eq!(found.added.encode()["f:labels"], json!({ ".": {}, "f:x": {} }));
@@ -366,10 +384,10 @@ mod tests {
     }
 
     #[test]
-    fn merging_keeps_what_is_not_spoken_of() {
-        let over = json!({ "labels": { "y": "2" }, "whole": ["z"], "names": ["m"],
+    fn merge_keeps_omitted_fields() {
+        let overlay = json!({ "labels": { "y": "2" }, "whole": ["z"], "names": ["m"],
                            "parts": [{ "type": "B" }, { "type": "A", "status": "9" }] });
-        let merged = merge(&node(), &sample(), &over);
+        let merged = merge(&node(), &sample(), &overlay);
         assert_eq!(merged["labels"], json!({ "x": "1", "y": "2" }));
         assert_eq!((&merged["whole"], &merged["text"]), (&json!(["z"]), &json!("a")));
         assert_eq!(merged["names"], json!(["n", "m"]));
@@ -379,9 +397,9 @@ mod tests {
         );
     }
 
-    /// As with references to owners.
+    /// Owner references behave like this.
     #[test]
-    fn whoever_sets_a_part_of_a_whole_sets_all_of_it() {
+    fn atomic_objects_are_managed_as_a_whole() {
         let node = compile(
             &json!({ "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["id"],
             "items": { "type": "object", "x-kubernetes-map-type": "atomic", "properties": {
@@ -399,25 +417,26 @@ mod tests {
     }
 
     #[test]
-    fn removal() {
-        let gone =
-            Set::decode(&json!({ "f:labels": { "f:x": {} }, "f:names": { "v:\"n\"": {} }, "f:text": {} })).unwrap();
-        let left = remove(&node(), &sample(), &gone).unwrap();
+    fn remove_drops_fields_and_empty_containers() {
+        let to_remove =
+            FieldSet::decode(&json!({ "f:labels": { "f:x": {} }, "f:names": { "v:\"n\"": {} }, "f:text": {} }))
+                .unwrap();
+        let left = remove(&node(), &sample(), &to_remove).unwrap();
         assert_eq!(
             left.as_object().unwrap().keys().collect::<Vec<_>>(),
             ["open", "parts", "whole"]
         );
         assert!(
-            with_containers(&node(), &gone)
+            with_containers(&node(), &to_remove)
                 .members
-                .contains(&Element::field("labels"))
+                .contains(&PathElement::field("labels"))
         );
     }
 
     #[test]
-    fn items_given_twice_are_found() {
+    fn duplicate_items_are_found() {
         assert_eq!(duplicate_item(&node(), &sample()), None);
-        let twice = json!({ "parts": [{ "type": "A" }, { "type": "A" }] });
-        assert_eq!(duplicate_item(&node(), &twice).unwrap(), ".parts[type=\"A\"]");
+        let duplicated = json!({ "parts": [{ "type": "A" }, { "type": "A" }] });
+        assert_eq!(duplicate_item(&node(), &duplicated).unwrap(), ".parts[type=\"A\"]");
     }
 }

@@ -1,10 +1,10 @@
-//! A key gets a new secret. Programs that have the old one are given time to learn the new one.
+//! Access key rotation. The old secret stays valid for a grace period, so that clients can switch to the new one.
 
-use super::{HIDDEN, Way, invalid, may_be, shown, stored_json};
-use crate::apiserver::backend::{Backend, failed};
+use super::{KeyResource, SECRET_FIELDS, authorize_as_owner, invalid, redacted, stored_json};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::object;
-use crate::authn::{RESET, access_key};
-use crate::authz::Asker;
+use crate::authn::{RESET_KEY_TYPE, access_key};
+use crate::authz::AuthzContext;
 use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::resources::{AccessKey, PreviousSecret};
@@ -14,43 +14,48 @@ use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::Value;
 use std::time::Duration;
 
-/// How long the old secret is good, unless the request says.
-const KEEP: Duration = Duration::from_secs(3600);
-/// Longest time that it may be kept for.
-const KEEP_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Field of a request that says for how many seconds the old secret stays good.
-pub(in crate::apiserver) const KEEP_FIELD: &str = "keepSeconds";
+/// Default grace period of the old secret.
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(3600);
+/// Maximum grace period.
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Request field with the grace period in seconds.
+pub(in crate::apiserver) const GRACE_PERIOD_FIELD: &str = "keepSeconds";
 
-fn wanted_time(way: Way, name: &str, wanted: &Value) -> Result<Duration, Box<Status>> {
-    let value = &wanted["spec"][KEEP_FIELD];
+fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) -> Result<Duration, Box<Status>> {
+    let value = &request["spec"][GRACE_PERIOD_FIELD];
     match value.as_u64() {
-        None if value.is_null() => Ok(KEEP),
-        Some(seconds) if seconds <= KEEP_MAX.as_secs() => Ok(Duration::from_secs(seconds)),
+        None if value.is_null() => Ok(DEFAULT_GRACE_PERIOD),
+        Some(seconds) if seconds <= MAX_GRACE_PERIOD.as_secs() => Ok(Duration::from_secs(seconds)),
         _ => {
             let message = format!(
                 "Invalid value: {value}: must be from 0 to {} seconds",
-                KEEP_MAX.as_secs()
+                MAX_GRACE_PERIOD.as_secs()
             );
-            Err(invalid(way.names().kind, name, &format!("spec.{KEEP_FIELD}"), message))
+            Err(invalid(
+                resource.names().kind,
+                name,
+                &format!("spec.{GRACE_PERIOD_FIELD}"),
+                message,
+            ))
         }
     }
 }
 
-/// Gives the key `name` a new secret, which the answer shows. The old one stays good for a while; one that was replaced before
-/// ends at once.
+/// Gives the key `name` a new secret and returns it. The old secret stays valid for the grace period; any earlier one
+/// is invalidated immediately.
 pub(in crate::apiserver) async fn rotate(
     backend: &Backend,
     principal: &Principal,
-    (way, name): (Way, &str),
-    wanted: &Value,
+    (resource, name): (KeyResource, &str),
+    request: &Value,
 ) -> Result<Value, Box<Status>> {
-    let keep = wanted_time(way, name, wanted)?;
-    let missing = || Box::new(Status::not_found(way.names().group, way.names().plural, name));
-    let place = ObjectKey::new(&ACCESS_KEYS, "", name);
-    let stored = backend.objects.get(&place).await.map_err(|e| failed(&e))?;
+    let grace_period = requested_grace_period(resource, name, request)?;
+    let missing = || Box::new(Status::not_found(resource.names().group, resource.names().plural, name));
+    let object_key = ObjectKey::new(&ACCESS_KEYS, "", name);
+    let stored = backend.objects.get(&object_key).await.map_err(|e| registry_error(&e))?;
     let stored = stored.ok_or_else(missing)?;
     let mut key: AccessKey = serde_json::from_slice(&stored.value).map_err(|error| {
-        tracing::error!(%error, name, "a stored access key cannot be read");
+        tracing::error!(%error, name, "cannot decode stored access key");
         Box::new(Status::new(
             Reason::InternalError,
             format!("the access key {name:?} cannot be read"),
@@ -60,44 +65,50 @@ pub(in crate::apiserver) async fn rotate(
         user: key.spec.user.clone(),
         team: key.spec.team.clone(),
     };
-    match way {
-        // That others have keys is not told.
-        Way::Owned if !owner.is(principal) => return Err(missing()),
-        Way::Owned => {}
-        Way::Administered | Way::Reset => may_be(Asker { backend, principal }, &key.spec).await?,
+    match resource {
+        // Do not reveal that another user's key exists.
+        KeyResource::Owned if !owner.is(principal) => return Err(missing()),
+        KeyResource::Owned => {}
+        KeyResource::Administered | KeyResource::Reset => {
+            authorize_as_owner(AuthzContext { backend, principal }, &key.spec).await?
+        }
     }
     let now = backend.clock.wall();
-    if key.spec.disabled || key.spec.kind == RESET || key.spec.expires.is_some_and(|end| end <= now) {
-        let message = format!("access key {name:?} is disabled, over or for one use; make another one");
+    if key.spec.disabled || key.spec.kind == RESET_KEY_TYPE || key.spec.expires.is_some_and(|end| end <= now) {
+        let message = format!("access key {name:?} is disabled, expired or single-use; create a new one");
         return Err(Box::new(Status::new(Reason::Conflict, message)));
     }
     let secret = backend.rng.token();
     let old = std::mem::replace(&mut key.spec.secret_sha256, sha256_hex(secret.as_bytes()));
-    key.spec.previous_secret = (!keep.is_zero()).then(|| PreviousSecret {
+    key.spec.previous_secret = (!grace_period.is_zero()).then(|| PreviousSecret {
         sha256: old,
-        expires: now.plus(keep),
+        expires: now.plus(grace_period),
     });
     key.spec.rotated = Some(now);
     key.metadata.generation += 1;
     let op = Op::Update {
-        key: place,
+        key: object_key,
         value: stored_json(&key)?,
         expected: stored.revision,
     };
     match backend.objects.commit(vec![op]).await {
         Ok(revision) => key.metadata.resource_version = revision.to_string(),
-        Err(ObjectError::Failed { .. }) => {
-            return Err(Box::new(Status::conflict(way.names().group, way.names().plural, name)));
+        Err(ObjectError::PreconditionFailed { .. }) => {
+            return Err(Box::new(Status::conflict(
+                resource.names().group,
+                resource.names().plural,
+                name,
+            )));
         }
-        Err(error) => return Err(failed(&error)),
+        Err(error) => return Err(registry_error(&error)),
     }
-    let mut made = shown(&key, way);
-    if !backend.objects.is_dry() {
-        made["spec"]["key"] = access_key(name, &secret).into();
+    let mut response = redacted(&key, resource);
+    if !backend.objects.is_dry_run() {
+        response["spec"]["key"] = access_key(name, &secret).into();
     }
     if let Some(old) = &key.spec.previous_secret {
-        object::member_mut(&mut made, "status").insert("previousExpires".into(), old.expires.to_string().into());
+        object::member_mut(&mut response, "status").insert("previousExpires".into(), old.expires.to_string().into());
     }
-    debug_assert!(HIDDEN.iter().all(|field| made["spec"].get(field).is_none()));
-    Ok(made)
+    debug_assert!(SECRET_FIELDS.iter().all(|field| response["spec"].get(field).is_none()));
+    Ok(response)
 }

@@ -1,7 +1,7 @@
-//! Tokens for a part of what the caller may: made when they are asked for, and stored nowhere.
+//! Scoped tokens, which carry a subset of the caller's permissions. They are created on request and never stored.
 
 use super::super::backend::Backend;
-use super::{invalid, scope_fault};
+use super::{invalid, scope_error};
 use crate::authn::{Identity, SCOPED_TOKEN_PREFIX, ScopedToken};
 use crate::oidc::{Sealed as _, seal};
 use hanse_api::access::Scope;
@@ -10,52 +10,56 @@ use hanse_api::status::{Reason, Status};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Shortest life, in seconds.
-const LEAST: u64 = 60;
+/// Minimum TTL in seconds.
+const MIN_TTL: u64 = 60;
 
-fn fault(field: &str, message: String) -> Box<Status> {
+fn field_error(field: &str, message: String) -> Box<Status> {
     invalid(SCOPED_TOKENS.kind, "", field, message)
 }
 
-/// Scope and life that are asked for.
-fn asked(spec: &Value) -> Result<(Scope, Duration), Box<Status>> {
-    if let Some(why) = scope_fault(&spec["scope"]) {
-        return Err(fault("spec.scope", why));
+/// Parses the requested scope and TTL.
+fn parse_spec(spec: &Value) -> Result<(Scope, Duration), Box<Status>> {
+    if let Some(reason) = scope_error(&spec["scope"]) {
+        return Err(field_error("spec.scope", reason));
     }
     let scope: Scope = serde_json::from_value(spec["scope"].clone()).unwrap_or_default();
     if scope.is_everything() {
-        let message = "Required value: a token is for what is named here; for everything there are access keys";
-        return Err(fault("spec.scope", message.into()));
+        let message = "Required value: a token must have a scope; use an access key for unrestricted access";
+        return Err(field_error("spec.scope", message.into()));
     }
-    let most = ScopedToken::LIFE.as_secs();
+    let max = ScopedToken::TTL.as_secs();
     let seconds = &spec["expirationSeconds"];
     match (seconds, seconds.as_u64()) {
-        (Value::Null, _) => Ok((scope, ScopedToken::LIFE)),
-        (_, Some(seconds)) if (LEAST..=most).contains(&seconds) => Ok((scope, Duration::from_secs(seconds))),
+        (Value::Null, _) => Ok((scope, ScopedToken::TTL)),
+        (_, Some(seconds)) if (MIN_TTL..=max).contains(&seconds) => Ok((scope, Duration::from_secs(seconds))),
         _ => {
-            let message = format!("Invalid value: {seconds}: must be from {LEAST} to {most} seconds");
-            Err(fault("spec.expirationSeconds", message))
+            let message = format!("Invalid value: {seconds}: must be from {MIN_TTL} to {max} seconds");
+            Err(field_error("spec.expirationSeconds", message))
         }
     }
 }
 
-/// Makes one for whoever shows an access key.
-pub(in crate::apiserver) fn make(backend: &Backend, caller: &Identity, wanted: &Value) -> Result<Value, Box<Status>> {
-    let refused = |message: &str| Box::new(Status::new(Reason::Forbidden, message));
-    if caller.wish.is_some() {
-        return Err(refused("nobody makes tokens as somebody else"));
+/// Creates a token for a caller who authenticated with an unscoped access key.
+pub(in crate::apiserver) fn create(
+    backend: &Backend,
+    caller: &Identity,
+    request: &Value,
+) -> Result<Value, Box<Status>> {
+    let forbidden = |message: &str| Box::new(Status::new(Reason::Forbidden, message));
+    if caller.impersonation.is_some() {
+        return Err(forbidden("tokens cannot be created while impersonating"));
     }
-    let (scope, life) = asked(&wanted["spec"])?;
-    let expires = backend.clock.wall().plus(life);
-    let token = ScopedToken::of(caller, scope.clone(), expires)
-        .ok_or_else(|| refused("tokens come from an access key without a scope; show one"))?;
+    let (scope, ttl) = parse_spec(&request["spec"])?;
+    let expires = backend.clock.wall().plus(ttl);
+    let token = ScopedToken::derive(caller, scope.clone(), expires)
+        .ok_or_else(|| forbidden("tokens can be created only with an unscoped access key"))?;
     let sealed = seal(&backend.sealer, backend.rng.as_ref(), &token).ok_or_else(|| {
         tracing::error!("a token could not be sealed");
         Box::new(Status::new(Reason::InternalError, "the token could not be sealed"))
     })?;
     Ok(json!({
         "kind": SCOPED_TOKENS.kind, "apiVersion": SCOPED_TOKENS.api_version(), "metadata": {},
-        "spec": { "scope": scope, "expirationSeconds": life.as_secs() },
+        "spec": { "scope": scope, "expirationSeconds": ttl.as_secs() },
         "status": { "token": format!("{SCOPED_TOKEN_PREFIX}.{sealed}"), "expirationTimestamp": expires },
     }))
 }
@@ -65,11 +69,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_for_a_part_and_for_an_hour_at_most() {
+    fn token_needs_a_scope_and_lasts_at_most_an_hour() {
         let scope = json!({ "clusters": [{ "cluster": "eu" }] });
-        let life = |spec: Value| asked(&spec).map(|(_, life)| life.as_secs()).map_err(|e| e.message);
-        assert_eq!(life(json!({ "scope": scope })), Ok(3600));
-        assert_eq!(life(json!({ "scope": scope, "expirationSeconds": 60 })), Ok(60));
+        let ttl = |spec: Value| parse_spec(&spec).map(|(_, ttl)| ttl.as_secs()).map_err(|e| e.message);
+        assert_eq!(ttl(json!({ "scope": scope })), Ok(3600));
+        assert_eq!(ttl(json!({ "scope": scope, "expirationSeconds": 60 })), Ok(60));
         for (bad, field) in [
             (json!({}), "spec.scope"),
             (json!({ "scope": {} }), "spec.scope"),
@@ -87,8 +91,8 @@ mod tests {
                 "spec.expirationSeconds",
             ),
         ] {
-            let told = life(bad.clone()).unwrap_err();
-            assert!(told.contains(field), "{bad}: {told}");
+            let message = ttl(bad.clone()).unwrap_err();
+            assert!(message.contains(field), "{bad}: {message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Any patch: JSON patches do what a naive interpreter does, merge patches what RFC 7386 says, and both keep to their bounds.
+//! Property tests: JSON patches match a naive interpreter, merge patches match RFC 7386, and both respect their limits.
 
 use super::*;
 use crate::fuzzing::cases;
@@ -30,27 +30,27 @@ fn any_object() -> impl Strategy<Value = Value> {
 
 fn pointer() -> impl Strategy<Value = String> {
     let token = prop::sample::select(&["a", "b", "c", "0", "1", "2", "-", "01", "+1", "~0", "~1", "~01", ""][..]);
-    let below = prop::collection::vec(token, 0..3).prop_map(|t| t.iter().map(|t| format!("/{t}")).collect::<String>());
+    let suffix = prop::collection::vec(token, 0..3).prop_map(|t| t.iter().map(|t| format!("/{t}")).collect::<String>());
     let top = prop::sample::select(&["/a", "/b", "/c", "/c/0", "", "a"][..]);
-    (top, below).prop_map(|(top, below)| format!("{top}{below}"))
+    (top, suffix).prop_map(|(top, suffix)| format!("{top}{suffix}"))
 }
 
 fn operation() -> impl Strategy<Value = Value> {
-    let two =
+    let with_from =
         |op: &'static str| (pointer(), pointer()).prop_map(move |(f, p)| json!({ "op": op, "from": f, "path": p }));
-    let valued =
+    let with_value =
         |op: &'static str| (pointer(), any_json()).prop_map(move |(p, v)| json!({ "op": op, "path": p, "value": v }));
     prop_oneof![
-        valued("add"),
-        valued("replace"),
-        valued("test"),
+        with_value("add"),
+        with_value("replace"),
+        with_value("test"),
         pointer().prop_map(|p| json!({ "op": "remove", "path": p })),
-        two("move"),
-        two("copy"),
+        with_from("move"),
+        with_from("copy"),
     ]
 }
 
-/// The tokens of a pointer, unescaped letter by letter.
+/// Splits a JSON pointer into tokens, unescaping one character at a time.
 fn tokens(pointer: &str) -> Option<Vec<String>> {
     let mut all: Vec<String> = Vec::new();
     let mut letters = pointer.chars().peekable();
@@ -68,8 +68,8 @@ fn tokens(pointer: &str) -> Option<Vec<String>> {
     Some(all)
 }
 
-fn place(token: &str, most: usize) -> Option<usize> {
-    (0..=most).find(|at| at.to_string() == token)
+fn list_index(token: &str, max: usize) -> Option<usize> {
+    (0..=max).find(|at| at.to_string() == token)
 }
 
 fn get<'a>(doc: &'a Value, path: &[String]) -> Option<&'a Value> {
@@ -78,57 +78,57 @@ fn get<'a>(doc: &'a Value, path: &[String]) -> Option<&'a Value> {
     };
     let inner = match doc {
         Value::Object(map) => map.get(first)?,
-        Value::Array(list) => list.get(place(first, list.len())?)?,
+        Value::Array(list) => list.get(list_index(first, list.len())?)?,
         _ => return None,
     };
     get(inner, rest)
 }
 
-/// What is done at the end of a path.
-enum Act<'a> {
+/// Edit to perform at the end of a path.
+enum Edit<'a> {
     Add(&'a Value),
     Remove,
     Replace(&'a Value),
 }
 
-/// A new document: nothing when the act has no place in it.
-fn edit(doc: &Value, path: &[String], act: &Act<'_>) -> Option<Value> {
+/// Returns the edited document, or `None` if the path is invalid for this edit.
+fn edit(doc: &Value, path: &[String], action: &Edit<'_>) -> Option<Value> {
     let Some((first, rest)) = path.split_first() else {
-        return match act {
-            Act::Add(value) | Act::Replace(value) => Some((*value).clone()),
-            Act::Remove => None,
+        return match action {
+            Edit::Add(value) | Edit::Replace(value) => Some((*value).clone()),
+            Edit::Remove => None,
         };
     };
     let mut doc = doc.clone();
     let last = rest.is_empty();
-    match (&mut doc, act) {
-        (Value::Object(map), Act::Add(value) | Act::Replace(value)) if last => {
+    match (&mut doc, action) {
+        (Value::Object(map), Edit::Add(value) | Edit::Replace(value)) if last => {
             map.insert(first.clone(), (*value).clone());
         }
-        (Value::Object(map), Act::Remove) if last => {
+        (Value::Object(map), Edit::Remove) if last => {
             map.remove(first)?;
         }
         (Value::Object(map), _) => {
-            let new = edit(map.get(first)?, rest, act)?;
+            let new = edit(map.get(first)?, rest, action)?;
             map.insert(first.clone(), new);
         }
-        (Value::Array(list), Act::Add(value)) if last => {
+        (Value::Array(list), Edit::Add(value)) if last => {
             let at = if first == "-" {
                 list.len()
             } else {
-                place(first, list.len())?
+                list_index(first, list.len())?
             };
             let tail = list.split_off(at);
             list.push((*value).clone());
             list.extend(tail);
         }
-        (Value::Array(list), Act::Remove) if last => {
-            let at = place(first, list.len()).filter(|at| *at < list.len())?;
+        (Value::Array(list), Edit::Remove) if last => {
+            let at = list_index(first, list.len()).filter(|at| *at < list.len())?;
             list.remove(at);
         }
         (Value::Array(list), _) => {
-            let at = place(first, list.len())?;
-            let new = edit(list.get(at)?, rest, act)?;
+            let at = list_index(first, list.len())?;
+            let new = edit(list.get(at)?, rest, action)?;
             list[at] = new;
         }
         _ => return None,
@@ -136,27 +136,28 @@ fn edit(doc: &Value, path: &[String], act: &Act<'_>) -> Option<Value> {
     Some(doc)
 }
 
-/// RFC 6902 by whole copies; a missing value counts as null in a test, and a missing member can be replaced, as in Kubernetes.
+/// Naive implementation of RFC 6902 that copies whole documents. As in Kubernetes, `test` treats a missing value as
+/// null, and a missing member can be replaced.
 fn naive(doc: &Value, operation: &Value) -> Option<Value> {
     let path = tokens(operation["path"].as_str()?);
     let value = &operation["value"];
     let from = || tokens(operation["from"].as_str().unwrap());
     match operation["op"].as_str()? {
-        "add" => edit(doc, &path?, &Act::Add(value)),
-        "replace" => edit(doc, &path?, &Act::Replace(value)),
-        "remove" => edit(doc, &path?, &Act::Remove),
+        "add" => edit(doc, &path?, &Edit::Add(value)),
+        "replace" => edit(doc, &path?, &Edit::Replace(value)),
+        "remove" => edit(doc, &path?, &Edit::Remove),
         "test" => {
-            let have = path.and_then(|path| get(doc, &path).cloned()).unwrap_or_default();
-            (have == *value).then(|| doc.clone())
+            let actual = path.and_then(|path| get(doc, &path).cloned()).unwrap_or_default();
+            (actual == *value).then(|| doc.clone())
         }
-        "copy" => edit(doc, &path?, &Act::Add(get(doc, &from()?)?)),
+        "copy" => edit(doc, &path?, &Edit::Add(get(doc, &from()?)?)),
         "move" => {
             let (from, path) = (from()?, path?);
             if path.len() > from.len() && path.starts_with(&from) {
                 return None;
             }
             let moved = get(doc, &from)?;
-            edit(&edit(doc, &from, &Act::Remove)?, &path, &Act::Add(moved))
+            edit(&edit(doc, &from, &Edit::Remove)?, &path, &Edit::Add(moved))
         }
         _ => None,
     }
@@ -190,30 +191,30 @@ proptest! {
     #![proptest_config(cases(300))]
 
     #[test]
-    fn json_patches_do_what_the_naive_interpreter_does(
+    fn json_patch_matches_the_naive_interpreter(
         doc in any_object(),
         operations in prop::collection::vec(operation(), 1..5),
     ) {
-        // Each operation by itself as well, so that most sequences get far.
-        let mut now = doc.clone();
-        let mut done = Vec::new();
+        // Apply operations one by one and skip failing ones, so that the combined patch is long and valid.
+        let mut current = doc.clone();
+        let mut applied = Vec::new();
         for operation in operations {
-            let wanted = naive(&now, &operation).filter(Value::is_object);
-            let got = patched(JSON, &now, &json!([operation]));
-            prop_assert_eq!(got.as_ref().ok(), wanted.as_ref(), "{} on {}", operation, now);
+            let expected = naive(&current, &operation).filter(Value::is_object);
+            let got = patched(JSON, &current, &json!([operation]));
+            prop_assert_eq!(got.as_ref().ok(), expected.as_ref(), "{} on {}", operation, current);
             if let Err(status) = got {
                 prop_assert!(matches!(status.code, 400 | 422), "{status:?}");
             }
-            if let Some(wanted) = wanted {
-                done.push(operation);
-                now = wanted;
+            if let Some(expected) = expected {
+                applied.push(operation);
+                current = expected;
             }
         }
-        prop_assert_eq!(patched(JSON, &doc, &json!(done)).unwrap(), now);
+        prop_assert_eq!(patched(JSON, &doc, &json!(applied)).unwrap(), current);
     }
 
     #[test]
-    fn what_is_added_anew_and_removed_was_never_there(doc in any_object(), path in pointer(), value in any_json()) {
+    fn add_then_remove_restores_the_document(doc in any_object(), path in pointer(), value in any_json()) {
         let new = !path.is_empty() && doc.pointer(&path).is_none() && !path.ends_with('-');
         if let (true, Ok(more)) = (new, patched(JSON, &doc, &json!([{ "op": "add", "path": path, "value": value }]))) {
             prop_assert_eq!(more.pointer(&path), Some(&value));
@@ -222,7 +223,7 @@ proptest! {
     }
 
     #[test]
-    fn merge_patches_do_what_the_rfc_says(target in any_object(), patch in any_json()) {
+    fn merge_patch_matches_rfc_7386(target in any_object(), patch in any_json()) {
         let mut merged = target.clone();
         merge(&mut merged, &patch, 0).unwrap();
         prop_assert_eq!(&merged, &merge_patch(target.clone(), &patch));
@@ -247,9 +248,9 @@ proptest! {
 proptest! {
     #![proptest_config(cases(20))]
 
-    /// Patches that wrap and double the document as often as they can.
+    /// These patches nest and double the document as often as possible.
     #[test]
-    fn nothing_grows_beyond_its_bounds(
+    fn patch_results_stay_within_limits(
         steps in prop::collection::vec(0..5_u8, 0..60),
         rounds in 1..30_usize,
     ) {
@@ -268,7 +269,7 @@ proptest! {
         match patched(JSON, &json!({ "a": { "b": "c" } }), &patch) {
             Ok(new) => {
                 prop_assert!(measure(&new).0 <= MAX_DEPTH);
-                prop_assert!(new.to_string().len() <= patch.to_string().len() + MAX_COPIED + 1024);
+                prop_assert!(new.to_string().len() <= patch.to_string().len() + MAX_COPIED_BYTES + 1024);
             }
             Err(status) => prop_assert!(matches!(status.code, 413 | 422), "{status:?}"),
         }

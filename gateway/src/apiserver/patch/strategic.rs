@@ -1,24 +1,24 @@
-//! Strategic merge patch, which clients send for Kubernetes' own kinds: a merge patch that changes single items of lists. How the
-//! items of a list are told apart is what server-side apply goes by as well.
+//! Strategic merge patch, which clients send for built-in kinds: a merge patch that can change individual list items.
+//! It uses the same list keys as server-side apply.
 
 use super::MAX_DEPTH;
-use crate::apiserver::schema::{Node, Order};
+use crate::apiserver::schema::{ListType, SchemaNode};
 use serde_json::{Map, Value};
 
-/// What is to be done with a value: `replace`, `delete` or `merge`.
+/// Directive for a value: `replace`, `delete` or `merge`.
 const DIRECTIVE: &str = "$patch";
-/// The only members that an object keeps.
-const RETAINED: &str = "$retainKeys";
-/// With the name of a list behind it, texts that go from it.
-const GONE: &str = "$deleteFromPrimitiveList/";
-/// With the name of a list behind it, the order of its items.
-const ORDERED: &str = "$setElementOrder/";
+/// Lists the only members that an object keeps.
+const RETAIN_KEYS: &str = "$retainKeys";
+/// Prefix of the key that lists values to remove from a list.
+const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList/";
+/// Prefix of the key that gives the order of a list's items.
+const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
 
-/// Most items of a list whose items are told apart, and of what is said about one: each is compared with each.
+/// Maximum number of items in a merged list or in its patch, because merging takes quadratic time.
 const MAX_ITEMS: usize = 1000;
 
-/// Makes `target` what the patch says.
-pub(super) fn merge(target: &mut Value, patch: &Value, node: &Node, depth: usize) -> Result<(), String> {
+/// Applies `patch` to `target`.
+pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth: usize) -> Result<(), String> {
     if depth > MAX_DEPTH {
         return Err(format!("the patch is nested deeper than {MAX_DEPTH} levels"));
     }
@@ -33,38 +33,40 @@ pub(super) fn merge(target: &mut Value, patch: &Value, node: &Node, depth: usize
     if directive(patch)? == Some("delete") {
         return Ok(());
     }
-    if let Some(Value::Array(kept)) = changes.get(RETAINED) {
-        map.retain(|name, _| kept.iter().any(|k| k == name));
+    if let Some(Value::Array(retained)) = changes.get(RETAIN_KEYS) {
+        map.retain(|name, _| retained.iter().any(|k| k == name));
     }
     for (name, change) in changes {
-        if let Some(list) = name.strip_prefix(GONE) {
-            let gone = change.as_array().map(Vec::as_slice).unwrap_or_default();
+        if let Some(list) = name.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
+            let to_delete = change.as_array().map(Vec::as_slice).unwrap_or_default();
             if let Some(Value::Array(items)) = map.get_mut(list) {
-                items.retain(|item| !gone.contains(item));
+                items.retain(|item| !to_delete.contains(item));
             }
         } else if change.is_null() {
             map.remove(name);
         } else if !name.starts_with('$') {
-            let place = map.entry(name.clone()).or_insert(Value::Null);
-            match (change, inner(node, name)) {
-                (Value::Array(items), Node::List(of, order)) => merge_list(place, items, (of, order), depth + 1)?,
-                (change, node) => merge(place, change, node, depth + 1)?,
+            let slot = map.entry(name.clone()).or_insert(Value::Null);
+            match (change, child_schema(node, name)) {
+                (Value::Array(items), SchemaNode::List(item_schema, order)) => {
+                    merge_list(slot, items, (item_schema, order), depth + 1)?
+                }
+                (change, node) => merge(slot, change, node, depth + 1)?,
             }
         }
     }
     for (name, order) in changes {
         let list = name
-            .strip_prefix(ORDERED)
-            .and_then(|list| Some((map.get_mut(list)?, inner(node, list))));
+            .strip_prefix(SET_ELEMENT_ORDER)
+            .and_then(|list| Some((map.get_mut(list)?, child_schema(node, list))));
         if let (Some((Value::Array(items), node)), Value::Array(order)) = (list, order) {
-            few(items.len().max(order.len()))?;
-            reorder(items, order, key_of(node));
+            check_item_count(items.len().max(order.len()))?;
+            reorder(items, order, merge_key(node));
         }
     }
     Ok(())
 }
 
-fn few(items: usize) -> Result<(), String> {
+fn check_item_count(items: usize) -> Result<(), String> {
     if items > MAX_ITEMS {
         return Err(format!(
             "a list of more than {MAX_ITEMS} items can be replaced only as a whole"
@@ -81,19 +83,19 @@ fn directive(patch: &Value) -> Result<Option<&str>, String> {
     }
 }
 
-fn inner<'a>(node: &'a Node, name: &str) -> &'a Node {
+fn child_schema<'a>(node: &'a SchemaNode, name: &str) -> &'a SchemaNode {
     match node {
-        Node::Whole(fields) => inner(fields, name),
-        Node::Object(fields) => fields.get(name).unwrap_or(&Node::Open),
-        Node::Map(values) => values,
-        _ => &Node::Open,
+        SchemaNode::Atomic(fields) => child_schema(fields, name),
+        SchemaNode::Object(fields) => fields.get(name).unwrap_or(&SchemaNode::Any),
+        SchemaNode::Map(values) => values,
+        _ => &SchemaNode::Any,
     }
 }
 
-/// The field by which items of a list are told apart, if one does.
-fn key_of(node: &Node) -> Option<&str> {
+/// Returns the merge key of a list, if it has one.
+fn merge_key(node: &SchemaNode) -> Option<&str> {
     match node {
-        Node::List(_, Order::Keys(keys)) => keys.first().map(String::as_str),
+        SchemaNode::List(_, ListType::Keys(keys)) => keys.first().map(String::as_str),
         _ => None,
     }
 }
@@ -101,21 +103,21 @@ fn key_of(node: &Node) -> Option<&str> {
 fn merge_list(
     target: &mut Value,
     changes: &[Value],
-    (node, order): (&Node, &Order),
+    (node, order): (&SchemaNode, &ListType),
     depth: usize,
 ) -> Result<(), String> {
     if !target.is_array() {
         *target = Value::Array(Vec::new());
     }
     let Value::Array(items) = target else { return Ok(()) };
-    if *order == Order::Atomic {
+    if *order == ListType::Atomic {
         *items = changes.to_vec();
         return Ok(());
     }
-    few(items.len().max(changes.len()))?;
+    check_item_count(items.len().max(changes.len()))?;
     let key = match order {
-        Order::Keys(keys) => keys.first().map(String::as_str).unwrap_or_default(),
-        Order::Set | Order::Atomic => {
+        ListType::Keys(keys) => keys.first().map(String::as_str).unwrap_or_default(),
+        ListType::Set | ListType::Atomic => {
             let new = changes
                 .iter()
                 .filter(|item| !items.contains(item))
@@ -151,18 +153,18 @@ fn merge_list(
     Ok(())
 }
 
-/// Puts the items that `order` names into its order; others stay where they are.
+/// Sorts the items that `order` names into that order. Other items keep their positions.
 fn reorder(items: &mut [Value], order: &[Value], key: Option<&str>) {
     let id = |item: &Value| key.map_or_else(|| Some(item.clone()), |key| item.get(key).cloned());
     let rank = |item: &Value| {
         order
             .iter()
-            .position(|wanted| id(wanted).is_some() && id(wanted) == id(item))
+            .position(|entry| id(entry).is_some() && id(entry) == id(item))
     };
-    let places: Vec<usize> = (0..items.len()).filter(|at| rank(&items[*at]).is_some()).collect();
-    let mut named: Vec<Value> = places.iter().map(|at| items[*at].clone()).collect();
+    let positions: Vec<usize> = (0..items.len()).filter(|at| rank(&items[*at]).is_some()).collect();
+    let mut named: Vec<Value> = positions.iter().map(|at| items[*at].clone()).collect();
     named.sort_by_key(|item| rank(item));
-    for (at, item) in places.into_iter().zip(named) {
+    for (at, item) in positions.into_iter().zip(named) {
         items[at] = item;
     }
 }
@@ -176,12 +178,12 @@ mod tests {
 
     fn patched(mut object: Value, patch: Value) -> Value {
         let kind = find("", "v1", "serviceaccounts").unwrap();
-        merge(&mut object, &patch, &schema::of(kind).root, 0).unwrap();
+        merge(&mut object, &patch, &schema::for_kind(kind).root, 0).unwrap();
         object
     }
 
     #[test]
-    fn members_merge_and_lists_by_what_their_items_are() {
+    fn maps_merge_by_key_and_lists_by_list_type() {
         let object = || {
             json!({
                 "metadata": { "labels": { "a": "1", "b": "2" }, "finalizers": ["x", "y"] },
@@ -204,12 +206,12 @@ mod tests {
             (&after["metadata"]["labels"], &after["secrets"]),
             (&json!({ "z": "0" }), &json!([]))
         );
-        let kept = patched(object(), json!({ "$retainKeys": ["secrets"], "secrets": [] }));
-        assert_eq!(kept.as_object().unwrap().len(), 1);
+        let retained = patched(object(), json!({ "$retainKeys": ["secrets"], "secrets": [] }));
+        assert_eq!(retained.as_object().unwrap().len(), 1);
     }
 
     #[test]
-    fn what_cannot_be_understood_changes_nothing_quietly() {
+    fn invalid_patches_are_rejected() {
         let kind = find("", "v1", "serviceaccounts").unwrap();
         let many: Vec<String> = (0..=MAX_ITEMS).map(|n| n.to_string()).collect();
         for bad in [
@@ -217,7 +219,7 @@ mod tests {
             json!({ "secrets": [{ "uid": "no name" }] }),
             json!({ "metadata": { "finalizers": many } }),
         ] {
-            let root = &schema::of(kind).root;
+            let root = &schema::for_kind(kind).root;
             assert!(merge(&mut json!({}), &bad, root, 0).is_err(), "{bad}");
         }
     }

@@ -1,7 +1,7 @@
-//! Answers in protobuf, for clients that take nothing else: what the rest of the server makes in JSON is written anew on its way
-//! out. Clients that take JSON as well get that.
+//! Protobuf responses for clients that accept nothing else, transcoded from the JSON that the handlers produce. Clients
+//! that also accept JSON get JSON.
 
-use super::{MEDIA, encode, list, put_bytes, written};
+use super::{MEDIA_TYPE, encode_envelope, encode_list, encode_message, put_bytes};
 use crate::apiserver::messages::{Message, STATUS};
 use crate::body::{self, Response};
 use bytes::{Bytes, BytesMut};
@@ -14,23 +14,23 @@ use http_body_util::{BodyExt, StreamBody};
 use serde_json::Value;
 use std::collections::VecDeque;
 
-/// Longest line of a watch: an object, and what is around it.
+/// Maximum size in bytes of one watch line, including the event's wrapper.
 const MAX_LINE: usize = 4 * 1024 * 1024;
 
-/// The headers of a caller who takes objects in protobuf only, as if he took JSON.
-pub(crate) fn translated(headers: &HeaderMap) -> Option<HeaderMap> {
-    let texts = headers.get_all(ACCEPT).iter().filter_map(|v| v.to_str().ok());
-    let mut ranges = texts
+/// If the client accepts only protobuf objects, returns its headers rewritten to accept JSON.
+pub(crate) fn json_accept_headers(headers: &HeaderMap) -> Option<HeaderMap> {
+    let values = headers.get_all(ACCEPT).iter().filter_map(|v| v.to_str().ok());
+    let mut ranges = values
         .flat_map(|v| v.split(','))
         .map(str::trim)
         .filter(|r| !r.is_empty())
         .peekable();
     ranges.peek()?;
-    let plain = |range: &str| {
+    let is_protobuf_object = |range: &str| {
         let mut parts = range.split(';').map(str::trim);
-        parts.next() == Some(MEDIA) && parts.all(|p| !p.starts_with("as="))
+        parts.next() == Some(MEDIA_TYPE) && parts.all(|p| !p.starts_with("as="))
     };
-    if !ranges.all(plain) {
+    if !ranges.all(is_protobuf_object) {
         return None;
     }
     let mut headers = headers.clone();
@@ -38,8 +38,8 @@ pub(crate) fn translated(headers: &HeaderMap) -> Option<HeaderMap> {
     Some(headers)
 }
 
-/// The same answer in protobuf; `message` is that of the objects in it.
-pub(crate) async fn written_anew(
+/// Transcodes a JSON response to protobuf. `message` describes the objects in it.
+pub(crate) async fn transcode(
     response: Response,
     message: &'static Message,
     is_watch: bool,
@@ -49,57 +49,57 @@ pub(crate) async fn written_anew(
     if is_watch {
         let media = HeaderValue::from_static("application/vnd.kubernetes.protobuf;stream=watch");
         head.headers.insert(CONTENT_TYPE, media);
-        let events = Events {
+        let transcoder = EventTranscoder {
             body,
             message,
-            rest: BytesMut::new(),
+            buffer: BytesMut::new(),
             ready: VecDeque::new(),
         };
-        let frames = stream::try_unfold(events, Events::next);
+        let frames = stream::try_unfold(transcoder, EventTranscoder::next);
         return Ok(Response::from_parts(
             head,
             BodyExt::boxed_unsync(StreamBody::new(frames)),
         ));
     }
-    let failed = |why: &str| {
+    let encode_error = |reason: &str| {
         Box::new(Status::new(
             Reason::InternalError,
-            format!("the answer cannot be written: {why}"),
+            format!("cannot encode the response: {reason}"),
         ))
     };
     let mut text = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| failed(&error.to_string()))?;
+        let frame = frame.map_err(|error| encode_error(&error.to_string()))?;
         if let Ok(data) = frame.into_data() {
             text.extend_from_slice(&data);
         }
     }
-    let value: Value = serde_json::from_slice(&text).map_err(|error| failed(&error.to_string()))?;
-    head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA));
-    Ok(Response::from_parts(head, body::full(object(message, &value))))
+    let value: Value = serde_json::from_slice(&text).map_err(|error| encode_error(&error.to_string()))?;
+    head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
+    Ok(Response::from_parts(head, body::full(encode_object(message, &value))))
 }
 
-/// An object, a list of some, or a status.
-fn object(message: &Message, value: &Value) -> Vec<u8> {
+/// Encodes an object, a list or a `Status`.
+fn encode_object(message: &Message, value: &Value) -> Vec<u8> {
     let raw = if value["kind"] == "Status" {
-        written(&STATUS, value)
+        encode_message(&STATUS, value)
     } else if value["items"].is_array() {
-        list(message, value)
+        encode_list(message, value)
     } else {
-        written(message, value)
+        encode_message(message, value)
     };
-    encode(value, raw)
+    encode_envelope(value, raw)
 }
 
-/// The events of a watch, whose lines come in whatever pieces.
-struct Events {
+/// Transcoder for a watch stream, whose lines may be split across chunks.
+struct EventTranscoder {
     body: body::Body,
     message: &'static Message,
-    rest: BytesMut,
+    buffer: BytesMut,
     ready: VecDeque<Bytes>,
 }
 
-impl Events {
+impl EventTranscoder {
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, BoxError> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -109,29 +109,29 @@ impl Events {
                 return Ok(None);
             };
             if let Ok(data) = frame?.into_data() {
-                self.rest.extend_from_slice(&data);
-                self.split()?;
+                self.buffer.extend_from_slice(&data);
+                self.drain_lines()?;
             }
         }
     }
 
-    fn split(&mut self) -> Result<(), BoxError> {
-        while let Some(end) = self.rest.iter().position(|b| *b == b'\n') {
-            let line = self.rest.split_to(end + 1);
+    fn drain_lines(&mut self) -> Result<(), BoxError> {
+        while let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {
+            let line = self.buffer.split_to(end + 1);
             self.ready
-                .push_back(event(self.message, &serde_json::from_slice(&line)?)?);
+                .push_back(encode_event(self.message, &serde_json::from_slice(&line)?)?);
         }
-        if self.rest.len() > MAX_LINE {
-            return Err(format!("an event of more than {MAX_LINE} bytes").into());
+        if self.buffer.len() > MAX_LINE {
+            return Err(format!("a watch event exceeds {MAX_LINE} bytes").into());
         }
         Ok(())
     }
 }
 
-/// An event behind its length.
-fn event(message: &Message, value: &Value) -> Result<Bytes, BoxError> {
+/// Encodes a watch event with its length prefix.
+fn encode_event(message: &Message, value: &Value) -> Result<Bytes, BoxError> {
     let (mut raw, mut event) = (Vec::new(), Vec::new());
-    put_bytes(&mut raw, 1, &object(message, &value["object"]));
+    put_bytes(&mut raw, 1, &encode_object(message, &value["object"]));
     put_bytes(&mut event, 1, value["type"].as_str().unwrap_or_default().as_bytes());
     put_bytes(&mut event, 2, &raw);
     let mut out = BytesMut::from(&u32::try_from(event.len())?.to_be_bytes()[..]);
@@ -143,7 +143,7 @@ fn event(message: &Message, value: &Value) -> Result<Bytes, BoxError> {
 mod tests {
     use super::*;
     use crate::apiserver::messages::ACCESS_REVIEW;
-    use crate::apiserver::protobuf::{Parts, decode};
+    use crate::apiserver::protobuf::{RawMessage, decode};
 
     fn accept(text: &'static str) -> HeaderMap {
         let mut headers = HeaderMap::new();
@@ -152,36 +152,36 @@ mod tests {
     }
 
     #[test]
-    fn only_who_takes_nothing_else_gets_protobuf() {
+    fn protobuf_is_used_only_if_nothing_else_is_accepted() {
         let json = "application/json";
-        assert_eq!(translated(&accept(MEDIA)).unwrap()[ACCEPT], json);
-        assert!(translated(&accept("application/vnd.kubernetes.protobuf;stream=watch")).is_some());
+        assert_eq!(json_accept_headers(&accept(MEDIA_TYPE)).unwrap()[ACCEPT], json);
+        assert!(json_accept_headers(&accept("application/vnd.kubernetes.protobuf;stream=watch")).is_some());
         for other in [
             "application/vnd.kubernetes.protobuf,application/json",
             "*/*",
             "",
             "application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io",
         ] {
-            assert!(translated(&accept(other)).is_none(), "{other}");
+            assert!(json_accept_headers(&accept(other)).is_none(), "{other}");
         }
-        assert!(translated(&HeaderMap::new()).is_none());
+        assert!(json_accept_headers(&HeaderMap::new()).is_none());
     }
 
     #[tokio::test]
-    async fn events_are_found_in_whatever_pieces_they_come() {
+    async fn events_are_reassembled_from_arbitrary_chunks() {
         let lines = b"{\"type\":\"ADDED\",\"object\":{\"kind\":\"K\",\"spec\":{\"user\":\"ann\"}}}\n{\"type\":\"BOOKMARK\",\"object\":{}}\n";
         for size in [1, 7, lines.len()] {
-            let pieces: Vec<_> = lines
+            let chunks: Vec<_> = lines
                 .chunks(size)
                 .map(|c| Ok::<_, BoxError>(Frame::data(Bytes::copy_from_slice(c))))
                 .collect();
-            let body = BodyExt::boxed_unsync(StreamBody::new(stream::iter(pieces)));
-            let answer = written_anew(Response::new(body), &ACCESS_REVIEW, true).await.unwrap();
-            let bytes = answer.into_body().collect().await.unwrap().to_bytes();
+            let body = BodyExt::boxed_unsync(StreamBody::new(stream::iter(chunks)));
+            let response = transcode(Response::new(body), &ACCESS_REVIEW, true).await.unwrap();
+            let bytes = response.into_body().collect().await.unwrap().to_bytes();
             let length = u32::from_be_bytes(bytes[..4].try_into().unwrap()) as usize;
-            let event = Parts::of(&bytes[4..4 + length]).unwrap();
+            let event = RawMessage::parse(&bytes[4..4 + length]).unwrap();
             assert_eq!(event.bytes(1), b"ADDED");
-            let object = Parts::of(event.bytes(2)).unwrap().bytes(1);
+            let object = RawMessage::parse(event.bytes(2)).unwrap().bytes(1);
             assert_eq!(decode(&ACCESS_REVIEW, object).unwrap()["spec"]["user"], "ann");
             let second = &bytes[4 + length..];
             assert_eq!(

@@ -1,75 +1,77 @@
-//! The OpenAPI 2 document in protobuf, the only form in which clients of Kubernetes ask for it: by its schemas they check and merge
-//! objects. The messages are those of `openapiv2/OpenAPIv2.proto` in github.com/google/gnostic-models, as far as documents here need them.
+//! The OpenAPI v2 document in protobuf, the only format in which Kubernetes clients request it. They use its schemas to
+//! validate and merge objects.
+//!
+//! The messages are the needed subset of `openapiv2/OpenAPIv2.proto` in github.com/google/gnostic-models.
 
 use super::{put_bytes, put_number, put_varint};
 use http::HeaderMap;
 use http::header::ACCEPT;
 use serde_json::Value;
 
-/// What answers say that they are.
-pub(crate) const MEDIA: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-/// What clients say, which is no media type by RFC 6838.
-const ASKED: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+/// Media type of the response.
+pub(crate) const MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+/// Media type that clients request. It is not valid under RFC 6838.
+const REQUESTED_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
-/// Whether a caller wants the document in this form before any other.
-pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
+/// Returns true if protobuf is the client's first choice.
+pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     let first = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
     let range = first.and_then(|ranges| ranges.split([',', ';']).next());
-    range.is_some_and(|range| matches!(range.trim(), ASKED | MEDIA))
+    range.is_some_and(|range| matches!(range.trim(), REQUESTED_MEDIA_TYPE | MEDIA_TYPE))
 }
 
-/// What a field of a schema is on the wire.
+/// Wire type of a schema field.
 #[derive(Clone, Copy)]
-enum Of {
-    Text,
-    Texts,
-    Flag,
-    Count,
-    Limit,
-    /// Any value, as YAML.
-    Free,
-    /// Several of these.
-    Frees,
-    /// One text or several, in a message of their own.
+enum FieldType {
+    String,
+    StringList,
+    Bool,
+    Int,
+    Double,
+    /// Any value, encoded as YAML.
+    Any,
+    /// A list of such values.
+    AnyList,
+    /// One or more strings, in a wrapper message.
     Types,
-    /// One schema, in a message for several.
+    /// One schema, in a wrapper message for a list.
     Items,
-    /// A schema, or whether there may be any.
-    Others,
+    /// A schema, or a boolean that allows or forbids additional properties.
+    AdditionalProperties,
     Schemas,
-    /// Schemas by name, in a message of their own.
-    Named,
+    /// Schemas by name, in a wrapper message.
+    NamedSchemas,
 }
 
-/// Fields of a schema. Others cannot be said in this form.
-const SCHEMA: &[(&str, u64, Of)] = &[
-    ("$ref", 1, Of::Text),
-    ("format", 2, Of::Text),
-    ("title", 3, Of::Text),
-    ("description", 4, Of::Text),
-    ("default", 5, Of::Free),
-    ("maximum", 7, Of::Limit),
-    ("minimum", 9, Of::Limit),
-    ("maxLength", 11, Of::Count),
-    ("minLength", 12, Of::Count),
-    ("pattern", 13, Of::Text),
-    ("maxItems", 14, Of::Count),
-    ("minItems", 15, Of::Count),
-    ("uniqueItems", 16, Of::Flag),
-    ("maxProperties", 17, Of::Count),
-    ("minProperties", 18, Of::Count),
-    ("required", 19, Of::Texts),
-    ("enum", 20, Of::Frees),
-    ("additionalProperties", 21, Of::Others),
-    ("type", 22, Of::Types),
-    ("items", 23, Of::Items),
-    ("allOf", 24, Of::Schemas),
-    ("properties", 25, Of::Named),
+/// Schema fields with their numbers. Other fields cannot be represented.
+const SCHEMA_FIELDS: &[(&str, u64, FieldType)] = &[
+    ("$ref", 1, FieldType::String),
+    ("format", 2, FieldType::String),
+    ("title", 3, FieldType::String),
+    ("description", 4, FieldType::String),
+    ("default", 5, FieldType::Any),
+    ("maximum", 7, FieldType::Double),
+    ("minimum", 9, FieldType::Double),
+    ("maxLength", 11, FieldType::Int),
+    ("minLength", 12, FieldType::Int),
+    ("pattern", 13, FieldType::String),
+    ("maxItems", 14, FieldType::Int),
+    ("minItems", 15, FieldType::Int),
+    ("uniqueItems", 16, FieldType::Bool),
+    ("maxProperties", 17, FieldType::Int),
+    ("minProperties", 18, FieldType::Int),
+    ("required", 19, FieldType::StringList),
+    ("enum", 20, FieldType::AnyList),
+    ("additionalProperties", 21, FieldType::AdditionalProperties),
+    ("type", 22, FieldType::Types),
+    ("items", 23, FieldType::Items),
+    ("allOf", 24, FieldType::Schemas),
+    ("properties", 25, FieldType::NamedSchemas),
 ];
-/// Field of a schema for what has a name with `x-`.
-const EXTENSION: u64 = 31;
+/// Field number of vendor extensions (`x-` keys).
+const EXTENSION_FIELD: u64 = 31;
 
-/// A whole document.
+/// Encodes a whole document.
 pub(crate) fn document(document: &Value) -> Vec<u8> {
     let text = |value: &Value| value.as_str().unwrap_or_default().as_bytes().to_vec();
     let mut info = Vec::new();
@@ -78,42 +80,42 @@ pub(crate) fn document(document: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     put_bytes(&mut out, 1, &text(&document["swagger"]));
     put_bytes(&mut out, 2, &info);
-    // Requests are told by discovery.
+    // Leave `paths` empty. Clients use discovery instead.
     put_bytes(&mut out, 8, &[]);
-    put_bytes(&mut out, 9, &named(&document["definitions"]));
+    put_bytes(&mut out, 9, &named_schemas(&document["definitions"]));
     out
 }
 
 fn schema(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    for (name, number, of) in SCHEMA {
+    for (name, number, ty) in SCHEMA_FIELDS {
         if let Some(value) = value.get(name) {
-            put(&mut out, *number, *of, value);
+            put_field(&mut out, *number, *ty, value);
         }
     }
     for (name, value) in value.as_object().into_iter().flatten() {
         if name.starts_with("x-") {
-            put_bytes(&mut out, EXTENSION, &entry(name, &free(value)));
+            put_bytes(&mut out, EXTENSION_FIELD, &entry(name, &any_value(value)));
         }
     }
     out
 }
 
-fn put(out: &mut Vec<u8>, number: u64, of: Of, value: &Value) {
+fn put_field(out: &mut Vec<u8>, number: u64, ty: FieldType, value: &Value) {
     let items = || value.as_array().into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().as_bytes().to_vec();
-    match of {
-        Of::Text => put_bytes(out, number, &text(value)),
-        Of::Texts => items().for_each(|item| put_bytes(out, number, &text(item))),
-        Of::Flag => put_number(out, number, u64::from(value == &Value::Bool(true))),
-        Of::Count => put_number(out, number, value.as_u64().unwrap_or_default()),
-        Of::Limit => {
+    match ty {
+        FieldType::String => put_bytes(out, number, &text(value)),
+        FieldType::StringList => items().for_each(|item| put_bytes(out, number, &text(item))),
+        FieldType::Bool => put_number(out, number, u64::from(value == &Value::Bool(true))),
+        FieldType::Int => put_number(out, number, value.as_u64().unwrap_or_default()),
+        FieldType::Double => {
             put_varint(out, number << 3 | 1);
             out.extend(value.as_f64().unwrap_or_default().to_le_bytes());
         }
-        Of::Free => put_bytes(out, number, &free(value)),
-        Of::Frees => items().for_each(|item| put_bytes(out, number, &free(item))),
-        Of::Types => {
+        FieldType::Any => put_bytes(out, number, &any_value(value)),
+        FieldType::AnyList => items().for_each(|item| put_bytes(out, number, &any_value(item))),
+        FieldType::Types => {
             let mut types = Vec::new();
             match value {
                 Value::Array(_) => items().for_each(|item| put_bytes(&mut types, 1, &text(item))),
@@ -121,7 +123,7 @@ fn put(out: &mut Vec<u8>, number: u64, of: Of, value: &Value) {
             }
             put_bytes(out, number, &types);
         }
-        Of::Items | Of::Others => {
+        FieldType::Items | FieldType::AdditionalProperties => {
             let mut inner = Vec::new();
             match value {
                 Value::Bool(any) => put_number(&mut inner, 2, u64::from(*any)),
@@ -129,12 +131,12 @@ fn put(out: &mut Vec<u8>, number: u64, of: Of, value: &Value) {
             }
             put_bytes(out, number, &inner);
         }
-        Of::Schemas => items().for_each(|item| put_bytes(out, number, &schema(item))),
-        Of::Named => put_bytes(out, number, &named(value)),
+        FieldType::Schemas => items().for_each(|item| put_bytes(out, number, &schema(item))),
+        FieldType::NamedSchemas => put_bytes(out, number, &named_schemas(value)),
     }
 }
 
-fn named(schemas: &Value) -> Vec<u8> {
+fn named_schemas(schemas: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     for (name, value) in schemas.as_object().into_iter().flatten() {
         put_bytes(&mut out, 1, &entry(name, &schema(value)));
@@ -149,8 +151,8 @@ fn entry(name: &str, value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// JSON is YAML.
-fn free(value: &Value) -> Vec<u8> {
+/// Encodes an arbitrary value as YAML. JSON is valid YAML.
+fn any_value(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     put_bytes(&mut out, 2, value.to_string().as_bytes());
     out
@@ -161,10 +163,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_wants_json_first_gets_json() {
-        for (accept, asked) in [
-            (ASKED, true),
-            (MEDIA, true),
+    fn protobuf_is_used_only_if_it_is_the_first_choice() {
+        for (accept, requested) in [
+            (REQUESTED_MEDIA_TYPE, true),
+            (MEDIA_TYPE, true),
             (
                 "application/com.github.proto-openapi.spec.v2@v1.0+protobuf, application/json",
                 true,
@@ -176,8 +178,8 @@ mod tests {
             ("*/*", false),
         ] {
             let headers = HeaderMap::from_iter([(ACCEPT, accept.parse().unwrap())]);
-            assert_eq!(is_asked(&headers), asked, "{accept}");
+            assert_eq!(is_requested(&headers), requested, "{accept}");
         }
-        assert!(!is_asked(&HeaderMap::new()));
+        assert!(!is_requested(&HeaderMap::new()));
     }
 }

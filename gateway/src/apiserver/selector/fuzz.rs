@@ -1,4 +1,5 @@
-//! Any selector: read, printed and read again it says the same, and it selects what a naive reader would.
+//! Property tests: selectors round-trip through printing and parsing, and match the same objects as a naive
+//! implementation.
 
 use super::*;
 use crate::fuzzing::cases;
@@ -10,15 +11,15 @@ use serde_json::json;
 const KEYS: &[&str] = &["app", "tier", "acme.com/x", "A_b.c", "in", "notin"];
 const VALUES: &[&str] = &["", "web", "a", "in", "B-1.x_y"];
 
-/// What a test says of one label.
+/// A requirement on one label.
 #[derive(Clone, Debug)]
 enum Term {
     Exists,
     Absent,
     Is(&'static str, &'static str),
     IsNot(&'static str),
-    Among(Vec<&'static str>),
-    NotAmong(Vec<&'static str>),
+    In(Vec<&'static str>),
+    NotIn(Vec<&'static str>),
 }
 
 impl Term {
@@ -26,21 +27,21 @@ impl Term {
         match self {
             Self::Exists => format!("{s}{key}{s}"),
             Self::Absent => format!("{s}!{key}{s}"),
-            Self::Is(sign, value) => format!("{s}{key}{s}{sign}{s}{value}{s}"),
+            Self::Is(operator, value) => format!("{s}{key}{s}{operator}{s}{value}{s}"),
             Self::IsNot(value) => format!("{key}{s}!={s}{value}"),
-            Self::Among(values) => format!("{key} in{s}({s}{}{s})", values.join(&format!("{s},{s}"))),
-            Self::NotAmong(values) => format!("{s}{key} notin {s}({})", values.join(",")),
+            Self::In(values) => format!("{key} in{s}({s}{}{s})", values.join(&format!("{s},{s}"))),
+            Self::NotIn(values) => format!("{s}{key} notin {s}({})", values.join(",")),
         }
     }
 
-    fn holds(&self, label: Option<&str>) -> bool {
+    fn matches(&self, label: Option<&str>) -> bool {
         match (self, label) {
             (Self::Exists, label) => label.is_some(),
             (Self::Absent, label) => label.is_none(),
             (Self::Is(_, value), label) => label == Some(value),
             (Self::IsNot(value), label) => label != Some(value),
-            (Self::Among(values), label) => label.is_some_and(|l| values.contains(&l)),
-            (Self::NotAmong(values), label) => !label.is_some_and(|l| values.contains(&l)),
+            (Self::In(values), label) => label.is_some_and(|l| values.contains(&l)),
+            (Self::NotIn(values), label) => !label.is_some_and(|l| values.contains(&l)),
         }
     }
 }
@@ -51,10 +52,10 @@ fn term() -> impl Strategy<Value = Term> {
     prop_oneof![
         Just(Term::Exists),
         Just(Term::Absent),
-        (prop::sample::select(&["=", "=="][..]), value()).prop_map(|(sign, value)| Term::Is(sign, value)),
+        (prop::sample::select(&["=", "=="][..]), value()).prop_map(|(operator, value)| Term::Is(operator, value)),
         value().prop_map(Term::IsNot),
-        values().prop_map(Term::Among),
-        values().prop_map(Term::NotAmong),
+        values().prop_map(Term::In),
+        values().prop_map(Term::NotIn),
     ]
 }
 
@@ -66,14 +67,18 @@ fn object() -> impl Strategy<Value = Value> {
 
 fn printed(selector: &Selector) -> (String, String) {
     let label = |r: &Requirement| match &r.test {
-        Test::Exists => r.key.clone(),
-        Test::Absent => format!("!{}", r.key),
-        Test::In(values) => format!("{} in ({})", r.key, values.join(",")),
-        Test::NotIn(values) => format!("{} notin ({})", r.key, values.join(",")),
+        Operator::Exists => r.key.clone(),
+        Operator::Absent => format!("!{}", r.key),
+        Operator::In(values) => format!("{} in ({})", r.key, values.join(",")),
+        Operator::NotIn(values) => format!("{} notin ({})", r.key, values.join(",")),
     };
     let field = |t: &FieldTerm| {
-        let sign = if t.equal { "=" } else { "!=" };
-        format!("metadata.{}{sign}{}", format!("{:?}", t.field).to_lowercase(), t.value)
+        let operator = if t.equal { "=" } else { "!=" };
+        format!(
+            "metadata.{}{operator}{}",
+            format!("{:?}", t.field).to_lowercase(),
+            t.value
+        )
     };
     let labels: Vec<String> = selector.labels.iter().map(label).collect();
     let fields: Vec<String> = selector.fields.iter().map(field).collect();
@@ -110,7 +115,7 @@ proptest! {
     #![proptest_config(cases(500))]
 
     #[test]
-    fn labels_select_what_a_naive_reader_selects(
+    fn label_selectors_match_the_naive_implementation(
         terms in prop::collection::vec((prop::sample::select(KEYS), term()), 0..4),
         space in " ?",
         objects in prop::collection::vec(object(), 1..6),
@@ -118,13 +123,13 @@ proptest! {
         let text: Vec<String> = terms.iter().map(|(key, term)| term.print(key, &space)).collect();
         let selector = Selector::parse(Some(&text.join(",")), None).unwrap();
         for object in objects {
-            let naive = terms.iter().all(|(key, term)| term.holds(object["metadata"]["labels"][key].as_str()));
+            let naive = terms.iter().all(|(key, term)| term.matches(object["metadata"]["labels"][key].as_str()));
             prop_assert_eq!(selector.matches(&object), naive, "{:?} of {}", text, object);
         }
     }
 
     #[test]
-    fn what_is_read_prints_as_what_it_is(labels in "([!a-z]|in| |=|,|\\(|\\)|-){0,12}", fields in field_text()) {
+    fn selectors_round_trip_through_printing(labels in "([!a-z]|in| |=|,|\\(|\\)|-){0,12}", fields in field_text()) {
         let labels = Selector::parse(Some(&labels), None).unwrap_or_default();
         let fields = Selector::parse(None, Some(&fields)).unwrap_or_default();
         let both = Selector { labels: labels.labels, fields: fields.fields };
@@ -132,9 +137,9 @@ proptest! {
         prop_assert_eq!(Selector::parse(Some(&labels), Some(&fields)), Ok(both));
     }
 
-    /// Rights on one object are asked for when a selector names it: then nothing else may be selected.
+    /// A selector that names one object is authorized for that object only, so it must not match any other.
     #[test]
-    fn a_selector_that_counts_as_a_name_selects_that_name_only(text in field_text(), object in object()) {
+    fn selector_authorized_by_name_matches_only_that_name(text in field_text(), object in object()) {
         let escaped: String = text.bytes().map(|b| format!("%{b:02X}")).collect();
         let query = Query::parse(&format!("fieldSelector={escaped}")).unwrap();
         let info = path::parse("/api/v1/namespaces/p/secrets", &http::Method::GET, &query).unwrap();

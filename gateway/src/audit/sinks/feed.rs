@@ -1,12 +1,11 @@
-//! Gives a sink the trail, from where it stands to the end, and again when there is more.
+//! Streams the audit log to one sink, with at-least-once delivery.
 //!
-//! Every server has the task; the one that leads the group works. What a sink was given is kept in the store, as the number of
-//! the last event, and is moved on only after the sink has taken everything up to there. So whoever leads next goes on from
-//! there: nothing is left out, what was under way may be given twice, and of what comes for the first time the order is that of
-//! the numbers. A server that does not know yet that it leads no more can only repeat: moving the cursor requires the revision
-//! at which it was read.
+//! Every server runs the task, but only the group's leader delivers. The sink's cursor, the sequence number of its last
+//! event, is kept in the store and advances only after the sink has accepted a batch. A new leader resumes from the
+//! cursor, so no event is skipped, a batch in flight may be repeated, and first deliveries are in sequence order. A
+//! deposed leader can only cause duplicates, because the cursor update is conditional on the revision that it read.
 
-use super::{DELIVERY, Way};
+use super::{DELIVERY_TIMEOUT, Sink};
 use hanse_api::Timestamp;
 use hanse_api::audit::{Link, export, name};
 use hanse_api::kinds::{AUDIT_EVENTS, AUDIT_SINKS};
@@ -16,7 +15,7 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::telemetry::Metrics;
 use hanse_state::Role;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, StoredObject};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -26,34 +25,34 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks at the trail when there was nothing more.
-const POLL: Duration = Duration::from_secs(1);
-/// Between two tries when something failed: at first, and at most.
-const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
-/// Events of one delivery.
+/// Poll interval when there are no new events.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Initial and maximum delay between retries.
+const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+/// Maximum number of events per delivery.
 const MAX_BATCH: usize = 400;
-/// Bytes of the events of one delivery. A web server often takes no more than 1 MiB.
+/// Maximum size of a delivery in bytes. Web servers often limit request bodies to 1 MiB.
 const MAX_BATCH_BYTES: usize = 512 * 1024;
-/// Time for an access to the store.
-const STORE: Duration = Duration::from_secs(5);
+/// Timeout of one store request.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Of {
+struct SinkLabels {
     sink: String,
 }
 
 /// Metrics of all sinks.
 #[derive(Default)]
-pub(super) struct Meters {
-    delivered: Family<Of, Counter>,
-    failures: Family<Of, Counter>,
-    lost: Family<Of, Counter>,
-    lag_events: Family<Of, Gauge>,
-    lag_seconds: Family<Of, Gauge>,
+pub(super) struct SinkMetricFamilies {
+    delivered: Family<SinkLabels, Counter>,
+    failures: Family<SinkLabels, Counter>,
+    lost: Family<SinkLabels, Counter>,
+    lag_events: Family<SinkLabels, Gauge>,
+    lag_seconds: Family<SinkLabels, Gauge>,
 }
 
 /// Metrics of one sink.
-pub(super) struct SinkMeters {
+pub(super) struct SinkMetrics {
     delivered: Counter,
     failures: Counter,
     lost: Counter,
@@ -61,51 +60,51 @@ pub(super) struct SinkMeters {
     lag_seconds: Gauge,
 }
 
-impl Meters {
+impl SinkMetricFamilies {
     pub(super) fn new(metrics: &Metrics) -> Self {
-        let meters = Self::default();
+        let families = Self::default();
         metrics.register("audit_sink", |r| {
-            r.register("events", "Events that the sink has taken", meters.delivered.clone());
+            r.register("events", "Events delivered to the sink", families.delivered.clone());
             r.register(
                 "failures",
-                "Deliveries that failed and are tried again",
-                meters.failures.clone(),
+                "Deliveries that failed and will be retried",
+                families.failures.clone(),
             );
-            let lost = "Events that the trail did not hold any more when it was their turn";
-            r.register("lost", lost, meters.lost.clone());
-            let lag = "Events that the sink does not have yet; 0 on servers that do not lead";
-            r.register("lag_events", lag, meters.lag_events.clone());
-            let lag = "Age of the oldest event that the sink does not have yet; 0 on servers that do not lead";
-            r.register("lag_seconds", lag, meters.lag_seconds.clone());
+            let lost = "Events that were trimmed from the audit log before they were delivered";
+            r.register("lost", lost, families.lost.clone());
+            let lag = "Events not yet delivered to the sink; 0 on servers other than the leader";
+            r.register("lag_events", lag, families.lag_events.clone());
+            let lag = "Age of the oldest event not yet delivered to the sink; 0 on servers other than the leader";
+            r.register("lag_seconds", lag, families.lag_seconds.clone());
         });
-        meters
+        families
     }
 
-    pub(super) fn of(&self, sink: &str) -> SinkMeters {
-        let of = Of { sink: sink.to_owned() };
-        SinkMeters {
-            delivered: self.delivered.get_or_create(&of).clone(),
-            failures: self.failures.get_or_create(&of).clone(),
-            lost: self.lost.get_or_create(&of).clone(),
-            lag_events: self.lag_events.get_or_create(&of).clone(),
-            lag_seconds: self.lag_seconds.get_or_create(&of).clone(),
+    pub(super) fn for_sink(&self, sink: &str) -> SinkMetrics {
+        let labels = SinkLabels { sink: sink.to_owned() };
+        SinkMetrics {
+            delivered: self.delivered.get_or_create(&labels).clone(),
+            failures: self.failures.get_or_create(&labels).clone(),
+            lost: self.lost.get_or_create(&labels).clone(),
+            lag_events: self.lag_events.get_or_create(&labels).clone(),
+            lag_seconds: self.lag_seconds.get_or_create(&labels).clone(),
         }
     }
 }
 
-impl SinkMeters {
-    fn lag(&self, events: i64, age: Duration) {
+impl SinkMetrics {
+    fn set_lag(&self, events: i64, age: Duration) {
         self.lag_events.set(events);
         self.lag_seconds.set(i64::try_from(age.as_secs()).unwrap_or(i64::MAX));
     }
 }
 
-/// How far a sink is.
+/// Delivery position of a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
-    /// Number of the last event that it has; 0 before the first.
+    /// Sequence number of the last delivered event, or 0 if there is none.
     pub(crate) sequence: u64,
-    /// Revision of the object that says so; 0: there is none.
+    /// Revision of the stored cursor, or 0 if it is not stored yet.
     revision: i64,
 }
 
@@ -114,10 +113,10 @@ impl Cursor {
         ObjectKey::new(&AUDIT_SINKS, "", sink)
     }
 
-    /// As the store has it.
+    /// Reads the cursor from the store.
     pub(crate) async fn read(objects: &Objects, sink: &str) -> Result<Self, ObjectError> {
         let stored = objects.get(&Self::key(sink)).await?;
-        let of = |stored: Stored| Self {
+        let parse = |stored: StoredObject| Self {
             sequence: serde_json::from_slice::<Value>(&stored.value)
                 .ok()
                 .and_then(|object| object["spec"]["sequence"].as_u64())
@@ -129,11 +128,11 @@ impl Cursor {
                 sequence: 0,
                 revision: 0,
             },
-            of,
+            parse,
         ))
     }
 
-    /// Moves it to `sequence`, if nobody else moved it.
+    /// Advances the cursor to `sequence`. Fails if another server has changed it.
     async fn advance(self, objects: &Objects, sink: &str, sequence: u64) -> Result<Self, ObjectError> {
         let key = Self::key(sink);
         let object = json!({
@@ -152,23 +151,23 @@ impl Cursor {
     }
 }
 
-/// What is given at once.
+/// Events that are delivered together.
 struct Batch {
     events: Vec<Value>,
-    /// Number of the last of them.
+    /// Sequence number of the last event.
     last: u64,
-    /// When the first of them happened.
+    /// Time of the first event.
     first_at: Timestamp,
-    /// Events that should have been there and are not.
+    /// Number of events that were expected but are no longer in the log.
     missing: u64,
 }
 
 impl Batch {
-    /// The first of what follows the cursor, as much as may be given at once; none when nothing does. Pure.
-    fn of(items: &[Stored], cursor: Cursor) -> Option<Self> {
+    /// Builds the next batch from the events after the cursor. Returns `None` if there are none.
+    fn after_cursor(items: &[StoredObject], cursor: Cursor) -> Option<Self> {
         let mut batch: Option<Self> = None;
         let mut bytes = 0;
-        // A sink that was never given anything misses nothing that went before it was there.
+        // Events that were trimmed before a new sink's first delivery do not count as missing.
         let mut expected = (cursor.revision != 0).then(|| cursor.sequence.saturating_add(1));
         for stored in items.iter().take(MAX_BATCH) {
             bytes += stored.value.len();
@@ -176,12 +175,12 @@ impl Batch {
                 break;
             }
             let object: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
-            // What is no event cannot be given to anybody; its number is missing then.
+            // A malformed event cannot be delivered, so it is counted as missing.
             let Ok(link) = Link::deserialize(&object["spec"]) else {
                 continue;
             };
             let at = Timestamp::from_millis(link.at);
-            let batch = batch.get_or_insert_with(|| Self::from(at));
+            let batch = batch.get_or_insert_with(|| Self::empty(at));
             batch.missing += link.sequence.saturating_sub(expected.unwrap_or(link.sequence));
             batch.events.push(export(&object));
             batch.last = link.sequence;
@@ -190,7 +189,7 @@ impl Batch {
         batch
     }
 
-    fn from(first_at: Timestamp) -> Self {
+    fn empty(first_at: Timestamp) -> Self {
         Self {
             events: Vec::new(),
             last: 0,
@@ -200,79 +199,84 @@ impl Batch {
     }
 }
 
-/// What a look at the trail brought.
-enum Looked {
-    /// Nothing more is there now.
-    AtEnd,
-    /// There may be more.
-    Gave,
+/// Outcome of one delivery attempt.
+enum FeedStatus {
+    /// There is nothing to deliver.
+    Idle,
+    /// A batch was delivered, and more events may follow.
+    Delivered,
 }
 
-/// What feeding a sink takes.
+/// Task that feeds one sink.
 pub(super) struct Feed {
     pub(super) objects: Objects,
     pub(super) clock: SharedClock,
     pub(super) rng: SharedRng,
     pub(super) name: String,
-    pub(super) meters: SinkMeters,
+    pub(super) metrics: SinkMetrics,
 }
 
 impl Feed {
-    /// Feeds the sink until `stop`, whenever this server leads. `way` makes a way to it.
+    /// Feeds the sink whenever this server is the leader, until `stop` is cancelled. `open_sink` creates a new instance
+    /// of the sink.
     pub(super) async fn run(
         self,
-        way: impl Fn() -> Box<dyn Way> + Send,
+        open_sink: impl Fn() -> Box<dyn Sink> + Send,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-        let (mut there, mut cursor) = (way(), None);
+        let mut backoff = Backoff::new(RETRY_DELAY.0, RETRY_DELAY.1);
+        let (mut destination, mut cursor) = (open_sink(), None);
         loop {
-            let looked = tokio::select! {
+            let status = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                looked = self.look(there.as_mut(), &mut cursor) => looked,
+                status = self.deliver_next(destination.as_mut(), &mut cursor) => status,
             };
-            let pause = match looked {
-                Ok(Looked::Gave) => {
+            let delay = match status {
+                Ok(FeedStatus::Delivered) => {
                     backoff.reset();
                     Duration::ZERO
                 }
-                Ok(Looked::AtEnd) => {
+                Ok(FeedStatus::Idle) => {
                     backoff.reset();
                     if cursor.is_none() {
-                        there = way();
+                        destination = open_sink();
                     }
-                    POLL
+                    POLL_INTERVAL
                 }
-                Err(fault) => {
-                    self.meters.failures.inc();
-                    (there, cursor) = (way(), None);
-                    let pause = backoff.next(self.rng.as_ref());
+                Err(error) => {
+                    self.metrics.failures.inc();
+                    (destination, cursor) = (open_sink(), None);
+                    let delay = backoff.next(self.rng.as_ref());
                     tracing::warn!(
                         sink = self.name,
-                        fault,
-                        ?pause,
-                        "an audit sink takes no events; they wait"
+                        error,
+                        ?delay,
+                        "failed to deliver events to an audit sink; retrying"
                     );
-                    pause
+                    delay
                 }
             };
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = self.clock.sleep(pause) => {}
+                () = self.clock.sleep(delay) => {}
             }
         }
     }
 
-    /// Gives the sink what comes next. Without leadership there is no cursor.
-    async fn look(&self, way: &mut dyn Way, cursor: &mut Option<Cursor>) -> Result<Looked, String> {
+    /// Delivers the next batch. Clears the cached cursor if this server is not the leader.
+    async fn deliver_next(
+        &self,
+        destination: &mut dyn Sink,
+        cursor: &mut Option<Cursor>,
+    ) -> Result<FeedStatus, String> {
         if self.objects.store().status().role != Role::Leader {
             *cursor = None;
-            self.meters.lag(0, Duration::ZERO);
-            return Ok(Looked::AtEnd);
+            self.metrics.set_lag(0, Duration::ZERO);
+            return Ok(FeedStatus::Idle);
         }
         let from = match *cursor {
             Some(cursor) => cursor,
-            None => *cursor.insert(self.store(Cursor::read(&self.objects, &self.name)).await?),
+            None => *cursor.insert(self.with_store_timeout(Cursor::read(&self.objects, &self.name)).await?),
         };
         let page = Page {
             limit: i64::try_from(MAX_BATCH).unwrap_or(i64::MAX),
@@ -280,39 +284,49 @@ impl Feed {
             local: true,
             ..Page::default()
         };
-        let list = self.store(self.objects.list(&AUDIT_EVENTS, None, page)).await?;
-        let Some(batch) = Batch::of(&list.items, from) else {
-            self.meters.lag(0, Duration::ZERO);
-            return Ok(Looked::AtEnd);
+        let list = self
+            .with_store_timeout(self.objects.list(&AUDIT_EVENTS, None, page))
+            .await?;
+        let Some(batch) = Batch::after_cursor(&list.items, from) else {
+            self.metrics.set_lag(0, Duration::ZERO);
+            return Ok(FeedStatus::Idle);
         };
         let waiting = i64::try_from(list.items.len()).unwrap_or(i64::MAX);
         let age = self.clock.wall().since(batch.first_at);
-        self.meters.lag(waiting.saturating_add(list.remaining), age);
-        match timeout(self.clock.as_ref(), DELIVERY, way.deliver(&batch.events)).await {
+        self.metrics.set_lag(waiting.saturating_add(list.remaining), age);
+        match timeout(
+            self.clock.as_ref(),
+            DELIVERY_TIMEOUT,
+            destination.deliver(&batch.events),
+        )
+        .await
+        {
             Ok(delivered) => delivered?,
-            Err(_) => return Err(format!("it did not take them within {} s", DELIVERY.as_secs())),
+            Err(_) => return Err(format!("delivery timed out after {} s", DELIVERY_TIMEOUT.as_secs())),
         }
-        let moved = from.advance(&self.objects, &self.name, batch.last);
-        *cursor = Some(self.store(moved).await?);
-        self.meters.delivered.inc_by(batch.events.len() as u64);
+        let advanced = from.advance(&self.objects, &self.name, batch.last);
+        *cursor = Some(self.with_store_timeout(advanced).await?);
+        self.metrics.delivered.inc_by(batch.events.len() as u64);
         if batch.missing > 0 {
-            self.meters.lost.inc_by(batch.missing);
+            self.metrics.lost.inc_by(batch.missing);
             let (sink, events) = (&self.name, batch.missing);
             tracing::error!(
                 sink,
                 events,
-                "an audit sink was away for longer than the trail is kept: it misses events"
+                "an audit sink missed events: it was unavailable for longer than the audit log's retention"
             );
         }
-        Ok(Looked::Gave)
+        Ok(FeedStatus::Delivered)
     }
 
-    async fn store<T>(&self, access: impl Future<Output = Result<T, ObjectError>>) -> Result<T, String> {
-        match timeout(self.clock.as_ref(), STORE, access).await {
-            Ok(Ok(done)) => Ok(done),
-            Ok(Err(ObjectError::Failed { .. })) => Err("another server feeds it as well".to_owned()),
-            Ok(Err(error)) => Err(format!("the store: {error}")),
-            Err(_) => Err(format!("the store did not answer within {} s", STORE.as_secs())),
+    async fn with_store_timeout<T>(&self, access: impl Future<Output = Result<T, ObjectError>>) -> Result<T, String> {
+        match timeout(self.clock.as_ref(), STORE_TIMEOUT, access).await {
+            Ok(Ok(value)) => Ok(value),
+            Ok(Err(ObjectError::PreconditionFailed { .. })) => {
+                Err("another server is also delivering to this sink".to_owned())
+            }
+            Ok(Err(error)) => Err(format!("store request failed: {error}")),
+            Err(_) => Err(format!("store request timed out after {} s", STORE_TIMEOUT.as_secs())),
         }
     }
 }
@@ -322,18 +336,18 @@ mod tests {
     use super::*;
     use hanse_api::audit::Head;
 
-    /// Events `from` to `to` of a trail as they are stored, each with `more` bytes.
-    fn stored(from: u64, to: u64, more: usize) -> Vec<Stored> {
-        let event = json!({ "more": "x".repeat(more) }).to_string();
+    /// Returns the stored events `from` to `to`, each padded with `padding` bytes.
+    fn stored(from: u64, to: u64, padding: usize) -> Vec<StoredObject> {
+        let event = json!({ "more": "x".repeat(padding) }).to_string();
         let mut head = Head::start(0);
         let mut items = Vec::new();
         for sequence in 1..=to {
             let link = head.chain(10, i64::try_from(sequence).unwrap() * 1000, &event, |_| String::new());
             head = link.head();
-            items.push(Stored {
+            items.push(StoredObject {
                 namespace: String::new(),
                 name: link.name(),
-                value: link.object(&event).into(),
+                value: link.to_object(&event).into(),
                 revision: 10,
                 created: 10,
             });
@@ -346,30 +360,30 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_what_comes_next_and_is_bounded() {
-        assert!(Batch::of(&[], at(0, 0)).is_none());
+    fn batch_follows_cursor_and_is_bounded() {
+        assert!(Batch::after_cursor(&[], at(0, 0)).is_none());
         let all = stored(3, 9, 0);
-        let batch = Batch::of(&all, at(2, 5)).unwrap();
+        let batch = Batch::after_cursor(&all, at(2, 5)).unwrap();
         assert_eq!((batch.events.len(), batch.last, batch.missing), (7, 9, 0));
         assert_eq!(batch.first_at, Timestamp::from_millis(3000));
         assert_eq!(batch.events[0]["annotations"]["audit.hanse.dev/sequence"], "3");
         let large = stored(1, 9, MAX_BATCH_BYTES / 3);
-        let batch = Batch::of(&large, at(0, 0)).unwrap();
+        let batch = Batch::after_cursor(&large, at(0, 0)).unwrap();
         assert_eq!((batch.events.len(), batch.last), (2, 2));
         let huge = stored(1, 2, MAX_BATCH_BYTES * 2);
-        let batch = Batch::of(&huge, at(0, 0)).unwrap();
-        assert_eq!(batch.last, 1, "one is always given");
+        let batch = Batch::after_cursor(&huge, at(0, 0)).unwrap();
+        assert_eq!(batch.last, 1, "a batch has at least one event");
     }
 
     #[test]
-    fn what_went_before_its_turn_is_counted() {
-        let missing = |cursor| Batch::of(&stored(5, 9, 0), cursor).unwrap().missing;
+    fn trimmed_events_are_counted_as_missing() {
+        let missing = |cursor| Batch::after_cursor(&stored(5, 9, 0), cursor).unwrap().missing;
         assert_eq!(missing(at(2, 5)), 2);
         assert_eq!(missing(at(4, 5)), 0);
         assert_eq!(missing(at(0, 0)), 0, "a new sink begins with what is there");
         let mut unreadable = stored(5, 9, 0);
         unreadable[1].value = "{}".into();
-        let batch = Batch::of(&unreadable, at(4, 5)).unwrap();
+        let batch = Batch::after_cursor(&unreadable, at(4, 5)).unwrap();
         assert_eq!((batch.missing, batch.last, batch.events.len()), (1, 9, 4));
     }
 }

@@ -1,10 +1,10 @@
-//! Events into a file, one in each line, as `hanse audit export` writes them.
+//! File sink: writes one event per line, in the format of `hanse audit export`.
 //!
-//! What was taken is on the disk. A file that has grown to its size is put aside under the time of that moment
-//! (`audit.log` as `audit-2026-11-21T17-43-50.123.log`), and the oldest of those go, by number and age. One that somebody else
-//! moved away is made anew, and half a line at the end, which a crash has left, is cut off: its event comes again.
+//! A delivery is synced to disk before it is acknowledged. A full file is renamed with a timestamp (`audit.log` becomes
+//! `audit-2026-11-21T17-43-50.123.log`), and rotated files are pruned by count and age. If another process moves the
+//! file, it is recreated. A partial last line left by a crash is truncated, and its event is delivered again.
 
-use super::Way;
+use super::Sink;
 use crate::audit::settings::FileSink;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -18,51 +18,51 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Nobody but the owner reads it.
-const MODE: u32 = 0o600;
-/// A line is not longer than this: an event, and what its export adds.
-const MAX_LINE: u64 = 64 * 1024;
-/// Names that are tried for a file that is put aside, one for each millisecond.
-const NAME_TRIES: u64 = 1000;
+/// File mode that gives access to the owner only.
+const FILE_MODE: u32 = 0o600;
+/// Upper bound on the length of a line: an event plus its export annotations.
+const MAX_LINE_BYTES: u64 = 64 * 1024;
+/// Maximum number of names to try for a rotated file, one per millisecond.
+const MAX_NAME_ATTEMPTS: u64 = 1000;
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A file and those that came before it.
+/// Configuration of a rotated audit file.
 #[derive(Clone)]
-pub(super) struct Log {
+pub(super) struct FileConfig {
     settings: FileSink,
     clock: SharedClock,
 }
 
-impl Log {
+impl FileConfig {
     pub(super) fn new(settings: FileSink, clock: SharedClock) -> Self {
         Self { settings, clock }
     }
 }
 
-/// Way into a file.
-pub(super) struct ToFile {
-    log: Log,
+/// Sink that appends to a file.
+pub(super) struct FileWriter {
+    config: FileConfig,
     open: Arc<Mutex<Option<File>>>,
 }
 
-impl ToFile {
-    pub(super) fn new(log: Log) -> Self {
+impl FileWriter {
+    pub(super) fn new(config: FileConfig) -> Self {
         Self {
-            log,
+            config,
             open: Arc::default(),
         }
     }
 }
 
 #[async_trait]
-impl Way for ToFile {
+impl Sink for FileWriter {
     async fn deliver(&mut self, events: &[Value]) -> Result<(), String> {
         let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
-        let (open, settings) = (Arc::clone(&self.open), self.log.settings.clone());
-        let now = self.log.clock.wall();
-        // The file is locked as long as it is written, also when nobody waits for that any more.
+        let (open, settings) = (Arc::clone(&self.open), self.config.settings.clone());
+        let now = self.config.clock.wall();
+        // The lock is held for the whole write, even if the caller stops waiting.
         let work = move || append(&mut open.lock(), &settings, &lines, now);
-        let path = self.log.settings.path.display();
+        let path = self.config.settings.path.display();
         match tokio::task::spawn_blocking(work).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(format!("{path}: {error}")),
@@ -71,24 +71,24 @@ impl Way for ToFile {
     }
 }
 
-/// Appends whole lines, all or none, and puts the file aside before when it would grow beyond its size.
+/// Appends complete lines, all or none. Rotates the file first if it would exceed its maximum size.
 fn append(open: &mut Option<File>, settings: &FileSink, lines: &str, now: Timestamp) -> io::Result<()> {
     let path = settings.path.as_path();
-    let mut file = match open.take().filter(|file| is_at(file, path)) {
+    let mut file = match open.take().filter(|file| is_same_file(file, path)) {
         Some(file) => file,
-        None => open_whole(path)?,
+        None => open_for_append(path)?,
     };
-    let (size, more) = (file.metadata()?.len(), lines.len() as u64);
-    let most = settings.max_mib.saturating_mul(1024 * 1024);
-    if size > 0 && size.saturating_add(more) > most {
-        fs::rename(path, aside(path, now)?)?;
-        file = open_whole(path)?;
-        remove_old(settings, now)?;
+    let (size, additional) = (file.metadata()?.len(), lines.len() as u64);
+    let max_bytes = settings.max_mib.saturating_mul(1024 * 1024);
+    if size > 0 && size.saturating_add(additional) > max_bytes {
+        fs::rename(path, rotated_path(path, now)?)?;
+        file = open_for_append(path)?;
+        prune_rotated(settings, now)?;
     }
     let before = file.metadata()?.len();
     let written = file.write_all(lines.as_bytes()).and_then(|()| file.sync_data());
     if written.is_err() {
-        // What is there of the lines would be there twice.
+        // Remove the partial write, or the retry would duplicate it.
         file.set_len(before)?;
     } else {
         *open = Some(file);
@@ -96,117 +96,122 @@ fn append(open: &mut Option<File>, settings: &FileSink, lines: &str, now: Timest
     written
 }
 
-/// Whether `file` is still what lies at `path`.
-fn is_at(file: &File, path: &Path) -> bool {
+/// Returns true if `file` is still the file at `path`.
+fn is_same_file(file: &File, path: &Path) -> bool {
     let same = |(one, other): (fs::Metadata, fs::Metadata)| (one.dev(), one.ino()) == (other.dev(), other.ino());
     file.metadata().ok().zip(fs::metadata(path).ok()).is_some_and(same)
 }
 
-/// Opens a file for appending, which ends with a whole line.
-fn open_whole(path: &Path) -> io::Result<File> {
-    let made = !path.exists();
+/// Opens a file for appending and truncates a partial last line.
+fn open_for_append(path: &Path) -> io::Result<File> {
+    let is_new = !path.exists();
     let mut file = OpenOptions::new()
         .create(true)
         .append(true)
         .read(true)
-        .mode(MODE)
+        .mode(FILE_MODE)
         .open(path)?;
-    if made {
-        sync_folder(path)?;
+    if is_new {
+        sync_parent_dir(path)?;
     }
     let size = file.metadata()?.len();
-    let tail = size.min(MAX_LINE);
+    let tail = size.min(MAX_LINE_BYTES);
     file.seek(SeekFrom::Start(size - tail))?;
     let mut last = Vec::new();
     (&mut file).take(tail).read_to_end(&mut last)?;
-    let whole = match last.iter().rposition(|byte| *byte == b'\n') {
+    let complete_len = match last.iter().rposition(|byte| *byte == b'\n') {
         Some(at) => size - tail + at as u64 + 1,
         None if tail == size => 0,
-        None => return Err(io::Error::other("it holds something else than events: move it away")),
+        None => return Err(io::Error::other("the file does not contain audit events: move it away")),
     };
-    if whole < size {
-        file.set_len(whole)?;
+    if complete_len < size {
+        file.set_len(complete_len)?;
     }
     Ok(file)
 }
 
-fn folder(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("/"))
 }
 
-/// A rename or a new name is on the disk after this.
-fn sync_folder(path: &Path) -> io::Result<()> {
-    File::open(folder(path))?.sync_all()
+/// Syncs the parent directory, which makes a rename or creation durable.
+fn sync_parent_dir(path: &Path) -> io::Result<()> {
+    File::open(parent_dir(path))?.sync_all()
 }
 
-/// What names of files begin and end with that were put aside.
-fn around(path: &Path) -> (String, String) {
+/// Returns the prefix and suffix of the names of rotated files.
+fn rotated_name_parts(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
-    let end = path.extension().map(|end| format!(".{}", text(Some(end))));
-    (format!("{}-", text(path.file_stem())), end.unwrap_or_default())
+    let suffix = path.extension().map(|suffix| format!(".{}", text(Some(suffix))));
+    (format!("{}-", text(path.file_stem())), suffix.unwrap_or_default())
 }
 
-/// A moment as part of a name. The order of names is that of moments.
+/// Formats a time for use in a file name. Names sort in time order.
 fn stamp(at: Timestamp) -> String {
-    let text = at.micros().replace(':', "-");
+    let text = at.to_micro_time().replace(':', "-");
     text.trim_end_matches("000Z").to_owned()
 }
 
-/// A name for the file that is put aside now: after those of all that are there, even when the clock stood.
-fn aside(path: &Path, now: Timestamp) -> io::Result<PathBuf> {
-    let (there, (begin, end)) = (stamps(path)?, around(path));
+/// Returns the path for the file that is rotated now. It sorts after all existing ones, even if the clock has not
+/// advanced.
+fn rotated_path(path: &Path, now: Timestamp) -> io::Result<PathBuf> {
+    let (existing, (prefix, suffix)) = (rotated_stamps(path)?, rotated_name_parts(path));
     let stamp = |n| stamp(now.plus(Duration::from_millis(n)));
-    let latest = |stamp: &String| there.iter().all(|other| other < stamp);
-    // A clock that was set back leaves names of the future behind.
-    let next = (0..NAME_TRIES).map(stamp).find(latest);
-    let next = next.or_else(|| (0..NAME_TRIES).map(stamp).find(|stamp| !there.contains(stamp)));
-    let next = next.ok_or_else(|| io::Error::other("no name is free to put it aside"))?;
-    Ok(path.with_file_name(format!("{begin}{next}{end}")))
+    let latest = |stamp: &String| existing.iter().all(|other| other < stamp);
+    // If the clock was set back, existing names may be in the future. Use any free name then.
+    let next = (0..MAX_NAME_ATTEMPTS).map(stamp).find(latest);
+    let next = next.or_else(|| {
+        (0..MAX_NAME_ATTEMPTS)
+            .map(stamp)
+            .find(|stamp| !existing.contains(stamp))
+    });
+    let next = next.ok_or_else(|| io::Error::other("no free name for the rotated file"))?;
+    Ok(path.with_file_name(format!("{prefix}{next}{suffix}")))
 }
 
-/// When those files were put aside that are there.
-fn stamps(path: &Path) -> io::Result<Vec<String>> {
-    let (begin, end) = around(path);
+/// Returns the timestamps of the existing rotated files.
+fn rotated_stamps(path: &Path) -> io::Result<Vec<String>> {
+    let (prefix, suffix) = rotated_name_parts(path);
     let mut stamps = Vec::new();
-    for entry in fs::read_dir(folder(path))? {
+    for entry in fs::read_dir(parent_dir(path))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        let stamp = name.strip_prefix(&begin).and_then(|rest| rest.strip_suffix(&end));
+        let stamp = name.strip_prefix(&prefix).and_then(|rest| rest.strip_suffix(&suffix));
         stamps.extend(stamp.filter(|stamp| is_stamp(stamp)).map(str::to_owned));
     }
     Ok(stamps)
 }
 
-fn remove_old(settings: &FileSink, now: Timestamp) -> io::Result<()> {
+fn prune_rotated(settings: &FileSink, now: Timestamp) -> io::Result<()> {
     let path = settings.path.as_path();
-    let (begin, end) = around(path);
+    let (prefix, suffix) = rotated_name_parts(path);
     let age = (settings.max_days > 0).then(|| DAY * settings.max_days);
-    for stamp in surplus(stamps(path)?, settings.max_files, age, now) {
-        fs::remove_file(path.with_file_name(format!("{begin}{stamp}{end}")))?;
+    for stamp in stamps_to_delete(rotated_stamps(path)?, settings.max_files, age, now) {
+        fs::remove_file(path.with_file_name(format!("{prefix}{stamp}{suffix}")))?;
     }
-    sync_folder(path)
+    sync_parent_dir(path)
 }
 
 fn is_stamp(text: &str) -> bool {
-    let form = "0000-00-00T00-00-00.000";
-    let fits = |(byte, form): (u8, u8)| {
-        if form == b'0' {
+    let pattern = "0000-00-00T00-00-00.000";
+    let fits = |(byte, pattern): (u8, u8)| {
+        if pattern == b'0' {
             byte.is_ascii_digit()
         } else {
-            byte == form
+            byte == pattern
         }
     };
-    text.len() == form.len() && text.bytes().zip(form.bytes()).all(fits)
+    text.len() == pattern.len() && text.bytes().zip(pattern.bytes()).all(fits)
 }
 
-/// Which of those that were put aside go. Pure.
-fn surplus(mut stamps: Vec<String>, keep: usize, age: Option<Duration>, now: Timestamp) -> Vec<String> {
+/// Returns the timestamps of the rotated files to delete.
+fn stamps_to_delete(mut stamps: Vec<String>, keep: usize, age: Option<Duration>, now: Timestamp) -> Vec<String> {
     stamps.sort();
     let days = age.map(|age| i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
     let oldest = days.map(|age| stamp(Timestamp::from_millis(now.as_millis().saturating_sub(age))));
     let too_many = stamps.len().saturating_sub(keep);
     let old = |stamp: &String| oldest.as_ref().is_some_and(|oldest| stamp < oldest);
-    let goes = |(n, stamp): (usize, String)| (n < too_many || old(&stamp)).then_some(stamp);
-    stamps.into_iter().enumerate().filter_map(goes).collect()
+    let to_delete = |(n, stamp): (usize, String)| (n < too_many || old(&stamp)).then_some(stamp);
+    stamps.into_iter().enumerate().filter_map(to_delete).collect()
 }
 
 #[cfg(test)]
@@ -239,19 +244,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_old_or_too_many_goes() {
+    fn rotated_files_are_pruned_by_count_and_age() {
         let stamps: Vec<String> = (0..6).map(|day| stamp(at(day))).collect();
-        let goes = |keep, days: Option<u32>| surplus(stamps.clone(), keep, days.map(|d| DAY * d), at(6)).len();
-        assert_eq!(goes(10, None), 0);
-        assert_eq!(goes(4, None), 2);
-        assert_eq!(goes(10, Some(3)), 3);
-        assert_eq!(goes(4, Some(3)), 3);
-        assert_eq!(surplus(stamps.clone(), 5, None, at(6)), [stamps[0].clone()]);
+        let to_delete =
+            |keep, days: Option<u32>| stamps_to_delete(stamps.clone(), keep, days.map(|d| DAY * d), at(6)).len();
+        assert_eq!(to_delete(10, None), 0);
+        assert_eq!(to_delete(4, None), 2);
+        assert_eq!(to_delete(10, Some(3)), 3);
+        assert_eq!(to_delete(4, Some(3)), 3);
+        assert_eq!(stamps_to_delete(stamps.clone(), 5, None, at(6)), [stamps[0].clone()]);
         assert!(is_stamp(&stamps[0]) && !is_stamp("2026-11-21"), "{stamps:?}");
     }
 
     #[test]
-    fn a_full_file_is_put_aside_and_the_oldest_go() {
+    fn full_file_is_rotated_and_oldest_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(&dir);
         let mut open = None;
@@ -263,13 +269,13 @@ mod tests {
         let names = names(&dir);
         assert_eq!(names.len(), 5, "{names:?}");
         assert!(names.contains(&"audit.log".to_owned()) && names.contains(&"audit-notes.log".to_owned()));
-        // Those of one moment have names of their own, and the first went.
+        // Files rotated at the same time get distinct names, and the oldest were deleted.
         assert_eq!(
             names[0],
             format!("audit-{}.log", stamp(at(0).plus(Duration::from_millis(2))))
         );
         let mode = fs::metadata(&settings.path).unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, MODE);
+        assert_eq!(mode & 0o777, FILE_MODE);
         append(&mut open, &settings, &half, at(40)).unwrap();
         assert_eq!(
             self::names(&dir).len(),
@@ -280,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_line_is_cut_off_and_a_file_that_was_moved_is_made_anew() {
+    fn partial_line_is_truncated_and_moved_file_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(&dir);
         fs::write(&settings.path, "one\ntw").unwrap();
@@ -296,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_not_there_is_told() {
+    fn missing_directory_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = settings(&dir);
         settings.path = dir.path().join("none/audit.log");

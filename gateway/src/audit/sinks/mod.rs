@@ -1,7 +1,7 @@
-//! Who else is given the audit trail: files, syslog daemons, webhooks.
+//! Audit sinks: export the audit log to files, syslog daemons and webhooks.
 //!
-//! - [`feed`]: reads the trail and keeps the cursor, the same for all of them.
-//! - [`file`], [`syslog`], [`webhook`]: the ways in which events leave the system.
+//! - [`feed`] reads the log and tracks each sink's cursor.
+//! - [`mod@file`], [`syslog`] and [`webhook`] implement the delivery.
 
 mod feed;
 mod file;
@@ -24,15 +24,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time for one delivery.
-const DELIVERY: Duration = Duration::from_secs(30);
+/// Timeout of one delivery.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Contents of the files that an [`AuditSink`] names.
+/// Contents of the files that an [`AuditSink`] refers to.
 #[derive(Clone, Default)]
 pub struct AuditSinkFiles {
-    /// Token of a webhook.
+    /// Bearer token of a webhook.
     pub token: Option<String>,
-    /// Certificates of the authority of a webhook, PEM.
+    /// CA certificates of a webhook, in PEM.
     pub ca: Option<String>,
 }
 
@@ -45,7 +45,7 @@ impl fmt::Debug for AuditSinkFiles {
 /// The sinks of an installation. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct AuditSinks {
-    sinks: Vec<Sink>,
+    sinks: Vec<ConfiguredSink>,
 }
 
 impl fmt::Debug for AuditSinks {
@@ -55,7 +55,12 @@ impl fmt::Debug for AuditSinks {
 }
 
 impl AuditSinks {
-    /// As the server of this name feeds them while it leads. The settings hold: [`super::settings::AuditSettings::faults`].
+    /// Creates the sinks that `server` feeds while it is the leader. The settings must have passed
+    /// [`super::settings::AuditSettings::validate`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the address, token or CA certificates of a sink are unusable.
     pub fn new(
         server: &str,
         sinks: Vec<(AuditSink, AuditSinkFiles)>,
@@ -63,62 +68,67 @@ impl AuditSinks {
     ) -> Result<Self, GatewayError> {
         let make = |(settings, files): (AuditSink, AuditSinkFiles)| {
             let name = settings.name.clone();
-            Sink::new(server, settings, files, clock).map_err(|fault| GatewayError::AuditSink { name, fault })
+            ConfiguredSink::new(server, settings, files, clock)
+                .map_err(|error| GatewayError::AuditSink { name, reason: error })
         };
         let sinks = sinks.into_iter().map(make).collect::<Result<_, _>>()?;
         Ok(Self { sinks })
     }
 
-    /// Names of the sinks.
+    /// Returns the names of the sinks.
     pub(crate) fn names(&self) -> Vec<String> {
         self.sinks.iter().map(|sink| sink.name.clone()).collect()
     }
 }
 
-/// One of them, before anything was opened.
+/// A configured sink that has not been opened.
 #[derive(Clone)]
-struct Sink {
+struct ConfiguredSink {
     name: String,
-    to: To,
+    destination: Destination,
 }
 
 #[derive(Clone)]
-enum To {
-    File(file::Log),
-    Syslog(syslog::Daemon),
+enum Destination {
+    File(file::FileConfig),
+    Syslog(syslog::SyslogConfig),
     Webhook(Arc<webhook::Webhook>),
 }
 
-impl Sink {
+impl ConfiguredSink {
     fn new(server: &str, settings: AuditSink, files: AuditSinkFiles, clock: &SharedClock) -> Result<Self, String> {
-        let to = match (settings.file, settings.syslog, settings.webhook) {
-            (Some(file), ..) => To::File(file::Log::new(file, Arc::clone(clock))),
-            (_, Some(syslog), _) => To::Syslog(syslog::Daemon::new(&syslog, server)?),
-            (.., Some(webhook)) => To::Webhook(Arc::new(webhook::Webhook::new(&webhook, &files, Arc::clone(clock))?)),
-            (None, None, None) => return Err("it is neither file nor syslog nor webhook".into()),
+        let destination = match (settings.file, settings.syslog, settings.webhook) {
+            (Some(file), ..) => Destination::File(file::FileConfig::new(file, Arc::clone(clock))),
+            (_, Some(syslog), _) => Destination::Syslog(syslog::SyslogConfig::new(&syslog, server)?),
+            (.., Some(webhook)) => {
+                Destination::Webhook(Arc::new(webhook::Webhook::new(&webhook, &files, Arc::clone(clock))?))
+            }
+            (None, None, None) => return Err("one of file, syslog and webhook must be set".into()),
         };
         let name = settings.name;
-        Ok(Self { name, to })
+        Ok(Self { name, destination })
     }
 
-    /// A new way there.
-    fn way(&self) -> Box<dyn Way> {
-        match &self.to {
-            To::File(log) => Box::new(file::ToFile::new(log.clone())),
-            To::Syslog(daemon) => Box::new(syslog::ToSyslog::new(daemon.clone())),
-            To::Webhook(webhook) => Box::new(webhook::ToWebhook(Arc::clone(webhook))),
+    /// Returns a new, unopened instance of the sink.
+    fn open(&self) -> Box<dyn Sink> {
+        match &self.destination {
+            Destination::File(log) => Box::new(file::FileWriter::new(log.clone())),
+            Destination::Syslog(daemon) => Box::new(syslog::SyslogWriter::new(daemon.clone())),
+            Destination::Webhook(webhook) => Box::new(webhook::WebhookWriter(Arc::clone(webhook))),
         }
     }
 }
 
-/// A way out of the system. It is thrown away after a fault, and when this server leads no more.
+/// Delivers events to an external destination. An instance is discarded after an error, and when this server loses
+/// leadership.
 #[async_trait]
-trait Way: Send {
-    /// Returns once the other side has all of `events`, as `audit.k8s.io/v1` has them, in order. The fault is for the log.
+trait Sink: Send {
+    /// Delivers `audit.k8s.io/v1` events in order, and returns once the destination has all of them. The error message
+    /// is logged.
     async fn deliver(&mut self, events: &[Value]) -> Result<(), String>;
 }
 
-/// Feeds all sinks until the shutdown reaches the controllers.
+/// Spawns a feed for each sink. The feeds run until the controllers phase of the shutdown.
 pub(crate) fn start(
     sinks: &AuditSinks,
     objects: &Objects,
@@ -130,17 +140,17 @@ pub(crate) fn start(
     if sinks.sinks.is_empty() {
         return;
     }
-    let meters = feed::Meters::new(metrics);
+    let sink_metrics = feed::SinkMetricFamilies::new(metrics);
     for sink in &sinks.sinks {
         let feed = feed::Feed {
             objects: objects.clone(),
             clock: Arc::clone(clock),
             rng: Arc::clone(rng),
             name: sink.name.clone(),
-            meters: meters.of(&sink.name),
+            metrics: sink_metrics.for_sink(&sink.name),
         };
         let (name, sink) = (format!("audit sink {}", sink.name), sink.clone());
-        let run = feed.run(move || sink.way(), stop.phase(Phase::Controllers));
+        let run = feed.run(move || sink.open(), stop.phase(Phase::Controllers));
         supervisor.spawn(TaskKind::Controller, name, run);
     }
 }

@@ -1,11 +1,11 @@
-//! Events to a syslog daemon: RFC 5424, one event a message, as datagrams (Unix socket, UDP as in RFC 5426) or counted octets
-//! on a TCP connection (RFC 6587).
+//! Syslog sink: sends one RFC 5424 message per event, as a datagram (Unix socket, or UDP as in RFC 5426) or with octet
+//! counting over TCP (RFC 6587).
 //!
-//! Syslog confirms nothing. What the system has taken counts as delivered, so what was under way when a TCP connection broke may
-//! be missing, and of UDP anything.
+//! Syslog has no acknowledgements, so an event counts as delivered once the operating system accepts it. Events in
+//! flight are lost when a TCP connection breaks, and UDP may lose any event.
 
-use super::Way;
-use crate::audit::settings::{Address, SyslogSink};
+use super::Sink;
+use crate::audit::settings::{SyslogAddress, SyslogSink};
 use async_trait::async_trait;
 use serde_json::Value;
 use std::io;
@@ -14,30 +14,30 @@ use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
 
 /// Severity "informational".
 const INFORMATIONAL: u8 = 6;
-/// Severity "notice": of what was refused.
+/// Severity "notice", used for denials.
 const NOTICE: u8 = 5;
 
-/// A daemon, and as whom it knows this server.
+/// Address and facility of a syslog daemon, and the host name to report to it.
 #[derive(Clone, Debug)]
-pub(super) struct Daemon {
-    address: Address,
+pub(super) struct SyslogConfig {
+    address: SyslogAddress,
     facility: u8,
     server: String,
 }
 
-impl Daemon {
+impl SyslogConfig {
     pub(super) fn new(settings: &SyslogSink, server: &str) -> Result<Self, String> {
         Ok(Self {
-            address: Address::parse(&settings.address).ok_or("syslog.address cannot be read")?,
+            address: SyslogAddress::parse(&settings.address).ok_or("syslog.address is invalid")?,
             facility: settings.facility,
             server: server.to_owned(),
         })
     }
 
-    /// An event as a message. Pure.
+    /// Formats an event as a syslog message.
     fn message(&self, event: &Value) -> String {
-        let refused = event["annotations"]["authorization.k8s.io/decision"] == "forbid";
-        let priority = self.facility * 8 + if refused { NOTICE } else { INFORMATIONAL };
+        let denied = event["annotations"]["authorization.k8s.io/decision"] == "forbid";
+        let priority = self.facility * 8 + if denied { NOTICE } else { INFORMATIONAL };
         let at = event["stageTimestamp"].as_str().unwrap_or("-");
         format!("<{priority}>1 {at} {} hanse - audit - {event}", self.server)
     }
@@ -49,31 +49,31 @@ enum Socket {
     Tcp(TcpStream),
 }
 
-/// Way to a daemon.
-pub(super) struct ToSyslog {
-    daemon: Daemon,
+/// Sink that sends to a syslog daemon.
+pub(super) struct SyslogWriter {
+    config: SyslogConfig,
     socket: Option<Socket>,
 }
 
-impl ToSyslog {
-    pub(super) fn new(daemon: Daemon) -> Self {
-        Self { daemon, socket: None }
+impl SyslogWriter {
+    pub(super) fn new(config: SyslogConfig) -> Self {
+        Self { config, socket: None }
     }
 
     async fn connect(&self) -> io::Result<Socket> {
-        Ok(match &self.daemon.address {
-            Address::Unix(path) => {
+        Ok(match &self.config.address {
+            SyslogAddress::Unix(path) => {
                 let socket = UnixDatagram::unbound()?;
                 socket.connect(path)?;
                 Socket::Unix(socket)
             }
-            Address::Tcp(place) => Socket::Tcp(TcpStream::connect(place).await?),
-            Address::Udp(place) => {
-                let to = tokio::net::lookup_host(place).await?.next();
-                let to = to.ok_or_else(|| io::Error::other("the host has no address"))?;
-                let any: &str = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-                let socket = UdpSocket::bind(any).await?;
-                socket.connect(to).await?;
+            SyslogAddress::Tcp(authority) => Socket::Tcp(TcpStream::connect(authority).await?),
+            SyslogAddress::Udp(authority) => {
+                let remote = tokio::net::lookup_host(authority).await?.next();
+                let remote = remote.ok_or_else(|| io::Error::other("the host has no address"))?;
+                let local: &str = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+                let socket = UdpSocket::bind(local).await?;
+                socket.connect(remote).await?;
                 Socket::Udp(socket)
             }
         })
@@ -84,7 +84,7 @@ impl ToSyslog {
             Some(socket) => socket,
             None => self.connect().await?,
         };
-        let messages = events.iter().map(|event| self.daemon.message(event));
+        let messages = events.iter().map(|event| self.config.message(event));
         match &mut socket {
             Socket::Unix(unix) => {
                 for message in messages {
@@ -97,7 +97,7 @@ impl ToSyslog {
                 }
             }
             Socket::Tcp(stream) => {
-                refuse_closed(stream)?;
+                check_not_closed(stream)?;
                 let frames: String = messages.map(|message| format!("{} {message}", message.len())).collect();
                 stream.write_all(frames.as_bytes()).await?;
                 stream.flush().await?;
@@ -108,8 +108,8 @@ impl ToSyslog {
     }
 }
 
-/// A daemon that went away has closed its end, which the next write alone would not tell.
-fn refuse_closed(stream: &TcpStream) -> io::Result<()> {
+/// Fails if the daemon has closed the connection. The next write alone would not detect this.
+fn check_not_closed(stream: &TcpStream) -> io::Result<()> {
     match stream.try_read(&mut [0; 64]) {
         Ok(0) => Err(io::Error::new(
             io::ErrorKind::ConnectionReset,
@@ -122,11 +122,11 @@ fn refuse_closed(stream: &TcpStream) -> io::Result<()> {
 }
 
 #[async_trait]
-impl Way for ToSyslog {
+impl Sink for SyslogWriter {
     async fn deliver(&mut self, events: &[Value]) -> Result<(), String> {
         self.send(events)
             .await
-            .map_err(|e| format!("{:?}: {e}", self.daemon.address))
+            .map_err(|e| format!("{:?}: {e}", self.config.address))
     }
 }
 
@@ -136,17 +136,17 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn messages_are_of_rfc_5424() {
-        let daemon = Daemon {
-            address: Address::Tcp("h:1".into()),
+    fn messages_follow_rfc_5424() {
+        let config = SyslogConfig {
+            address: SyslogAddress::Tcp("h:1".into()),
             facility: 13,
             server: "eu-1".into(),
         };
         let event = json!({ "stageTimestamp": "2023-11-14T22:13:20.500000Z", "verb": "get" });
         let header = "1 2023-11-14T22:13:20.500000Z eu-1 hanse - audit - ";
-        assert_eq!(daemon.message(&event), format!("<110>{header}{event}"));
-        let mut refused = event;
-        refused["annotations"] = json!({ "authorization.k8s.io/decision": "forbid" });
-        assert_eq!(daemon.message(&refused), format!("<109>{header}{refused}"));
+        assert_eq!(config.message(&event), format!("<110>{header}{event}"));
+        let mut denied = event;
+        denied["annotations"] = json!({ "authorization.k8s.io/decision": "forbid" });
+        assert_eq!(config.message(&denied), format!("<109>{header}{denied}"));
     }
 }

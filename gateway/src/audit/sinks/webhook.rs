@@ -1,8 +1,9 @@
-//! Events to an HTTPS endpoint, as `EventList` of `audit.k8s.io/v1`, as API servers of Kubernetes send them.
+//! Webhook sink: posts events to an HTTPS endpoint as an `audit.k8s.io/v1` `EventList`, as the Kubernetes API server
+//! does.
 
-use super::{AuditSinkFiles, DELIVERY, Way};
+use super::{AuditSinkFiles, DELIVERY_TIMEOUT, Sink};
 use crate::audit::settings::WebhookSink;
-use crate::https::Https;
+use crate::https::HttpsClient;
 use async_trait::async_trait;
 use hanse_runtime::clock::SharedClock;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
@@ -10,25 +11,25 @@ use http::{Request, Uri};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// An endpoint.
+/// Client for a webhook endpoint.
 pub(super) struct Webhook {
     url: Uri,
     authorization: Option<HeaderValue>,
-    https: Https,
+    https: HttpsClient,
 }
 
 impl Webhook {
     pub(super) fn new(settings: &WebhookSink, files: &AuditSinkFiles, clock: SharedClock) -> Result<Self, String> {
         let bearer = |token: &String| {
             let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
-            let mut value = value.map_err(|_| "token_file: what it holds cannot be sent as a header".to_owned())?;
+            let mut value = value.map_err(|_| "token_file: the token is not a valid header value".to_owned())?;
             value.set_sensitive(true);
             Ok::<_, String>(value)
         };
         Ok(Self {
             url: settings.url.parse().map_err(|e| format!("url: {e}"))?,
             authorization: files.token.as_ref().map(bearer).transpose()?,
-            https: Https::new(files.ca.as_deref(), clock)?,
+            https: HttpsClient::new(files.ca.as_deref(), clock)?,
         })
     }
 
@@ -46,22 +47,22 @@ impl Webhook {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
-        let answer = self.https.exchange(request, DELIVERY).await?;
-        if answer.status().is_success() {
+        let response = self.https.exchange(request, DELIVERY_TIMEOUT).await?;
+        if response.status().is_success() {
             Ok(())
         } else {
-            Err(format!("it answered {}", answer.status()))
+            Err(format!("the endpoint responded with {}", response.status()))
         }
     }
 }
 
-/// Way to an endpoint. Nothing but the host is told of its address: paths of webhooks may be secret.
-pub(super) struct ToWebhook(pub(super) Arc<Webhook>);
+/// Sink that posts to a webhook. Errors mention only the host, because the path of a webhook may be secret.
+pub(super) struct WebhookWriter(pub(super) Arc<Webhook>);
 
 #[async_trait]
-impl Way for ToWebhook {
+impl Sink for WebhookWriter {
     async fn deliver(&mut self, events: &[Value]) -> Result<(), String> {
         let host = self.0.url.host().unwrap_or_default();
-        self.0.post(events).await.map_err(|fault| format!("{host}: {fault}"))
+        self.0.post(events).await.map_err(|error| format!("{host}: {error}"))
     }
 }

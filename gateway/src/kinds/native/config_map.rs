@@ -1,11 +1,11 @@
 //! ConfigMaps.
 
-use super::secret::{count, immutable_faults, key_faults, too_long};
-use super::{Kept, Native, core, invalid};
-use crate::apiserver::messages::{METADATA, Message, Of, bytes_of, explicit, field, message};
+use super::secret::{count, too_long, validate_immutable, validate_key};
+use super::{BuiltinKind, BuiltinTraits, core, invalid};
+use crate::apiserver::messages::{FieldType, METADATA, Message, decode_base64, explicit, field, message};
 use crate::kinds::column;
 use hanse_api::kinds::KindName;
-use hanse_api::resources::secret::SECRET_BYTES_MAX;
+use hanse_api::resources::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
 use serde_json::{Value, json};
 
@@ -16,42 +16,47 @@ const NAMES: KindName = core("ConfigMap", "configmaps");
 
 static MESSAGE: Message = message(&[
     METADATA,
-    field(2, DATA, Of::TextMap, "Texts by name."),
-    field(3, BINARY, Of::ByteMap, "What is no text by name, in base64."),
-    explicit(4, "immutable", Of::Flag, "Whether values can never change again."),
+    field(2, DATA, FieldType::StringMap, "Text values by key."),
+    field(3, BINARY, FieldType::ByteMap, "Binary values by key, in base64."),
+    explicit(
+        4,
+        "immutable",
+        FieldType::Bool,
+        "If true, the values cannot be changed.",
+    ),
 ]);
 
-pub(in crate::kinds) static CONFIG_MAPS: Kept = Kept {
+pub(in crate::kinds) static CONFIG_MAPS: BuiltinKind = BuiltinKind {
     names: &NAMES,
     singular: "configmap",
     short_names: &["cm"],
-    about: "Named values that are no secret, as tools of Kubernetes keep them.",
-    native: Native {
+    description: "Non-secret key-value data, as used by Kubernetes tools.",
+    native: BuiltinTraits {
         message: &MESSAGE,
-        unconditional: true,
-        creates: false,
-        selectable: &[],
+        allows_unconditional_update: true,
+        allows_create_on_update: false,
+        selectable_fields: &[],
     },
-    secret: None,
+    secret_field: None,
     example: || {
         json!({
             "metadata": { "name": "settings", "namespace": "p-default" }, "data": { "level": "info" },
         })
     },
-    columns: &[column("Data", "How many values it has")],
+    columns: &[column("Data", "Number of values")],
     cells: |map| vec![(count(&map[DATA]) + count(&map[BINARY])).to_string().into()],
     prepare: |_| {},
-    faults,
-    form: None,
+    validate: faults,
+    conversion: None,
 };
 
 fn faults(old: Option<&Value>, map: &Value) -> Vec<Cause> {
-    let mut faults = immutable_faults(old, map, &[DATA, BINARY]);
+    let mut validate = validate_immutable(old, map, &[DATA, BINARY]);
     let mut bytes = 0;
     for (key, value) in map[DATA].as_object().into_iter().flatten() {
-        faults.extend(key_faults(DATA, key));
+        validate.extend(validate_key(DATA, key));
         if map[BINARY].get(key).is_some() {
-            faults.push(invalid(
+            validate.push(invalid(
                 format!("{DATA}[{key}]"),
                 key,
                 "duplicate of key present in binaryData",
@@ -60,27 +65,27 @@ fn faults(old: Option<&Value>, map: &Value) -> Vec<Cause> {
         bytes += value.as_str().map_or(0, str::len);
     }
     for (key, value) in map[BINARY].as_object().into_iter().flatten() {
-        faults.extend(key_faults(BINARY, key));
-        bytes += bytes_of(value).map_or(0, |bytes| bytes.len());
+        validate.extend(validate_key(BINARY, key));
+        bytes += decode_base64(value).map_or(0, |bytes| bytes.len());
     }
-    if bytes > SECRET_BYTES_MAX {
-        // Of the object as a whole.
-        faults.push(too_long(""));
+    if bytes > MAX_SECRET_BYTES {
+        // The limit applies to the whole object, so the error names no field.
+        validate.push(too_long(""));
     }
-    faults
+    validate
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::native::tests::made;
+    use crate::kinds::native::tests::create;
 
     #[test]
-    fn a_name_is_there_once_and_all_is_bounded() {
-        let fields = |object: Value| made(&CONFIG_MAPS, object).1;
+    fn keys_are_unique_and_total_size_is_limited() {
+        let fields = |object: Value| create(&CONFIG_MAPS, object).1;
         let both = json!({ "data": { "a": "x", "b": "x" }, "binaryData": { "b": "YQ==", "/": "" } });
         assert_eq!(fields(both), ["data[b]", "binaryData[/]"]);
-        let long = "x".repeat(SECRET_BYTES_MAX);
+        let long = "x".repeat(MAX_SECRET_BYTES);
         assert!(fields(json!({ "data": { "a": long } })).is_empty());
         assert_eq!(
             fields(json!({ "data": { "a": long }, "binaryData": { "b": "YQ==" } })),

@@ -1,9 +1,9 @@
-//! CustomResourceDefinitions of our own kinds, read only. The kinds are built in; but tools look here for what there is and for
-//! its schemas: GitOps controllers, Terraform, generators of clients.
+//! Read-only CustomResourceDefinitions for Hanse's own kinds. The kinds are built in, but GitOps controllers, Terraform
+//! and client generators discover kinds and schemas through CRDs.
 
 use crate::apiserver::backend::Backend;
-use crate::apiserver::made::Maker;
-use crate::apiserver::schema::{self, Parts};
+use crate::apiserver::made::VirtualStorage;
+use crate::apiserver::schema::{self, KindSchemas};
 use crate::kinds::{Column, KINDS, Kind, READ_VERBS, cell, column};
 use async_trait::async_trait;
 use hanse_api::kinds::KindName;
@@ -30,8 +30,9 @@ impl Kind for Definitions {
         "customresourcedefinition"
     }
 
-    fn about(&self) -> &'static str {
-        "A kind of the management API with its schema, as tools look for it. Made up, never stored: kinds are built in."
+    fn description(&self) -> &'static str {
+        "A kind of the management API with its schema, for tools that discover CRDs. It is computed, not stored, \
+         because the kinds are built in."
     }
 
     fn short_names(&self) -> &'static [&'static str] {
@@ -46,16 +47,19 @@ impl Kind for Definitions {
         false
     }
 
-    fn schemas(&self) -> Parts {
-        Parts::default()
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::default()
     }
 
-    fn maker(&self) -> Option<&dyn Maker> {
+    fn virtual_storage(&self) -> Option<&dyn VirtualStorage> {
         Some(self)
     }
 
     fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] = &[column("Kind", "Its kind"), column("Scope", "Namespaced or Cluster")];
+        const COLUMNS: &[Column] = &[
+            column("Kind", "Name of the kind"),
+            column("Scope", "Namespaced or Cluster"),
+        ];
         COLUMNS
     }
 
@@ -69,12 +73,12 @@ impl Kind for Definitions {
 }
 
 #[async_trait]
-impl Maker for Definitions {
-    async fn make(&self, _backend: &Backend, _namespace: &str) -> Result<Vec<Value>, Box<Status>> {
+impl VirtualStorage for Definitions {
+    async fn list(&self, _backend: &Backend, _namespace: &str) -> Result<Vec<Value>, Box<Status>> {
         Ok(all())
     }
 
-    /// Of the program, so that it grows with it and is the same at every server of one version.
+    /// Derived from the binary's version, so it grows with each release and is the same on all servers of one version.
     fn revision(&self) -> Option<i64> {
         let parts = env!("CARGO_PKG_VERSION").split(['.', '-']).take(3);
         Some(parts.fold(0, |all, part| all * 1000 + part.parse::<i64>().unwrap_or(0)) + 1)
@@ -82,12 +86,12 @@ impl Maker for Definitions {
 }
 
 fn all() -> Vec<Value> {
-    // Those of Kubernetes are none of these: they need no definition there either.
-    let own = KINDS
+    // Built-in kinds have no CRD, as in Kubernetes.
+    let custom_kinds = KINDS
         .iter()
         .copied()
         .filter(|kind| !kind.names().group.is_empty() && !kind.names().group.ends_with(".k8s.io"));
-    let mut all: Vec<Value> = own.map(definition).collect();
+    let mut all: Vec<Value> = custom_kinds.map(definition).collect();
     all.sort_by_key(|definition| definition["metadata"]["name"].to_string());
     all
 }
@@ -100,7 +104,7 @@ fn definition(kind: &dyn Kind) -> Value {
         plural,
         namespaced,
     } = *kind.names();
-    let mut schema = schema::of(kind).json.clone();
+    let mut schema = schema::for_kind(kind).json.clone();
     schema["properties"]["metadata"] = json!({ "type": "object" });
     let mut served = json!({
         "name": version, "served": true, "storage": true, "schema": { "openAPIV3Schema": schema },
@@ -116,9 +120,9 @@ fn definition(kind: &dyn Kind) -> Value {
     if !kind.categories().is_empty() {
         names["categories"] = json!(kind.categories());
     }
-    let holds = |of: &str, reason: &str, message: &str| {
+    let condition = |condition_type: &str, reason: &str, message: &str| {
         json!({
-            "type": of, "status": "True", "reason": reason, "message": message, "lastTransitionTime": "2026-01-01T00:00:00Z",
+            "type": condition_type, "status": "True", "reason": reason, "message": message, "lastTransitionTime": "2026-01-01T00:00:00Z",
         })
     };
     json!({
@@ -130,8 +134,8 @@ fn definition(kind: &dyn Kind) -> Value {
         "status": {
             "acceptedNames": names, "storedVersions": [version],
             "conditions": [
-                holds("NamesAccepted", "NoConflicts", "no conflicts found"),
-                holds("Established", "InitialNamesAccepted", "the initial names have been accepted"),
+                condition("NamesAccepted", "NoConflicts", "no conflicts found"),
+                condition("Established", "InitialNamesAccepted", "the initial names have been accepted"),
             ],
         },
     })
@@ -142,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_ours_has_one_and_no_other() {
+    fn only_custom_kinds_have_definitions() {
         let names: Vec<String> = all().iter().map(|d| cell(d, "/metadata/name").to_string()).collect();
         assert!(
             names.contains(&"\"projects.management.loft.sh\"".to_owned()),

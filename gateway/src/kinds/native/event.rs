@@ -1,96 +1,116 @@
-//! Events: what controllers say about objects, in the form of `v1` and in that of `events.k8s.io/v1`. They are one kind, stored as
-//! the first; they are gone an hour after what they tell of ([`crate::sweep`]).
+//! Events, served as both `v1` and `events.k8s.io/v1` and stored as `v1`. They are deleted an hour after they were last
+//! observed ([`crate::sweep`]).
 
-use super::{Form, Kept, Native, fault, invalid, required};
-use crate::apiserver::messages::{METADATA, Message, Of, field, message, part, whole};
-use crate::apiserver::object::{as_map, meta_text};
-use crate::kinds::{Column, cell, column, wide};
+use super::{BuiltinKind, BuiltinTraits, Conversion, field_error, invalid, required};
+use crate::apiserver::messages::{FieldType, METADATA, Message, atomic, embedded, field, message};
+use crate::apiserver::object::{as_map, meta_str};
+use crate::kinds::{Column, cell, column, wide_column};
 use hanse_api::kinds::{EVENTS, KindName};
-use hanse_api::name::qualified_faults;
+use hanse_api::name::qualified_name_errors;
 use hanse_api::status::Cause;
 use serde_json::{Value, json};
 
-const NEWER: KindName = KindName {
+const EVENTS_API_NAMES: KindName = KindName {
     group: "events.k8s.io",
     ..EVENTS
 };
 
-/// Longest texts of an event that says when it happened, in characters.
+/// Maximum lengths of the text fields of an event that has an `eventTime`.
 const MAX_TEXT: usize = 128;
 const MAX_NOTE: usize = 1024;
 
-pub(super) static OBJECT_REFERENCE: Message = whole(&[
-    field(1, "kind", Of::Text, "Its kind."),
-    field(2, "namespace", Of::Text, "Its namespace."),
-    field(3, "name", Of::Text, "Its name."),
-    field(4, "uid", Of::Text, "Its uid."),
-    field(5, "apiVersion", Of::Text, "Its group and version."),
-    field(6, "resourceVersion", Of::Text, "The revision that is meant."),
-    field(7, "fieldPath", Of::Text, "The part of it that is meant."),
+pub(super) static OBJECT_REFERENCE: Message = atomic(&[
+    field(1, "kind", FieldType::String, "Kind of the object."),
+    field(2, "namespace", FieldType::String, "Namespace of the object."),
+    field(3, "name", FieldType::String, "Name of the object."),
+    field(4, "uid", FieldType::String, "UID of the object."),
+    field(
+        5,
+        "apiVersion",
+        FieldType::String,
+        "API group and version of the object.",
+    ),
+    field(
+        6,
+        "resourceVersion",
+        FieldType::String,
+        "Resource version that the reference is to.",
+    ),
+    field(
+        7,
+        "fieldPath",
+        FieldType::String,
+        "Path of the field that the reference is to.",
+    ),
 ]);
 
 static SOURCE: Message = message(&[
-    field(1, "component", Of::Text, "The program."),
-    field(2, "host", Of::Text, "The machine."),
+    field(1, "component", FieldType::String, "Component that reported the event."),
+    field(2, "host", FieldType::String, "Host on which the event was reported."),
 ]);
 
 static SERIES: Message = message(&[
-    field(1, "count", Of::Int, "How often it happened."),
-    field(2, "lastObservedTime", Of::MicroTime, "When it happened last."),
+    field(1, "count", FieldType::Int32, "Number of occurrences."),
+    field(
+        2,
+        "lastObservedTime",
+        FieldType::MicroTime,
+        "Time of the last occurrence.",
+    ),
 ]);
 
-const REGARDING: &str = "What it is about.";
-const RELATED: &str = "Another object that has to do with it.";
-const REASON: &str = "Why it happened, in a word for programs.";
-const NOTE: &str = "What happened, for people.";
+const REGARDING: &str = "The object that the event is about.";
+const RELATED: &str = "A secondary object that is involved.";
+const REASON: &str = "Short, machine-readable reason for the event.";
+const NOTE: &str = "Human-readable description of the event.";
 const TYPE: &str = "`Normal` or `Warning`.";
-const ACTION: &str = "What was done.";
-const REPORTER: &str = "Who says so.";
-const INSTANCE: &str = "Which one of those.";
-const TIME: &str = "When it happened first.";
-const REPEATED: &str = "That it happened again.";
-const FIRST: &str = "When it happened first, said by older programs.";
-const LAST: &str = "When it happened last, said by older programs.";
-const COUNT: &str = "How often it happened, said by older programs.";
-const FROM: &str = "Who says so, in older programs.";
+const ACTION: &str = "Action that was taken.";
+const REPORTER: &str = "Controller that reported the event.";
+const INSTANCE: &str = "ID of the controller instance.";
+const TIME: &str = "Time of the first occurrence.";
+const REPEATED: &str = "Set if the event occurred more than once.";
+const FIRST: &str = "Time of the first occurrence, set by older clients.";
+const LAST: &str = "Time of the last occurrence, set by older clients.";
+const COUNT: &str = "Number of occurrences, set by older clients.";
+const FROM: &str = "Source of the event, set by older clients.";
 
 static MESSAGE: Message = message(&[
     METADATA,
-    part(2, "involvedObject", &OBJECT_REFERENCE, REGARDING),
-    field(3, "reason", Of::Text, REASON),
-    field(4, "message", Of::Text, NOTE),
-    part(5, "source", &SOURCE, FROM),
-    field(6, "firstTimestamp", Of::Time, FIRST),
-    field(7, "lastTimestamp", Of::Time, LAST),
-    field(8, "count", Of::Int, COUNT),
-    field(9, "type", Of::Text, TYPE),
-    field(10, "eventTime", Of::MicroTime, TIME),
-    field(11, "series", Of::One(&SERIES), REPEATED),
-    field(12, "action", Of::Text, ACTION),
-    field(13, "related", Of::One(&OBJECT_REFERENCE), RELATED),
-    field(14, "reportingComponent", Of::Text, REPORTER),
-    field(15, "reportingInstance", Of::Text, INSTANCE),
+    embedded(2, "involvedObject", &OBJECT_REFERENCE, REGARDING),
+    field(3, "reason", FieldType::String, REASON),
+    field(4, "message", FieldType::String, NOTE),
+    embedded(5, "source", &SOURCE, FROM),
+    field(6, "firstTimestamp", FieldType::Time, FIRST),
+    field(7, "lastTimestamp", FieldType::Time, LAST),
+    field(8, "count", FieldType::Int32, COUNT),
+    field(9, "type", FieldType::String, TYPE),
+    field(10, "eventTime", FieldType::MicroTime, TIME),
+    field(11, "series", FieldType::Message(&SERIES), REPEATED),
+    field(12, "action", FieldType::String, ACTION),
+    field(13, "related", FieldType::Message(&OBJECT_REFERENCE), RELATED),
+    field(14, "reportingComponent", FieldType::String, REPORTER),
+    field(15, "reportingInstance", FieldType::String, INSTANCE),
 ]);
 
-static NEWER_MESSAGE: Message = message(&[
+static EVENTS_API_MESSAGE: Message = message(&[
     METADATA,
-    field(2, "eventTime", Of::MicroTime, TIME),
-    field(3, "series", Of::One(&SERIES), REPEATED),
-    field(4, "reportingController", Of::Text, REPORTER),
-    field(5, "reportingInstance", Of::Text, INSTANCE),
-    field(6, "action", Of::Text, ACTION),
-    field(7, "reason", Of::Text, REASON),
-    part(8, "regarding", &OBJECT_REFERENCE, REGARDING),
-    field(9, "related", Of::One(&OBJECT_REFERENCE), RELATED),
-    field(10, "note", Of::Text, NOTE),
-    field(11, "type", Of::Text, TYPE),
-    part(12, "deprecatedSource", &SOURCE, FROM),
-    field(13, "deprecatedFirstTimestamp", Of::Time, FIRST),
-    field(14, "deprecatedLastTimestamp", Of::Time, LAST),
-    field(15, "deprecatedCount", Of::Int, COUNT),
+    field(2, "eventTime", FieldType::MicroTime, TIME),
+    field(3, "series", FieldType::Message(&SERIES), REPEATED),
+    field(4, "reportingController", FieldType::String, REPORTER),
+    field(5, "reportingInstance", FieldType::String, INSTANCE),
+    field(6, "action", FieldType::String, ACTION),
+    field(7, "reason", FieldType::String, REASON),
+    embedded(8, "regarding", &OBJECT_REFERENCE, REGARDING),
+    field(9, "related", FieldType::Message(&OBJECT_REFERENCE), RELATED),
+    field(10, "note", FieldType::String, NOTE),
+    field(11, "type", FieldType::String, TYPE),
+    embedded(12, "deprecatedSource", &SOURCE, FROM),
+    field(13, "deprecatedFirstTimestamp", FieldType::Time, FIRST),
+    field(14, "deprecatedLastTimestamp", FieldType::Time, LAST),
+    field(15, "deprecatedCount", FieldType::Int32, COUNT),
 ]);
 
-/// Fields that the two versions call differently: as they are stored, and in the newer one.
+/// Fields whose names differ between the versions: the stored `v1` name, and the `events.k8s.io/v1` name.
 const RENAMED: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),
@@ -102,25 +122,25 @@ const RENAMED: [(&str, &str); 7] = [
 ];
 
 const COLUMNS: &[Column] = &[
-    column("Last Seen", "When it happened last"),
+    column("Last Seen", "Time of the last occurrence"),
     column("Type", "Normal or Warning"),
-    column("Reason", "Why"),
-    column("Object", "What it is about"),
-    wide("Source", "Who says so"),
-    column("Message", "What happened"),
-    wide("Count", "How often it happened"),
+    column("Reason", "Reason for the event"),
+    column("Object", "Object that the event is about"),
+    wide_column("Source", "Component that reported the event"),
+    column("Message", "Description of the event"),
+    wide_column("Count", "Number of occurrences"),
 ];
 
-pub(in crate::kinds) static OLDER_EVENTS: Kept = Kept {
+pub(in crate::kinds) static CORE_EVENTS: BuiltinKind = BuiltinKind {
     names: &EVENTS,
     singular: "event",
     short_names: &["ev"],
-    about: "What controllers say about an object (`kubectl events`, `kubectl describe`). It is kept for an hour.",
-    native: Native {
+    description: "A report by a controller about an object (`kubectl events`, `kubectl describe`). It is kept for an hour.",
+    native: BuiltinTraits {
         message: &MESSAGE,
-        unconditional: true,
-        creates: true,
-        selectable: &[
+        allows_unconditional_update: true,
+        allows_create_on_update: true,
+        selectable_fields: &[
             "involvedObject.kind",
             "involvedObject.namespace",
             "involvedObject.name",
@@ -134,31 +154,31 @@ pub(in crate::kinds) static OLDER_EVENTS: Kept = Kept {
             "type",
         ],
     },
-    secret: None,
+    secret_field: None,
     example: || {
         json!({
             "metadata": { "name": "web.1", "namespace": "p-default" },
             "involvedObject": { "kind": "VirtualClusterInstance", "namespace": "p-default", "name": "web" },
-            "reason": "Synced", "message": "It is as its template says.", "type": "Normal",
+            "reason": "Synced", "message": "The instance matches its template.", "type": "Normal",
         })
     },
     columns: COLUMNS,
     cells,
     prepare: |_| {},
-    faults: |_, event| faults(event, "reportingComponent"),
-    form: None,
+    validate: |_, event| validate_event(event, "reportingComponent"),
+    conversion: None,
 };
 
-pub(in crate::kinds) static NEWER_EVENTS: Kept = Kept {
-    names: &NEWER,
+pub(in crate::kinds) static EVENTS_API_EVENTS: BuiltinKind = BuiltinKind {
+    names: &EVENTS_API_NAMES,
     singular: "event",
     short_names: &["ev"],
-    about: "The same events in a newer form.",
-    native: Native {
-        message: &NEWER_MESSAGE,
-        unconditional: true,
-        creates: true,
-        selectable: &[
+    description: "The same events as in `v1`, in the format of `events.k8s.io/v1`.",
+    native: BuiltinTraits {
+        message: &EVENTS_API_MESSAGE,
+        allows_unconditional_update: true,
+        allows_create_on_update: true,
+        selectable_fields: &[
             "regarding.kind",
             "regarding.namespace",
             "regarding.name",
@@ -171,27 +191,27 @@ pub(in crate::kinds) static NEWER_EVENTS: Kept = Kept {
             "type",
         ],
     },
-    secret: None,
+    secret_field: None,
     example: || {
         json!({
             "metadata": { "name": "web.2", "namespace": "p-default" },
             "regarding": { "kind": "VirtualClusterInstance", "namespace": "p-default", "name": "web" },
             "eventTime": "2026-01-02T03:04:05.000000Z", "reportingController": "example.com/sync", "reportingInstance": "sync-0",
-            "action": "Sync", "reason": "Synced", "note": "It is as its template says.", "type": "Normal",
+            "action": "Sync", "reason": "Synced", "note": "The instance matches its template.", "type": "Normal",
         })
     },
     columns: COLUMNS,
-    cells: |event| cells(&stored(event.clone())),
+    cells: |event| cells(&to_stored(event.clone())),
     prepare: |_| {},
-    faults: newer_faults,
-    form: Some(&Form {
+    validate: validate_events_api,
+    conversion: Some(&Conversion {
         stored_as: &EVENTS,
-        to_stored: stored,
-        to_shown: |event| renamed(event, &RENAMED),
+        to_stored,
+        from_stored: |event| rename_fields(event, &RENAMED),
     }),
 };
 
-fn renamed(mut event: Value, names: &[(&str, &str)]) -> Value {
+fn rename_fields(mut event: Value, names: &[(&str, &str)]) -> Value {
     let map = as_map(&mut event);
     for (from, to) in names {
         if let Some(value) = map.remove(*from) {
@@ -201,9 +221,9 @@ fn renamed(mut event: Value, names: &[(&str, &str)]) -> Value {
     event
 }
 
-/// An event of the newer form as it is stored.
-fn stored(event: Value) -> Value {
-    let mut event = renamed(event, &RENAMED.map(|(old, new)| (new, old)));
+/// Converts an `events.k8s.io/v1` event into its stored form.
+fn to_stored(event: Value) -> Value {
+    let mut event = rename_fields(event, &RENAMED.map(|(old, new)| (new, old)));
     if event.get("apiVersion").is_some() {
         event["apiVersion"] = EVENTS.version.into();
     }
@@ -218,14 +238,14 @@ fn cells(event: &Value) -> Vec<Value> {
         first(&["/involvedObject/kind"]).to_lowercase(),
         first(&["/involvedObject/name"])
     );
-    let seen = [
+    let last_seen = [
         "/series/lastObservedTime",
         "/lastTimestamp",
         "/eventTime",
         "/firstTimestamp",
     ];
     vec![
-        first(&seen).into(),
+        first(&last_seen).into(),
         cell(event, "/type"),
         cell(event, "/reason"),
         object.into(),
@@ -239,46 +259,48 @@ fn cells(event: &Value) -> Vec<Value> {
     ]
 }
 
-/// What Kubernetes wants of every event. One that says when it happened has to say more.
-fn faults(event: &Value, reporter: &str) -> Vec<Cause> {
-    let mut faults = Vec::new();
+/// Validates an event by Kubernetes' rules. One with an `eventTime` has more required fields.
+fn validate_event(event: &Value, reporter: &str) -> Vec<Cause> {
+    let mut errors = Vec::new();
     let text = |field: &str| event[field].as_str().unwrap_or_default();
-    let about = event["involvedObject"]["namespace"].as_str().unwrap_or_default();
-    let is_timed = event.get("eventTime").is_some();
-    if (is_timed && about.is_empty()) || (!is_timed && about != meta_text(event, "namespace")) {
-        faults.push(invalid(
+    let object_namespace = event["involvedObject"]["namespace"].as_str().unwrap_or_default();
+    let has_event_time = event.get("eventTime").is_some();
+    if (has_event_time && object_namespace.is_empty())
+        || (!has_event_time && object_namespace != meta_str(event, "namespace"))
+    {
+        errors.push(invalid(
             "involvedObject.namespace",
-            about,
+            object_namespace,
             "does not match event.namespace",
         ));
     }
-    if !is_timed {
-        return faults;
+    if !has_event_time {
+        return errors;
     }
     let controller = text("reportingComponent");
     if controller.is_empty() {
-        faults.push(required(reporter));
+        errors.push(required(reporter));
     }
-    let unqualified = qualified_faults(controller).into_iter();
-    faults.extend(unqualified.map(|why| invalid(reporter, controller, &why)));
-    let too_long = |field: &str, most: usize| {
-        (text(field).len() > most).then(|| invalid(field, "", &format!("can have at most {most} characters")))
+    let unqualified = qualified_name_errors(controller).into_iter();
+    errors.extend(unqualified.map(|reason| invalid(reporter, controller, &reason)));
+    let too_long = |field: &str, max: usize| {
+        (text(field).len() > max).then(|| invalid(field, "", &format!("can have at most {max} characters")))
     };
     for field in ["reportingInstance", "action", "reason"] {
         if text(field).is_empty() {
-            faults.push(required(field));
+            errors.push(required(field));
         }
-        faults.extend(too_long(field, MAX_TEXT));
+        errors.extend(too_long(field, MAX_TEXT));
     }
-    faults.extend(too_long("message", MAX_NOTE));
-    faults
+    errors.extend(too_long("message", MAX_NOTE));
+    errors
 }
 
-/// What the newer version wants beyond that. Fields go by the names under which they are stored, as in Kubernetes.
-fn newer_faults(old: Option<&Value>, event: &Value) -> Vec<Cause> {
-    let event = stored(event.clone());
-    let old = old.map(|old| stored(old.clone()));
-    let mut all = faults(&event, "reportingController");
+/// Adds the rules of `events.k8s.io/v1`. As in Kubernetes, errors use the stored field names.
+fn validate_events_api(old: Option<&Value>, event: &Value) -> Vec<Cause> {
+    let event = to_stored(event.clone());
+    let old = old.map(|old| to_stored(old.clone()));
+    let mut all = validate_event(&event, "reportingController");
     if old.as_ref().is_none_or(|old| old["series"] != event["series"]) && event.get("series").is_some() {
         if event["series"]["count"].as_i64().is_none_or(|count| count < 2) {
             all.push(invalid("series.count", "", "should be at least 2"));
@@ -291,27 +313,27 @@ fn newer_faults(old: Option<&Value>, event: &Value) -> Vec<Cause> {
         if event.get("eventTime").is_none() {
             all.push(required("eventTime"));
         }
-        let of = event["type"].as_str().unwrap_or_default();
-        if !matches!(of, "Normal" | "Warning") {
-            all.push(invalid("type", "", &format!("has invalid value: {of}")));
+        let event_type = event["type"].as_str().unwrap_or_default();
+        if !matches!(event_type, "Normal" | "Warning") {
+            all.push(invalid("type", "", &format!("has invalid value: {event_type}")));
         }
-        let older = ["firstTimestamp", "lastTimestamp", "count", "source"].into_iter();
-        let told = older.filter(|field| event.get(*field).is_some_and(|value| *value != json!({})));
-        all.extend(told.map(|field| invalid(field, "", "needs to be unset")));
+        let deprecated = ["firstTimestamp", "lastTimestamp", "count", "source"].into_iter();
+        let fields = deprecated.filter(|field| event.get(*field).is_some_and(|value| *value != json!({})));
+        all.extend(fields.map(|field| invalid(field, "", "needs to be unset")));
         return all;
     };
-    let told = MESSAGE
+    let fields = MESSAGE
         .fields
         .iter()
         .map(|f| f.name)
         .filter(|name| !["metadata", "series"].contains(name));
-    let changed = told.filter(|name| old.get(*name) != event.get(*name));
+    let changed = fields.filter(|name| old.get(*name) != event.get(*name));
     all.extend(changed.map(|name| {
-        let now = event.get(name).map_or_else(|| "null".to_owned(), Value::to_string);
-        fault(
+        let new_value = event.get(name).map_or_else(|| "null".to_owned(), Value::to_string);
+        field_error(
             "FieldValueInvalid",
             name,
-            format!("Invalid value: {now}: field is immutable"),
+            format!("Invalid value: {new_value}: field is immutable"),
         )
     }));
     all
@@ -321,44 +343,44 @@ fn newer_faults(old: Option<&Value>, event: &Value) -> Vec<Cause> {
 mod tests {
     use super::*;
     use crate::kinds::Kind;
-    use crate::kinds::native::tests::made;
+    use crate::kinds::native::tests::create;
 
     #[test]
-    fn both_forms_are_one_event() {
-        let (newer, faults) = made(&NEWER_EVENTS, NEWER_EVENTS.example());
-        assert!(faults.is_empty(), "{faults:?}");
-        let stored = NEWER_EVENTS.to_stored(newer.clone());
+    fn both_versions_convert_to_the_same_event() {
+        let (newer, errors) = create(&EVENTS_API_EVENTS, EVENTS_API_EVENTS.example());
+        assert!(errors.is_empty(), "{errors:?}");
+        let stored = EVENTS_API_EVENTS.to_stored(newer.clone());
         assert_eq!(stored["involvedObject"], newer["regarding"]);
         assert_eq!(stored["reportingComponent"], "example.com/sync");
-        assert!(OLDER_EVENTS.validate(&stored).is_empty(), "{stored}");
-        assert_eq!(NEWER_EVENTS.present(stored.clone()), newer);
-        assert_eq!(NEWER_EVENTS.cells(&newer), OLDER_EVENTS.cells(&stored));
-        assert_eq!(OLDER_EVENTS.cells(&stored)[3], "virtualclusterinstance/web");
+        assert!(CORE_EVENTS.validate(&stored).is_empty(), "{stored}");
+        assert_eq!(EVENTS_API_EVENTS.present(stored.clone()), newer);
+        assert_eq!(EVENTS_API_EVENTS.cells(&newer), CORE_EVENTS.cells(&stored));
+        assert_eq!(CORE_EVENTS.cells(&stored)[3], "virtualclusterinstance/web");
     }
 
     #[test]
-    fn newer_events_say_when_who_and_what() {
-        let fields = |event: Value| made(&NEWER_EVENTS, event).1;
+    fn events_api_enforces_required_and_immutable_fields() {
+        let fields = |event: Value| create(&EVENTS_API_EVENTS, event).1;
         let bare = json!({ "regarding": { "namespace": "p" }, "metadata": { "namespace": "p" } });
         assert_eq!(fields(bare), ["eventTime", "type"]);
-        let mut late = NEWER_EVENTS.example();
+        let mut late = EVENTS_API_EVENTS.example();
         late["deprecatedCount"] = 2.into();
         late["series"] = json!({ "count": 1 });
         assert_eq!(fields(late), ["series.count", "series.lastObservedTime", "count"]);
-        let old = made(&NEWER_EVENTS, NEWER_EVENTS.example()).0;
+        let old = create(&EVENTS_API_EVENTS, EVENTS_API_EVENTS.example()).0;
         let mut new = old.clone();
         new["note"] = "Other.".into();
         new["series"] = json!({ "count": 2, "lastObservedTime": "2026-01-02T03:04:05.000000Z" });
-        let faults = NEWER_EVENTS.validate_update(&old, &new);
-        assert_eq!(faults[0].field, "message");
-        assert_eq!(faults.len(), 1);
+        let errors = EVENTS_API_EVENTS.validate_update(&old, &new);
+        assert_eq!(errors[0].field, "message");
+        assert_eq!(errors.len(), 1);
     }
 
     #[test]
-    fn older_events_are_in_the_namespace_of_their_object() {
-        let mut event = OLDER_EVENTS.example();
-        assert!(made(&OLDER_EVENTS, event.clone()).1.is_empty());
+    fn core_events_must_be_in_the_namespace_of_their_object() {
+        let mut event = CORE_EVENTS.example();
+        assert!(create(&CORE_EVENTS, event.clone()).1.is_empty());
         event["involvedObject"]["namespace"] = "other".into();
-        assert_eq!(made(&OLDER_EVENTS, event).1, ["involvedObject.namespace"]);
+        assert_eq!(create(&CORE_EVENTS, event).1, ["involvedObject.namespace"]);
     }
 }

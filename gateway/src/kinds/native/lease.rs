@@ -1,67 +1,86 @@
-//! Leases, by which controllers elect their leaders. Those of our own regions are another kind, which nobody else writes.
+//! Leases, which controllers use for leader election. Region coordinators use a separate kind that clients cannot
+//! write.
 
-use super::{Kept, Native, core, fault};
-use crate::apiserver::messages::{METADATA, Message, Of, explicit, message, part};
+use super::{BuiltinKind, BuiltinTraits, core, field_error};
+use crate::apiserver::messages::{FieldType, METADATA, Message, embedded, explicit, message};
 use crate::kinds::{cell, column};
 use hanse_api::kinds::KindName;
 use hanse_api::status::Cause;
 use serde_json::{Value, json};
 
-/// Leases.
+/// Names of the Lease kind.
 pub(crate) const LEASES: KindName = KindName {
     group: "coordination.k8s.io",
     ..core("Lease", "leases")
 };
 
 static SPEC: Message = message(&[
-    explicit(1, "holderIdentity", Of::Text, "Who holds it."),
+    explicit(
+        1,
+        "holderIdentity",
+        FieldType::String,
+        "Identity of the current holder.",
+    ),
     explicit(
         2,
         "leaseDurationSeconds",
-        Of::Int,
-        "For how long it holds after it was renewed.",
+        FieldType::Int32,
+        "Duration of the lease after its last renewal.",
     ),
-    explicit(3, "acquireTime", Of::MicroTime, "Since when he holds it."),
-    explicit(4, "renewTime", Of::MicroTime, "When he renewed it last."),
-    explicit(5, "leaseTransitions", Of::Int, "How often it went to another one."),
+    explicit(
+        3,
+        "acquireTime",
+        FieldType::MicroTime,
+        "Time at which the holder acquired the lease.",
+    ),
+    explicit(4, "renewTime", FieldType::MicroTime, "Time of the last renewal."),
+    explicit(
+        5,
+        "leaseTransitions",
+        FieldType::Int32,
+        "Number of times the holder has changed.",
+    ),
 ]);
 
-static MESSAGE: Message = message(&[METADATA, part(2, "spec", &SPEC, "Who holds it, and for how long.")]);
+static MESSAGE: Message = message(&[
+    METADATA,
+    embedded(2, "spec", &SPEC, "Holder and duration of the lease."),
+]);
 
-pub(in crate::kinds) static LEASE: Kept = Kept {
+pub(in crate::kinds) static LEASE: BuiltinKind = BuiltinKind {
     names: &LEASES,
     singular: "lease",
     short_names: &[],
-    about: "Who leads among programs of which one at a time may act. Renewals are not in the audit trail.",
-    native: Native {
+    description: "A lease for leader election among controllers. Renewals are not recorded in the audit log.",
+    native: BuiltinTraits {
         message: &MESSAGE,
-        unconditional: false,
-        creates: true,
-        selectable: &[],
+        allows_unconditional_update: false,
+        allows_create_on_update: true,
+        selectable_fields: &[],
     },
-    secret: None,
+    secret_field: None,
     example: || {
         json!({
             "metadata": { "name": "sync", "namespace": "p-default" },
             "spec": { "holderIdentity": "sync-0", "leaseDurationSeconds": 15 },
         })
     },
-    columns: &[column("Holder", "Who holds it")],
+    columns: &[column("Holder", "Current holder")],
     cells: |lease| vec![cell(lease, "/spec/holderIdentity")],
     prepare: |_| {},
-    faults,
-    form: None,
+    validate: faults,
+    conversion: None,
 };
 
 fn faults(_old: Option<&Value>, lease: &Value) -> Vec<Cause> {
-    let least = [
+    let min = [
         ("leaseDurationSeconds", 1, "greater than 0"),
         ("leaseTransitions", 0, "greater than or equal to 0"),
     ];
-    let too_small = least.into_iter().filter_map(|(field, least, what)| {
-        let value = lease["spec"][field].as_i64().filter(|value| *value < least)?;
-        let message = format!("Invalid value: {value}: must be {what}");
-        Some(fault("FieldValueInvalid", format!("spec.{field}"), message))
+    let too_small = min.into_iter().filter_map(|(field, min, requirement)| {
+        let value = lease["spec"][field].as_i64().filter(|value| *value < min)?;
+        let message = format!("Invalid value: {value}: must be {requirement}");
+        Some(field_error("FieldValueInvalid", format!("spec.{field}"), message))
     });
     too_small.collect()
 }
@@ -69,14 +88,14 @@ fn faults(_old: Option<&Value>, lease: &Value) -> Vec<Cause> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::native::tests::made;
+    use crate::kinds::native::tests::create;
 
     #[test]
-    fn a_lease_holds_for_a_while() {
-        let fields = |spec: Value| made(&LEASE, json!({ "spec": spec })).1;
+    fn duration_and_transitions_have_lower_bounds() {
+        let fields = |spec: Value| create(&LEASE, json!({ "spec": spec })).1;
         assert!(fields(json!({ "leaseDurationSeconds": 1, "leaseTransitions": 0, "holderIdentity": "" })).is_empty());
         let bad = json!({ "leaseDurationSeconds": 0, "leaseTransitions": -1 });
         assert_eq!(fields(bad), ["spec.leaseDurationSeconds", "spec.leaseTransitions"]);
-        assert_eq!(made(&LEASE, json!({})).0["spec"], json!({}));
+        assert_eq!(create(&LEASE, json!({})).0["spec"], json!({}));
     }
 }

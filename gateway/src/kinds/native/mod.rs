@@ -1,8 +1,10 @@
-//! Kinds that Kubernetes has itself, as its tools expect them beside ours: releases of Helm are secrets, controllers elect their
-//! leaders by leases. They behave as those of kube-apiserver, and live in the namespaces of projects and in that of the
-//! installation. What people may do is said by our own kinds alone; those of RBAC show it ([`roles`]).
+//! Kubernetes' built-in kinds, which its tools expect next to Hanse's own: Helm stores releases in secrets, and
+//! controllers elect leaders with leases.
 //!
-//! Why they are as they are: docs/design/0019-core-kinds.md.
+//! They behave as in kube-apiserver, and live in project namespaces and in the installation's namespace. Permissions
+//! are defined only by Hanse's own kinds; the RBAC kinds are a read-only view of them ([`roles`]).
+//!
+//! See docs/design/0027-core-kinds.md for the rationale.
 
 pub(super) mod config_map;
 pub(super) mod definitions;
@@ -15,12 +17,12 @@ pub(super) mod service_account;
 
 pub(crate) use lease::LEASES;
 
-use super::project::inside_project;
+use super::project::require_active_project;
 use super::{Column, Kind};
 use crate::apiserver::backend::Backend;
 use crate::apiserver::messages::Message;
-use crate::apiserver::object::{as_map, finalizers, meta_text, name};
-use crate::authz::Asker;
+use crate::apiserver::object::{as_map, finalizers, meta_str, name};
+use crate::authz::AuthzContext;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE};
@@ -30,45 +32,45 @@ use hanse_api::status::{Cause, Reason, Status};
 use hanse_state::objects::Op;
 use serde_json::Value;
 
-/// What sets Kubernetes' own kinds apart from custom resources.
+/// Properties in which a built-in kind differs from custom resources.
 #[derive(Debug)]
-pub(crate) struct Native {
-    /// What their objects are made of, instead of `spec` and `status`.
+pub(crate) struct BuiltinTraits {
+    /// Descriptor of the object's fields, which replace `spec` and `status`.
     pub(crate) message: &'static Message,
-    /// Whether an update may leave out which revision it was made from.
-    pub(crate) unconditional: bool,
-    /// Whether an update makes an object that is not there.
-    pub(crate) creates: bool,
-    /// Fields by which a list can be selected, beside those of every kind.
-    pub(crate) selectable: &'static [&'static str],
+    /// True if an update may omit the `resourceVersion`.
+    pub(crate) allows_unconditional_update: bool,
+    /// True if an update creates a missing object.
+    pub(crate) allows_create_on_update: bool,
+    /// Fields that field selectors support, besides the name and namespace.
+    pub(crate) selectable_fields: &'static [&'static str],
 }
 
-/// One of them whose objects are stored.
-pub(super) struct Kept {
+/// A built-in kind whose objects are stored.
+pub(super) struct BuiltinKind {
     names: &'static KindName,
     singular: &'static str,
     short_names: &'static [&'static str],
-    about: &'static str,
-    native: Native,
-    /// Where it holds what is secret.
-    secret: Option<&'static str>,
+    description: &'static str,
+    native: BuiltinTraits,
+    /// Field that is stored sealed.
+    secret_field: Option<&'static str>,
     example: fn() -> Value,
     columns: &'static [Column],
     cells: fn(&Value) -> Vec<Value>,
-    /// Fills in what is left out, after everything was brought into Kubernetes' form.
+    /// Applies defaults, after normalization.
     prepare: fn(&mut Value),
-    /// Faults of an object whose fields are of the right types, and of what became of an old one.
-    faults: fn(Option<&Value>, &Value) -> Vec<Cause>,
-    /// How objects of another version of the kind are stored and shown.
-    form: Option<&'static Form>,
+    /// Validates a new object, or an update of an old one. Runs only if all fields have the right types.
+    validate: fn(Option<&Value>, &Value) -> Vec<Cause>,
+    /// Conversion to the stored kind, if this is another version of it.
+    conversion: Option<&'static Conversion>,
 }
 
-/// Another version of a kind: where its objects are, and how they are translated.
+/// Conversion between a served version of a kind and its stored version.
 #[derive(Debug)]
-pub(super) struct Form {
+pub(super) struct Conversion {
     stored_as: &'static KindName,
     to_stored: fn(Value) -> Value,
-    to_shown: fn(Value) -> Value,
+    from_stored: fn(Value) -> Value,
 }
 
 const fn core(kind: &'static str, plural: &'static str) -> KindName {
@@ -81,7 +83,7 @@ const fn core(kind: &'static str, plural: &'static str) -> KindName {
     }
 }
 
-fn fault(reason: &str, field: impl Into<String>, message: impl Into<String>) -> Cause {
+fn field_error(reason: &str, field: impl Into<String>, message: impl Into<String>) -> Cause {
     Cause {
         reason: reason.into(),
         message: message.into(),
@@ -89,30 +91,34 @@ fn fault(reason: &str, field: impl Into<String>, message: impl Into<String>) -> 
     }
 }
 
-fn invalid(field: impl Into<String>, value: &str, why: &str) -> Cause {
-    fault("FieldValueInvalid", field, format!("Invalid value: {value:?}: {why}"))
+fn invalid(field: impl Into<String>, value: &str, reason: &str) -> Cause {
+    field_error(
+        "FieldValueInvalid",
+        field,
+        format!("Invalid value: {value:?}: {reason}"),
+    )
 }
 
 fn required(field: impl Into<String>) -> Cause {
-    fault("FieldValueRequired", field, "Required value")
+    field_error("FieldValueRequired", field, "Required value")
 }
 
-fn forbidden(field: impl Into<String>, why: &str) -> Cause {
-    fault("FieldValueForbidden", field, format!("Forbidden: {why}"))
+fn forbidden(field: impl Into<String>, reason: &str) -> Cause {
+    field_error("FieldValueForbidden", field, format!("Forbidden: {reason}"))
 }
 
-/// Brings an object into Kubernetes' form; its type and its metadata are not the kind's.
-fn clean(message: &Message, object: &mut Value) {
-    let taken = ["apiVersion", "kind", "metadata"].map(|part| (part, as_map(object).remove(part)));
-    message.clean(object);
-    for (part, value) in taken {
+/// Normalizes all fields of an object except `apiVersion`, `kind` and `metadata`.
+fn normalize(message: &Message, object: &mut Value) {
+    let common_fields = ["apiVersion", "kind", "metadata"].map(|part| (part, as_map(object).remove(part)));
+    message.normalize(object);
+    for (part, value) in common_fields {
         if let Some(value) = value {
             as_map(object).insert(part.to_owned(), value);
         }
     }
 }
 
-/// What is wrong with the name of an object that may have any that fits into a path, as events do.
+/// Validates a name that only needs to be a path segment, as for events.
 fn check_segment(name: &str) -> Result<(), String> {
     match name {
         "." | ".." => Err(format!("may not be '{name}'")),
@@ -123,42 +129,42 @@ fn check_segment(name: &str) -> Result<(), String> {
     }
 }
 
-/// Finalizers of the core group's kinds belong to somebody, or are Kubernetes' own.
-fn finalizer_faults(object: &Value) -> Vec<Cause> {
-    const OWN: [&str; 3] = ["kubernetes", FINALIZER_ORPHAN, FINALIZER_FOREGROUND];
+/// Requires finalizers on core kinds to be fully qualified or standard.
+fn validate_finalizers(object: &Value) -> Vec<Cause> {
+    const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", FINALIZER_ORPHAN, FINALIZER_FOREGROUND];
     let all = finalizers(object).into_iter().enumerate();
-    let bad = all.filter(|(_, finalizer)| !finalizer.contains('/') && !OWN.contains(finalizer));
-    let why = "name is neither a standard finalizer name nor is it fully qualified";
-    bad.map(|(at, finalizer)| invalid(format!("metadata.finalizers[{at}]"), finalizer, why))
+    let bad = all.filter(|(_, finalizer)| !finalizer.contains('/') && !STANDARD_FINALIZERS.contains(finalizer));
+    let reason = "name is neither a standard finalizer name nor is it fully qualified";
+    bad.map(|(index, finalizer)| invalid(format!("metadata.finalizers[{index}]"), finalizer, reason))
         .collect()
 }
 
-impl Kept {
+impl BuiltinKind {
     fn check(&self, old: Option<&Value>, new: &Value) -> Vec<Cause> {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         let is_event = self.names == &EVENTS;
-        let named = if is_event {
+        let name_check = if is_event {
             check_segment(name(new))
         } else {
             check_subdomain(name(new))
         };
-        if let Err(why) = named {
-            faults.push(invalid("metadata.name", name(new), &why));
+        if let Err(reason) = name_check {
+            errors.push(invalid("metadata.name", name(new), &reason));
         }
         if self.names.group.is_empty() && !is_event {
-            faults.extend(finalizer_faults(new));
+            errors.extend(validate_finalizers(new));
         }
-        let wrong = self.native.message.faults(new, "");
-        if wrong.is_empty() {
-            faults.extend((self.faults)(old, new));
+        let type_errors = self.native.message.type_errors(new, "");
+        if type_errors.is_empty() {
+            errors.extend((self.validate)(old, new));
         }
-        faults.extend(wrong);
-        faults
+        errors.extend(type_errors);
+        errors
     }
 }
 
 #[async_trait]
-impl Kind for Kept {
+impl Kind for BuiltinKind {
     fn names(&self) -> &'static KindName {
         self.names
     }
@@ -167,8 +173,8 @@ impl Kind for Kept {
         self.singular
     }
 
-    fn about(&self) -> &'static str {
-        self.about
+    fn description(&self) -> &'static str {
+        self.description
     }
 
     fn example(&self) -> Value {
@@ -183,17 +189,17 @@ impl Kind for Kept {
         false
     }
 
-    fn instead_of(&self, subresource: &str) -> Option<&'static str> {
+    fn unsupported_subresource_hint(&self, subresource: &str) -> Option<&'static str> {
         let is_token = self.names == service_account::SERVICE_ACCOUNTS.names && subresource == "token";
-        is_token.then_some(service_account::NO_TOKENS)
+        is_token.then_some(service_account::NO_TOKENS_MESSAGE)
     }
 
-    fn native(&self) -> Option<&Native> {
+    fn native(&self) -> Option<&BuiltinTraits> {
         Some(&self.native)
     }
 
     fn secret_field(&self) -> Option<&'static str> {
-        self.secret
+        self.secret_field
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -205,34 +211,34 @@ impl Kind for Kept {
     }
 
     fn stored_as(&self) -> &'static KindName {
-        self.form.map_or(self.names, |form| form.stored_as)
+        self.conversion.map_or(self.names, |conversion| conversion.stored_as)
     }
 
-    fn as_stored(&self, _extended: bool) -> bool {
-        self.form.is_none() && self.secret.is_none() && self.native.selectable.is_empty()
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
+        self.conversion.is_none() && self.secret_field.is_none() && self.native.selectable_fields.is_empty()
     }
 
     fn present(&self, object: Value) -> Value {
-        match self.form {
-            Some(form) => (form.to_shown)(object),
+        match self.conversion {
+            Some(conversion) => (conversion.from_stored)(object),
             None => object,
         }
     }
 
     fn to_stored(&self, object: Value) -> Value {
-        match self.form {
-            Some(form) => (form.to_stored)(object),
+        match self.conversion {
+            Some(conversion) => (conversion.to_stored)(object),
             None => object,
         }
     }
 
     fn prepare(&self, object: &mut Value, _caller: &Principal) {
-        clean(self.native.message, object);
+        normalize(self.native.message, object);
         (self.prepare)(object);
     }
 
     fn prepare_update(&self, _old: &Value, new: &mut Value) {
-        clean(self.native.message, new);
+        normalize(self.native.message, new);
         (self.prepare)(new);
     }
 
@@ -244,22 +250,27 @@ impl Kind for Kept {
         self.check(Some(old), new)
     }
 
-    /// Nobody fills the store of all with what is his.
-    async fn admit_change(&self, asker: Asker<'_>, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    /// Enforces the namespace's quota when an object grows.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
         match old {
-            Some(old) => quota::admit_grown(asker.backend, self, old, new).await,
+            Some(old) => quota::admit_growth(authz_context.backend, self, old, new).await,
             None => Ok(()),
         }
     }
 
     async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
-        let namespace = meta_text(object, "namespace");
+        let namespace = meta_str(object, "namespace");
         let mut guards = if namespace == PLATFORM_NAMESPACE {
             Vec::new()
         } else {
-            let inside = inside_project(backend, self.names, object).await;
-            // Whoever knows namespaces only is told of those.
-            inside.map_err(|status| match status.reason {
+            let project_guard = require_active_project(backend, self.names, object).await;
+            // Kubernetes clients know only namespaces, so report the missing project as one.
+            project_guard.map_err(|status| match status.reason {
                 Reason::NotFound => Box::new(Status::not_found("", "namespaces", namespace)),
                 _ => status,
             })?
@@ -274,32 +285,39 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What becomes of a new object, and its faults.
-    pub(super) fn made(kind: &Kept, mut object: Value) -> (Value, Vec<String>) {
+    /// Prepares a new object. Returns it with the paths of its invalid fields.
+    pub(super) fn create(kind: &BuiltinKind, mut object: Value) -> (Value, Vec<String>) {
         object["metadata"]["name"] = "x".into();
         kind.prepare(&mut object, &Principal::default());
-        let faults = kind.validate(&object);
-        (object, faults.into_iter().map(|f| f.field).collect())
+        let errors = kind.validate(&object);
+        (object, errors.into_iter().map(|f| f.field).collect())
     }
 
     #[test]
-    fn names_and_finalizers_are_as_kubernetes_wants_them() {
+    fn names_and_finalizers_follow_kubernetes_rules() {
         assert!(check_segment("web.17a:b").is_ok());
         for bad in [".", "..", "a/b", "a%b"] {
             assert!(check_segment(bad).is_err(), "{bad}");
         }
-        let held = |finalizer: &str| {
+        let error_count = |finalizer: &str| {
             let object = json!({ "metadata": { "name": "x", "finalizers": [finalizer] } });
             config_map::CONFIG_MAPS.validate(&object).len()
         };
-        assert_eq!((held("example.com/hold"), held("orphan"), held("hold")), (0, 0, 1));
+        assert_eq!(
+            (
+                error_count("example.com/hold"),
+                error_count("orphan"),
+                error_count("hold")
+            ),
+            (0, 0, 1)
+        );
     }
 
     #[test]
-    fn metadata_is_not_the_kinds_and_everything_else_is() {
-        let sent = json!({ "kind": "ConfigMap", "metadata": { "unheard": 1 }, "data": { "a": "b" }, "spec": {} });
-        let (made, faults) = made(&config_map::CONFIG_MAPS, sent);
+    fn normalization_prunes_unknown_fields_except_in_metadata() {
+        let input = json!({ "kind": "ConfigMap", "metadata": { "unheard": 1 }, "data": { "a": "b" }, "spec": {} });
+        let (created, errors) = create(&config_map::CONFIG_MAPS, input);
         let want = json!({ "kind": "ConfigMap", "metadata": { "unheard": 1, "name": "x" }, "data": { "a": "b" } });
-        assert_eq!((made, faults), (want, Vec::new()));
+        assert_eq!((created, errors), (want, Vec::new()));
     }
 }

@@ -1,12 +1,14 @@
-//! Kinds of RBAC, read only: what the one decision (`hanse_api::access`) goes by, in the form that tools and auditors of Kubernetes
-//! know. Nothing is stored as one of them, so there is no second way to a right that nobody sees: rights are given by roles of
-//! users and teams, members of projects and ClusterRoleTemplates.
+//! Read-only RBAC kinds that present Hanse's permissions (`hanse_api::access`) in the format that Kubernetes tools and
+//! auditors know.
+//!
+//! They are never stored, so they cannot become a second, hidden source of permissions. Permissions come from the roles
+//! of users and teams, project members and ClusterRoleTemplates.
 
-use crate::apiserver::backend::{Backend, failed};
-use crate::apiserver::made::Maker;
-use crate::apiserver::messages::{METADATA, Message, Of, field, message};
-use crate::kinds::native::Native;
-use crate::kinds::{Column, Kind, cell, column, wide};
+use crate::apiserver::backend::{Backend, registry_error};
+use crate::apiserver::made::VirtualStorage;
+use crate::apiserver::messages::{FieldType, METADATA, Message, field, message};
+use crate::kinds::native::BuiltinTraits;
+use crate::kinds::{Column, Kind, cell, column, wide_column};
 use async_trait::async_trait;
 use hanse_api::access::{
     self, GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, Membership, ObjectAccess, PROJECT_ADMIN, PROJECT_USER,
@@ -39,41 +41,59 @@ const ROLE_NAMES: KindName = names("Role", "roles", true);
 const ROLE_BINDING_NAMES: KindName = names("RoleBinding", "rolebindings", true);
 
 static RULE: Message = message(&[
-    field(1, "verbs", Of::Texts, "Verbs."),
-    field(2, "apiGroups", Of::Texts, "API groups; the core group is \"\"."),
+    field(1, "verbs", FieldType::StringList, "Allowed verbs."),
+    field(
+        2,
+        "apiGroups",
+        FieldType::StringList,
+        "API groups; the core group is \"\".",
+    ),
     field(
         3,
         "resources",
-        Of::Texts,
+        FieldType::StringList,
         "Resources, `resource` or `resource/subresource`.",
     ),
-    field(4, "resourceNames", Of::Texts, "Names of single objects; none: all."),
-    field(5, "nonResourceURLs", Of::Texts, "Paths that are no resources."),
+    field(
+        4,
+        "resourceNames",
+        FieldType::StringList,
+        "Names of individual objects. Empty means all.",
+    ),
+    field(5, "nonResourceURLs", FieldType::StringList, "Non-resource URL paths."),
 ]);
 
 static ROLE_REFERENCE: Message = message(&[
-    field(1, "apiGroup", Of::Text, "Its API group."),
-    field(2, "kind", Of::Text, "Its kind."),
-    field(3, "name", Of::Text, "Its name."),
+    field(1, "apiGroup", FieldType::String, "API group of the role."),
+    field(2, "kind", FieldType::String, "Kind of the role."),
+    field(3, "name", FieldType::String, "Name of the role."),
 ]);
 
 static SUBJECT: Message = message(&[
-    field(1, "kind", Of::Text, "`User` or `Group`."),
-    field(2, "apiGroup", Of::Text, "API group of that."),
-    field(3, "name", Of::Text, "Name of the user or group."),
+    field(1, "kind", FieldType::String, "`User` or `Group`."),
+    field(2, "apiGroup", FieldType::String, "API group of the subject."),
+    field(3, "name", FieldType::String, "Name of the user or group."),
 ]);
 
-static ROLE: Message = message(&[METADATA, field(2, "rules", Of::Many(&RULE, None), "What it allows.")]);
+static ROLE: Message = message(&[
+    METADATA,
+    field(2, "rules", FieldType::MessageList(&RULE, None), "Rules of the role."),
+]);
 
 static BINDING: Message = message(&[
     METADATA,
-    field(2, "subjects", Of::Many(&SUBJECT, None), "Who has the role."),
-    field(3, "roleRef", Of::One(&ROLE_REFERENCE), "The role."),
+    field(
+        2,
+        "subjects",
+        FieldType::MessageList(&SUBJECT, None),
+        "Users and groups that have the role.",
+    ),
+    field(3, "roleRef", FieldType::Message(&ROLE_REFERENCE), "The role."),
 ]);
 
-/// What one of the kinds shows.
+/// The RBAC kind that an `Rbac` serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shows {
+enum RbacResource {
     ClusterRoles,
     ClusterRoleBindings,
     Roles,
@@ -83,51 +103,52 @@ enum Shows {
 pub(in crate::kinds) struct Rbac {
     names: &'static KindName,
     singular: &'static str,
-    about: &'static str,
-    native: Native,
-    shows: Shows,
+    description: &'static str,
+    native: BuiltinTraits,
+    resource: RbacResource,
 }
 
-const fn native(message: &'static Message) -> Native {
-    Native {
+const fn native(message: &'static Message) -> BuiltinTraits {
+    BuiltinTraits {
         message,
-        unconditional: false,
-        creates: false,
-        selectable: &[],
+        allows_unconditional_update: false,
+        allows_create_on_update: false,
+        selectable_fields: &[],
     }
 }
 
 pub(in crate::kinds) static CLUSTER_ROLES: Rbac = Rbac {
     names: &CLUSTER_ROLE_NAMES,
     singular: "clusterrole",
-    about: "A role of the management API as tools of Kubernetes know it: a ClusterRoleTemplate, or one that is built in. Made up, never \
-            stored.",
+    description: "A role of the management API in Kubernetes' format: a ClusterRoleTemplate or a built-in role. It is \
+         computed, not stored.",
     native: native(&ROLE),
-    shows: Shows::ClusterRoles,
+    resource: RbacResource::ClusterRoles,
 };
 
 pub(in crate::kinds) static CLUSTER_ROLE_BINDINGS: Rbac = Rbac {
     names: &CLUSTER_ROLE_BINDING_NAMES,
     singular: "clusterrolebinding",
-    about: "Which users and teams have a role everywhere: what `clusterRoles` of users and teams say. Made up, never stored.",
+    description: "The users and teams that have a global role, derived from their `clusterRoles`. It is computed, not stored.",
     native: native(&BINDING),
-    shows: Shows::ClusterRoleBindings,
+    resource: RbacResource::ClusterRoleBindings,
 };
 
 pub(in crate::kinds) static ROLES: Rbac = Rbac {
     names: &ROLE_NAMES,
     singular: "role",
-    about: "Projects have no roles of their own, so there are none: their members have cluster roles, by role bindings.",
+    description: "Always empty. Projects have no roles of their own; role bindings grant cluster roles to their members.",
     native: native(&ROLE),
-    shows: Shows::Roles,
+    resource: RbacResource::Roles,
 };
 
 pub(in crate::kinds) static ROLE_BINDINGS: Rbac = Rbac {
     names: &ROLE_BINDING_NAMES,
     singular: "rolebinding",
-    about: "Who has a role in a project: what its owner and `members` say. Made up, never stored.",
+    description: "The subjects that have a role in a project, derived from its owner and `members`. It is computed, not \
+         stored.",
     native: native(&BINDING),
-    shows: Shows::RoleBindings,
+    resource: RbacResource::RoleBindings,
 };
 
 #[async_trait]
@@ -140,8 +161,8 @@ impl Kind for Rbac {
         self.singular
     }
 
-    fn about(&self) -> &'static str {
-        self.about
+    fn description(&self) -> &'static str {
+        self.description
     }
 
     fn verbs(&self) -> &'static [&'static str] {
@@ -152,19 +173,22 @@ impl Kind for Rbac {
         false
     }
 
-    fn native(&self) -> Option<&Native> {
+    fn native(&self) -> Option<&BuiltinTraits> {
         Some(&self.native)
     }
 
-    fn maker(&self) -> Option<&dyn Maker> {
+    fn virtual_storage(&self) -> Option<&dyn VirtualStorage> {
         Some(self)
     }
 
     fn columns(&self) -> &'static [Column] {
-        const BINDINGS: &[Column] = &[column("Role", "The role"), wide("Subjects", "Who has it")];
-        match self.shows {
-            Shows::ClusterRoles | Shows::Roles => &[],
-            Shows::ClusterRoleBindings | Shows::RoleBindings => BINDINGS,
+        const BINDINGS: &[Column] = &[
+            column("Role", "The role"),
+            wide_column("Subjects", "Users and groups that have the role"),
+        ];
+        match self.resource {
+            RbacResource::ClusterRoles | RbacResource::Roles => &[],
+            RbacResource::ClusterRoleBindings | RbacResource::RoleBindings => BINDINGS,
         }
     }
 
@@ -183,18 +207,18 @@ impl Kind for Rbac {
 }
 
 #[async_trait]
-impl Maker for Rbac {
-    async fn make(&self, backend: &Backend, namespace: &str) -> Result<Vec<Value>, Box<Status>> {
-        match self.shows {
-            Shows::ClusterRoles => cluster_roles(backend).await,
-            Shows::ClusterRoleBindings => cluster_bindings(backend).await,
-            Shows::Roles => Ok(Vec::new()),
-            Shows::RoleBindings => {
+impl VirtualStorage for Rbac {
+    async fn list(&self, backend: &Backend, namespace: &str) -> Result<Vec<Value>, Box<Status>> {
+        match self.resource {
+            RbacResource::ClusterRoles => cluster_roles(backend).await,
+            RbacResource::ClusterRoleBindings => cluster_bindings(backend).await,
+            RbacResource::Roles => Ok(Vec::new()),
+            RbacResource::RoleBindings => {
                 let mut all = Vec::new();
-                for project in read::<Project>(backend, &PROJECTS).await? {
+                for project in list_all::<Project>(backend, &PROJECTS).await? {
                     let name = project.metadata.name.as_str();
                     if namespace.is_empty() || project_of_namespace(namespace) == Some(name) {
-                        all.extend(in_project(&project));
+                        all.extend(project_bindings(&project));
                     }
                 }
                 Ok(all)
@@ -203,20 +227,22 @@ impl Maker for Rbac {
     }
 }
 
-/// All objects of a kind, as this server has them.
-async fn read<T: DeserializeOwned>(backend: &Backend, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
-    let mut found = Vec::new();
-    let mut pages = backend.objects.walk(kind, None).local();
-    while let Some(list) = pages.next().await.map_err(|error| failed(&error))? {
+/// Lists all objects of a kind from the local replica.
+async fn list_all<T: DeserializeOwned>(backend: &Backend, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
+    let mut objects = Vec::new();
+    let mut pages = backend.objects.pager(kind, None).local();
+    while let Some(list) = pages.next().await.map_err(|error| registry_error(&error))? {
         for stored in &list.items {
             match serde_json::from_slice(&stored.value) {
-                Ok(object) => found.push(object),
-                // It gives no rights either.
-                Err(error) => tracing::error!(%error, kind = kind.kind, name = stored.name, "cannot be read"),
+                Ok(object) => objects.push(object),
+                // An undecodable object grants no permissions.
+                Err(error) => {
+                    tracing::error!(%error, kind = kind.kind, name = stored.name, "cannot decode object; it grants no permissions")
+                }
             }
         }
     }
-    Ok(found)
+    Ok(objects)
 }
 
 fn role(name: &str, rules: &[PolicyRule]) -> Value {
@@ -225,29 +251,32 @@ fn role(name: &str, rules: &[PolicyRule]) -> Value {
 
 async fn cluster_roles(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
     let everything = [
-        PolicyRule::on(&["*"], &["*"], &["*"]),
+        PolicyRule::new(&["*"], &["*"], &["*"]),
         PolicyRule {
             non_resource_urls: vec!["*".to_owned()],
-            ..PolicyRule::on(&["*"], &[], &[])
+            ..PolicyRule::new(&["*"], &[], &[])
         },
     ];
     let mut all = BTreeMap::from([
         (MANAGEMENT_ADMIN.to_owned(), role(MANAGEMENT_ADMIN, &everything)),
         (
             PROJECT_ADMIN.to_owned(),
-            role(PROJECT_ADMIN, &inside(ProjectRole::Admin)),
+            role(PROJECT_ADMIN, &project_rules(ProjectRole::Admin)),
         ),
-        (PROJECT_USER.to_owned(), role(PROJECT_USER, &inside(ProjectRole::User))),
+        (
+            PROJECT_USER.to_owned(),
+            role(PROJECT_USER, &project_rules(ProjectRole::User)),
+        ),
         (
             PROJECT_VIEWER.to_owned(),
-            role(PROJECT_VIEWER, &inside(ProjectRole::Viewer)),
+            role(PROJECT_VIEWER, &project_rules(ProjectRole::Viewer)),
         ),
     ]);
-    for template in read::<ClusterRoleTemplate>(backend, &CLUSTER_ROLE_TEMPLATES).await? {
-        let is_gone = template.metadata.deletion_timestamp.is_some();
+    for template in list_all::<ClusterRoleTemplate>(backend, &CLUSTER_ROLE_TEMPLATES).await? {
+        let is_terminating = template.metadata.deletion_timestamp.is_some();
         let name = template.metadata.name;
-        // Others are roles inside tenant clusters.
-        if template.spec.management && !is_gone && !all.contains_key(&name) {
+        // The other templates are roles inside tenant clusters.
+        if template.spec.management && !is_terminating && !all.contains_key(&name) {
             let role = role(&name, &template.spec.cluster_role_template.rules);
             all.insert(name, role);
         }
@@ -255,9 +284,9 @@ async fn cluster_roles(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
     Ok(all.into_values().collect())
 }
 
-/// What a role allows in the namespace of a project beyond what everybody may.
-fn inside(role: ProjectRole) -> Vec<PolicyRule> {
-    let nobody = Principal::default();
+/// Returns the rules that a role adds in a project's namespace, beyond those of every user.
+fn project_rules(role: ProjectRole) -> Vec<PolicyRule> {
+    let anonymous = Principal::default();
     let rules = |roles: Vec<ProjectRole>| {
         let project = Membership {
             project: "x".to_owned(),
@@ -268,11 +297,11 @@ fn inside(role: ProjectRole) -> Vec<PolicyRule> {
             project,
             ..Roles::default()
         };
-        access::rules(&nobody, &project_namespace("x"), &roles)
+        access::rules(&anonymous, &project_namespace("x"), &roles)
     };
-    let open = rules(Vec::new());
+    let baseline = rules(Vec::new());
     let mut rules = rules(vec![role]);
-    rules.retain(|rule| rule.resource_names.is_empty() && !open.contains(rule));
+    rules.retain(|rule| rule.resource_names.is_empty() && !baseline.contains(rule));
     rules
 }
 
@@ -294,7 +323,7 @@ fn binding(role: &str, subjects: &[Value]) -> Value {
 async fn cluster_bindings(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
     let admins = (MANAGEMENT_ADMIN.to_owned(), vec![subject("Group", GROUP_ADMINS)]);
     let mut by_role = BTreeMap::from([admins]);
-    for user in read::<User>(backend, &USERS).await? {
+    for user in list_all::<User>(backend, &USERS).await? {
         for role in user.spec.cluster_roles {
             by_role
                 .entry(role.name)
@@ -302,41 +331,44 @@ async fn cluster_bindings(backend: &Backend) -> Result<Vec<Value>, Box<Status>> 
                 .push(subject("User", &user.metadata.name));
         }
     }
-    for found in read::<Team>(backend, &TEAMS).await? {
-        for role in found.spec.cluster_roles {
-            by_role.entry(role.name).or_default().push(team(&found.metadata.name));
+    for team_object in list_all::<Team>(backend, &TEAMS).await? {
+        for role in team_object.spec.cluster_roles {
+            by_role
+                .entry(role.name)
+                .or_default()
+                .push(team(&team_object.metadata.name));
         }
     }
     Ok(by_role.iter().map(|(role, subjects)| binding(role, subjects)).collect())
 }
 
-/// One binding for each role that a project gives.
-fn in_project(project: &Project) -> Vec<Value> {
+/// Returns one binding for each role that a project grants.
+fn project_bindings(project: &Project) -> Vec<Value> {
     let mut by_role: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
-    let owner = ObjectAccess::of(&json!({ "owner": project.spec.other.get("owner") })).owner;
+    let owner = ObjectAccess::from_spec(&json!({ "owner": project.spec.other.get("owner") })).owner;
     let owners = [(owner.user.as_str(), false), (owner.team.as_str(), true)];
     for (name, is_team) in owners.into_iter().filter(|(name, _)| !name.is_empty()) {
         let owner = if is_team { team(name) } else { subject("User", name) };
         by_role.entry(PROJECT_ADMIN).or_default().push(owner);
     }
     for member in &project.spec.members {
-        let member_of = match (member.kind.as_str(), member.name.as_str()) {
+        let member_subject = match (member.kind.as_str(), member.name.as_str()) {
             ("User", "*") => subject("Group", GROUP_AUTHENTICATED),
             ("User", name) => subject("User", name),
             (_, name) => team(name),
         };
-        by_role.entry(&member.cluster_role).or_default().push(member_of);
+        by_role.entry(&member.cluster_role).or_default().push(member_subject);
     }
     let namespace = project_namespace(&project.metadata.name);
-    let placed = by_role.iter().map(|(role, subjects)| {
+    let bindings = by_role.iter().map(|(role, subjects)| {
         let mut binding = binding(role, subjects);
         binding["metadata"]["namespace"] = namespace.as_str().into();
-        if let Some(made) = project.metadata.creation_timestamp {
-            binding["metadata"]["creationTimestamp"] = made.to_string().into();
+        if let Some(created) = project.metadata.creation_timestamp {
+            binding["metadata"]["creationTimestamp"] = created.to_string().into();
         }
         binding
     });
-    placed.collect()
+    bindings.collect()
 }
 
 #[cfg(test)]
@@ -356,13 +388,13 @@ mod tests {
             },
         }))
         .unwrap();
-        let all = in_project(&project);
-        let told: Vec<(&str, Vec<Value>)> = all
+        let all = project_bindings(&project);
+        let rows: Vec<(&str, Vec<Value>)> = all
             .iter()
             .map(|b| (b["metadata"]["name"].as_str().unwrap(), ROLE_BINDINGS.cells(b)))
             .collect();
         assert_eq!(
-            told,
+            rows,
             [
                 (PROJECT_ADMIN, vec![json!(PROJECT_ADMIN), json!("loft:team:ops, ann")]),
                 (
@@ -375,9 +407,12 @@ mod tests {
     }
 
     #[test]
-    fn roles_say_what_members_may_and_others_may_not() {
-        assert_eq!(inside(ProjectRole::Admin), [PolicyRule::on(&["*"], &["*"], &["*"])]);
-        let viewer = inside(ProjectRole::Viewer);
+    fn project_roles_list_only_their_own_rules() {
+        assert_eq!(
+            project_rules(ProjectRole::Admin),
+            [PolicyRule::new(&["*"], &["*"], &["*"])]
+        );
+        let viewer = project_rules(ProjectRole::Viewer);
         assert!(!viewer.is_empty() && viewer.iter().all(|rule| rule.verbs.contains(&"get".to_owned())));
     }
 }

@@ -1,21 +1,18 @@
-//! Secrets. What is in them is stored sealed; `stringData` is one more way to write `data`.
+//! Core Secrets. Their data is stored sealed, and `stringData` is a write-only alternative to `data`.
 
-use super::{Kept, Native, core, fault, forbidden, invalid, required};
-use crate::apiserver::messages::{METADATA, Message, Of, bytes_of, explicit, field, message};
+use super::{BuiltinKind, BuiltinTraits, core, field_error, forbidden, invalid, required};
+use crate::apiserver::messages::{FieldType, METADATA, Message, decode_base64, explicit, field, message};
 use crate::apiserver::object::{as_map, member_mut};
 use crate::kinds::{Column, cell, column};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::KindName;
-use hanse_api::resources::secret::SECRET_BYTES_MAX;
+use hanse_api::resources::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
 use serde_json::{Map, Value, json};
 
 const DATA: &str = "data";
-const COLUMNS: &[Column] = &[
-    column("Type", "What its values are for"),
-    column("Data", "How many values it has"),
-];
+const COLUMNS: &[Column] = &[column("Type", "Type of the secret"), column("Data", "Number of values")];
 
 const NAMES: KindName = core("Secret", "secrets");
 
@@ -24,36 +21,42 @@ static MESSAGE: Message = message(&[
     field(
         2,
         DATA,
-        Of::ByteMap,
-        "Values by name, in base64. They are stored sealed.",
+        FieldType::ByteMap,
+        "Values by key, in base64. They are stored sealed.",
     ),
     field(
         3,
         "type",
-        Of::Text,
-        "What the values are for; with some types certain values must be there.",
+        FieldType::String,
+        "Type of the secret. Some types require certain keys.",
     ),
     field(
         4,
         "stringData",
-        Of::TextMap,
-        "Values as plain text, for writing only: they become part of `data`.",
+        FieldType::StringMap,
+        "Write-only plain text values, which are merged into `data`.",
     ),
-    explicit(5, "immutable", Of::Flag, "Whether values can never change again."),
+    explicit(
+        5,
+        "immutable",
+        FieldType::Bool,
+        "If true, the values cannot be changed.",
+    ),
 ]);
 
-pub(in crate::kinds) static SECRETS: Kept = Kept {
+pub(in crate::kinds) static SECRETS: BuiltinKind = BuiltinKind {
     names: &NAMES,
     singular: "secret",
     short_names: &[],
-    about: "Named values that are stored sealed, as tools of Kubernetes keep them: releases of Helm, credentials of controllers.",
-    native: Native {
+    description: "Key-value data that is stored sealed, as used by Kubernetes tools for Helm releases and controller \
+         credentials.",
+    native: BuiltinTraits {
         message: &MESSAGE,
-        unconditional: true,
-        creates: false,
-        selectable: &["type"],
+        allows_unconditional_update: true,
+        allows_create_on_update: false,
+        selectable_fields: &["type"],
     },
-    secret: Some(DATA),
+    secret_field: Some(DATA),
     example: || {
         json!({
             "metadata": { "name": "registry", "namespace": "p-default" },
@@ -63,8 +66,8 @@ pub(in crate::kinds) static SECRETS: Kept = Kept {
     columns: COLUMNS,
     cells: |secret| vec![cell(secret, "/type"), count(&secret[DATA]).to_string().into()],
     prepare,
-    faults,
-    form: None,
+    validate: faults,
+    conversion: None,
 };
 
 pub(super) fn count(map: &Value) -> usize {
@@ -80,7 +83,7 @@ fn prepare(secret: &mut Value) {
                 data.insert(key, STANDARD.encode(value.as_str().unwrap_or_default()).into());
             }
         }
-        // Of a wrong type, which is for the checks to say.
+        // Keep a value of the wrong type for validation to reject.
         Some(other) => {
             as_map(secret).insert("stringData".to_owned(), other);
         }
@@ -89,77 +92,79 @@ fn prepare(secret: &mut Value) {
     as_map(secret).entry("type").or_insert_with(|| "Opaque".into());
 }
 
-/// What is wrong with the name of a value, in Kubernetes' words.
-pub(super) fn key_faults(field: &str, key: &str) -> Vec<Cause> {
-    let known = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let mut why = Vec::new();
+/// Validates a data key, with Kubernetes' wording.
+pub(super) fn validate_key(field: &str, key: &str) -> Vec<Cause> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let mut reasons = Vec::new();
     if key.len() > 253 {
-        why.push("must be no more than 253 characters");
+        reasons.push("must be no more than 253 characters");
     }
-    if key.is_empty() || !key.chars().all(known) {
-        why.push(
+    if key.is_empty() || !key.chars().all(is_allowed) {
+        reasons.push(
             "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or \
              'key-name', regex used for validation is '[-._a-zA-Z0-9]+')",
         );
     }
     match key {
-        "." => why.push("must not be '.'"),
-        ".." => why.push("must not be '..'"),
-        _ if key.starts_with("..") => why.push("must not start with '..'"),
+        "." => reasons.push("must not be '.'"),
+        ".." => reasons.push("must not be '..'"),
+        _ if key.starts_with("..") => reasons.push("must not start with '..'"),
         _ => {}
     }
-    let why = why.into_iter();
-    why.map(|why| invalid(format!("{field}[{key}]"), key, why)).collect()
+    let reasons = reasons.into_iter();
+    reasons
+        .map(|reasons| invalid(format!("{field}[{key}]"), key, reasons))
+        .collect()
 }
 
 pub(super) fn too_long(field: &str) -> Cause {
-    let message = format!("Too long: may not be more than {SECRET_BYTES_MAX} bytes");
-    fault("FieldValueTooLong", field, message)
+    let message = format!("Too long: may not be more than {MAX_SECRET_BYTES} bytes");
+    field_error("FieldValueTooLong", field, message)
 }
 
-/// What an object that says that it is immutable may not do: say otherwise, and change one of `fields`.
-pub(super) fn immutable_faults(old: Option<&Value>, new: &Value, fields: &[&str]) -> Vec<Cause> {
-    let why = "field is immutable when `immutable` is set";
+/// If the old object is immutable, forbids clearing `immutable` and changing any of `fields`.
+pub(super) fn validate_immutable(old: Option<&Value>, new: &Value, fields: &[&str]) -> Vec<Cause> {
+    let reason = "field is immutable when `immutable` is set";
     let Some(old) = old.filter(|old| old["immutable"] == true) else {
         return Vec::new();
     };
-    let loosened = (new["immutable"] != true).then_some("immutable");
+    let cleared = (new["immutable"] != true).then_some("immutable");
     let changed = fields.iter().copied().filter(|field| old.get(field) != new.get(field));
-    loosened
+    cleared
         .into_iter()
         .chain(changed)
-        .map(|field| forbidden(field, why))
+        .map(|field| forbidden(field, reason))
         .collect()
 }
 
 fn faults(old: Option<&Value>, secret: &Value) -> Vec<Cause> {
-    let mut faults = Vec::new();
-    let of = secret["type"].as_str().unwrap_or_default();
-    if old.is_some_and(|old| old["type"] != of) {
-        faults.push(invalid("type", of, "field is immutable"));
+    let mut validate = Vec::new();
+    let secret_type = secret["type"].as_str().unwrap_or_default();
+    if old.is_some_and(|old| old["type"] != secret_type) {
+        validate.push(invalid("type", secret_type, "field is immutable"));
     }
-    faults.extend(immutable_faults(old, secret, &[DATA]));
+    validate.extend(validate_immutable(old, secret, &[DATA]));
     let data = secret[DATA].as_object();
     let mut bytes = 0;
     for (key, value) in data.into_iter().flatten() {
-        faults.extend(key_faults(DATA, key));
-        bytes += bytes_of(value).map_or(0, |bytes| bytes.len());
+        validate.extend(validate_key(DATA, key));
+        bytes += decode_base64(value).map_or(0, |bytes| bytes.len());
     }
-    if bytes > SECRET_BYTES_MAX {
-        faults.push(too_long(DATA));
+    if bytes > MAX_SECRET_BYTES {
+        validate.push(too_long(DATA));
     }
-    faults.extend(typed_faults(of, secret));
-    faults
+    validate.extend(validate_for_type(secret_type, secret));
+    validate
 }
 
-/// What a type wants to be there.
-fn typed_faults(of: &str, secret: &Value) -> Vec<Cause> {
+/// Checks the keys that the secret's type requires.
+fn validate_for_type(secret_type: &str, secret: &Value) -> Vec<Cause> {
     let value = |key: &str| secret[DATA].get(key);
     let missing = |keys: &[&str]| -> Vec<Cause> {
         let missing = keys.iter().filter(|key| value(key).is_none());
         missing.map(|key| required(format!("{DATA}[{key}]"))).collect()
     };
-    let document = |key: &str| match value(key).map(bytes_of) {
+    let document = |key: &str| match value(key).map(decode_base64) {
         None => missing(&[key]),
         Some(Some(text)) if serde_json::from_slice::<Map<String, Value>>(&text).is_ok() => Vec::new(),
         Some(_) => vec![invalid(
@@ -168,13 +173,13 @@ fn typed_faults(of: &str, secret: &Value) -> Vec<Cause> {
             "must be a JSON object",
         )],
     };
-    match of {
+    match secret_type {
         "kubernetes.io/service-account-token" => {
             const NAME: &str = "kubernetes.io/service-account.name";
-            let named = secret["metadata"]["annotations"][NAME].as_str();
-            let fault = || vec![required(format!("metadata.annotations[{NAME}]"))];
-            if named.is_none_or(str::is_empty) {
-                fault()
+            let account_name = secret["metadata"]["annotations"][NAME].as_str();
+            let error = || vec![required(format!("metadata.annotations[{NAME}]"))];
+            if account_name.is_none_or(str::is_empty) {
+                error()
             } else {
                 Vec::new()
             }
@@ -197,23 +202,23 @@ fn typed_faults(of: &str, secret: &Value) -> Vec<Cause> {
 mod tests {
     use super::*;
     use crate::kinds::Kind;
-    use crate::kinds::native::tests::made;
+    use crate::kinds::native::tests::create;
 
     #[test]
-    fn plain_texts_become_values_and_win() {
-        let (secret, faults) = made(
+    fn string_data_is_encoded_and_overrides_data() {
+        let (secret, validate) = create(
             &SECRETS,
             json!({ "data": { "a": "YQ==", "b": "YQ==" }, "stringData": { "a": "b" } }),
         );
-        assert!(faults.is_empty(), "{faults:?}");
+        assert!(validate.is_empty(), "{validate:?}");
         assert_eq!(secret[DATA], json!({ "a": "Yg==", "b": "YQ==" }));
         assert_eq!((&secret["type"], secret.get("stringData")), (&json!("Opaque"), None));
     }
 
     #[test]
-    fn types_want_their_values() {
-        let fields = |of: &str, data: Value| made(&SECRETS, json!({ "type": of, "data": data })).1;
-        for (of, data, want) in [
+    fn secret_types_require_their_keys() {
+        let fields = |secret_type: &str, data: Value| create(&SECRETS, json!({ "type": secret_type, "data": data })).1;
+        for (secret_type, data, want) in [
             ("kubernetes.io/tls", json!({ "tls.crt": "" }), &["data[tls.key]"][..]),
             (
                 "kubernetes.io/basic-auth",
@@ -244,23 +249,23 @@ mod tests {
             ),
             ("mine", json!({ "a/b": "", "..": "" }), &["data[..]", "data[a/b]"]),
         ] {
-            assert_eq!(fields(of, data), want, "{of}");
+            assert_eq!(fields(secret_type, data), want, "{secret_type}");
         }
-        let most = STANDARD.encode(vec![7; SECRET_BYTES_MAX]);
-        assert!(fields("", json!({ "a": most })).is_empty());
-        assert_eq!(fields("", json!({ "a": most, "b": "YQ==" })), [DATA]);
+        let max = STANDARD.encode(vec![7; MAX_SECRET_BYTES]);
+        assert!(fields("", json!({ "a": max })).is_empty());
+        assert_eq!(fields("", json!({ "a": max, "b": "YQ==" })), [DATA]);
     }
 
     #[test]
-    fn what_is_immutable_stays_so() {
-        let old = made(&SECRETS, json!({ "immutable": true, "data": { "a": "YQ==" } })).0;
+    fn immutable_secrets_cannot_be_changed() {
+        let old = create(&SECRETS, json!({ "immutable": true, "data": { "a": "YQ==" } })).0;
         let fields = |change: Value| -> Vec<String> {
             let mut new = old.clone();
             for (key, value) in change.as_object().unwrap() {
                 new[key] = value.clone();
             }
-            let faults = SECRETS.validate_update(&old, &new);
-            faults.into_iter().map(|f| f.field).collect()
+            let validate = SECRETS.validate_update(&old, &new);
+            validate.into_iter().map(|f| f.field).collect()
         };
         assert!(fields(json!({})).is_empty());
         assert_eq!(fields(json!({ "immutable": false })), ["immutable"]);

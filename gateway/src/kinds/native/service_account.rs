@@ -1,53 +1,55 @@
-//! Service accounts, which charts and controllers make for themselves. Here they are names: nobody can log in as one.
+//! Service accounts, which charts and controllers create for themselves. Here they are only names and cannot
+//! authenticate.
 
 use super::event::OBJECT_REFERENCE;
-use super::{Kept, Native, core};
-use crate::apiserver::messages::{METADATA, Message, Of, explicit, field, message, whole};
+use super::{BuiltinKind, BuiltinTraits, core};
+use crate::apiserver::messages::{FieldType, METADATA, Message, atomic, explicit, field, message};
 use hanse_api::kinds::KindName;
 use serde_json::{Value, json};
 
 const NAMES: KindName = core("ServiceAccount", "serviceaccounts");
 
-/// What `kubectl create token` is told.
-pub(super) const NO_TOKENS: &str = "service accounts of the management API have no tokens: give the program an access key of a \
-     user or a team (hanse key create); inside tenant clusters there are tokens as everywhere";
+/// Error message for `kubectl create token`.
+pub(super) const NO_TOKENS_MESSAGE: &str = "service accounts of the management API have no tokens: use the access key of a user or a team instead (hanse \
+     key create); inside tenant clusters, tokens work as usual";
 
-static LOCAL_REFERENCE: Message = whole(&[field(1, "name", Of::Text, "Its name.")]);
+static LOCAL_REFERENCE: Message = atomic(&[field(1, "name", FieldType::String, "Name of the object.")]);
 
 static MESSAGE: Message = message(&[
     METADATA,
     field(
         2,
         "secrets",
-        Of::Many(&OBJECT_REFERENCE, Some("name")),
-        "Secrets that it may use, by name.",
+        FieldType::MessageList(&OBJECT_REFERENCE, Some("name")),
+        "Secrets that the account may use, by name.",
     ),
     field(
         3,
         "imagePullSecrets",
-        Of::Many(&LOCAL_REFERENCE, None),
-        "Secrets for fetching images, by name.",
+        FieldType::MessageList(&LOCAL_REFERENCE, None),
+        "Secrets for pulling images, by name.",
     ),
     explicit(
         4,
         "automountServiceAccountToken",
-        Of::Flag,
-        "Kept, without an effect here.",
+        FieldType::Bool,
+        "Stored, but has no effect here.",
     ),
 ]);
 
-pub(in crate::kinds) static SERVICE_ACCOUNTS: Kept = Kept {
+pub(in crate::kinds) static SERVICE_ACCOUNTS: BuiltinKind = BuiltinKind {
     names: &NAMES,
     singular: "serviceaccount",
     short_names: &["sa"],
-    about: "A name for a program, as charts make them. It has no rights and no token here: give programs the access key of a team.",
-    native: Native {
+    description: "A service account, as charts create them. It has no permissions and no token here; give applications the \
+         access key of a team instead.",
+    native: BuiltinTraits {
         message: &MESSAGE,
-        unconditional: true,
-        creates: false,
-        selectable: &[],
+        allows_unconditional_update: true,
+        allows_create_on_update: false,
+        selectable_fields: &[],
     },
-    secret: None,
+    secret_field: None,
     example: || json!({ "metadata": { "name": "sync", "namespace": "p-default" } }),
     columns: &[],
     cells: |_| Vec::new(),
@@ -59,20 +61,20 @@ pub(in crate::kinds) static SERVICE_ACCOUNTS: Kept = Kept {
             }
         }
     },
-    faults: |_, _| Vec::new(),
-    form: None,
+    validate: |_, _| Vec::new(),
+    conversion: None,
 };
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::native::tests::made;
+    use crate::kinds::native::tests::create;
 
     #[test]
-    fn of_a_secret_only_its_name_counts() {
-        let (account, faults) = made(&SERVICE_ACCOUNTS, json!({ "secrets": [{ "name": "a", "uid": "u" }] }));
-        assert!(faults.is_empty());
+    fn secret_references_keep_only_their_name() {
+        let (account, errors) = create(&SERVICE_ACCOUNTS, json!({ "secrets": [{ "name": "a", "uid": "u" }] }));
+        assert!(errors.is_empty());
         assert_eq!(account["secrets"], json!([{ "name": "a" }]));
-        assert!(made(&SERVICE_ACCOUNTS, json!({})).0.get("secrets").is_none());
+        assert!(create(&SERVICE_ACCOUNTS, json!({})).0.get("secrets").is_none());
     }
 }

@@ -1,11 +1,11 @@
-//! What a client is told of a person.
+//! Claims about a user, for ID tokens and the UserInfo endpoint.
 
-use super::super::Desk;
-use super::super::sealed::{Pass, open};
-use super::clients::has_client;
-use super::token::grant_of;
-use super::{No, fresh};
-use crate::apiserver::backend::{Backend, failed};
+use super::super::LoginHandler;
+use super::super::sealed::{AccessToken, open};
+use super::clients::client_exists;
+use super::token::get_active_grant;
+use super::{OAuthError, no_store_json};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::body::Response;
 use ::http::StatusCode;
 use ::http::header::HeaderValue;
@@ -16,8 +16,8 @@ use hanse_api::status::Status;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Map, Value, json};
 
-/// Everything that a token or the user info may say.
-pub(super) const SUPPORTED: [&str; 13] = [
+/// All claims that an ID token or UserInfo response may contain.
+pub(super) const SUPPORTED_CLAIMS: [&str; 13] = [
     "iss",
     "sub",
     "aud",
@@ -33,29 +33,30 @@ pub(super) const SUPPORTED: [&str; 13] = [
     "groups",
 ];
 
-/// Who a user is, as far as the scopes of his login go. The subject is his uid: a later user of his name is somebody else.
-fn about(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String, Value> {
-    let may = |scope: &str| grant.scopes.iter().any(|s| s == scope);
+/// Returns the claims that the grant's scopes allow. The subject is the user's UID, so a later user with the same name
+/// is distinct.
+fn claims_for(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String, Value> {
+    let has_scope = |scope: &str| grant.scopes.iter().any(|s| s == scope);
     let (name, spec) = (&user.metadata.name, &user.spec);
     let mut claims = Map::new();
     claims.insert("sub".into(), user.metadata.uid.as_str().into());
-    if may("profile") {
-        let shown = if spec.display_name.is_empty() {
+    if has_scope("profile") {
+        let display_name = if spec.display_name.is_empty() {
             name
         } else {
             &spec.display_name
         };
         claims.insert("preferred_username".into(), name.as_str().into());
-        claims.insert("name".into(), shown.as_str().into());
+        claims.insert("name".into(), display_name.as_str().into());
     }
-    if may("email") && !spec.email.is_empty() {
+    if has_scope("email") && !spec.email.is_empty() {
         claims.insert("email".into(), spec.email.as_str().into());
-        // Of an address that his provider did not tell, nothing is known.
+        // An address that did not come from the provider has an unknown verification status.
         if spec.email == grant.verified_email {
             claims.insert("email_verified".into(), true.into());
         }
     }
-    if may("groups") {
+    if has_scope("groups") {
         let own = spec
             .own_groups()
             .into_iter()
@@ -69,45 +70,52 @@ fn about(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String, Valu
     claims
 }
 
-/// Who the user of a login is now, if he may still come in anywhere.
-pub(super) async fn told(backend: &Backend, grant: &OidcGrantSpec) -> Result<Option<Map<String, Value>>, Box<Status>> {
+/// Returns the current claims of a grant's user, or `None` if the user was deleted or disabled.
+pub(super) async fn current_claims(
+    backend: &Backend,
+    grant: &OidcGrantSpec,
+) -> Result<Option<Map<String, Value>>, Box<Status>> {
     let (name, uid) = (grant.user.as_str(), grant.user_uid.as_str());
     let key = ObjectKey::new(&USERS, "", name);
-    let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
+    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     let user: Option<User> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
-    let good =
+    let is_active =
         |user: &User| user.metadata.uid == uid && !user.spec.disabled && user.metadata.deletion_timestamp.is_none();
-    let Some(user) = user.filter(good) else {
+    let Some(user) = user.filter(is_active) else {
         return Ok(None);
     };
-    let directory = backend.directory.snapshot().await?;
+    let directory = backend.rbac.snapshot().await?;
     let groups = user.spec.own_groups();
     let teams = directory.teams_of(name, &groups);
-    Ok(Some(about(&user, &teams, grant)))
+    Ok(Some(claims_for(&user, &teams, grant)))
 }
 
-impl Desk<'_> {
-    /// Who the bearer of an access token is (OpenID Connect Core, 5.3).
-    pub(super) async fn user_info(&self, header: Option<&HeaderValue>) -> Result<Response, No> {
-        let bad = || {
-            let why = "the access token is unknown or over, or the login was ended";
-            No::Said(StatusCode::UNAUTHORIZED, "invalid_token", why.into())
+impl LoginHandler<'_> {
+    /// Handles a UserInfo request (OpenID Connect Core, section 5.3).
+    pub(super) async fn user_info(&self, header: Option<&HeaderValue>) -> Result<Response, OAuthError> {
+        let invalid_token = || {
+            let reason = "the access token is unknown, expired or revoked";
+            OAuthError::Protocol(StatusCode::UNAUTHORIZED, "invalid_token", reason.into())
         };
         let token = header
             .and_then(|value| value.to_str().ok())
             .and_then(|text| text.split_once(' '))
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
             .map(|(_, token)| token.trim())
-            .ok_or_else(bad)?;
+            .ok_or_else(invalid_token)?;
         let now = self.backend.clock.wall();
-        let pass: Pass = open(&self.oidc.sealer, now, token).ok_or_else(bad)?;
-        let (_, grant) = grant_of(self.backend, &pass.grant).await?.ok_or_else(bad)?;
-        // A client that is gone is told nothing, whatever it still has.
-        if !has_client(self.backend, &grant.spec).await? {
-            return Err(bad());
+        let access_token: AccessToken = open(&self.oidc.sealer, now, token).ok_or_else(invalid_token)?;
+        let (_, grant) = get_active_grant(self.backend, &access_token.grant)
+            .await?
+            .ok_or_else(invalid_token)?;
+        // The tokens of a deleted client are invalid.
+        if !client_exists(self.backend, &grant.spec).await? {
+            return Err(invalid_token());
         }
-        let claims = told(self.backend, &grant.spec).await?.ok_or_else(bad)?;
-        Ok(fresh(StatusCode::OK, &json!(claims)))
+        let claims = current_claims(self.backend, &grant.spec)
+            .await?
+            .ok_or_else(invalid_token)?;
+        Ok(no_store_json(StatusCode::OK, &json!(claims)))
     }
 }
 
@@ -116,24 +124,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_told_what_it_asked_for_and_nothing_that_means_something_here() {
+    fn claims_follow_scopes_and_omit_reserved_groups() {
         let mut user = User::default();
         user.metadata.name = "ann".into();
         user.metadata.uid = "u1".into();
         user.spec.email = "ann@corp.example".into();
         user.spec.groups = vec!["ops".into(), "system:hanse:admins".into(), "loft:team:fake".into()];
         user.spec.sso_groups = vec!["corp:devs".into(), "ops".into()];
-        let told = |scopes: &[&str]| {
+        let claims_with = |scopes: &[&str]| {
             let grant = OidcGrantSpec {
                 scopes: scopes.iter().map(|s| (*s).to_owned()).collect(),
                 verified_email: "ann@corp.example".into(),
                 ..OidcGrantSpec::default()
             };
-            Value::from(about(&user, &["builders"], &grant))
+            Value::from(claims_for(&user, &["builders"], &grant))
         };
-        assert_eq!(told(&["openid"]), json!({ "sub": "u1" }));
+        assert_eq!(claims_with(&["openid"]), json!({ "sub": "u1" }));
         assert_eq!(
-            told(&["openid", "profile", "email", "groups"]),
+            claims_with(&["openid", "profile", "email", "groups"]),
             json!({
                 "sub": "u1", "preferred_username": "ann", "name": "ann", "email": "ann@corp.example", "email_verified": true,
                 "groups": ["corp:devs", "loft:team:builders", "ops"],

@@ -1,8 +1,8 @@
-//! Which client somebody is.
+//! Lookup and authentication of OIDC clients.
 
-use super::No;
-use super::token::is_of;
-use crate::apiserver::backend::{Backend, failed};
+use super::OAuthError;
+use super::token::belongs_to_client;
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::query::{Query, decode};
 use ::http::StatusCode;
 use ::http::header::{AUTHORIZATION, HeaderMap};
@@ -14,53 +14,57 @@ use hanse_api::kinds::OIDC_CLIENTS;
 use hanse_api::resources::{OidcClient, OidcGrantSpec};
 use hanse_api::status::Status;
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectKey, Op, Stored};
+use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use serde_json::json;
 
-/// The client of an id, as this server knows it: strangers who ask must not be a load on the leader.
-pub(super) async fn client(backend: &Backend, id: &str) -> Result<Option<OidcClient>, Box<Status>> {
+/// Looks up a client in local state, so that unauthenticated requests cannot load the leader.
+pub(super) async fn find_client(backend: &Backend, id: &str) -> Result<Option<OidcClient>, Box<Status>> {
     if hanse_api::name::check_subdomain(id).is_err() {
         return Ok(None);
     }
     let key = ObjectKey::new(&OIDC_CLIENTS, "", id);
-    let stored = backend.objects.get_local(&key).await.map_err(|e| failed(&e))?;
+    let stored = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))?;
     let client: Option<OidcClient> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
     Ok(client.filter(|client| client.metadata.deletion_timestamp.is_none()))
 }
 
-/// A client as it is now everywhere, with its revision.
-async fn latest(backend: &Backend, name: &str) -> Result<Option<(OidcClient, i64)>, Box<Status>> {
+/// Reads a client and its revision with a linearizable read.
+async fn get_latest(backend: &Backend, name: &str) -> Result<Option<(OidcClient, i64)>, Box<Status>> {
     let key = ObjectKey::new(&OIDC_CLIENTS, "", name);
-    let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
-    let read = |stored: Stored| {
+    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let read = |stored: StoredObject| {
         let client: OidcClient = serde_json::from_slice(&stored.value).ok()?;
-        let there = client.metadata.deletion_timestamp.is_none();
-        there.then_some((client, stored.revision))
+        let is_live = client.metadata.deletion_timestamp.is_none();
+        is_live.then_some((client, stored.revision))
     };
     Ok(stored.and_then(read))
 }
 
-/// Requires that a client is what it was when it showed who it is: one that was deleted, or got another secret, ends at once.
-pub(super) async fn still_there(backend: &Backend, client: &OidcClient) -> Result<Op, No> {
+/// Returns an operation that requires the client to be unchanged since it authenticated. Deleting a client or changing
+/// its secret therefore takes effect immediately.
+pub(super) async fn require_client_unchanged(backend: &Backend, client: &OidcClient) -> Result<Op, OAuthError> {
     let name = &client.metadata.name;
-    let now = latest(backend, name).await?;
-    let same = |now: &OidcClient| {
-        now.metadata.uid == client.metadata.uid && now.spec.client_secret_sha256 == client.spec.client_secret_sha256
+    let current = get_latest(backend, name).await?;
+    let same = |current: &OidcClient| {
+        current.metadata.uid == client.metadata.uid
+            && current.spec.client_secret_sha256 == client.spec.client_secret_sha256
     };
-    let (_, revision) = now.filter(|(now, _)| same(now)).ok_or_else(unknown)?;
+    let (_, revision) = current
+        .filter(|(current, _)| same(current))
+        .ok_or_else(invalid_client)?;
     Ok(Op::Require {
         key: ObjectKey::new(&OIDC_CLIENTS, "", name),
         revision,
     })
 }
 
-/// Whether the client that a login was made at is still there.
-pub(super) async fn has_client(backend: &Backend, grant: &OidcGrantSpec) -> Result<bool, Box<Status>> {
-    let client = latest(backend, &grant.client).await?;
-    Ok(client.is_some_and(|(client, _)| is_of(grant, &client)))
+/// Returns true if the grant's client still exists.
+pub(super) async fn client_exists(backend: &Backend, grant: &OidcGrantSpec) -> Result<bool, Box<Status>> {
+    let client = get_latest(backend, &grant.client).await?;
+    Ok(client.is_some_and(|(client, _)| belongs_to_client(grant, &client)))
 }
 
-/// Metadata of what goes with a client.
+/// Makes `client` the owner of an object, so that the object is deleted with it.
 pub(super) fn owned_by(client: &OidcClient, mut meta: ObjectMeta) -> ObjectMeta {
     let owner = json!({
         "apiVersion": OIDC_CLIENTS.api_version(), "kind": OIDC_CLIENTS.kind, "name": client.metadata.name,
@@ -70,48 +74,54 @@ pub(super) fn owned_by(client: &OidcClient, mut meta: ObjectMeta) -> ObjectMeta 
     meta
 }
 
-fn unknown() -> No {
-    let why = "the client is unknown, or its secret is wrong";
-    No::Said(StatusCode::UNAUTHORIZED, "invalid_client", why.into())
+fn invalid_client() -> OAuthError {
+    let reason = "the client is unknown, or its secret is wrong";
+    OAuthError::Protocol(StatusCode::UNAUTHORIZED, "invalid_client", reason.into())
 }
 
-/// The client that a request comes from, if it shows that it is.
-pub(super) async fn authenticated(backend: &Backend, headers: &HeaderMap, form: &Query) -> Result<OidcClient, No> {
-    let shown = shown(headers, form)?;
-    let client = client(backend, &shown.id).await?.ok_or_else(unknown)?;
-    if is_it(&client, shown.secret.as_deref()) {
+/// Authenticates the client that sent a request.
+pub(super) async fn authenticate_client(
+    backend: &Backend,
+    headers: &HeaderMap,
+    form: &Query,
+) -> Result<OidcClient, OAuthError> {
+    let credentials = parse_credentials(headers, form)?;
+    let client = find_client(backend, &credentials.id)
+        .await?
+        .ok_or_else(invalid_client)?;
+    if verify_secret(&client, credentials.secret.as_deref()) {
         Ok(client)
     } else {
-        Err(unknown())
+        Err(invalid_client())
     }
 }
 
-fn is_it(client: &OidcClient, secret: Option<&str>) -> bool {
-    let kept = &client.spec.client_secret_sha256;
+fn verify_secret(client: &OidcClient, secret: Option<&str>) -> bool {
+    let stored_hash = &client.spec.client_secret_sha256;
     match secret {
-        Some(secret) if !kept.is_empty() => {
+        Some(secret) if !stored_hash.is_empty() => {
             let hash = sha256_hex(secret.as_bytes());
-            verify_slices_are_equal(hash.as_bytes(), kept.as_bytes()).is_ok()
+            verify_slices_are_equal(hash.as_bytes(), stored_hash.as_bytes()).is_ok()
         }
         Some(_) => false,
-        None => client.spec.public && kept.is_empty(),
+        None => client.spec.public && stored_hash.is_empty(),
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Shown {
+struct ClientCredentials {
     id: String,
     secret: Option<String>,
 }
 
-/// Id and secret, in the header or in the form, but not in both (RFC 6749, 2.3.1).
-fn shown(headers: &HeaderMap, form: &Query) -> Result<Shown, No> {
-    let bad = |why: &str| No::because("invalid_request", why);
-    let (id, secret) = (form.text("client_id"), form.text("client_secret"));
+/// Reads the client ID and secret from the header or from the form, but not from both (RFC 6749, section 2.3.1).
+fn parse_credentials(headers: &HeaderMap, form: &Query) -> Result<ClientCredentials, OAuthError> {
+    let invalid_request = |reason: &str| OAuthError::bad_request("invalid_request", reason);
+    let (id, secret) = (form.non_empty("client_id"), form.non_empty("client_secret"));
     let Some(header) = headers.get(AUTHORIZATION) else {
-        let id = id.ok_or_else(|| bad("there is no client_id"))?.to_owned();
+        let id = id.ok_or_else(|| invalid_request("client_id is missing"))?.to_owned();
         let secret = secret.map(str::to_owned);
-        return Ok(Shown { id, secret });
+        return Ok(ClientCredentials { id, secret });
     };
     let basic = header
         .to_str()
@@ -124,11 +134,12 @@ fn shown(headers: &HeaderMap, form: &Query) -> Result<Shown, No> {
             let (id, secret) = pair.split_once(':')?;
             Some((decode(id, true).ok()?, decode(secret, true).ok()?))
         });
-    let (basic_id, basic_secret) = basic.ok_or_else(|| bad("the authorization is not Basic, or cannot be read"))?;
+    let (basic_id, basic_secret) =
+        basic.ok_or_else(|| invalid_request("the Authorization header is not valid Basic authentication"))?;
     if secret.is_some() || id.is_some_and(|id| id != basic_id) {
-        return Err(bad("the client shows who it is in two ways"));
+        return Err(invalid_request("the client used more than one authentication method"));
     }
-    Ok(Shown {
+    Ok(ClientCredentials {
         id: basic_id,
         secret: Some(basic_secret).filter(|secret| !secret.is_empty()),
     })
@@ -139,26 +150,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_shows_itself_in_one_way() {
+    fn client_must_use_one_authentication_method() {
         let read = |header: Option<&str>, form: &str| {
             let mut headers = HeaderMap::new();
             if let Some(header) = header {
                 headers.insert(AUTHORIZATION, header.parse().unwrap());
             }
-            shown(&headers, &Query::parse(form).unwrap()).ok()
+            parse_credentials(&headers, &Query::parse(form).unwrap()).ok()
         };
         let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
-        let is = |id: &str, secret: Option<&str>| {
-            Some(Shown {
+        let expected = |id: &str, secret: Option<&str>| {
+            Some(ClientCredentials {
                 id: id.into(),
                 secret: secret.map(str::to_owned),
             })
         };
-        assert_eq!(read(None, "client_id=a&client_secret=b"), is("a", Some("b")));
-        assert_eq!(read(None, "client_id=a"), is("a", None));
-        assert_eq!(read(Some(&basic("a:b%2Bc")), ""), is("a", Some("b+c")));
-        assert_eq!(read(Some(&basic("a:b")), "client_id=a"), is("a", Some("b")));
-        assert_eq!(read(Some(&basic("a:")), ""), is("a", None));
+        assert_eq!(read(None, "client_id=a&client_secret=b"), expected("a", Some("b")));
+        assert_eq!(read(None, "client_id=a"), expected("a", None));
+        assert_eq!(read(Some(&basic("a:b%2Bc")), ""), expected("a", Some("b+c")));
+        assert_eq!(read(Some(&basic("a:b")), "client_id=a"), expected("a", Some("b")));
+        assert_eq!(read(Some(&basic("a:")), ""), expected("a", None));
         for (header, form) in [
             (None, ""),
             (Some(basic("a:b")), "client_id=c"),
@@ -172,15 +183,15 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_wanted_of_whoever_has_one_and_of_nobody_else() {
+    fn secret_is_required_exactly_when_the_client_has_one() {
         let mut client = OidcClient::default();
-        assert!(!is_it(&client, None) && !is_it(&client, Some("")));
+        assert!(!verify_secret(&client, None) && !verify_secret(&client, Some("")));
         client.spec.client_secret_sha256 = sha256_hex(b"secret");
-        assert!(is_it(&client, Some("secret")));
-        assert!(!is_it(&client, Some("other")) && !is_it(&client, None));
+        assert!(verify_secret(&client, Some("secret")));
+        assert!(!verify_secret(&client, Some("other")) && !verify_secret(&client, None));
         client.spec.public = true;
-        assert!(!is_it(&client, None), "it still has one");
+        assert!(!verify_secret(&client, None), "it still has one");
         client.spec.client_secret_sha256.clear();
-        assert!(is_it(&client, None) && !is_it(&client, Some("secret")));
+        assert!(verify_secret(&client, None) && !verify_secret(&client, Some("secret")));
     }
 }

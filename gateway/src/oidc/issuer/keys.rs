@@ -1,10 +1,12 @@
-//! Keys that sign ID tokens: RSA, as every client understands it. One for each period, by whose number it is named, so
-//! that servers agree on them without a word: each makes what it misses, and the first one is that of all. The key of the
-//! next period is told a whole period before it signs, and that of the last one a whole period after.
+//! Signing keys for ID tokens. They are RSA keys, which every client supports.
+//!
+//! There is one key per rotation period, named after the period's number, so servers need no coordination: any server
+//! creates a missing key, and the first write wins. A key is published for one period before and one period after the
+//! period in which it signs.
 
 use super::super::browser::sealing_failed;
-use super::super::{Desk, Oidc};
-use crate::apiserver::backend::{Backend, failed};
+use super::super::{LoginHandler, Oidc};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::keys::{new_meta, stored_json};
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
 use aws_lc_rs::rand::SystemRandom;
@@ -21,62 +23,62 @@ use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
-/// How long a key signs, in milliseconds: 30 days.
-const PERIOD: i64 = 30 * 24 * 3600 * 1000;
-/// Tries to make a key that another server makes as well.
-const TRIES: usize = 5;
+/// Length of a rotation period in milliseconds (30 days).
+const ROTATION_PERIOD_MILLIS: i64 = 30 * 24 * 3600 * 1000;
+/// Maximum number of attempts to create a key while other servers do the same.
+const MAX_ATTEMPTS: usize = 5;
 
 const fn period(now: Timestamp) -> i64 {
-    now.as_millis().div_euclid(PERIOD)
+    now.as_millis().div_euclid(ROTATION_PERIOD_MILLIS)
 }
 
-fn key_of(period: i64) -> ObjectKey {
+fn object_key(period: i64) -> ObjectKey {
     ObjectKey::new(&OIDC_KEYS, "", format!("rs256-{period:06}"))
 }
 
-fn purpose(name: &str) -> Vec<u8> {
+fn seal_purpose(name: &str) -> Vec<u8> {
     format!("hanse oidc key {name}").into_bytes()
 }
 
-fn unusable(name: &str) -> Box<Status> {
+fn unusable_key_error(name: &str) -> Box<Status> {
     tracing::error!(
         name,
-        "a key for ID tokens cannot be opened: it was sealed by another key, or is damaged"
+        "cannot unseal an ID token signing key: it is corrupt or was sealed with another key"
     );
-    let why = format!("the key {name:?} cannot be opened; an administrator can delete it among oidckeys");
-    Box::new(Status::new(Reason::InternalError, why))
+    let reason = format!("the signing key {name:?} cannot be unsealed; an administrator can delete it from oidckeys");
+    Box::new(Status::new(Reason::InternalError, reason))
 }
 
-async fn known(backend: &Backend, period: i64) -> Result<Option<OidcKey>, Box<Status>> {
-    let key = key_of(period);
-    let Some(stored) = backend.objects.get_local(&key).await.map_err(|e| failed(&e))? else {
+async fn get_local_key(backend: &Backend, period: i64) -> Result<Option<OidcKey>, Box<Status>> {
+    let key = object_key(period);
+    let Some(stored) = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))? else {
         return Ok(None);
     };
     serde_json::from_slice(&stored.value)
         .map(Some)
-        .map_err(|_| unusable(&key.name))
+        .map_err(|_| unusable_key_error(&key.name))
 }
 
-/// The key of a period, which is made if nobody has made it yet.
-async fn made(backend: &Backend, oidc: &Oidc, wanted: i64) -> Result<OidcKey, Box<Status>> {
-    if let Some(key) = known(backend, wanted).await? {
+/// Returns the key of a period, creating it if it does not exist.
+async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -> Result<OidcKey, Box<Status>> {
+    if let Some(key) = get_local_key(backend, target_period).await? {
         return Ok(key);
     }
-    // Making one costs much: one at a time, and whoever waited finds it made.
-    let _turn = oidc.making.lock().await;
-    let key = key_of(wanted);
-    for _ in 0..TRIES {
-        if let Some(stored) = backend.objects.get(&key).await.map_err(|e| failed(&e))? {
-            return serde_json::from_slice(&stored.value).map_err(|_| unusable(&key.name));
+    // Key generation is expensive. Serialize it, so that waiters find the key already created.
+    let _guard = oidc.key_generation_lock.lock().await;
+    let key = object_key(target_period);
+    for _ in 0..MAX_ATTEMPTS {
+        if let Some(stored) = backend.objects.get(&key).await.map_err(|e| registry_error(&e))? {
+            return serde_json::from_slice(&stored.value).map_err(|_| unusable_key_error(&key.name));
         }
-        let fresh = generated(backend, oidc, &key.name).await?;
+        let new_key = generate_key(backend, oidc, &key.name).await?;
         let mut ops = vec![Op::Create {
             key: key.clone(),
-            value: stored_json(&fresh)?,
+            value: stored_json(&new_key)?,
         }];
-        // Nobody takes what it signed any more by then.
-        let old = key_of(wanted - 3);
-        if let Some(stored) = backend.objects.get(&old).await.map_err(|e| failed(&e))? {
+        // Tokens signed with this key are no longer accepted.
+        let old = object_key(target_period - 3);
+        if let Some(stored) = backend.objects.get(&old).await.map_err(|e| registry_error(&e))? {
             ops.push(Op::Delete {
                 key: old,
                 expected: stored.revision,
@@ -84,18 +86,22 @@ async fn made(backend: &Backend, oidc: &Oidc, wanted: i64) -> Result<OidcKey, Bo
         }
         match backend.objects.commit(ops).await {
             Ok(_) => {
-                tracing::info!(kid = fresh.spec.kid, name = key.name, "a key for ID tokens was made");
-                return Ok(fresh);
+                tracing::info!(
+                    kid = new_key.spec.kid,
+                    name = key.name,
+                    "created an ID token signing key"
+                );
+                return Ok(new_key);
             }
-            Err(ObjectError::Failed { .. }) => {}
-            Err(error) => return Err(failed(&error)),
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(registry_error(&error)),
         }
     }
-    let why = "too much changed at once; try again";
-    Err(Box::new(Status::new(Reason::ServiceUnavailable, why).retry_after(1)))
+    let reason = "the request conflicted with concurrent changes; try again";
+    Err(Box::new(Status::new(Reason::ServiceUnavailable, reason).retry_after(1)))
 }
 
-async fn generated(backend: &Backend, oidc: &Oidc, name: &str) -> Result<OidcKey, Box<Status>> {
+async fn generate_key(backend: &Backend, oidc: &Oidc, name: &str) -> Result<OidcKey, Box<Status>> {
     let pair = tokio::task::spawn_blocking(|| KeyPair::generate(KeySize::Rsa2048))
         .await
         .ok()
@@ -105,7 +111,7 @@ async fn generated(backend: &Backend, oidc: &Oidc, name: &str) -> Result<OidcKey
     let private: &Pkcs8V1Der<'_> = &private;
     let sealed = oidc
         .sealer
-        .seal(backend.rng.as_ref(), private.as_ref(), &purpose(name))
+        .seal(backend.rng.as_ref(), private.as_ref(), &seal_purpose(name))
         .map_err(|_| sealing_failed())?;
     let public = pair.public_key();
     let number = |n: &[u8]| URL_SAFE_NO_PAD.encode(n);
@@ -124,33 +130,35 @@ async fn generated(backend: &Backend, oidc: &Oidc, name: &str) -> Result<OidcKey
     })
 }
 
-impl Desk<'_> {
-    /// The public halves (RFC 7517).
+impl LoginHandler<'_> {
+    /// Returns the public keys as a JWK Set (RFC 7517).
     pub(super) async fn jwks(&self) -> Result<Value, Box<Status>> {
         let now = period(self.backend.clock.wall());
         let mut keys = Vec::new();
-        keys.extend(known(self.backend, now - 1).await?);
-        keys.push(made(self.backend, self.oidc, now).await?);
-        match made(self.backend, self.oidc, now + 1).await {
+        keys.extend(get_local_key(self.backend, now - 1).await?);
+        keys.push(get_or_create_key(self.backend, self.oidc, now).await?);
+        match get_or_create_key(self.backend, self.oidc, now + 1).await {
             Ok(next) => keys.push(next),
-            // It is not needed yet: while the store cannot be written to, tokens are checked all the same.
-            Err(status) => tracing::warn!(why = status.message, "the next key for ID tokens cannot be made now"),
+            // The next key is not needed yet, so tokens can still be verified while the store is not writable.
+            Err(status) => tracing::warn!(why = status.message, "failed to create the next ID token signing key"),
         }
-        let told = |key: &OidcKey| {
+        let to_jwk = |key: &OidcKey| {
             let OidcKeySpec { kid, n, e, .. } = &key.spec;
             json!({ "kty": "RSA", "use": "sig", "alg": "RS256", "kid": kid, "n": n, "e": e })
         };
-        Ok(json!({ "keys": keys.iter().map(told).collect::<Vec<_>>() }))
+        Ok(json!({ "keys": keys.iter().map(to_jwk).collect::<Vec<_>>() }))
     }
 
-    /// Claims as a signed token (RFC 7515, compact form).
-    pub(super) async fn signed(&self, claims: &Map<String, Value>) -> Result<String, Box<Status>> {
-        let key = made(self.backend, self.oidc, period(self.backend.clock.wall())).await?;
+    /// Signs claims as a JWS in compact serialization (RFC 7515).
+    pub(super) async fn sign_id_token(&self, claims: &Map<String, Value>) -> Result<String, Box<Status>> {
+        let key = get_or_create_key(self.backend, self.oidc, period(self.backend.clock.wall())).await?;
         let name = &key.metadata.name;
-        let sealed = URL_SAFE_NO_PAD.decode(&key.spec.sealed).map_err(|_| unusable(name))?;
-        let private = self.oidc.sealer.open(&sealed, &purpose(name));
-        let private = Zeroizing::new(private.map_err(|_| unusable(name))?);
-        let pair = KeyPair::from_pkcs8(&private).map_err(|_| unusable(name))?;
+        let sealed = URL_SAFE_NO_PAD
+            .decode(&key.spec.sealed)
+            .map_err(|_| unusable_key_error(name))?;
+        let private = self.oidc.sealer.open(&sealed, &seal_purpose(name));
+        let private = Zeroizing::new(private.map_err(|_| unusable_key_error(name))?);
+        let pair = KeyPair::from_pkcs8(&private).map_err(|_| unusable_key_error(name))?;
         let header = json!({ "alg": "RS256", "typ": "JWT", "kid": key.spec.kid });
         let part = |text: String| URL_SAFE_NO_PAD.encode(text);
         let message = format!("{}.{}", part(header.to_string()), part(json!(claims).to_string()));
@@ -161,7 +169,7 @@ impl Desk<'_> {
             message.as_bytes(),
             &mut signature,
         )
-        .map_err(|_| unusable(name))?;
+        .map_err(|_| unusable_key_error(name))?;
         Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 }
@@ -171,10 +179,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_period_has_its_key_and_its_name_sorts() {
+    fn key_names_follow_periods_and_sort() {
         let at = |days: i64| period(Timestamp::from_millis(days * 24 * 3600 * 1000));
         assert_eq!((at(0), at(29), at(30), at(59), at(60)), (0, 0, 1, 1, 2));
-        assert_eq!(key_of(683).name, "rs256-000683");
-        assert!(key_of(999).name < key_of(1000).name);
+        assert_eq!(object_key(683).name, "rs256-000683");
+        assert!(object_key(999).name < object_key(1000).name);
     }
 }

@@ -1,11 +1,16 @@
-//! Hanse as OpenID provider of registered clients: authorization code with PKCE, refresh, user info, revocation.
+//! Hanse as an OpenID provider for registered clients: authorization code flow with PKCE, refresh tokens, UserInfo and
+//! revocation.
 //!
-//! Who somebody is, is asked of the identity providers as for any other login; there is no session of our own in the browser.
-//! - [`authorize`]: what a client asks for, and the way back to it. [`token`]: tokens for a code or a refresh token.
-//! - [`clients`]: who a client is. [`claims`]: what it is told of a person. [`keys`]: what signs that.
+//! Users authenticate as for any other login. Hanse keeps no browser session of its own.
 //!
-//! Codes and tokens for clients are sealed, as everything that a login hands out; an ID token is signed. What may be used once
-//! or can be ended stands on an object.
+//! - [`authorize`]: the authorization endpoint.
+//! - [`token`]: the token and revocation endpoints.
+//! - [`clients`]: client authentication.
+//! - [`claims`]: the claims about a user.
+//! - [`keys`]: signing keys.
+//!
+//! Codes, access tokens and refresh tokens are sealed, and ID tokens are signed. Anything that is single-use or
+//! revocable is backed by a stored object.
 
 mod authorize;
 mod claims;
@@ -13,13 +18,13 @@ mod clients;
 pub(super) mod keys;
 mod token;
 
-pub(super) use authorize::Proof;
+pub(super) use authorize::AuthenticationDetails;
 
-use super::people::Fault;
-use super::provider::Refusal;
-use super::{Desk, MAX_BODY};
+use super::people::LoginError;
+use super::provider::ProviderError;
+use super::{LoginHandler, MAX_BODY_BYTES};
 use crate::answer;
-use crate::apiserver::not_allowed;
+use crate::apiserver::method_not_allowed;
 use crate::body::{self, Body, Response};
 use crate::query::Query;
 use ::http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderValue, WWW_AUTHENTICATE};
@@ -28,31 +33,31 @@ use ::http::{Method, StatusCode};
 use hanse_api::status::{Reason, Status};
 use serde_json::json;
 
-/// What a client may ask to know.
+/// Scopes that a client may request.
 const SCOPES: [&str; 5] = ["openid", "profile", "email", "groups", "offline_access"];
-/// The scope with which a login can be renewed.
-const OFFLINE: &str = "offline_access";
+/// Scope that requests a refresh token.
+const OFFLINE_ACCESS_SCOPE: &str = "offline_access";
 
-/// An endpoint.
+/// An endpoint of the OpenID provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// What there is.
+pub(crate) enum IssuerEndpoint {
+    /// The discovery document.
     Discovery,
-    /// Keys that tokens are checked with.
+    /// The JWKS that verifies ID tokens.
     Keys,
-    /// Where a client leads people.
+    /// The authorization endpoint.
     Authorize,
-    /// Tokens for a code or a refresh token.
+    /// The token endpoint.
     Token,
-    /// Who the bearer of an access token is.
+    /// The UserInfo endpoint.
     UserInfo,
-    /// The end of a login.
+    /// The revocation endpoint.
     Revoke,
 }
 
-impl Step {
-    /// The endpoint at what follows `/oidc/`.
-    pub(super) fn of(path: &str) -> Option<Self> {
+impl IssuerEndpoint {
+    /// Parses the path after `/oidc/`.
+    pub(super) fn from_path(path: &str) -> Option<Self> {
         Some(match path {
             ".well-known/openid-configuration" => Self::Discovery,
             "jwks" => Self::Keys,
@@ -64,7 +69,7 @@ impl Step {
         })
     }
 
-    const fn takes(self, method: &Method) -> bool {
+    const fn allows_method(self, method: &Method) -> bool {
         match self {
             Self::Discovery | Self::Keys => matches!(*method, Method::GET),
             Self::Authorize | Self::UserInfo => matches!(*method, Method::GET | Method::POST),
@@ -72,40 +77,41 @@ impl Step {
         }
     }
 
-    /// Whether it writes to the store.
-    pub(super) const fn makes_work(self) -> bool {
+    /// Returns true if the endpoint writes to the store.
+    pub(super) const fn is_expensive(self) -> bool {
         matches!(self, Self::Token | Self::Revoke)
     }
 }
 
-/// Why a client gets nothing.
+/// Error from an OAuth endpoint.
 #[derive(Debug)]
-enum No {
-    /// In the words of RFC 6749, 5.2: code, error and what about it.
-    Said(StatusCode, &'static str, String),
-    /// From the store.
+enum OAuthError {
+    /// An error response as in RFC 6749, section 5.2: status code, error code and description.
+    Protocol(StatusCode, &'static str, String),
+    /// An API error, usually from the store.
     Status(Box<Status>),
 }
 
-impl No {
-    fn because(error: &'static str, why: impl Into<String>) -> Self {
-        Self::Said(StatusCode::BAD_REQUEST, error, why.into())
+impl OAuthError {
+    fn bad_request(error: &'static str, description: impl Into<String>) -> Self {
+        Self::Protocol(StatusCode::BAD_REQUEST, error, description.into())
     }
 
-    /// A code or refresh token that is good for nothing. Which fault it has is nobody's business.
-    fn grant() -> Self {
-        Self::because(
+    /// Returns the error for an invalid code or refresh token. It deliberately does not reveal which check failed.
+    fn invalid_grant() -> Self {
+        Self::bad_request(
             "invalid_grant",
-            "it is unknown, over, used already, or of another client, address or verifier; log in again",
+            "the grant is unknown, expired or already used, or does not match the client, redirect URI or \
+             verifier; log in again",
         )
     }
 
-    fn answer(self) -> Result<Response, Box<Status>> {
-        let (code, error, why) = match self {
-            Self::Said(code, error, why) => (code, error, why),
+    fn into_response(self) -> Result<Response, Box<Status>> {
+        let (code, error, description) = match self {
+            Self::Protocol(code, error, description) => (code, error, description),
             Self::Status(status) => return Err(status),
         };
-        let mut response = fresh(code, &json!({ "error": error, "error_description": why }));
+        let mut response = no_store_json(code, &json!({ "error": error, "error_description": description }));
         if code == StatusCode::UNAUTHORIZED {
             let scheme = match error {
                 "invalid_token" => "Bearer realm=\"hanse\", error=\"invalid_token\"",
@@ -119,23 +125,25 @@ impl No {
     }
 }
 
-impl From<Box<Status>> for No {
+impl From<Box<Status>> for OAuthError {
     fn from(status: Box<Status>) -> Self {
         Self::Status(status)
     }
 }
 
-impl From<Fault> for No {
-    fn from(fault: Fault) -> Self {
-        match fault {
-            Fault::Status(status) => Self::Status(status),
-            Fault::Refused(Refusal::Refused(why) | Refusal::Unreachable(why)) => Self::because("invalid_grant", why),
+impl From<LoginError> for OAuthError {
+    fn from(error: LoginError) -> Self {
+        match error {
+            LoginError::Status(status) => Self::Status(status),
+            LoginError::Refused(ProviderError::Refused(description) | ProviderError::Unreachable(description)) => {
+                Self::bad_request("invalid_grant", description)
+            }
         }
     }
 }
 
-/// JSON that nobody may keep.
-fn fresh(code: StatusCode, value: &serde_json::Value) -> Response {
+/// Builds a JSON response that must not be cached.
+fn no_store_json(code: StatusCode, value: &serde_json::Value) -> Response {
     let mut response = answer::json(code, value);
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -143,46 +151,51 @@ fn fresh(code: StatusCode, value: &serde_json::Value) -> Response {
     response
 }
 
-/// The parameters of a request, of which each may come once (RFC 6749, 3.1 and 3.2).
-fn parameters(text: &str, known: &[&str]) -> Result<Query, String> {
+/// Parses request parameters, and rejects repetitions of the known ones (RFC 6749, sections 3.1 and 3.2).
+fn parse_parameters(text: &str, known: &[&str]) -> Result<Query, String> {
     let query = Query::parse(text)?;
-    let twice = known.iter().find(|name| query.all(name).count() > 1);
-    twice.map_or(Ok(query), |name| Err(format!("{name} is there more than once")))
+    let repeated = known.iter().find(|name| query.all(name).count() > 1);
+    repeated.map_or(Ok(query), |name| Err(format!("{name} is given more than once")))
 }
 
-impl Desk<'_> {
-    /// What tokens name as their issuer.
-    fn issuer(&self) -> String {
+impl LoginHandler<'_> {
+    /// Returns the issuer URL used in tokens.
+    fn issuer_url(&self) -> String {
         format!("{}/oidc", self.oidc.external_url)
     }
 
-    /// Answers a request of a client, or of somebody whom one leads here.
-    pub(super) async fn issue(&self, step: Step, head: &Parts, body: Body) -> Result<Response, Fault> {
-        if !step.takes(&head.method) {
-            return Err(Fault::Status(not_allowed()));
+    /// Handles a request to an OpenID provider endpoint.
+    pub(super) async fn handle_issuer_request(
+        &self,
+        endpoint: IssuerEndpoint,
+        head: &Parts,
+        body: Body,
+    ) -> Result<Response, LoginError> {
+        if !endpoint.allows_method(&head.method) {
+            return Err(LoginError::Status(method_not_allowed()));
         }
-        let body = body::read(&head.headers, body, MAX_BODY).await?;
+        let body = body::read(&head.headers, body, MAX_BODY_BYTES).await?;
         let form = String::from_utf8_lossy(&body);
-        let answer = match step {
-            Step::Authorize => {
-                let asked = match head.method {
+        let result = match endpoint {
+            IssuerEndpoint::Authorize => {
+                let params = match head.method {
                     Method::POST => &form,
                     _ => head.uri.query().unwrap_or_default(),
                 };
-                return self.authorize(asked).await;
+                return self.authorize(params).await;
             }
-            Step::Discovery => return Ok(answer::json(StatusCode::OK, &self.discovery())),
-            Step::Keys => return Ok(answer::json(StatusCode::OK, &self.jwks().await?)),
-            Step::Token => self.token(&head.headers, &form).await,
-            Step::Revoke => self.revoke(&head.headers, &form).await,
-            Step::UserInfo => self.user_info(head.headers.get(AUTHORIZATION)).await,
+            IssuerEndpoint::Discovery => return Ok(answer::json(StatusCode::OK, &self.discovery())),
+            IssuerEndpoint::Keys => return Ok(answer::json(StatusCode::OK, &self.jwks().await?)),
+            IssuerEndpoint::Token => self.token_endpoint(&head.headers, &form).await,
+            IssuerEndpoint::Revoke => self.revoke(&head.headers, &form).await,
+            IssuerEndpoint::UserInfo => self.user_info(head.headers.get(AUTHORIZATION)).await,
         };
-        answer.or_else(No::answer).map_err(Fault::Status)
+        result.or_else(OAuthError::into_response).map_err(LoginError::Status)
     }
 
-    /// OpenID Connect Discovery 1.0, 3.
+    /// Returns the discovery document (OpenID Connect Discovery 1.0, section 3).
     fn discovery(&self) -> serde_json::Value {
-        let issuer = self.issuer();
+        let issuer = self.issuer_url();
         json!({
             "issuer": issuer,
             "authorization_endpoint": format!("{issuer}/authorize"),
@@ -198,7 +211,7 @@ impl Desk<'_> {
             "scopes_supported": SCOPES,
             "token_endpoint_auth_methods_supported": ["client_secret_basic", "client_secret_post", "none"],
             "code_challenge_methods_supported": ["S256"],
-            "claims_supported": claims::SUPPORTED,
+            "claims_supported": claims::SUPPORTED_CLAIMS,
             "authorization_response_iss_parameter_supported": true,
             "request_parameter_supported": false,
             "request_uri_parameter_supported": false,
@@ -206,9 +219,9 @@ impl Desk<'_> {
     }
 }
 
-/// A request that is wrong in a way of which only the person can be told.
-fn not_understood(why: impl Into<String>) -> Fault {
-    Fault::Status(Box::new(Status::new(Reason::BadRequest, why)))
+/// Returns an error that is shown to the user, for requests that cannot be redirected back to the client.
+fn user_facing_error(description: impl Into<String>) -> LoginError {
+    LoginError::Status(Box::new(Status::new(Reason::BadRequest, description)))
 }
 
 #[cfg(test)]
@@ -216,10 +229,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_twice_means_nothing() {
+    fn repeated_parameters_are_rejected() {
         let known = ["client_id", "state"];
-        assert!(parameters("client_id=a&state=b&other=1&other=2", &known).is_ok());
-        assert!(parameters("client_id=a&state=b&client_id=a", &known).is_err());
-        assert!(parameters("state=%zz", &known).is_err());
+        assert!(parse_parameters("client_id=a&state=b&other=1&other=2", &known).is_ok());
+        assert!(parse_parameters("client_id=a&state=b&client_id=a", &known).is_err());
+        assert!(parse_parameters("state=%zz", &known).is_err());
     }
 }

@@ -1,15 +1,15 @@
-//! Tokens for a code, once, and for a refresh token, once each; and their end.
+//! The token endpoint, which redeems single-use authorization codes and refresh tokens, and the revocation endpoint.
 
-use super::super::Desk;
+use super::super::LoginHandler;
 use super::super::browser::sealing_failed;
-use super::super::people::{Fault, Known, Spent, commit, ending_name};
-use super::super::sealed::{Code, Pass, Renewal, Sealed, open, seal};
-use super::super::terminal::still_good;
-use super::authorize::renews;
-use super::claims::told;
-use super::clients::{authenticated, owned_by, still_there};
-use super::{No, fresh, parameters};
-use crate::apiserver::backend::{Backend, failed};
+use super::super::people::{AuthenticatedUser, LoginError, OneTimeToken, commit_once, expiry_ordered_name};
+use super::super::sealed::{AccessToken, AuthorizationCode, RefreshToken, Sealed, open, seal};
+use super::super::terminal::require_valid_user;
+use super::authorize::allows_refresh;
+use super::claims::current_claims;
+use super::clients::{authenticate_client, owned_by, require_client_unchanged};
+use super::{OAuthError, no_store_json, parse_parameters};
+use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::keys::{new_meta, stored_json};
 use crate::authn::sessions;
 use crate::body::Response;
@@ -22,18 +22,21 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::kinds::OIDC_GRANTS;
 use hanse_api::resources::{OidcClient, OidcGrant, OidcGrantSpec};
 use hanse_api::status::{Reason, Status};
-use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// How long an ID token holds. It cannot be taken back.
-const ID_TOKEN: Duration = Duration::from_secs(3600);
-/// How soon after its first use a code or a refresh token may come again: the answer was lost on the way, or two requests went out
-/// at once. It gives what the first use gave, and only while nobody has used that; whoever comes later ends the login.
-const GRACE: Duration = Duration::from_secs(20);
-/// Tries of a transaction that somebody else's change came before.
-const TRIES: usize = 5;
-/// What is understood, and may come once.
+/// Lifetime of an ID token. It cannot be revoked.
+const ID_TOKEN_TTL: Duration = Duration::from_secs(3600);
+/// Period after its first use in which a code or refresh token may be presented again, because a response was lost or
+/// two requests raced.
+///
+/// The retry yields tokens for the same grant, but only if the first result has not been used. Any later reuse revokes
+/// the grant.
+const RETRY_GRACE_PERIOD: Duration = Duration::from_secs(20);
+/// Maximum number of attempts of a transaction that conflicts with other writes.
+const MAX_ATTEMPTS: usize = 5;
+/// Supported parameters. Each may occur only once.
 const PARAMETERS: [&str; 9] = [
     "grant_type",
     "client_id",
@@ -46,27 +49,30 @@ const PARAMETERS: [&str; 9] = [
     "token",
 ];
 
-/// A login at a client, as it is stored.
-pub(super) async fn grant_of(backend: &Backend, name: &str) -> Result<Option<(Stored, OidcGrant)>, Box<Status>> {
+/// Reads a grant. Returns `None` if it is missing, expired or invalidated by a sign-out.
+pub(super) async fn get_active_grant(
+    backend: &Backend,
+    name: &str,
+) -> Result<Option<(StoredObject, OidcGrant)>, Box<Status>> {
     let key = ObjectKey::new(&OIDC_GRANTS, "", name);
-    let stored = backend.objects.get(&key).await.map_err(|e| failed(&e))?;
+    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     let now = backend.clock.wall();
-    let read = |stored: Stored| {
+    let read = |stored: StoredObject| {
         let grant: OidcGrant = serde_json::from_slice(&stored.value).ok()?;
         (now < grant.spec.expires).then_some((stored, grant))
     };
     let Some((stored, grant)) = stored.and_then(read) else {
         return Ok(None);
     };
-    // Whoever ends all his logins means those at programs too.
-    let ended = sessions::is_ended(&backend.objects, &grant.spec.user, "", stored.created).await;
-    Ok((!ended.map_err(|e| failed(&e))?).then_some((stored, grant)))
+    // Signing out of all sessions also ends the user's grants.
+    let ended = sessions::is_signed_out(&backend.objects, &grant.spec.user, "", stored.created).await;
+    Ok((!ended.map_err(|e| registry_error(&e))?).then_some((stored, grant)))
 }
 
-/// Ends a login at a client: no token of it is good any more.
-async fn end(backend: &Backend, name: &str) -> Result<(), Box<Status>> {
-    for _ in 0..TRIES {
-        let Some((stored, _)) = grant_of(backend, name).await? else {
+/// Deletes a grant, which invalidates its access and refresh tokens.
+async fn revoke_grant(backend: &Backend, name: &str) -> Result<(), Box<Status>> {
+    for _ in 0..MAX_ATTEMPTS {
+        let Some((stored, _)) = get_active_grant(backend, name).await? else {
             return Ok(());
         };
         let op = Op::Delete {
@@ -75,70 +81,78 @@ async fn end(backend: &Backend, name: &str) -> Result<(), Box<Status>> {
         };
         match backend.objects.commit(vec![op]).await {
             Ok(_) => return Ok(()),
-            Err(ObjectError::Failed { .. }) => {}
-            Err(error) => return Err(failed(&error)),
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(registry_error(&error)),
         }
     }
-    Err(busy())
+    Err(conflict_error())
 }
 
-fn busy() -> Box<Status> {
-    Box::new(Status::new(Reason::ServiceUnavailable, "too much changed at once; try again").retry_after(1))
+fn conflict_error() -> Box<Status> {
+    Box::new(
+        Status::new(
+            Reason::ServiceUnavailable,
+            "the request conflicted with concurrent changes; try again",
+        )
+        .retry_after(1),
+    )
 }
 
-/// Whether a code is for whoever shows it: the client that asked (its id and uid), its address of then, and its verifier (RFC 7636,
-/// 4.6).
-fn fits(code: &Code, (client, uid): (&str, &str), redirect: &str, verifier: &str) -> bool {
+/// Returns true if a code was issued for this client (ID and UID) and redirect URI, and matches the PKCE verifier (RFC
+/// 7636, section 4.6).
+fn code_matches(code: &AuthorizationCode, (client, uid): (&str, &str), redirect: &str, verifier: &str) -> bool {
     let unreserved = |b: u8| b.is_ascii_alphanumeric() || b"-._~".contains(&b);
-    let whole = (43..=128).contains(&verifier.len()) && verifier.bytes().all(unreserved);
+    let well_formed = (43..=128).contains(&verifier.len()) && verifier.bytes().all(unreserved);
     let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
-    let proven = verify_slices_are_equal(challenge.as_bytes(), code.ask.challenge.as_bytes()).is_ok();
-    whole && proven && code.ask.client == client && code.ask.client_uid == uid && code.ask.redirect == redirect
+    let verified = verify_slices_are_equal(challenge.as_bytes(), code.ask.challenge.as_bytes()).is_ok();
+    well_formed && verified && code.ask.client == client && code.ask.client_uid == uid && code.ask.redirect == redirect
 }
 
-/// Whether a login was made at just this client.
-pub(super) fn is_of(grant: &OidcGrantSpec, client: &OidcClient) -> bool {
+/// Returns true if the grant belongs to this client.
+pub(super) fn belongs_to_client(grant: &OidcGrantSpec, client: &OidcClient) -> bool {
     grant.client == client.metadata.name && grant.client_uid == client.metadata.uid
 }
 
-impl Desk<'_> {
-    /// The token endpoint.
-    pub(super) async fn token(&self, headers: &HeaderMap, form: &str) -> Result<Response, No> {
-        let form = parameters(form, &PARAMETERS).map_err(|why| No::because("invalid_request", why))?;
-        let client = authenticated(self.backend, headers, &form).await?;
-        match form.text("grant_type") {
-            Some("authorization_code") => self.for_code(&client, &form).await,
-            Some("refresh_token") => self.for_renewal(&client, &form).await,
-            Some(_) => Err(No::because(
+impl LoginHandler<'_> {
+    /// Handles a request to the token endpoint.
+    pub(super) async fn token_endpoint(&self, headers: &HeaderMap, form: &str) -> Result<Response, OAuthError> {
+        let form = parse_parameters(form, &PARAMETERS)
+            .map_err(|description| OAuthError::bad_request("invalid_request", description))?;
+        let client = authenticate_client(self.backend, headers, &form).await?;
+        match form.non_empty("grant_type") {
+            Some("authorization_code") => self.redeem_code(&client, &form).await,
+            Some("refresh_token") => self.redeem_refresh_token(&client, &form).await,
+            Some(_) => Err(OAuthError::bad_request(
                 "unsupported_grant_type",
-                "there are authorization_code and refresh_token",
+                "only authorization_code and refresh_token are supported",
             )),
-            None => Err(No::because("invalid_request", "there is no grant_type")),
+            None => Err(OAuthError::bad_request("invalid_request", "grant_type is missing")),
         }
     }
 
-    /// The login that a code became, when the same client comes with it again at once and has not used what it was given.
-    async fn repeated(&self, name: &str, client: &OidcClient) -> Result<Option<OidcGrantSpec>, No> {
+    /// Returns the grant created from a code, if the same client retries within the grace period and has not refreshed
+    /// the grant.
+    async fn grant_for_retry(&self, name: &str, client: &OidcClient) -> Result<Option<OidcGrantSpec>, OAuthError> {
         let now = self.backend.clock.wall();
-        let found = grant_of(self.backend, name).await?;
-        let lately = |grant: &OidcGrant| {
-            let made = grant.metadata.creation_timestamp;
-            grant.spec.turn == 0 && made.is_some_and(|at| now.since(at) <= GRACE)
+        let found = get_active_grant(self.backend, name).await?;
+        let within_grace = |grant: &OidcGrant| {
+            let created = grant.metadata.creation_timestamp;
+            grant.spec.turn == 0 && created.is_some_and(|at| now.since(at) <= RETRY_GRACE_PERIOD)
         };
-        let found = found.filter(|(_, grant)| lately(grant) && is_of(&grant.spec, client));
+        let found = found.filter(|(_, grant)| within_grace(grant) && belongs_to_client(&grant.spec, client));
         Ok(found.map(|(_, grant)| grant.spec))
     }
 
-    /// The login that a code becomes, and its name.
-    fn login_of(&self, code: &Code, client: &OidcClient) -> (String, OidcGrant) {
-        let life = if renews(&code.ask.scopes) {
-            self.oidc.session
+    /// Builds the grant for a code, and returns it with its name.
+    fn grant_for_code(&self, code: &AuthorizationCode, client: &OidcClient) -> (String, OidcGrant) {
+        let ttl = if allows_refresh(&code.ask.scopes) {
+            self.oidc.session_ttl
         } else {
-            Pass::LIFE
+            AccessToken::TTL
         };
-        // From the code alone, so that whoever shows it again finds the login that it became.
-        let expires = code.expires.plus(life);
-        let name = ending_name(expires, &code.id);
+        // The name depends only on the code, so that a replay finds the grant that the code created.
+        let expires = code.expires.plus(ttl);
+        let name = expiry_ordered_name(expires, &code.id);
         let grant = OidcGrant {
             api_version: OIDC_GRANTS.api_version(),
             kind: OIDC_GRANTS.kind.into(),
@@ -161,114 +175,123 @@ impl Desk<'_> {
         (name, grant)
     }
 
-    async fn for_code(&self, client: &OidcClient, form: &Query) -> Result<Response, No> {
-        let given = |name| form.text(name).unwrap_or_default();
-        let (redirect, verifier) = (given("redirect_uri"), given("code_verifier"));
-        let code: Option<Code> = open(&self.oidc.sealer, self.backend.clock.wall(), given("code"));
-        let who = (client.metadata.name.as_str(), client.metadata.uid.as_str());
-        let code = code.filter(|code| fits(code, who, redirect, verifier));
-        let code = code.ok_or_else(No::grant)?;
-        let (name, grant) = self.login_of(&code, client);
-        let known = Known {
+    async fn redeem_code(&self, client: &OidcClient, form: &Query) -> Result<Response, OAuthError> {
+        let param = |name| form.non_empty(name).unwrap_or_default();
+        let (redirect, verifier) = (param("redirect_uri"), param("code_verifier"));
+        let code: Option<AuthorizationCode> = open(&self.oidc.sealer, self.backend.clock.wall(), param("code"));
+        let requester = (client.metadata.name.as_str(), client.metadata.uid.as_str());
+        let code = code.filter(|code| code_matches(code, requester, redirect, verifier));
+        let code = code.ok_or_else(OAuthError::invalid_grant)?;
+        let (name, grant) = self.grant_for_code(&code, client);
+        let logged_in = AuthenticatedUser {
             user: code.user.clone(),
             uid: code.uid.clone(),
             session: code.session.clone(),
         };
-        let spent = Spent {
+        let one_time = OneTimeToken {
             id: &code.id,
             expires: code.expires,
         };
-        for _ in 0..TRIES {
-            let make = Op::Create {
+        for _ in 0..MAX_ATTEMPTS {
+            let create_grant = Op::Create {
                 key: ObjectKey::new(&OIDC_GRANTS, "", &name),
                 value: stored_json(&grant)?,
             };
-            let mut ops = still_good(self.backend, &known).await?;
-            ops.extend([still_there(self.backend, client).await?, make]);
-            match commit(self.backend, ops, &spent).await {
-                Ok(true) => return self.tokens(&name, &grant.spec, Some(&code.ask.nonce)).await,
+            let mut ops = require_valid_user(self.backend, &logged_in).await?;
+            ops.extend([require_client_unchanged(self.backend, client).await?, create_grant]);
+            match commit_once(self.backend, ops, &one_time).await {
+                Ok(true) => return self.issue_tokens(&name, &grant.spec, Some(&code.ask.nonce)).await,
                 Ok(false) => {}
-                Err(Fault::Refused(_)) => {
-                    if let Some(grant) = self.repeated(&name, client).await? {
-                        return self.tokens(&name, &grant, Some(&code.ask.nonce)).await;
+                Err(LoginError::Refused(_)) => {
+                    if let Some(grant) = self.grant_for_retry(&name, client).await? {
+                        return self.issue_tokens(&name, &grant, Some(&code.ask.nonce)).await;
                     }
-                    // Somebody has it who should not: nobody keeps what came of it (RFC 6749, 4.1.2).
+                    // The code has leaked, so revoke everything that was issued for it (RFC 6749, section 4.1.2).
                     tracing::warn!(
                         client = client.metadata.name,
                         user = code.user,
-                        "a code was shown twice"
+                        "an authorization code was reused; revoking its grant"
                     );
-                    end(self.backend, &name).await?;
-                    return Err(No::grant());
+                    revoke_grant(self.backend, &name).await?;
+                    return Err(OAuthError::invalid_grant());
                 }
-                Err(fault) => return Err(fault.into()),
+                Err(error) => return Err(error.into()),
             }
         }
-        Err(busy().into())
+        Err(conflict_error().into())
     }
 
-    /// New tokens for a refresh token, which is over then, but for [`GRACE`]. One that is over was stolen, or its successor was: nobody
-    /// can say from whom, so the whole login ends (RFC 9700, 4.14.2).
-    async fn for_renewal(&self, client: &OidcClient, form: &Query) -> Result<Response, No> {
-        let token = form.text("refresh_token").unwrap_or_default();
-        let renewal: Option<Renewal> = open(&self.oidc.sealer, self.backend.clock.wall(), token);
-        let renewal = renewal.ok_or_else(No::grant)?;
-        for _ in 0..TRIES {
-            let found = grant_of(self.backend, &renewal.grant).await?;
+    /// Redeems a refresh token and rotates it. The old token stays valid only for [`RETRY_GRACE_PERIOD`].
+    ///
+    /// Later reuse means that the token or its successor was stolen. The legitimate holder cannot be identified, so the
+    /// whole grant is revoked (RFC 9700, section 4.14.2).
+    async fn redeem_refresh_token(&self, client: &OidcClient, form: &Query) -> Result<Response, OAuthError> {
+        let token = form.non_empty("refresh_token").unwrap_or_default();
+        let refresh: Option<RefreshToken> = open(&self.oidc.sealer, self.backend.clock.wall(), token);
+        let refresh = refresh.ok_or_else(OAuthError::invalid_grant)?;
+        for _ in 0..MAX_ATTEMPTS {
+            let found = get_active_grant(self.backend, &refresh.grant).await?;
             let (stored, mut grant) = found
-                .filter(|(_, grant)| is_of(&grant.spec, client))
-                .ok_or_else(No::grant)?;
-            let known = Known {
+                .filter(|(_, grant)| belongs_to_client(&grant.spec, client))
+                .ok_or_else(OAuthError::invalid_grant)?;
+            let logged_in = AuthenticatedUser {
                 user: grant.spec.user.clone(),
                 uid: grant.spec.user_uid.clone(),
                 session: grant.spec.session.clone(),
             };
             let now = self.backend.clock.wall();
-            let lately = grant.spec.renewed.is_some_and(|at| now.since(at) <= GRACE);
-            if lately && grant.spec.turn == renewal.turn + 1 {
-                still_good(self.backend, &known).await?;
-                still_there(self.backend, client).await?;
-                return self.tokens(&renewal.grant, &grant.spec, None).await;
+            let within_grace = grant.spec.renewed.is_some_and(|at| now.since(at) <= RETRY_GRACE_PERIOD);
+            if within_grace && grant.spec.turn == refresh.turn + 1 {
+                require_valid_user(self.backend, &logged_in).await?;
+                require_client_unchanged(self.backend, client).await?;
+                return self.issue_tokens(&refresh.grant, &grant.spec, None).await;
             }
-            if grant.spec.turn != renewal.turn {
+            if grant.spec.turn != refresh.turn {
                 let (client, user) = (&grant.spec.client, &grant.spec.user);
-                tracing::warn!(client, user, "a refresh token was used twice: the login is ended");
-                end(self.backend, &renewal.grant).await?;
-                return Err(No::grant());
+                tracing::warn!(client, user, "a refresh token was reused; revoking its grant");
+                revoke_grant(self.backend, &refresh.grant).await?;
+                return Err(OAuthError::invalid_grant());
             }
             grant.spec.turn += 1;
             grant.spec.renewed = Some(now);
             let update = Op::Update {
-                key: ObjectKey::new(&OIDC_GRANTS, "", &renewal.grant),
+                key: ObjectKey::new(&OIDC_GRANTS, "", &refresh.grant),
                 value: stored_json(&grant)?,
                 expected: stored.revision,
             };
-            let mut ops = still_good(self.backend, &known).await?;
-            ops.extend([still_there(self.backend, client).await?, update]);
+            let mut ops = require_valid_user(self.backend, &logged_in).await?;
+            ops.extend([require_client_unchanged(self.backend, client).await?, update]);
             match self.backend.objects.commit(ops).await {
-                Ok(_) => return self.tokens(&renewal.grant, &grant.spec, None).await,
-                Err(ObjectError::Failed { .. }) => {}
-                Err(error) => return Err(failed(&error).into()),
+                Ok(_) => return self.issue_tokens(&refresh.grant, &grant.spec, None).await,
+                Err(ObjectError::PreconditionFailed { .. }) => {}
+                Err(error) => return Err(registry_error(&error).into()),
             }
         }
-        Err(busy().into())
+        Err(conflict_error().into())
     }
 
-    /// The tokens of a login.
-    async fn tokens(&self, name: &str, grant: &OidcGrantSpec, nonce: Option<&str>) -> Result<Response, No> {
+    /// Issues the tokens for a grant.
+    async fn issue_tokens(
+        &self,
+        name: &str,
+        grant: &OidcGrantSpec,
+        nonce: Option<&str>,
+    ) -> Result<Response, OAuthError> {
         let (rng, sealer) = (self.backend.rng.as_ref(), &self.oidc.sealer);
         let now = self.backend.clock.wall();
-        let about = told(self.backend, grant).await?.ok_or_else(No::grant)?;
-        let pass = Pass {
+        let user_claims = current_claims(self.backend, grant)
+            .await?
+            .ok_or_else(OAuthError::invalid_grant)?;
+        let access_token = AccessToken {
             grant: name.to_owned(),
-            expires: now.plus(Pass::LIFE).min(grant.expires),
+            expires: now.plus(AccessToken::TTL).min(grant.expires),
         };
-        let access = seal(sealer, rng, &pass).ok_or_else(sealing_failed)?;
+        let access = seal(sealer, rng, &access_token).ok_or_else(sealing_failed)?;
         let mut claims = Map::new();
-        claims.insert("iss".into(), self.issuer().into());
+        claims.insert("iss".into(), self.issuer_url().into());
         claims.insert("aud".into(), grant.client.as_str().into());
         claims.insert("iat".into(), (now.as_millis() / 1000).into());
-        claims.insert("exp".into(), (now.plus(ID_TOKEN).as_millis() / 1000).into());
+        claims.insert("exp".into(), (now.plus(ID_TOKEN_TTL).as_millis() / 1000).into());
         let hash = digest(&SHA256, access.as_bytes());
         claims.insert("at_hash".into(), URL_SAFE_NO_PAD.encode(&hash.as_ref()[..16]).into());
         if let Some(nonce) = nonce.filter(|nonce| !nonce.is_empty()) {
@@ -277,46 +300,47 @@ impl Desk<'_> {
         if let Some(at) = grant.auth_time {
             claims.insert("auth_time".into(), (at.as_millis() / 1000).into());
         }
-        claims.extend(about);
+        claims.extend(user_claims);
         let mut value = json!({
             "access_token": access,
             "token_type": "Bearer",
-            "expires_in": pass.expires.since(now).as_secs(),
-            "id_token": self.signed(&claims).await?,
+            "expires_in": access_token.expires.since(now).as_secs(),
+            "id_token": self.sign_id_token(&claims).await?,
             "scope": grant.scopes.join(" "),
         });
-        if renews(&grant.scopes) {
-            let renewal = Renewal {
+        if allows_refresh(&grant.scopes) {
+            let refresh = RefreshToken {
                 grant: name.to_owned(),
                 turn: grant.turn,
                 expires: grant.expires,
             };
-            let token = seal(sealer, rng, &renewal).ok_or_else(sealing_failed)?;
+            let token = seal(sealer, rng, &refresh).ok_or_else(sealing_failed)?;
             value["refresh_token"] = Value::from(token);
         }
-        Ok(fresh(StatusCode::OK, &value))
+        Ok(no_store_json(StatusCode::OK, &value))
     }
 
-    /// Ends the login of a token (RFC 7009). One that is none, or another client's, is answered in the same way.
-    pub(super) async fn revoke(&self, headers: &HeaderMap, form: &str) -> Result<Response, No> {
-        let form = parameters(form, &PARAMETERS).map_err(|why| No::because("invalid_request", why))?;
-        let client = authenticated(self.backend, headers, &form).await?;
-        let (now, token) = (self.backend.clock.wall(), form.text("token").unwrap_or_default());
-        let renewal: Option<Renewal> = open(&self.oidc.sealer, now, token);
-        let pass = || open::<Pass>(&self.oidc.sealer, now, token).map(|pass| pass.grant);
-        if let Some(name) = renewal.map(|renewal| renewal.grant).or_else(pass) {
-            let found = grant_of(self.backend, &name).await?;
-            if found.is_some_and(|(_, grant)| is_of(&grant.spec, &client)) {
-                end(self.backend, &name).await?;
+    /// Revokes the grant of a token (RFC 7009). An invalid token, or another client's, gets the same response.
+    pub(super) async fn revoke(&self, headers: &HeaderMap, form: &str) -> Result<Response, OAuthError> {
+        let form = parse_parameters(form, &PARAMETERS)
+            .map_err(|description| OAuthError::bad_request("invalid_request", description))?;
+        let client = authenticate_client(self.backend, headers, &form).await?;
+        let (now, token) = (self.backend.clock.wall(), form.non_empty("token").unwrap_or_default());
+        let refresh: Option<RefreshToken> = open(&self.oidc.sealer, now, token);
+        let access_token = || open::<AccessToken>(&self.oidc.sealer, now, token).map(|access_token| access_token.grant);
+        if let Some(name) = refresh.map(|refresh| refresh.grant).or_else(access_token) {
+            let found = get_active_grant(self.backend, &name).await?;
+            if found.is_some_and(|(_, grant)| belongs_to_client(&grant.spec, &client)) {
+                revoke_grant(self.backend, &name).await?;
             }
         }
-        Ok(fresh(StatusCode::OK, &json!({})))
+        Ok(no_store_json(StatusCode::OK, &json!({})))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::sealed::Ask;
+    use super::super::super::sealed::AuthorizationRequest;
     use super::*;
     use hanse_api::Timestamp;
 
@@ -325,10 +349,10 @@ mod tests {
     const CHALLENGE: &str = "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM";
 
     #[test]
-    fn a_code_is_for_who_asked() {
-        let code = |challenge: &str| Code {
+    fn code_is_bound_to_client_redirect_uri_and_verifier() {
+        let code = |challenge: &str| AuthorizationCode {
             id: "1".into(),
-            ask: Ask {
+            ask: AuthorizationRequest {
                 client: "c".into(),
                 client_uid: "u".into(),
                 redirect: "https://a/cb".into(),
@@ -347,8 +371,8 @@ mod tests {
             auth_time: None,
             expires: Timestamp::from_millis(1),
         };
-        assert!(fits(&code(CHALLENGE), ("c", "u"), "https://a/cb", VERIFIER));
-        assert!(!fits(&code(CHALLENGE), ("c", "v"), "https://a/cb", VERIFIER));
+        assert!(code_matches(&code(CHALLENGE), ("c", "u"), "https://a/cb", VERIFIER));
+        assert!(!code_matches(&code(CHALLENGE), ("c", "v"), "https://a/cb", VERIFIER));
         let long = "a".repeat(129);
         for (client, redirect, verifier) in [
             ("d", "https://a/cb", VERIFIER),
@@ -360,12 +384,15 @@ mod tests {
             ("c", "https://a/cb", &long),
         ] {
             assert!(
-                !fits(&code(CHALLENGE), (client, "u"), redirect, verifier),
+                !code_matches(&code(CHALLENGE), (client, "u"), redirect, verifier),
                 "{client} {redirect} {verifier}"
             );
         }
-        assert!(!fits(&code(VERIFIER), ("c", "u"), "https://a/cb", VERIFIER), "plain");
+        assert!(
+            !code_matches(&code(VERIFIER), ("c", "u"), "https://a/cb", VERIFIER),
+            "plain"
+        );
         let weak = URL_SAFE_NO_PAD.encode(digest(&SHA256, b"short"));
-        assert!(!fits(&code(&weak), ("c", "u"), "https://a/cb", "short"));
+        assert!(!code_matches(&code(&weak), ("c", "u"), "https://a/cb", "short"));
     }
 }

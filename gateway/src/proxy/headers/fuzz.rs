@@ -1,4 +1,4 @@
-//! Any headers: none of those that speak for the caller, or of one connection only, gets through.
+//! Property tests: identity headers and hop-by-hop headers are never forwarded.
 
 use super::*;
 use crate::fuzzing::cases;
@@ -52,8 +52,8 @@ const NAMES: &[&str] = &[
     "Access-Control-Allow-Origin",
     "Warning",
 ];
-/// Of one connection, whatever it says of them itself.
-const HOPS: [&str; 8] = [
+/// Headers that are hop-by-hop even if `Connection` does not list them.
+const HOP_BY_HOP: [&str; 8] = [
     "keep-alive",
     "proxy-connection",
     "proxy-authorization",
@@ -74,15 +74,15 @@ const WORDS: &[&str] = &[
     "Warning",
 ];
 
-fn in_any_case(name: &str, how: u64) -> String {
-    let turned = |(at, c): (usize, char)| {
-        if how >> (at % 64) & 1 == 1 {
+fn in_any_case(name: &str, case_bits: u64) -> String {
+    let set_case = |(at, c): (usize, char)| {
+        if case_bits >> (at % 64) & 1 == 1 {
             c.to_ascii_uppercase()
         } else {
             c.to_ascii_lowercase()
         }
     };
-    name.chars().enumerate().map(turned).collect()
+    name.chars().enumerate().map(set_case).collect()
 }
 
 fn value() -> impl Strategy<Value = Vec<u8>> {
@@ -90,14 +90,14 @@ fn value() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         "[ -~]{0,12}".prop_map(String::into_bytes),
         words.clone().prop_map(|w| w.join(", ").into_bytes()),
-        // With a byte that is no ASCII.
+        // With a non-ASCII byte.
         words.prop_map(|w| [w.join(",").as_bytes(), b", \xff"].concat()),
         Just(b"v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.c2VjcmV0".to_vec()),
     ]
 }
 
 fn any_headers() -> impl Strategy<Value = HeaderMap> {
-    let known = (prop::sample::select(NAMES), any::<u64>()).prop_map(|(n, how)| in_any_case(n, how));
+    let known = (prop::sample::select(NAMES), any::<u64>()).prop_map(|(n, case_bits)| in_any_case(n, case_bits));
     let name = prop_oneof![4 => known, 1 => "[!#$%&'*+.^_`|~0-9A-Za-z-]{1,20}"];
     prop::collection::vec((name, value()), 0..24).prop_map(|pairs| {
         let mut map = HeaderMap::new();
@@ -111,8 +111,8 @@ fn any_headers() -> impl Strategy<Value = HeaderMap> {
     })
 }
 
-/// Names in `Connection`, read by hand.
-fn named(headers: &HeaderMap) -> Vec<String> {
+/// Independent parser for the names in `Connection`.
+fn connection_names(headers: &HeaderMap) -> Vec<String> {
     let mut names = vec![String::new()];
     for value in headers.get_all("connection") {
         for byte in value.as_bytes() {
@@ -127,8 +127,8 @@ fn named(headers: &HeaderMap) -> Vec<String> {
     names
 }
 
-fn facts(upgrade: Option<Protocol>, app_proxy: bool) -> Facts<'static> {
-    Facts {
+fn context(upgrade: Option<Protocol>, app_proxy: bool) -> ForwardingContext<'static> {
+    ForwardingContext {
         audit_id: "ours",
         client: "10.0.0.9".parse().unwrap(),
         upgrade,
@@ -140,18 +140,18 @@ proptest! {
     #![proptest_config(cases(400))]
 
     #[test]
-    fn nobody_is_spoken_for(
+    fn identity_headers_are_never_forwarded(
         incoming in any_headers(),
         upgrade in prop::sample::select(&[None, Some(Protocol::Websocket), Some(Protocol::Spdy)][..]),
         app in any::<bool>(),
     ) {
-        let out = outgoing(&incoming, &facts(upgrade, app));
-        let named = named(&incoming);
+        let out = request_headers(&incoming, &context(upgrade, app));
+        let named = connection_names(&incoming);
         for (name, value) in &out {
             let text = name.as_str();
-            let of_ours = ["audit-id", "x-forwarded-for", "connection", "upgrade"].contains(&text);
-            prop_assert!(of_ours || !named.iter().any(|n| n == text), "{text} belongs to the connection");
-            prop_assert!(!HOPS.contains(&text), "{text}");
+            let set_by_gateway = ["audit-id", "x-forwarded-for", "connection", "upgrade"].contains(&text);
+            prop_assert!(set_by_gateway || !named.iter().any(|n| n == text), "{text} belongs to the connection");
+            prop_assert!(!HOP_BY_HOP.contains(&text), "{text}");
             for prefix in ["impersonate", "x-remote", "x-hanse-", "proxy-"] {
                 prop_assert!(!text.replace('_', "-").starts_with(prefix), "{text}");
             }
@@ -161,18 +161,18 @@ proptest! {
             prop_assert!(!text.contains('_'), "{text}");
             prop_assert!(!value.as_bytes().windows(6).any(|w| w == b"bearer") || text != "sec-websocket-protocol");
         }
-        let one = |name: &str| out.get_all(name).iter().map(|v| v.to_str().unwrap().to_owned()).collect::<Vec<_>>();
-        prop_assert_eq!(one("audit-id"), ["ours"]);
-        prop_assert_eq!(one("x-forwarded-for"), ["10.0.0.9"]);
+        let values = |name: &str| out.get_all(name).iter().map(|v| v.to_str().unwrap().to_owned()).collect::<Vec<_>>();
+        prop_assert_eq!(values("audit-id"), ["ours"]);
+        prop_assert_eq!(values("x-forwarded-for"), ["10.0.0.9"]);
         let (connection, token) = upgrade.map_or((vec![], vec![]), |p| (vec!["Upgrade"], vec![p.token()]));
-        prop_assert_eq!(one("connection"), connection);
-        prop_assert_eq!(one("upgrade"), token);
+        prop_assert_eq!(values("connection"), connection);
+        prop_assert_eq!(values("upgrade"), token);
     }
 
     #[test]
-    fn answers_keep_to_their_connection(upstream in any_headers()) {
-        let out = returned(upstream.clone());
-        let named = named(&upstream);
+    fn hop_by_hop_response_headers_are_dropped(upstream in any_headers()) {
+        let out = response_headers(upstream.clone());
+        let named = connection_names(&upstream);
         for (name, _) in &out {
             let text = name.as_str();
             prop_assert!(!named.iter().any(|n| n == text), "{text} belongs to the connection");
@@ -180,9 +180,9 @@ proptest! {
                 prop_assert_ne!(text, bad);
             }
             prop_assert!(!text.starts_with("access-control-"), "{text}");
-            prop_assert!(text == "proxy-authorization" || !HOPS.contains(&text), "{text}");
+            prop_assert!(text == "proxy-authorization" || !HOP_BY_HOP.contains(&text), "{text}");
         }
-        // The rest is all there, as often as it came and in order.
+        // All other headers are preserved, with their repetitions and order.
         for name in ["x-real-ip", "content-type", "x-secret"].iter().filter(|n| !named.iter().any(|c| c == *n)) {
             prop_assert!(out.get_all(*name).iter().eq(upstream.get_all(*name).iter()));
         }

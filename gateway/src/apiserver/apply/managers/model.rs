@@ -1,5 +1,5 @@
-//! Sequences of applies and plain writes by several managers, beside a naive model: an object there is a flat map from
-//! paths to values, and each manager holds a set of paths.
+//! Model-based test: runs sequences of applies and updates by several managers against a naive model, in which an
+//! object is a flat map from paths to values and each manager owns a set of paths.
 
 use super::*;
 use crate::apiserver::schema::compile;
@@ -7,7 +7,7 @@ use crate::fuzzing::cases;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-fn node() -> Node {
+fn node() -> SchemaNode {
     let text = || json!({ "type": "string" });
     compile(&json!({ "type": "object", "properties": {
         "text": text(),
@@ -21,14 +21,22 @@ fn node() -> Node {
     } }))
 }
 
-/// Objects without empty containers, which are nobody's in the model.
+/// Generates objects without empty containers, which the model cannot own.
 fn object() -> impl Strategy<Value = Value> {
-    let few = |values: &'static str| prop::option::of(values);
+    let optional = |values: &'static str| prop::option::of(values);
     let map = || prop::collection::btree_map("[xy]", "[12]", 0..3);
     let names = prop::collection::btree_set("[nm]", 0..3);
     let parts = prop::collection::btree_map("[AB]", prop::option::of("[12]"), 0..3);
-    (few("[ab]"), few("[ab]"), map(), few("[pq]"), names, map(), parts).prop_map(
-        |(text, deep, labels, whole, names, open, parts)| {
+    (
+        optional("[ab]"),
+        optional("[ab]"),
+        map(),
+        optional("[pq]"),
+        names,
+        map(),
+        parts,
+    )
+        .prop_map(|(text, deep, labels, whole, names, open, parts)| {
             let part = |(key, status): (String, Option<String>)| match status {
                 Some(status) => json!({ "type": key, "status": status }),
                 None => json!({ "type": key }),
@@ -39,14 +47,13 @@ fn object() -> impl Strategy<Value = Value> {
             let empty = |v: &Value| {
                 v.is_null() || v.as_array().is_some_and(Vec::is_empty) || v.as_object().is_some_and(|m| m.is_empty())
             };
-            let kept = all.as_object().unwrap().iter().filter(|(_, v)| !empty(v));
-            Value::Object(kept.map(|(k, v)| (k.clone(), v.clone())).collect())
-        },
-    )
+            let non_empty = all.as_object().unwrap().iter().filter(|(_, v)| !empty(v));
+            Value::Object(non_empty.map(|(k, v)| (k.clone(), v.clone())).collect())
+        })
 }
 
-/// What counts by itself in an object, as paths are printed.
-fn flat(object: &Value) -> BTreeMap<String, Value> {
+/// Flattens an object into its individually managed fields, keyed by their printed paths.
+fn flatten(object: &Value) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
     for (key, value) in object.as_object().unwrap() {
         match (key.as_str(), value) {
@@ -71,56 +78,66 @@ fn flat(object: &Value) -> BTreeMap<String, Value> {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     live: BTreeMap<String, Value>,
-    held: BTreeMap<Manager, BTreeSet<String>>,
+    owned: BTreeMap<Manager, BTreeSet<String>>,
 }
 
 impl Model {
-    fn become_(&mut self, new: BTreeMap<String, Value>, writer: &Manager) {
+    fn replace(&mut self, new: BTreeMap<String, Value>, writer: &Manager) {
         let changed = |path: &String| self.live.get(path) != new.get(path);
         let all: BTreeSet<String> = self.live.keys().chain(new.keys()).cloned().collect();
-        let lost: BTreeSet<String> = all.into_iter().filter(changed).collect();
-        for (manager, paths) in &mut self.held {
-            paths.retain(|p| !lost.contains(p) || (manager == writer && new.contains_key(p)));
+        let changed_paths: BTreeSet<String> = all.into_iter().filter(changed).collect();
+        for (manager, paths) in &mut self.owned {
+            paths.retain(|p| !changed_paths.contains(p) || (manager == writer && new.contains_key(p)));
         }
         if writer.operation == Operation::Update {
-            let written = lost.into_iter().filter(|p| new.contains_key(p));
-            self.held.entry(writer.clone()).or_default().extend(written);
+            let written = changed_paths.into_iter().filter(|p| new.contains_key(p));
+            self.owned.entry(writer.clone()).or_default().extend(written);
         }
-        self.held.retain(|_, paths| !paths.is_empty());
+        self.owned.retain(|_, paths| !paths.is_empty());
         self.live = new;
     }
 
-    /// Paths at which an apply meets somebody else.
-    fn apply(&mut self, config: &BTreeMap<String, Value>, who: &Manager, force: bool) -> Result<(), BTreeSet<String>> {
-        let others = |path: &String| self.held.iter().any(|(m, paths)| m != who && paths.contains(path));
+    /// Applies `config`, or returns the paths that conflict with other managers.
+    fn apply(
+        &mut self,
+        config: &BTreeMap<String, Value>,
+        manager: &Manager,
+        force: bool,
+    ) -> Result<(), BTreeSet<String>> {
+        let owned_by_other = |path: &String| self.owned.iter().any(|(m, paths)| m != manager && paths.contains(path));
         let differs = |path: &&String| self.live.get(*path) != config.get(*path);
-        let met: BTreeSet<String> = config.keys().filter(differs).filter(|p| others(p)).cloned().collect();
-        if !force && !met.is_empty() {
-            return Err(met);
+        let conflicting: BTreeSet<String> = config
+            .keys()
+            .filter(differs)
+            .filter(|p| owned_by_other(p))
+            .cloned()
+            .collect();
+        if !force && !conflicting.is_empty() {
+            return Err(conflicting);
         }
-        let dropped = self.held.get(who).into_iter().flatten();
-        let gone: Vec<String> = dropped
-            .filter(|p| !config.contains_key(*p) && !others(p))
+        let dropped = self.owned.get(manager).into_iter().flatten();
+        let removed: Vec<String> = dropped
+            .filter(|p| !config.contains_key(*p) && !owned_by_other(p))
             .cloned()
             .collect();
         let mut new = self.live.clone();
         new.extend(config.clone());
-        // An item goes with all that is in it.
+        // Removing a list item removes its fields.
         new.retain(|path, _| {
-            !gone
+            !removed
                 .iter()
                 .any(|g| path == g || (g.ends_with(']') && path.starts_with(&format!("{g}."))))
         });
-        self.held.insert(who.clone(), config.keys().cloned().collect());
-        self.become_(new, who);
+        self.owned.insert(manager.clone(), config.keys().cloned().collect());
+        self.replace(new, manager);
         Ok(())
     }
 }
 
-/// Who holds what, without containers.
-fn held(managed: &Managed) -> BTreeMap<Manager, BTreeSet<String>> {
+/// Returns the paths that each manager owns, without containers.
+fn owned(managed: &ManagedFields) -> BTreeMap<Manager, BTreeSet<String>> {
     const CONTAINERS: [&str; 5] = [".more", ".labels", ".names", ".open", ".parts"];
-    let paths = |set: &Set| -> BTreeSet<String> {
+    let paths = |set: &FieldSet| -> BTreeSet<String> {
         set.paths()
             .into_iter()
             .filter(|p| !CONTAINERS.contains(&p.as_str()))
@@ -134,7 +151,7 @@ fn held(managed: &Managed) -> BTreeMap<Manager, BTreeSet<String>> {
 struct Write {
     object: Value,
     name: &'static str,
-    /// Nothing for a plain write.
+    /// `None` for an update.
     force: Option<bool>,
 }
 
@@ -146,57 +163,57 @@ fn write() -> impl Strategy<Value = Write> {
 
 fn check(writes: &[Write]) -> Result<(), TestCaseError> {
     let node = node();
-    let (mut model, mut managed, mut live) = (Model::default(), Managed::default(), json!({}));
-    for (at, write) in writes.iter().enumerate() {
-        let rules = Rules {
+    let (mut model, mut managed, mut live) = (Model::default(), ManagedFields::default(), json!({}));
+    for (index, write) in writes.iter().enumerate() {
+        let context = WriteContext {
             node: &node,
-            ignored: Set::default(),
-            now: Timestamp::from_millis(i64::try_from(at).unwrap() * 1000),
+            ignored: FieldSet::default(),
+            now: Timestamp::from_millis(i64::try_from(index).unwrap() * 1000),
         };
         let operation = if write.force.is_some() {
             Operation::Apply
         } else {
             Operation::Update
         };
-        let who = Manager {
+        let manager = Manager {
             operation,
             name: write.name.into(),
             version: "g/v1".into(),
             subresource: String::new(),
         };
         let Some(force) = write.force else {
-            managed = managed.updated(&rules, &live, &write.object, &who);
+            managed = managed.record_update(&context, &live, &write.object, &manager);
             live = write.object.clone();
-            model.become_(flat(&live), &who);
-            prop_assert_eq!(&held(&managed), &model.held, "after {:?}", write);
+            model.replace(flatten(&live), &manager);
+            prop_assert_eq!(&owned(&managed), &model.owned, "after {:?}", write);
             continue;
         };
-        let wanted = model.apply(&flat(&write.object), &who, force);
-        match managed.clone().applied(&rules, &live, &write.object, &who, force) {
+        let expected = model.apply(&flatten(&write.object), &manager, force);
+        match managed.clone().apply(&context, &live, &write.object, &manager, force) {
             Err(conflicts) => {
-                let met: BTreeSet<String> = conflicts.into_iter().map(|c| c.path).collect();
-                prop_assert_eq!(wanted, Err(met), "{:?} on {}", write, live);
+                let conflicting: BTreeSet<String> = conflicts.into_iter().map(|c| c.path).collect();
+                prop_assert_eq!(expected, Err(conflicting), "{:?} on {}", write, live);
             }
             Ok((new, after)) => {
-                prop_assert_eq!(wanted, Ok(()), "{:?} on {}", write, live);
+                prop_assert_eq!(expected, Ok(()), "{:?} on {}", write, live);
                 (live, managed) = (new.unwrap_or(live), after);
-                // Once more changes nothing, whoever else is there.
+                // Applying again changes nothing, regardless of other managers.
                 let (again, same) = managed
                     .clone()
-                    .applied(&rules, &live, &write.object, &who, false)
+                    .apply(&context, &live, &write.object, &manager, false)
                     .unwrap();
                 prop_assert_eq!(again, None, "{:?} again", write);
                 prop_assert_eq!(same.encode(), managed.encode());
             }
         }
-        prop_assert_eq!(flat(&live), model.live.clone(), "after {:?}", write);
-        prop_assert_eq!(&held(&managed), &model.held, "after {:?}", write);
-        prop_assert_eq!(Managed::decode(&managed.encode()), Some(managed.clone()));
+        prop_assert_eq!(flatten(&live), model.live.clone(), "after {:?}", write);
+        prop_assert_eq!(&owned(&managed), &model.owned, "after {:?}", write);
+        prop_assert_eq!(ManagedFields::decode(&managed.encode()), Some(managed.clone()));
     }
     Ok(())
 }
 
-/// Anything at all in the place of `managedFields`.
+/// Generates arbitrary values for `managedFields`.
 fn any_entries() -> impl Strategy<Value = Value> {
     let key = "(f:|k:|v:|i:)?[a{}\":1.]{0,5}|f:a|\\.|k:\\{\"a\":1\\}";
     let leaf = prop_oneof![Just(json!({})), Just(Value::Null), any::<i32>().prop_map(Value::from)];
@@ -213,25 +230,25 @@ proptest! {
     #![proptest_config(cases(120))]
 
     #[test]
-    fn managers_share_an_object_as_in_the_model(writes in prop::collection::vec(write(), 1..8)) {
+    fn field_ownership_matches_the_model(writes in prop::collection::vec(write(), 1..8)) {
         check(&writes)?;
     }
 
-    /// Authors may send any entries: those that can be read are written so that they read the same, and nothing breaks.
+    /// Clients may send arbitrary entries. Those that decode must round-trip and must not break apply.
     #[test]
-    fn entries_that_can_be_read_stay_the_same(entries in any_entries(), live in object(), config in object()) {
-        if let Some(managed) = Managed::decode(&entries) {
-            prop_assert_eq!(Managed::decode(&managed.encode()), Some(managed.clone()));
+    fn decodable_entries_round_trip(entries in any_entries(), live in object(), config in object()) {
+        if let Some(managed) = ManagedFields::decode(&entries) {
+            prop_assert_eq!(ManagedFields::decode(&managed.encode()), Some(managed.clone()));
             let node = node();
-            let rules = Rules { node: &node, ignored: Set::default(), now: Timestamp::from_millis(0) };
+            let context = WriteContext { node: &node, ignored: FieldSet::default(), now: Timestamp::from_millis(0) };
             let ann = Manager { operation: Operation::Apply, name: "ann".into(), version: "g/v1".into(),
                                 subresource: String::new() };
-            let (new, managed) = managed.applied(&rules, &live, &config, &ann, true).unwrap();
-            let new = flat(&new.unwrap_or(live));
-            for (path, value) in flat(&config) {
+            let (new, managed) = managed.apply(&context, &live, &config, &ann, true).unwrap();
+            let new = flatten(&new.unwrap_or(live));
+            for (path, value) in flatten(&config) {
                 prop_assert_eq!(new.get(&path), Some(&value), "{}", path);
             }
-            prop_assert_eq!(Managed::decode(&managed.encode()), Some(managed));
+            prop_assert_eq!(ManagedFields::decode(&managed.encode()), Some(managed));
         }
     }
 }
