@@ -149,9 +149,9 @@ impl Executor {
             changed
         });
         self.host.cluster_roles.send_if_modified(|current| {
-            let changed = *current != intent.own_roles;
+            let changed = *current != intent.cluster_roles;
             if changed {
-                current.clone_from(&intent.own_roles);
+                current.clone_from(&intent.cluster_roles);
             }
             changed
         });

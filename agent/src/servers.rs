@@ -63,7 +63,7 @@ impl KnownServers {
     /// Returns the servers to connect to, with those in the agent's region first.
     pub fn current(&self) -> Servers {
         let state = self.state.lock();
-        select_servers(&state.current, &self.region, &state.persisted.members.refused_keys)
+        select_servers(&state.current, &self.region, &state.persisted.members.revoked_keys)
     }
 
     /// Applies a server list received from `server`.
@@ -116,7 +116,7 @@ impl KnownServers {
 
 /// Selects up to the maximum number of servers that an agent dials. Servers in `region` are listed first and marked as
 /// preferred.
-fn select_servers(endpoints: &[ServerEndpoint], region: &str, refused_keys: &[String]) -> Servers {
+fn select_servers(endpoints: &[ServerEndpoint], region: &str, revoked_keys: &[String]) -> Servers {
     let mut usable: Vec<&ServerEndpoint> = endpoints
         .iter()
         .filter(|endpoint| !endpoint.tunnel.is_empty())
@@ -133,7 +133,7 @@ fn select_servers(endpoints: &[ServerEndpoint], region: &str, refused_keys: &[St
                 address: endpoint.tunnel.clone(),
             })
             .collect(),
-        refused_keys: refused_keys.iter().cloned().collect(),
+        revoked_keys: revoked_keys.iter().cloned().collect(),
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
         let names: Vec<&str> = chosen.all.iter().map(|server| server.name.as_str()).collect();
         assert_eq!(names, ["eu-1", "eu-2", "us-1"]);
         assert_eq!(chosen.preferred, ["eu-1".to_owned(), "eu-2".to_owned()].into());
-        assert!(chosen.refused_keys.contains("k"));
+        assert!(chosen.revoked_keys.contains("k"));
         endpoints.extend((0..50).map(|n| endpoint(&format!("ap-{n}"), "ap")));
         let chosen = select_servers(&endpoints, "us", &[]);
         assert_eq!((chosen.all.len(), chosen.all[0].name.as_str()), (MAX_SERVERS, "us-1"));

@@ -24,7 +24,7 @@ pub struct Intent {
     pub roles: BTreeMap<String, TenantRole>,
     /// ClusterRoles of the connected cluster itself that ClusterAccess objects refer to.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub own_roles: BTreeSet<String>,
+    pub cluster_roles: BTreeSet<String>,
 }
 
 /// A ClusterRole to create in tenant clusters and connected clusters.

@@ -158,7 +158,7 @@ pub const ANNOTATION_STORE_KEYS: &str = "hanse.dev/store-keys";
 /// VirtualClusterInstance annotation: maximum store writes per second, per server.
 pub const ANNOTATION_STORE_WRITES: &str = "hanse.dev/store-writes-per-second";
 /// VirtualClusterInstance annotation: the requested region, if no cluster is named.
-pub const ANNOTATION_WANTED_REGION: &str = "hanse.dev/wanted-region";
+pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
 /// Finalizer that keeps a tenant cluster's object until its processes and keys are removed.
 pub const FINALIZER_TENANT: &str = "hanse.dev/tenant";
 /// Finalizer that keeps a project until its contents are deleted.

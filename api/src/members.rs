@@ -35,7 +35,7 @@ pub struct Members {
     /// SHA-256 hashes (lower-case hex) of the keys of removed servers. A peer with one of these keys is rejected, even
     /// if its certificate is valid.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub refused_keys: Vec<String>,
+    pub revoked_keys: Vec<String>,
 }
 
 /// Server list that a client persists across restarts.

@@ -152,7 +152,7 @@ pub fn servers(installation: &Installation) -> Result<Vec<Value>> {
 ///
 /// Returns an error if the servers cannot be listed.
 pub fn voters(installation: &Installation) -> Result<Vec<String>> {
-    let is_voter = |server: &&Value| server["status"]["seat"] == "Voter" && server["status"]["online"] == true;
+    let is_voter = |server: &&Value| server["status"]["role"] == "Voter" && server["status"]["online"] == true;
     let all = servers(installation)?;
     let name = |server: &Value| server["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     Ok(all.iter().filter(is_voter).map(name).collect())

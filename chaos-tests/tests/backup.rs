@@ -249,7 +249,7 @@ async fn list_restored(
 /// Verifies the audit log, starting from the checkpoint `known` if it is given. Returns the new checkpoint.
 async fn verify_audit_log(installation: &Installation, known: Option<&str>) -> Result<String> {
     let mut args = vec!["audit", "verify"];
-    args.extend(known.iter().flat_map(|known| ["--known", known]));
+    args.extend(known.iter().flat_map(|known| ["--checkpoint", known]));
     let checked = hanse_json(installation, &args)?;
     let (last, hash) = (checked["last"].as_u64(), checked["hash"].as_str());
     let checkpoint = format!("{}:{}", last.context("a number")?, hash.context("a hash")?);
@@ -274,7 +274,7 @@ fn check_audit_export(installation: &Installation, dir: &Path) -> Result<()> {
     let file = dir.join("trail.jsonl");
     installation.hanse(&["audit", "export", path_arg(&file)])?;
     let checked = hanse_json(installation, &["audit", "verify", "--file", path_arg(&file)])?;
-    ensure!(checked["holds"] == true, "{checked}");
+    ensure!(checked["verified"] == true, "{checked}");
     let forged = fs::read_to_string(&file)?.replacen("\"create\"", "\"delete\"", 1);
     fs::write(&file, forged)?;
     let error = installation

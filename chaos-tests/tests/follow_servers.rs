@@ -74,13 +74,13 @@ async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() ->
     }
     wait_for_agent_sessions(&installation, &["ap-1"])?;
     println!("tries that failed meanwhile: {:?}", load.faults());
-    for (role, region) in [("agent", "eu"), ("front-door", "")] {
+    for (role, region) in [("agent", "eu"), ("load-balancer", "")] {
         installation.process(role, region)?.kill()?;
     }
     let _load_balancer = ChildGuard::start(
         &installation,
-        "front-door",
-        &installation.home().join("front-door.toml"),
+        "load-balancer",
+        &installation.home().join("load-balancer.toml"),
     )?;
     let _agent = ChildGuard::start(
         &installation,

@@ -216,7 +216,7 @@ fn check_secrets(installation: &Installation, context: &str) -> Result<()> {
         installation.wait_until(what, TIMEOUT, || {
             let secret = installation.kubectl(context, &["get", "secret", "smtp", "-n", "default", "-o", "json"])?;
             let secret: Value = serde_json::from_str(&secret)?;
-            let error = &secret["metadata"]["annotations"]["hanse.dev/project-secret-fault"];
+            let error = &secret["metadata"]["annotations"]["hanse.dev/project-secret-error"];
             ensure!(
                 secret["data"] == *data && error.is_string() == has_error,
                 "{} {error}",
@@ -260,7 +260,7 @@ fn check_secrets(installation: &Installation, context: &str) -> Result<()> {
 
 /// Checks that a tenant cluster's owner can read its control plane logs, and that its other users cannot.
 fn check_logs(installation: &Installation) -> Result<()> {
-    let last = installation.hanse(&["logs", "inner", "--tail", "3", "--part", "kube-scheduler"])?;
+    let last = installation.hanse(&["logs", "inner", "--tail", "3", "--component", "kube-scheduler"])?;
     ensure!(last.lines().count() == 3, "{last}");
     let log = "/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/inner/log?tailLines=2";
     let raw = installation.kubectl(MANAGEMENT, &["get", "--raw", log])?;

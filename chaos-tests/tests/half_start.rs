@@ -30,7 +30,7 @@ fn up_resumes_after_an_interrupted_start() -> Result<()> {
     )?;
     installation.process("agent", "eu")?.kill()?;
     fs::write(run.join("agent.pid"), "{\"pid\":")?;
-    installation.process("front-door", "")?.kill()?;
+    installation.process("load-balancer", "")?.kill()?;
     fs::remove_file(installation.region_dir("us").join("agent.toml"))?;
     fs::write(installation.home().join("regions/eu/.server.toml.1.tmp"), "half")?;
     let error = installation.hanse(&["list"]).unwrap_err().to_string();

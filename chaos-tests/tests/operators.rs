@@ -28,7 +28,7 @@ impl EtcdctlEnv {
         let text = |path: &Path| path.display().to_string();
         let exports = installation.hanse(&[
             "server",
-            "store-pass",
+            "etcd-cert",
             tenant,
             "--config",
             &text(&config),
@@ -126,14 +126,16 @@ fn check_leader_preference(installation: &Installation) -> Result<()> {
         })
     };
     for region in ["us", "ap"] {
-        installation.hanse(&["server", "lead", region])?;
+        installation.hanse(&["server", "leader-preference", region])?;
         wait_for_leaders(region, region)?;
     }
-    installation.hanse(&["server", "lead", "eu", "--group", "tenants"])?;
+    installation.hanse(&["server", "leader-preference", "eu", "--group", "tenants"])?;
     wait_for_leaders("ap", "eu")?;
-    let unknown = installation.hanse(&["server", "lead", "mars"]);
+    let unknown = installation.hanse(&["server", "leader-preference", "mars"]);
     ensure!(unknown.is_err_and(|error| format!("{error:#}").contains("ap, eu, us")));
-    installation.hanse(&["server", "lead", "--anywhere"]).map(|_| ())
+    installation
+        .hanse(&["server", "leader-preference", "--clear"])
+        .map(|_| ())
 }
 
 fn check_etcdctl_access(installation: &Installation) -> Result<()> {

@@ -84,7 +84,7 @@ fn check_token_rules(installation: &Installation, used: &JoiningServer) -> Resul
 /// Moves a server's Raft port to another address, as an administrator would.
 fn relocate(installation: &Installation, server: &mut JoiningServer, raft: &str) -> Result<()> {
     server.stop(installation)?;
-    let args = ["server", "move", server.name, "--raft", raft];
+    let args = ["server", "update", server.name, "--peer-address", raft];
     installation.wait_until("the move", TIMEOUT, || installation.hanse(&args).map(|_| ()))?;
     let file = server.dir.join("server.toml");
     let old = format!("{}:8444", server.host);

@@ -38,7 +38,7 @@ fn wait_for_voter(installation: &Installation, name: &str, id: u64) -> Result<()
     let elapsed = installation.wait_until(&format!("{name} votes as {id}"), TIMEOUT, || {
         let server = server_named(installation, name)?;
         let status = &server["status"];
-        let is_voter = server["spec"]["id"] == id && status["seat"] == "Voter" && status["online"] == true;
+        let is_voter = server["spec"]["id"] == id && status["role"] == "Voter" && status["online"] == true;
         ensure!(is_voter, "it is {server}");
         Ok(())
     })?;

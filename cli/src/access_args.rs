@@ -86,7 +86,7 @@ pub(crate) struct KeyCreateArgs {
     pub(crate) ttl: Option<Duration>,
     /// Expire the key after this period without use, such as 30d (minimum 10m)
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
-    pub(crate) idle: Option<Duration>,
+    pub(crate) idle_timeout: Option<Duration>,
     /// Restrict the key to this project (can be repeated)
     #[arg(long = "only-project", value_name = "NAME")]
     pub(crate) projects: Vec<String>,
@@ -116,7 +116,7 @@ pub(crate) enum KeyCommand {
         name: String,
         /// Grace period during which the old secret stays valid, such as 10m or 2d (0s revokes it immediately)
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_grace_period)]
-        keep: Duration,
+        grace_period: Duration,
         #[command(flatten)]
         output: OutputArgs,
     },

@@ -238,7 +238,7 @@ pub(crate) struct LogsArgs {
     /// Control plane component to show logs for
     #[arg(long, value_name = "NAME", default_value = "kube-apiserver")]
     #[arg(value_parser = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"])]
-    pub(crate) part: String,
+    pub(crate) component: String,
     /// Number of recent lines to show
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) tail: u64,
@@ -381,7 +381,7 @@ pub(crate) enum Command {
     },
     /// Run the TCP load balancer for the local gateways
     #[command(hide = true)]
-    FrontDoor(ProcessArgs),
+    LoadBalancer(ProcessArgs),
 }
 
 #[derive(Debug, Subcommand)]

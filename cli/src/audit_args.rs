@@ -52,8 +52,8 @@ pub(crate) enum AuditCommand {
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Checkpoint printed by an earlier `verify`; the log must contain it, which detects a complete rewrite
-        #[arg(long, value_name = "NUMBER:HASH", value_parser = parse_checkpoint)]
-        known: Option<(u64, String)>,
+        #[arg(long, value_name = "SEQUENCE:HASH", value_parser = parse_checkpoint)]
+        checkpoint: Option<(u64, String)>,
         #[command(flatten)]
         output: OutputArgs,
     },

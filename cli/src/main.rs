@@ -8,7 +8,7 @@
 //! - [`logins`]: stored credentials.
 //! - [`kubeconfig`]: kubeconfig contexts.
 //! - [`local`]: the `up`, `down`, `kill` and `start` commands for a local installation.
-//! - [`front_door`]: the TCP load balancer in front of the local gateways.
+//! - [`load_balancer`]: the TCP load balancer in front of the local gateways.
 //! - [`verbs`]: all other user commands.
 //! - [`role`]: entry points of the long-running processes.
 //! - [`store`]: the standalone store with an etcd-compatible command line.
@@ -22,8 +22,8 @@ mod backup_args;
 mod client;
 mod error;
 mod files;
-mod front_door;
 mod kubeconfig;
+mod load_balancer;
 mod local;
 mod logins;
 mod near;
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<()> {
     let app = App::new(cli.home, cli.server);
     match cli.command {
-        Command::FrontDoor(process) => role::load_balancer(&process),
+        Command::LoadBalancer(process) => role::load_balancer(&process),
         Command::Config { command } => role::config(&command, &app.output),
         Command::Completion { shell } => completion(&app, shell),
         Command::Agent(args) => agent(&app, args),
@@ -145,7 +145,7 @@ async fn run_client_command(app: &App, command: Command) -> Result<()> {
         | Command::Server(_)
         | Command::Store { .. }
         | Command::Agent(_)
-        | Command::FrontDoor(_) => Err(Error::failed(
+        | Command::LoadBalancer(_) => Err(Error::failed(
             "internal error: this command cannot run as a client command",
         )),
     }

@@ -3,7 +3,7 @@
 use crate::args::{ConfigCommand, ProcessArgs};
 use crate::error::{Error, Result};
 use crate::files;
-use crate::front_door::{self, config::LoadBalancerConfig};
+use crate::load_balancer::{self, config::LoadBalancerConfig};
 use crate::local::service::register_process;
 use crate::output::Output;
 use crate::verbs::version;
@@ -32,7 +32,7 @@ const CPUS_PER_AGENT_THREAD: usize = 4;
 pub(crate) fn load_balancer(args: &ProcessArgs) -> Result<()> {
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     telemetry::init(Format::Json);
-    runtime()?.block_on(front_door::run(&args.config, SystemClock::shared()))
+    runtime()?.block_on(load_balancer::run(&args.config, SystemClock::shared()))
 }
 
 /// Runs `hanse server`.

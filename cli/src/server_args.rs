@@ -38,20 +38,20 @@ pub(crate) enum ServerCommand {
         config: PathBuf,
     },
     /// Issue a one-day client certificate for etcdctl access to a tenant cluster's store (run on a server's host)
-    StorePass(EtcdCertArgs),
+    EtcdCert(EtcdCertArgs),
     /// Join an installation as a new server, and write its key, certificate and configuration (run on the new host)
     Join(JoinArgs),
     /// Change the peer address of a server (update its configuration to match)
-    Move {
+    Update {
         /// Name or ID of the server
         #[arg(value_name = "NAME|ID")]
         which: String,
         /// New address at which other servers reach its Raft port
         #[arg(long, value_name = "HOST:PORT")]
-        raft: String,
+        peer_address: String,
     },
     /// Set the preferred region for Raft leaders (write latency is lowest near the leader)
-    Lead(LeaderPreferenceArgs),
+    LeaderPreference(LeaderPreferenceArgs),
     /// Permanently remove a server (rejected if too few servers would remain)
     Remove(RemoveArgs),
 }
@@ -132,13 +132,13 @@ pub(crate) struct JoinArgs {
 #[derive(Debug, Args)]
 pub(crate) struct LeaderPreferenceArgs {
     /// Region whose servers should lead whenever one of them is able to
-    #[arg(value_name = "REGION", required_unless_present = "anywhere")]
+    #[arg(value_name = "REGION", required_unless_present = "clear")]
     pub(crate) region: Option<String>,
     /// Clear the preference and keep the current leaders
     #[arg(long, conflicts_with = "region")]
-    pub(crate) anywhere: bool,
+    pub(crate) clear: bool,
     /// Apply to one Raft group only: management (management API objects) or tenants (tenant cluster data)
-    #[arg(long, value_name = "GROUP", value_parser = ["council", "tenants"])]
+    #[arg(long, value_name = "GROUP", value_parser = ["management", "tenants"])]
     pub(crate) group: Option<String>,
 }
 

@@ -405,13 +405,13 @@ fn invalid_kubeconfig_is_not_modified() {
 #[test]
 fn config_check_and_dump() {
     let user = User::new();
-    let file = user.write("front-door.toml", "listen = \"127.0.0.1:1\"\nca = \"x\"\n");
+    let file = user.write("load-balancer.toml", "listen = \"127.0.0.1:1\"\nca = \"x\"\n");
     let file = file.to_str().unwrap();
     let run = user.run(&["config", "check", file]);
     assert_eq!(run.code, 2, "{run:?}");
     assert!(run.err.contains("backend: needs at least one"), "{run:?}");
     let good = "listen = \"127.0.0.1:1\"\nca = \"x\"\n[[backend]]\nname = \"a\"\naddress = \"127.0.0.1:2\"\n";
-    user.write("front-door.toml", good);
+    user.write("load-balancer.toml", good);
     assert_eq!(user.run(&["config", "check", file]).code, 0);
     assert_eq!(
         user.run(&["config", "dump", file]).out.replace('\n', ""),

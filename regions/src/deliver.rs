@@ -128,7 +128,7 @@ impl IntentSender {
             revision,
             tenants,
             roles: sealed.intent.object.spec.roles.clone(),
-            own_roles: sealed.intent.object.spec.own_roles.clone(),
+            cluster_roles: sealed.intent.object.spec.cluster_roles.clone(),
         };
         let bytes = serde_json::to_vec(&intent).map_err(|source| StepError::Json {
             what: format!("the intent of cluster {cluster}"),

@@ -144,7 +144,7 @@ fn server_list(servers: &List, revoked: &List) -> Members {
         // Use the older revision. Changes between the two are covered by the next update.
         revision: servers.revision.min(revoked.revision),
         servers: servers.items.iter().filter_map(endpoint).collect(),
-        refused_keys: revoked
+        revoked_keys: revoked
             .items
             .iter()
             .take(MAX_REVOKED_KEYS)
@@ -176,7 +176,7 @@ mod tests {
         let servers = list(9, vec![stored("eu-1", spec), stored("broken", "{")]);
         let published = server_list(&servers, &list(8, vec![stored("abc", "{}")]));
         assert_eq!(
-            (published.revision, published.refused_keys),
+            (published.revision, published.revoked_keys),
             (8, vec!["abc".to_owned()])
         );
         let eu = ServerEndpoint {

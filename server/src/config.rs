@@ -75,8 +75,8 @@ pub struct GatewaySection {
     pub external_url: String,
     /// Lifetime in seconds of the access key from an identity provider login. The user's groups are refreshed when it
     /// expires.
-    #[serde(default = "default_login_seconds")]
-    pub login_seconds: u64,
+    #[serde(default = "default_session_ttl_seconds")]
+    pub session_ttl_seconds: u64,
     /// Allows login by password. No user has a password until one is set explicitly.
     #[serde(default = "default_password_logins")]
     pub password_logins: bool,
@@ -85,8 +85,8 @@ pub struct GatewaySection {
     #[serde(default = "default_failed_logins")]
     pub failed_logins_per_minute: u32,
     /// Maximum identity provider login requests per minute from one address. Further requests get status 429.
-    #[serde(default = "default_login_steps")]
-    pub login_steps_per_minute: u32,
+    #[serde(default = "default_login_requests")]
+    pub login_requests_per_minute: u32,
 }
 
 pub(crate) const fn default_failed_logins() -> u32 {
@@ -97,11 +97,11 @@ pub(crate) const fn default_password_logins() -> bool {
     true
 }
 
-pub(crate) const fn default_login_steps() -> u32 {
+pub(crate) const fn default_login_requests() -> u32 {
     300
 }
 
-pub(crate) const fn default_login_seconds() -> u64 {
+pub(crate) const fn default_session_ttl_seconds() -> u64 {
     86_400
 }
 
@@ -128,14 +128,25 @@ pub struct RaftSection {
     /// Minimum combined write bandwidth of throttled tenants, in KiB per second. They get more while the disks do not
     /// stall. 0 selects the default of 512. Higher values slow other tenants down; see `docs/bench/noisy-neighbour.md`.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub loud_kib_per_second: u32,
-    /// Set if this server joined an existing installation (`hanse server join`). It then never bootstraps a cluster.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub joins: bool,
+    pub throttled_tenants_min_kib_per_second: u32,
+    /// Whether this server may bootstrap a cluster. `hanse server join` sets it to `existing`.
+    #[serde(default)]
+    pub initial_cluster_state: InitialClusterState,
     /// Lets this server rejoin automatically under a new ID if it has lost log entries. Otherwise it stops, and an
     /// administrator must add it again.
     #[serde(default = "default_rejoin", skip_serializing_if = "Clone::clone")]
     pub rejoin: bool,
+}
+
+/// State of the cluster when a server first starts, like etcd's `--initial-cluster-state`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum InitialClusterState {
+    /// The configured members bootstrap a new cluster.
+    #[default]
+    New,
+    /// The server joins an existing cluster and never bootstraps one.
+    Existing,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde wants a reference")]
@@ -225,17 +236,20 @@ impl Validate for ServerConfig {
         );
         let https = self.gateway.external_url.starts_with("https://");
         errors.require(https, "gateway.external_url", "must begin with https://");
-        let valid_ttl = (60..=MAX_SESSION_TTL_SECONDS).contains(&self.gateway.login_seconds);
+        let valid_ttl = (60..=MAX_SESSION_TTL_SECONDS).contains(&self.gateway.session_ttl_seconds);
         errors.require(
             valid_ttl,
-            "gateway.login_seconds",
+            "gateway.session_ttl_seconds",
             "must be from 60 to 31536000 (a year)",
         );
         let (failed, steps) = (
             self.gateway.failed_logins_per_minute,
-            self.gateway.login_steps_per_minute,
+            self.gateway.login_requests_per_minute,
         );
-        for (key, rate) in [("failed_logins_per_minute", failed), ("login_steps_per_minute", steps)] {
+        for (key, rate) in [
+            ("failed_logins_per_minute", failed),
+            ("login_requests_per_minute", steps),
+        ] {
             let in_range = (1..=60_000).contains(&rate);
             errors.require(in_range, &format!("gateway.{key}"), "must be from 1 to 60000");
         }
@@ -367,7 +381,7 @@ mod tests {
         let issuer = |id: &str, url: &str| format!("[[oidc]]\nid = {id:?}\nissuer = {url:?}\nclient_id = \"hanse\"\n");
         let two = issuer("corp", "https://id.example.com") + &issuer("other", "https://other.example.com");
         let config = parse(&format!("{VALID}{two}")).unwrap();
-        assert_eq!((config.oidc.len(), config.gateway.login_seconds), (2, 86_400));
+        assert_eq!((config.oidc.len(), config.gateway.session_ttl_seconds), (2, 86_400));
         let reparsed = parse(&toml::to_string(&config).unwrap()).unwrap();
         assert_eq!(reparsed.oidc, config.oidc);
         let same = issuer("corp", "https://id.example.com") + &issuer("corp", "https://id.example.com");

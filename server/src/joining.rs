@@ -5,7 +5,8 @@
 //! learner that is promoted once it has caught up, and signs its certificate. Neither side sends a private key.
 
 use crate::config::{
-    BootstrapSection, GatewaySection, MemberConfig, RaftSection, ServerConfig, TlsConfig, TunnelSection,
+    BootstrapSection, GatewaySection, InitialClusterState, MemberConfig, RaftSection, ServerConfig, TlsConfig,
+    TunnelSection,
 };
 
 use crate::error::ServerError;
@@ -181,19 +182,19 @@ pub fn build_config(
         gateway: GatewaySection {
             listen: bind(gateway)?,
             external_url: assignment.external_url.clone(),
-            login_seconds: crate::config::default_login_seconds(),
+            session_ttl_seconds: crate::config::default_session_ttl_seconds(),
             password_logins: crate::config::default_password_logins(),
             failed_logins_per_minute: crate::config::default_failed_logins(),
-            login_steps_per_minute: crate::config::default_login_steps(),
+            login_requests_per_minute: crate::config::default_login_requests(),
         },
         raft: RaftSection {
             listen: bind(&own.raft)?,
             heartbeat_ms: assignment.heartbeat_ms,
             election_ms: assignment.election_ms,
-            joins: true,
+            initial_cluster_state: InitialClusterState::Existing,
             rejoin: crate::config::default_rejoin(),
             snapshot_mib_per_second: 0,
-            loud_kib_per_second: 0,
+            throttled_tenants_min_kib_per_second: 0,
         },
         tunnel: TunnelSection {
             listen: bind(&own.tunnel)?,
@@ -517,7 +518,8 @@ mod tests {
         let built = build_config(&joined, tls.clone(), Path::new("data"), listen).unwrap();
         let text = toml::to_string(&built).unwrap();
         let read: ServerConfig = parse_text(&text, Path::new("server.toml")).unwrap();
-        assert_eq!((read.id, read.raft.joins, read.raft.election_ms), (4, true, 200));
+        assert_eq!((read.id, read.raft.election_ms), (4, 200));
+        assert_eq!(read.raft.initial_cluster_state, InitialClusterState::Existing);
         assert_eq!(read.tunnel.listen.to_string(), "127.0.2.1:8445");
         joined.assignment.members.pop();
         assert!(build_config(&joined, tls, Path::new("data"), listen).is_err());

@@ -38,7 +38,7 @@ fn transfer_target(
 ) -> Option<NodeId> {
     let is_preferred = |name: &str| {
         let region = regions.iter().find(|region| region.metadata.name == name);
-        region.is_some_and(|region| region.spec.leads.contains(&led))
+        region.is_some_and(|region| region.spec.leader_preference.contains(&led))
     };
     if servers
         .iter()
@@ -51,7 +51,7 @@ fn transfer_target(
         progress.and_then(|progress| progress.lag).filter(|lag| *lag <= MAX_LAG)
     };
     let eligible = |server: &&Server| {
-        server.status.online && server.status.seat == MemberRole::Voter && is_preferred(&server.spec.region)
+        server.status.online && server.status.role == MemberRole::Voter && is_preferred(&server.spec.region)
     };
     let eligible = servers.iter().filter(eligible);
     let least_lag = eligible.filter_map(|server| Some((lag(server)?, server.spec.id))).min();
@@ -67,7 +67,9 @@ async fn preferred_regions(objects: &Objects) -> Result<Vec<Region>, ObjectError
     let stored = objects.list(&REGIONS, None, page).await?;
     let read = |value: &[u8]| serde_json::from_slice::<Region>(value).ok();
     let regions = stored.items.iter().filter_map(|stored| read(&stored.value));
-    Ok(regions.filter(|region| !region.spec.leads.is_empty()).collect())
+    Ok(regions
+        .filter(|region| !region.spec.leader_preference.is_empty())
+        .collect())
 }
 
 /// Applies the leader preferences to the groups that this server leads, until `stop` is cancelled.
@@ -135,7 +137,7 @@ mod tests {
     fn region(name: &str, preference: &[RaftGroupName]) -> Region {
         let mut region = Region::default();
         region.metadata.name = name.into();
-        region.spec.leads = preference.to_vec();
+        region.spec.leader_preference = preference.to_vec();
         region
     }
 
@@ -145,7 +147,7 @@ mod tests {
     fn server((id, region, online, role, lag): Row) -> Server {
         let mut server = Server::default();
         (server.spec.id, server.spec.region) = (id, region.into());
-        (server.status.online, server.status.seat) = (online, role);
+        (server.status.online, server.status.role) = (online, role);
         server.status.groups = vec![GroupProgress {
             group: GroupId::TENANTS.0,
             lag,
@@ -172,11 +174,7 @@ mod tests {
                 Some(3),
             ),
             ("offline", &[(2, "eu", false, MemberRole::Voter, Some(0))], None),
-            (
-                "not a voter",
-                &[(2, "eu", true, MemberRole::AwaitingVote, Some(0))],
-                None,
-            ),
+            ("not a voter", &[(2, "eu", true, MemberRole::Promoting, Some(0))], None),
             (
                 "too far behind",
                 &[(2, "eu", true, MemberRole::Voter, Some(MAX_LAG + 1))],

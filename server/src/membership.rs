@@ -26,7 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) fn member_role(membership: &ClusterMembership, id: NodeId) -> MemberRole {
     match membership.members.get(&id) {
         _ if membership.voters.contains(&id) => MemberRole::Voter,
-        Some(info) if info.promoting => MemberRole::AwaitingVote,
+        Some(info) if info.promoting => MemberRole::Promoting,
         Some(_) => MemberRole::Learner,
         None => MemberRole::None,
     }
@@ -178,7 +178,7 @@ pub(crate) async fn log_join_progress(node: Node, clock: SharedClock, stop: Canc
         let role = member_role(&membership, node.id());
         let voters = membership.voters.len();
         let revision = node.management().revision().max(0);
-        if last_logged == Some(role) && role != MemberRole::AwaitingVote {
+        if last_logged == Some(role) && role != MemberRole::Promoting {
             continue;
         }
         match role {
@@ -186,13 +186,13 @@ pub(crate) async fn log_join_progress(node: Node, clock: SharedClock, stop: Canc
                 tracing::info!(voters, revision, "this server is a voter");
                 return Ok(());
             }
-            MemberRole::AwaitingVote if last_logged != Some(role) => {
+            MemberRole::Promoting if last_logged != Some(role) => {
                 tracing::info!(
                     revision,
                     "this server is a learner and will be promoted once it has caught up"
                 );
             }
-            MemberRole::AwaitingVote => tracing::debug!(revision, "this server is catching up"),
+            MemberRole::Promoting => tracing::debug!(revision, "this server is catching up"),
             MemberRole::Learner => tracing::info!(revision, "this server is a learner"),
             MemberRole::None => tracing::info!("this server is waiting to be added to the membership"),
         }
@@ -206,17 +206,17 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use hanse_consensus::Member;
-    use hanse_consensus::MemberInfo as RaftSeat;
+    use hanse_consensus::MemberInfo as RaftMemberInfo;
     use std::collections::BTreeMap;
 
     #[test]
     fn role_is_derived_from_the_membership() {
-        let promoting = RaftSeat {
+        let promoting = RaftMemberInfo {
             promoting: true,
-            ..RaftSeat::default()
+            ..RaftMemberInfo::default()
         };
         let membership = ClusterMembership {
-            members: BTreeMap::from([(1, promoting.clone()), (2, promoting), (3, RaftSeat::default())]),
+            members: BTreeMap::from([(1, promoting.clone()), (2, promoting), (3, RaftMemberInfo::default())]),
             voters: BTreeSet::from([1]),
             joint: false,
         };
@@ -225,7 +225,7 @@ mod tests {
             roles,
             [
                 MemberRole::Voter,
-                MemberRole::AwaitingVote,
+                MemberRole::Promoting,
                 MemberRole::Learner,
                 MemberRole::None
             ]
@@ -247,19 +247,19 @@ mod tests {
         };
         let mut broken = entry("broken", 2);
         broken.value = Bytes::from_static(b"{");
-        let rejoined = RaftSeat {
+        let rejoined = RaftMemberInfo {
             replaces: 3,
-            ..RaftSeat::default()
+            ..RaftMemberInfo::default()
         };
-        let twice = RaftSeat {
+        let twice = RaftMemberInfo {
             replaces: 9,
-            ..RaftSeat::new(Member {
+            ..RaftMemberInfo::new(Member {
                 name: "d".into(),
                 address: "h:1".into(),
             })
         };
         let membership = ClusterMembership {
-            members: BTreeMap::from([(1, RaftSeat::default()), (10, rejoined), (11, twice)]),
+            members: BTreeMap::from([(1, RaftMemberInfo::default()), (10, rejoined), (11, twice)]),
             ..ClusterMembership::default()
         };
         let registered = [entry("a", 1), entry("b", 2), entry("c", 3), entry("d", 4), broken];

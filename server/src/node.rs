@@ -217,8 +217,8 @@ fn tls_pem(secrets: &Secrets) -> TlsPem {
 
 fn settings(config: &ServerConfig) -> Settings {
     let mut limits = fair::Limits::default();
-    if config.raft.loud_kib_per_second > 0 {
-        limits.budget = u64::from(config.raft.loud_kib_per_second) << 10;
+    if config.raft.throttled_tenants_min_kib_per_second > 0 {
+        limits.budget = u64::from(config.raft.throttled_tenants_min_kib_per_second) << 10;
     }
     Settings {
         flow_control: limits,
@@ -349,7 +349,7 @@ fn limits(config: &ServerConfig) -> Limits {
         audit: config.audit.retention(),
         logins: LoginLimits {
             by_address: rate(config.gateway.failed_logins_per_minute),
-            requests: rate(config.gateway.login_steps_per_minute),
+            requests: rate(config.gateway.login_requests_per_minute),
             ..LoginLimits::default()
         },
         ..Limits::default()
@@ -423,7 +423,7 @@ fn identity_providers(
         };
         issuers.push((issuer.clone(), files));
     }
-    let session = Duration::from_secs(config.gateway.login_seconds);
+    let session = Duration::from_secs(config.gateway.session_ttl_seconds);
     let url = &config.gateway.external_url;
     Oidc::new(issuers, sealer.clone(), url, session, &context.clock)
         .map(|oidc| Arc::new(oidc.with_passwords(config.gateway.password_logins)))
@@ -526,7 +526,7 @@ fn spawn_bootstrap(
 ) {
     spawn_membership_tasks(context, node, objects);
     let (seed, node, objects) = (seed(config, cert_pem), node.clone(), objects.clone());
-    let joins = config.raft.joins;
+    let joins = config.raft.initial_cluster_state == crate::config::InitialClusterState::Existing;
     let (clock, rng) = (Arc::clone(&context.clock), Arc::clone(&context.rng));
     let stop = context.supervisor.shutdown_token();
     context

@@ -1,7 +1,7 @@
 //! Applies a rejoin ([`crate::lost_data`]) to a server's configuration. The file is not modified. The new ID is
 //! substituted when it is loaded.
 
-use crate::config::{MemberConfig, ServerConfig};
+use crate::config::{InitialClusterState, MemberConfig, ServerConfig};
 use crate::error::ServerError;
 use crate::lost_data::{self, LocalMember, RecoveryHints, RejoinRecord};
 
@@ -24,7 +24,7 @@ pub(crate) fn with_rejoin_record(mut config: ServerConfig, record: &RejoinRecord
         }
     }
     config.id = record.id;
-    config.raft.joins = true;
+    config.raft.initial_cluster_state = InitialClusterState::Existing;
     for contact in &record.members {
         if config.members.iter().all(|member| member.id != contact.id) {
             config.members.push(MemberConfig {
@@ -96,7 +96,8 @@ mod tests {
             effective_config(config(dir.path())).unwrap(),
         );
         for effective in [immediate, after_restart] {
-            assert_eq!((effective.id, effective.raft.joins), (7, true));
+            assert_eq!(effective.id, 7);
+            assert_eq!(effective.raft.initial_cluster_state, InitialClusterState::Existing);
             assert_eq!(effective.own_member().unwrap().name, "s-3");
             let ids: Vec<u64> = effective.members.iter().map(|member| member.id).collect();
             assert_eq!(ids, [2, 7, 5], "members that are not configured become contacts too");

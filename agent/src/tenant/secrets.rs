@@ -34,7 +34,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Annotation that explains why a Secret is not synced.
-const ERROR_ANNOTATION: &str = "hanse.dev/project-secret-fault";
+const ERROR_ANNOTATION: &str = "hanse.dev/project-secret-error";
 /// The same message covers missing and forbidden secrets. Otherwise, users who can create Secrets could discover the
 /// names of project secrets that they cannot access.
 const NOT_FOUND_MESSAGE: &str = "there is no such secret in the project that the owner of this tenant cluster may use";

@@ -114,7 +114,7 @@ pub type SignOut = Object<SignOutSpec, ()>;
 pub struct SignOutSpec {
     /// Name of the key that requested the sign-out, which stays valid.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub keeps: String,
+    pub exempt_key: String,
     /// Time of the sign-out. It is informational only.
     pub at: Timestamp,
 }

@@ -62,7 +62,7 @@ pub struct IntentSpec {
     pub roles: BTreeMap<String, TenantRole>,
     /// Roles in the connected cluster itself.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub own_roles: BTreeSet<String>,
+    pub cluster_roles: BTreeSet<String>,
 }
 
 /// A one-time token that an agent exchanges for its certificate. The object's name is the token's public ID.

@@ -106,10 +106,10 @@ pub struct OidcGrantSpec {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub verified_email: String,
     /// Number of refreshes so far. Use of an older refresh token means that it was stolen or that a response was lost.
-    pub turn: u64,
+    pub refresh_count: u64,
     /// Time of the last refresh.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub renewed: Option<Timestamp>,
+    pub last_refresh: Option<Timestamp>,
     /// Time at which the grant expires.
     pub expires: Timestamp,
 }

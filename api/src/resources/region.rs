@@ -20,7 +20,7 @@ pub struct RegionSpec {
     /// Raft groups whose leader should be in this region whenever a server here can lead. Write latency is lowest near
     /// the leader. `management` stores the objects of the management API, and `tenants` those of all tenant clusters.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub leads: Vec<RaftGroupName>,
+    pub leader_preference: Vec<RaftGroupName>,
 }
 
 /// A Raft group.

@@ -53,7 +53,7 @@ pub enum MemberRole {
     /// A voting member.
     Voter,
     /// A learner that becomes a voter once it has caught up.
-    AwaitingVote,
+    Promoting,
     /// A member that replicates the log but does not vote.
     Learner,
     /// Not a member: the server was removed or has not joined yet.
@@ -66,7 +66,7 @@ impl MemberRole {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Voter => "Voter",
-            Self::AwaitingVote => "AwaitingVote",
+            Self::Promoting => "Promoting",
             Self::Learner => "Learner",
             Self::None => "None",
         }
@@ -80,7 +80,7 @@ pub struct ServerStatus {
     /// True if the server responded to the status request.
     pub online: bool,
     /// The server's role in the Raft membership.
-    pub seat: MemberRole,
+    pub role: MemberRole,
     /// `host:port` at which the other members reach the server's Raft service. It comes from the Raft membership and
     /// takes precedence over `spec.raft`.
     #[serde(skip_serializing_if = "String::is_empty")]

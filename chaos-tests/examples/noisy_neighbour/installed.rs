@@ -48,7 +48,7 @@ async fn tenant(installation: &Installation, name: String, region: &str, runtime
 pub(crate) async fn run(hanse: &Path, options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) -> Result<()> {
     let installation = Installation::with_binary(hanse.canonicalize().context("find the program")?, BLOCK)?;
     installation.ensure_up()?;
-    installation.hanse(&["server", "lead", REGIONS[0]])?;
+    installation.hanse(&["server", "leader-preference", REGIONS[0]])?;
     let (quiet_runtime, noisy_runtime) = (
         client_runtime(SchedPriority::RealTime)?,
         client_runtime(SchedPriority::Idle)?,

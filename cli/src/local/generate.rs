@@ -238,7 +238,7 @@ fn load_balancer_toml(layout: &Layout, plan: &Plan) -> String {
         plan.load_balancer(),
         path(&layout.pki("ca.pem")),
         path(&layout.pki("admin.key")),
-        path(&layout.run("front-door.servers")),
+        path(&layout.run("load-balancer.servers")),
     );
     for region in plan.regions() {
         text.push_str(&format!(
@@ -253,7 +253,7 @@ fn load_balancer_toml(layout: &Layout, plan: &Plan) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::front_door::config::LoadBalancerConfig;
+    use crate::load_balancer::config::LoadBalancerConfig;
     use hanse_agent::config::AgentConfig;
     use hanse_runtime::config::load;
     use hanse_runtime::rng::SeededRng;

@@ -219,7 +219,7 @@ impl Layout {
 
     /// Returns the path of the load balancer's configuration.
     pub(crate) fn load_balancer_config(&self) -> PathBuf {
-        self.home.join("front-door.toml")
+        self.home.join("load-balancer.toml")
     }
 
     /// Returns a path inside the directory of `region`.

@@ -39,7 +39,7 @@ impl Role {
         match self {
             Self::Server => "server",
             Self::Agent => "agent",
-            Self::LoadBalancer => "front-door",
+            Self::LoadBalancer => "load-balancer",
         }
     }
 }
@@ -74,8 +74,8 @@ impl Service {
             role: Role::LoadBalancer,
             region: String::new(),
             config: layout.load_balancer_config(),
-            pid_file: layout.run("front-door.pid"),
-            log: layout.log("front-door.log"),
+            pid_file: layout.run("load-balancer.pid"),
+            log: layout.log("load-balancer.log"),
         }
     }
 

@@ -186,7 +186,7 @@ fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
 /// group's leader has not cleaned up yet, or to one that is about to join.
 fn is_removed(servers: &[Value], region: &str) -> Option<bool> {
     let own = || servers.iter().filter(|one| tenant::text(one, "/spec/region") == region);
-    let has_role = |server: &Value| tenant::text(server, "/status/seat") != MemberRole::None.as_str();
+    let has_role = |server: &Value| tenant::text(server, "/status/role") != MemberRole::None.as_str();
     if region.is_empty() || own().any(has_role) {
         return Some(false);
     }
@@ -619,7 +619,7 @@ mod tests {
 
     #[test]
     fn server_without_role_is_inconclusive() {
-        let server = |region, seat| json!({ "spec": { "region": region }, "status": { "seat": seat } });
+        let server = |region, role| json!({ "spec": { "region": region }, "status": { "role": role } });
         let servers = [server("eu", "None"), server("us", "Voter"), server("ap", "Learner")];
         for (region, left) in [
             ("eu", None),

@@ -38,7 +38,7 @@ pub(crate) async fn audit(app: &App, command: &AuditCommand) -> Result<()> {
         AuditCommand::Follow { events, output } => follow(app, events, output.output).await,
         AuditCommand::Verify {
             file,
-            known: checkpoint,
+            checkpoint,
             output,
         } => {
             let checkpoint = checkpoint.as_ref();
@@ -147,7 +147,7 @@ fn items(page: &mut Value) -> Vec<Value> {
 const fn headers(wide: bool) -> &'static [&'static str] {
     if wide {
         &[
-            "TIME", "USER", "VERB", "RESOURCE", "OBJECT", "CODE", "SOURCE", "TARGET", "NUMBER", "TIMES", "REASON",
+            "TIME", "USER", "VERB", "RESOURCE", "OBJECT", "CODE", "SOURCE", "TARGET", "SEQUENCE", "COUNT", "REASON",
         ]
     } else {
         &["TIME", "USER", "VERB", "RESOURCE", "OBJECT", "CODE"]
@@ -185,7 +185,7 @@ fn row(object: &Value, wide: bool) -> Vec<String> {
                 .as_u64()
                 .map(|n| n.to_string())
                 .unwrap_or_default(),
-            annotation("hanse.dev/times"),
+            annotation("hanse.dev/count"),
             annotation("authorization.k8s.io/reason"),
         ]);
     }
@@ -277,7 +277,7 @@ struct VerifyReport {
 fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
     let VerifyReport { events, first, head } = report;
     let Head { sequence, hash, .. } = head;
-    let document = json!({ "holds": true, "events": events, "first": first, "last": sequence, "hash": hash });
+    let document = json!({ "verified": true, "events": events, "first": first, "last": sequence, "hash": hash });
     if print_document(&app.output, format, &document)? {
         return Ok(());
     }
@@ -288,7 +288,7 @@ fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
         .line(&format!("audit log verified: {events} events, {first} to {sequence}"))?;
     app.output.line(&format!("{sequence}:{hash}"))?;
     app.output.note(
-        "store this checkpoint elsewhere, and later pass it to `hanse audit verify --known` to check that the \
+        "store this checkpoint elsewhere, and later pass it to `hanse audit verify --checkpoint` to check that the \
              log continues from it",
     );
     Ok(())
@@ -467,7 +467,7 @@ mod tests {
                 "responseStatus": { "code": 403 }, "sourceIPs": ["127.0.0.1"],
                 "annotations": {
                     "authorization.k8s.io/decision": "forbid", "authorization.k8s.io/reason": "no",
-                    "hanse.dev/target": "tenant/a/b", "hanse.dev/times": "3",
+                    "hanse.dev/target": "tenant/a/b", "hanse.dev/count": "3",
                 },
             },
         })

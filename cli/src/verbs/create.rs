@@ -9,8 +9,8 @@ use crate::kubeconfig::entries;
 use crate::kubeconfig::{ContextTarget, store::KubeconfigStore};
 use crate::output::progress::Step;
 use hanse_api::kinds::{
-    ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
-    ANNOTATION_STORE_WRITES, ANNOTATION_WANTED_REGION, CLUSTERS, KindName, REGIONS, VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES,
+    ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES, CLUSTERS, KindName, REGIONS, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_label, project_namespace};
 use serde_json::{Map, Value, json};
@@ -111,7 +111,7 @@ fn body(new_tenant: &NewTenant) -> Value {
         new_tenant.simulated_nodes.map(|n| n.to_string()),
     );
     annotate(ANNOTATION_SIMULATED_GPUS, new_tenant.gpus.map(|n| n.to_string()));
-    annotate(ANNOTATION_WANTED_REGION, new_tenant.region.clone());
+    annotate(ANNOTATION_REQUESTED_REGION, new_tenant.region.clone());
     let StoreLimitArgs {
         store_bytes,
         store_keys,
@@ -225,7 +225,7 @@ mod tests {
         let object = body(&full);
         assert_eq!(object["metadata"]["annotations"][ANNOTATION_SIMULATED_NODES], "5");
         assert_eq!(object["metadata"]["annotations"][ANNOTATION_SIMULATED_GPUS], "8");
-        assert_eq!(object["metadata"]["annotations"][ANNOTATION_WANTED_REGION], "us");
+        assert_eq!(object["metadata"]["annotations"][ANNOTATION_REQUESTED_REGION], "us");
         assert_eq!(object["spec"]["clusterRef"]["cluster"], "us");
         let typed: hanse_api::resources::VirtualClusterInstance = serde_json::from_value(object).unwrap();
         assert!(virtual_cluster_instance::validate(&typed).is_empty());

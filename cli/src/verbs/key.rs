@@ -20,7 +20,7 @@ pub(crate) async fn key(app: &App, command: &KeyCommand) -> Result<()> {
         KeyCommand::List { all, output } => list(app, *all, output.output).await,
         KeyCommand::Rotate {
             name,
-            keep: grace_period,
+            grace_period,
             output,
         } => rotate(app, name, *grace_period, output.output).await,
         KeyCommand::Disable { name } => set_disabled(app, name, true).await,
@@ -44,7 +44,7 @@ fn body(args: &KeyCreateArgs) -> Value {
     if let Some(lifetime) = args.ttl {
         spec.insert("ttl".to_owned(), lifetime.as_secs().into());
     }
-    if let Some(idle) = args.idle {
+    if let Some(idle) = args.idle_timeout {
         spec.insert("ttlAfterLastActivity".to_owned(), idle.as_secs().into());
     }
     let projects: Vec<Value> = args.projects.iter().map(|p| json!({ "project": p })).collect();
@@ -188,7 +188,7 @@ async fn with_key_kind<T>(name: &str, mut action: impl AsyncFnMut(&KindName) -> 
 /// Rotates a key. As with `create`, only the new key goes to standard output.
 async fn rotate(app: &App, name: &str, grace_period: Duration, format: Format) -> Result<()> {
     let management = app.management()?;
-    let body = json!({ "spec": { "keepSeconds": grace_period.as_secs() } });
+    let body = json!({ "spec": { "gracePeriodSeconds": grace_period.as_secs() } });
     let created: Value = with_key_kind(name, async |kind: &KindName| {
         let url_path = format!("{}/rotate", path(kind, None, Some(name)));
         let reply = management.post(url_path, &body).await?;

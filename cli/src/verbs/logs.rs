@@ -16,7 +16,7 @@ pub(crate) async fn logs(app: &App, args: &LogsArgs) -> Result<()> {
     tenant::require(&management, project, &args.name).await?;
     let namespace = project_namespace(project);
     let object = path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(&args.name));
-    let (container, lines, follow) = (&args.part, args.tail, args.follow);
+    let (container, lines, follow) = (&args.component, args.tail, args.follow);
     let request = HttpRequest::get(format!(
         "{object}/log?container={container}&tailLines={lines}&follow={follow}"
     ));

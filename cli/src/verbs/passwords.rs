@@ -133,7 +133,13 @@ pub(crate) async fn sign_out(app: &App, name: Option<&str>, all: bool) -> Result
         Some(name) => name.to_owned(),
         None => current_user_name(&management).await?,
     };
-    post(&management, &name, "signout", &json!({ "spec": { "keepThis": !all } })).await?;
+    post(
+        &management,
+        &name,
+        "signout",
+        &json!({ "spec": { "keepCurrentSession": !all } }),
+    )
+    .await?;
     app.output.line(&format!(
         "{name} is logged out everywhere; the user's access keys remain valid"
     ))

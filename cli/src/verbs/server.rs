@@ -1,6 +1,6 @@
 //! `hanse server` subcommands: list servers and change their membership (docs/design/0009-membership.md).
 
-use super::{admin_key, list, print_document, store_pass, tenant};
+use super::{admin_key, etcd_cert, list, print_document, tenant};
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
@@ -26,7 +26,7 @@ use std::time::Duration;
 /// Interval between attempts of `remove --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Names of the Raft groups.
-const GROUPS: [&str; 2] = ["council", "tenants"];
+const GROUPS: [&str; 2] = ["management", "tenants"];
 /// Default port of a tunnel endpoint.
 const TUNNEL_PORT: u16 = 8445;
 /// Files that `join` writes to the server's directory.
@@ -40,13 +40,13 @@ pub(crate) async fn server(app: &App, command: &ServerCommand) -> Result<Option<
             command: TokenCommand::Create { region, ttl, output },
         } => token(app, region, *ttl, output.output).await.map(|()| None),
         ServerCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
-        ServerCommand::StorePass(args) => store_pass::issue_etcd_cert(app, args).map(|()| None),
+        ServerCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).map(|()| None),
         ServerCommand::Join(args) => join(app, args).await,
-        ServerCommand::Move {
+        ServerCommand::Update {
             which: name_or_id,
-            raft,
-        } => update_peer_address(app, name_or_id, raft).await.map(|()| None),
-        ServerCommand::Lead(args) => set_leader_preference(app, args).await.map(|()| None),
+            peer_address,
+        } => update_peer_address(app, name_or_id, peer_address).await.map(|()| None),
+        ServerCommand::LeaderPreference(args) => set_leader_preference(app, args).await.map(|()| None),
         ServerCommand::Remove(args) => remove(app, args).await.map(|()| None),
     }
 }
@@ -62,7 +62,7 @@ async fn list_servers(app: &App, format: Format) -> Result<()> {
 
 fn table(servers: &[Value], now: Timestamp) -> Table {
     let headers = &[
-        "NAME", "ID", "REGION", "SEAT", "STATE", "LEADS", "ADDRESS", "APPLIED", "LAG", "AGE",
+        "NAME", "ID", "REGION", "ROLE", "STATE", "LEADS", "ADDRESS", "APPLIED", "LAG", "AGE",
     ];
     let mut table = Table::new(headers);
     for server in servers {
@@ -79,7 +79,7 @@ fn table(servers: &[Value], now: Timestamp) -> Table {
             tenant::name(server).to_owned(),
             format_number(&server["spec"]["id"]),
             tenant::text(server, "/spec/region").to_owned(),
-            tenant::text(server, "/status/seat").to_owned(),
+            tenant::text(server, "/status/role").to_owned(),
             if online { "Online" } else { "Offline" }.to_owned(),
             led_groups(groups),
             match tenant::text(server, "/status/address") {
@@ -102,7 +102,7 @@ fn format_number(value: &Value) -> String {
 fn led_groups(groups: &[Value]) -> String {
     let led = groups.iter().filter(|group| group["role"] == "Leader");
     let name = |group: &Value| match group["group"].as_u64() {
-        Some(0) => "council".to_owned(),
+        Some(0) => "management".to_owned(),
         Some(1) => "tenants".to_owned(),
         other => format!("group-{}", other.unwrap_or_default()),
     };
@@ -282,17 +282,17 @@ async fn update_peer_address(app: &App, name_or_id: &str, raft: &str) -> Result<
         "the other servers now reach {name} at {raft}; update its configuration to match ([raft] listen and its \
          own [[member]]), and restart it"
     ));
-    app.output.line(&format!("{name} moved"))
+    app.output.line(&format!("{name} updated"))
 }
 
 /// Returns the new leader preference of `region` when `chosen` is to lead `groups`. All other regions lose those
 /// groups.
 fn preferred_groups(region: &Value, groups: &[&str], chosen: Option<&str>) -> Vec<String> {
-    let leads = region["spec"]["leads"]
+    let preference = region["spec"]["leaderPreference"]
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
-    let others = leads
+    let others = preference
         .iter()
         .filter_map(Value::as_str)
         .filter(|group| !groups.contains(group));
@@ -315,8 +315,13 @@ async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result
     }
     for region in &mut regions {
         let led = preferred_groups(region, &groups, chosen);
-        if region["spec"].get("leads").cloned().unwrap_or_else(|| json!([])) != json!(led) {
-            region["spec"]["leads"] = json!(led);
+        if region["spec"]
+            .get("leaderPreference")
+            .cloned()
+            .unwrap_or_else(|| json!([]))
+            != json!(led)
+        {
+            region["spec"]["leaderPreference"] = json!(led);
             (region["apiVersion"], region["kind"]) = (REGIONS.api_version().into(), REGIONS.kind.into());
             let name = tenant::name(region).to_owned();
             management.replace(&REGIONS, None, &name, region).await?;
@@ -371,20 +376,20 @@ mod tests {
             json!({
                 "metadata": { "name": "eu-1", "creationTimestamp": "2023-11-14T22:13:20Z" },
                 "spec": { "id": 1, "region": "eu", "raft": "old:1" },
-                "status": { "online": true, "seat": "Voter", "address": "h:8444", "groups": [
+                "status": { "online": true, "role": "Voter", "address": "h:8444", "groups": [
                     { "group": 0, "role": "Leader", "appliedIndex": 70, "lag": 0 },
                     { "group": 1, "role": "Leader", "appliedIndex": 9, "lag": 0 }] },
             }),
             json!({
                 "metadata": { "name": "us-1" },
                 "spec": { "id": 4, "region": "us", "raft": "u:8444" },
-                "status": { "online": false, "seat": "AwaitingVote" },
+                "status": { "online": false, "role": "Promoting" },
             }),
         ];
         let text = table(&servers, now).render(Painter::new(false));
-        let expected = "NAME   ID   REGION   SEAT           STATE     LEADS             ADDRESS   APPLIED   LAG   AGE\n\
-                        eu-1   1    eu       Voter          Online    council,tenants   h:8444    70/9      0/0   60s\n\
-                        us-1   4    us       AwaitingVote   Offline   -                 u:8444    -         -     -\n";
+        let expected = "NAME   ID   REGION   ROLE        STATE     LEADS                ADDRESS   APPLIED   LAG   AGE\n\
+                        eu-1   1    eu       Voter       Online    management,tenants   h:8444    70/9      0/0   60s\n\
+                        us-1   4    us       Promoting   Offline   -                    u:8444    -         -     -\n";
         assert_eq!(text, expected);
     }
 

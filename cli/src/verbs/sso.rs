@@ -104,14 +104,14 @@ pub(crate) async fn test_login(app: &App, management: &ManagementClient, provide
     let result: Value = management.parse(&management.post(path, &json!({})).await?)?;
     let status = &result["status"];
     if !print_document(&app.output, format, &result)? {
-        let mut table = Table::new(&["RESULT", "ABOUT", "WHAT"]);
+        let mut table = Table::new(&["RESULT", "CHECK", "MESSAGE"]);
         for check in status["checks"].as_array().into_iter().flatten() {
             let text = |field: &str| check[field].as_str().unwrap_or_default().to_owned();
-            table.row(vec![text("result"), text("about"), text("message")]);
+            table.row(vec![text("result"), text("check"), text("message")]);
         }
         app.output.print(&table.render(app.output.out))?;
     }
-    if status["works"] != true {
+    if status["succeeded"] != true {
         return Err(Error::failed(format!(
             "login through {provider:?} does not work with its current configuration"
         )));

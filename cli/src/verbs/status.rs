@@ -168,7 +168,7 @@ fn servers(servers: &[Value], wide: bool) -> Table {
 
 fn group_name(group: &Value) -> String {
     match group.get("group").and_then(Value::as_u64) {
-        Some(0) => "council".to_owned(),
+        Some(0) => "management".to_owned(),
         Some(1) => "tenants".to_owned(),
         Some(n) => format!("group {n}"),
         None => String::new(),
@@ -288,10 +288,10 @@ NAME   COORDINATOR   EPOCH
 eu     eu-1          7
 
 Servers
-NAME   REGION   ONLINE   GROUP     ROLE       TERM   APPLIED   LAG
-eu-1   eu       yes      council   Leader     3      90        0
-eu-1   eu       yes      tenants   Follower   2      1200      4
-us-1   us       no       -         -          -      -         -
+NAME   REGION   ONLINE   GROUP        ROLE       TERM   APPLIED   LAG
+eu-1   eu       yes      management   Leader     3      90        0
+eu-1   eu       yes      tenants      Follower   2      1200      4
+us-1   us       no       -            -          -      -         -
 
 Agents
 CLUSTER   REGION   ONLINE   SESSIONS   PHASE         TENANTS

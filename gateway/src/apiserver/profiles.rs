@@ -149,14 +149,14 @@ async fn commit(backend: &Backend, op: Op, name: &str) -> Result<(), Box<Status>
     }
 }
 
-/// Ends all sessions of a user, including the current one unless `spec.keepThis` is set.
+/// Ends all sessions of a user, including the current one unless `spec.keepCurrentSession` is set.
 pub(super) async fn sign_out(
     backend: &Backend,
     request: &SpecialRequest<'_>,
     name: &str,
 ) -> Result<Value, Box<Status>> {
     let _: User = get_typed(backend, &USERS, name).await?;
-    let keep_current = request.json()?["spec"]["keepThis"] == true && request.principal.user == name;
+    let keep_current = request.json()?["spec"]["keepCurrentSession"] == true && request.principal.user == name;
     let key = if keep_current {
         request.identity.key.as_str()
     } else {

@@ -197,7 +197,7 @@ pub(crate) fn serialize_bounded(mut event: Value) -> String {
             event[field]["groups"] = json!([]);
         }
     }
-    event["annotations"]["hanse.dev/left-out"] = "groups".into();
+    event["annotations"]["hanse.dev/omitted"] = "groups".into();
     event.to_string()
 }
 
@@ -430,7 +430,7 @@ mod tests {
         let text = build_text(&context, &test_details(403), Timestamp::default());
         assert!(text.len() <= MAX_EVENT_BYTES, "{}", text.len());
         let event: Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(event["annotations"]["hanse.dev/left-out"], "groups");
+        assert_eq!(event["annotations"]["hanse.dev/omitted"], "groups");
         assert_eq!(
             event["user"]["extra"]["authentication.kubernetes.io/credential-id"][0],
             "accesskey=k"

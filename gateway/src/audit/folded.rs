@@ -102,7 +102,7 @@ impl CountedEvent {
 
     fn into_event(mut self) -> String {
         if self.count > 1 {
-            self.event["annotations"]["hanse.dev/times"] = self.count.to_string().into();
+            self.event["annotations"]["hanse.dev/count"] = self.count.to_string().into();
         }
         event::serialize_bounded(self.event)
     }
@@ -111,13 +111,13 @@ impl CountedEvent {
     fn into_overflow_event(self) -> String {
         let Self { event, count } = self;
         let mut summary = json!({
-            "user": { "username": "system:hanse:several" },
+            "user": { "username": "system:hanse:aggregated" },
             "requestURI": "",
             "verb": "",
             "annotations": {
                 "authorization.k8s.io/decision": "forbid",
-                "hanse.dev/times": count.to_string(),
-                "hanse.dev/several": format!("more than {MAX_DISTINCT_DENIALS} distinct denials at once; these were only counted"),
+                "hanse.dev/count": count.to_string(),
+                "hanse.dev/aggregated": format!("more than {MAX_DISTINCT_DENIALS} distinct denials at once; these were only counted"),
             },
         });
         for field in [
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(events.len(), 2);
         let thrice = events
             .iter()
-            .find(|e| e["annotations"]["hanse.dev/times"] == "3")
+            .find(|e| e["annotations"]["hanse.dev/count"] == "3")
             .unwrap();
         assert_eq!(thrice["stageTimestamp"], at(2));
         assert_eq!(aggregator.time_until_flush(FLUSH_INTERVAL), None);
@@ -194,12 +194,12 @@ mod tests {
             .collect();
         assert_eq!(events.len(), MAX_DISTINCT_DENIALS + 1);
         let count = |e: &Value| {
-            e["annotations"]["hanse.dev/times"]
+            e["annotations"]["hanse.dev/count"]
                 .as_str()
                 .map_or(1, |t| t.parse().unwrap())
         };
         assert_eq!(events.iter().map(count).sum::<usize>(), total);
-        assert_eq!(events.last().unwrap()["user"]["username"], "system:hanse:several");
+        assert_eq!(events.last().unwrap()["user"]["username"], "system:hanse:aggregated");
     }
 
     #[test]

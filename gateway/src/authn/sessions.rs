@@ -23,8 +23,8 @@ pub(crate) async fn is_signed_out(objects: &Objects, user: &str, key: &str, crea
         return Ok(false);
     }
     // A malformed SignOut exempts no key.
-    let keeps = serde_json::from_slice::<SignOut>(&stored.value).map(|out| out.spec.keeps);
-    Ok(!keeps.is_ok_and(|keeps| keeps == key && !key.is_empty()))
+    let exempt = serde_json::from_slice::<SignOut>(&stored.value).map(|out| out.spec.exempt_key);
+    Ok(!exempt.is_ok_and(|exempt| exempt == key && !key.is_empty()))
 }
 
 /// Returns the operation that invalidates all login keys of `user` except `exempt_key`.
@@ -35,7 +35,7 @@ pub(crate) async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str)
         kind: SIGN_OUTS.kind.into(),
         metadata: new_meta(backend, user),
         spec: SignOutSpec {
-            keeps: exempt_key.to_owned(),
+            exempt_key: exempt_key.to_owned(),
             at: now,
         },
         status: (),

@@ -106,7 +106,7 @@ impl Kind for AccessKeys {
             kind: "AccessKey",
             verbs: &["create"],
             description: "Replaces the key's secret and returns the new one. The old secret stays valid for \
-                 `spec.keepSeconds` (one hour by default).",
+                 `spec.gracePeriodSeconds` (one hour by default).",
         }]
     }
 

@@ -54,8 +54,8 @@ impl Kind for Servers {
         const COLUMNS: &[Column] = &[
             column("Region", "Region of the server"),
             column("Online", "Whether the server is reachable"),
-            column("Seat", "Voter, AwaitingVote, Learner, or None if it is not a member"),
-            column("Role", "Raft role in the management group"),
+            column("Role", "Voter, Promoting, Learner, or None if it is not a member"),
+            column("Raft State", "Raft state in the management group"),
             column("Term", "Raft term of the management group"),
             column("Applied", "Last applied log index of the management group"),
             wide_column("Version", "Version of the server binary"),
@@ -68,7 +68,7 @@ impl Kind for Servers {
         vec![
             cell(object, "/spec/region"),
             cell(object, "/status/online"),
-            cell(object, "/status/seat"),
+            cell(object, "/status/role"),
             cell(object, "/status/groups/0/role"),
             cell(object, "/status/groups/0/term"),
             cell(object, "/status/groups/0/appliedIndex"),

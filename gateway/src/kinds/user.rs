@@ -80,7 +80,7 @@ impl Kind for Users {
                 name: "signout",
                 kind: "UserSignOut",
                 verbs: &["create"],
-                description: "Ends all sessions of the user. With `spec.keepThis`, the current session is kept.",
+                description: "Ends all sessions of the user. With `spec.keepCurrentSession`, the current session is kept.",
             },
         ]
     }

@@ -167,7 +167,7 @@ pub(super) struct RefreshToken {
     /// Name of the OidcGrant that the token refreshes.
     pub(super) grant: String,
     /// Refresh count of the grant when the token was issued. The next refresh supersedes the token.
-    pub(super) turn: u64,
+    pub(super) refresh_count: u64,
     /// Expiry time.
     pub(super) expires: Timestamp,
 }

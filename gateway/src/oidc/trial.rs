@@ -40,7 +40,7 @@ struct Check {
 fn passed(subject: &'static str, message: impl Into<String>) -> Check {
     Check {
         subject,
-        result: "Good",
+        result: "Passed",
         message: message.into(),
     }
 }
@@ -82,15 +82,15 @@ pub(crate) async fn test_provider(backend: &Backend, principal: &Principal, name
     };
     let sealed = seal(&oidc.sealer, backend.rng.as_ref(), &ticket).ok_or_else(sealing_failed)?;
     let checks = provider.run_checks(backend).await;
-    let works = checks.iter().all(|check| check.result != "Failed");
-    let to_json = |check: &Check| json!({ "about": check.subject, "result": check.result, "message": check.message });
+    let succeeded = checks.iter().all(|check| check.result != "Failed");
+    let to_json = |check: &Check| json!({ "check": check.subject, "result": check.result, "message": check.message });
     let base_url = format!("{}/auth/{name}", oidc.external_url);
     Ok(json!({
         "kind": "IdentityProviderTest",
         "apiVersion": kind.api_version(),
         "metadata": { "name": name },
         "status": {
-            "works": works,
+            "succeeded": succeeded,
             "checks": checks.iter().map(to_json).collect::<Vec<_>>(),
             "loginURL": format!("{base_url}/login?trial={sealed}"),
             "redirectURI": format!("{base_url}/callback"),

@@ -157,7 +157,7 @@ async fn denials_and_failed_authentications_are_audited_and_aggregated() {
     world.client(None).get(&format!("{API}/projects")).await.fails(401);
     // All five are counted, however they were batched. The request without credentials is not counted.
     let times = |e: &Value| {
-        e["annotations"]["hanse.dev/times"]
+        e["annotations"]["hanse.dev/count"]
             .as_str()
             .map_or(1, |t| t.parse().unwrap())
     };

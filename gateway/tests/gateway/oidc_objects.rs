@@ -179,9 +179,9 @@ async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
         .ok();
     let test = async || admin.post(&format!("{path}/test"), &json!({})).await.ok()["status"].take();
     let status = test().await;
-    assert_eq!(status["works"], true, "{status:#}");
+    assert_eq!(status["succeeded"], true, "{status:#}");
     let checks = status["checks"].as_array().unwrap();
-    assert!(checks.iter().all(|check| check["result"] == "Good"), "{status:#}");
+    assert!(checks.iter().all(|check| check["result"] == "Passed"), "{status:#}");
     let login_url = status["loginURL"].as_str().unwrap();
     let page = with_long_timeout(async {
         loop {
@@ -206,7 +206,7 @@ async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
     }
     let identities = world.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
     assert!(identities.items.is_empty(), "nothing is changed");
-    for (more, about, reason) in [
+    for (more, check, reason) in [
         (json!({ "clientSecret": "another" }), "client", "secret"),
         (json!({ "clientId": "nobody" }), "client", "secret"),
         (
@@ -236,10 +236,10 @@ async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
         let status = test().await;
         let checks = status["checks"].as_array().unwrap();
         let failed: Vec<&Value> = checks.iter().filter(|check| check["result"] == "Failed").collect();
-        assert_eq!(status["works"], false, "{more}: {status:#}");
+        assert_eq!(status["succeeded"], false, "{more}: {status:#}");
         let is_reported = failed
             .iter()
-            .any(|c| c["about"] == about && c["message"].as_str().unwrap().contains(reason));
+            .any(|c| c["check"] == check && c["message"].as_str().unwrap().contains(reason));
         assert!(is_reported, "{more}: {status:#}");
         assert!(!status.to_string().contains(SECRET));
     }

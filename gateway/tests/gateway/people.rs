@@ -58,7 +58,10 @@ async fn rotation_keeps_at_most_one_previous_secret() {
     let third = world.client(Some(key_of(&second.post(&rotate, &json!({})).await.ok())));
     assert_rejected(&first).await;
     whoami(&second).await;
-    let fourth = third.post(&rotate, &json!({ "spec": { "keepSeconds": 0 } })).await.ok();
+    let fourth = third
+        .post(&rotate, &json!({ "spec": { "gracePeriodSeconds": 0 } }))
+        .await
+        .ok();
     assert_rejected(&third).await;
     assert_rejected(&second).await;
     whoami(&world.client(Some(key_of(&fourth)))).await;
@@ -67,7 +70,7 @@ async fn rotation_keeps_at_most_one_previous_secret() {
     admin.post(&rotate, &json!({})).await.fails(404);
     bob.post(&format!("{KEYS}/admin/rotate"), &json!({})).await.fails(403);
     admin.post(&format!("{KEYS}/ci/rotate"), &json!({})).await.ok();
-    bob.post(&rotate, &json!({ "spec": { "keepSeconds": -1 } }))
+    bob.post(&rotate, &json!({ "spec": { "gracePeriodSeconds": -1 } }))
         .await
         .fails(422);
     let shown = bob.get(&format!("{OWN}/ci")).await;
@@ -407,7 +410,10 @@ async fn sign_out_ends_all_logins_but_not_access_keys() {
     whoami(&world.bob()).await;
     let third = login("a new horse battery").await;
     let out = format!("{API}/users/bob/signout");
-    third.post(&out, &json!({ "spec": { "keepThis": true } })).await.ok();
+    third
+        .post(&out, &json!({ "spec": { "keepCurrentSession": true } }))
+        .await
+        .ok();
     assert_rejected(&second).await;
     whoami(&third).await;
     world.admin().post(&out, &json!({})).await.ok();

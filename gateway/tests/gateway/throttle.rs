@@ -25,7 +25,7 @@ const NO_REFILL: Rate = Rate {
 async fn audited_failures(client: &Client) -> u64 {
     let list = client.get(EVENTS).await.ok();
     let times = |object: &Value| {
-        let times = object["status"]["annotations"]["hanse.dev/times"].as_str();
+        let times = object["status"]["annotations"]["hanse.dev/count"].as_str();
         times.map_or(1, |times| times.parse::<u64>().unwrap())
     };
     let items = list["items"].as_array().unwrap().iter();

@@ -181,7 +181,7 @@ impl AgentHealth {
             }
             Some(_) | None => ObservedCondition::yes(
                 COORDINATED,
-                "OwnServer",
+                "LocalServer",
                 format!("server {} coordinates this region", self.server),
             ),
         };
@@ -398,7 +398,7 @@ mod tests {
     #[test]
     fn region_status_names_its_coordinator_and_any_takeover() {
         let mut fixture = Fixture::new();
-        for (server, reason) in [("eu-1", "OwnServer"), ("us-1", "TakenOver")] {
+        for (server, reason) in [("eu-1", "LocalServer"), ("us-1", "TakenOver")] {
             let plan = health("eu", server).plan(&fixture.cache, &HealthKey::Region("eu".into()), START);
             let Some(Step::Region(region, _)) = plan.steps.into_iter().next().map(|p| p.step) else {
                 panic!()

@@ -130,14 +130,14 @@ impl Reconciler for IntentCompiler {
         let empty = IntentSpec::default();
         let before = stored.map_or(&empty, |item| &item.object.spec);
         let tenants = desired_tenants(cache, key, &before.tenants);
-        let own_roles = cluster_roles(cache, key, &before.own_roles);
-        let roles = role_definitions(cache, (&tenants, &own_roles), &before.roles);
+        let cluster_roles = cluster_roles(cache, key, &before.cluster_roles);
+        let roles = role_definitions(cache, (&tenants, &cluster_roles), &before.roles);
         let Some(old) = stored else {
             let spec = IntentSpec {
                 epoch: 0,
                 tenants,
                 roles,
-                own_roles,
+                cluster_roles,
             };
             let intent = Box::new(new_intent(key, spec, now));
             return Plan::one(
@@ -149,14 +149,14 @@ impl Reconciler for IntentCompiler {
                 },
             );
         };
-        if (&before.tenants, &before.roles, &before.own_roles) == (&tenants, &roles, &own_roles) {
+        if (&before.tenants, &before.roles, &before.cluster_roles) == (&tenants, &roles, &cluster_roles) {
             return Plan::converged();
         }
         let mut intent = old.object.as_ref().clone();
         let reason = format!("{} tenants instead of {}", tenants.len(), before.tenants.len());
         intent.spec.tenants = tenants;
         intent.spec.roles = roles;
-        intent.spec.own_roles = own_roles;
+        intent.spec.cluster_roles = cluster_roles;
         intent.metadata.generation += 1;
         Plan::one(
             reason,

@@ -1,7 +1,7 @@
 //! The `placement` controller: assigns a host to each new tenant cluster.
 //!
 //! **Flow.** [`hanse_api::placement::choose`] selects a connected cluster for each tenant cluster that has no
-//! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/wanted-region` annotation, and
+//! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/requested-region` annotation, and
 //! limited by the project's `allowedClusters`. The key space's fence is first raised to 1. One commit then sets the
 //! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
 //!
@@ -17,7 +17,7 @@
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
-    ANNOTATION_REGION, ANNOTATION_WANTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES,
+    ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES,
 };
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
@@ -164,7 +164,7 @@ impl Reconciler for Placement {
             key,
             tenant,
             now,
-            ObservedCondition::no(RECONCILED, "PlacementFails", failure),
+            ObservedCondition::no(RECONCILED, "PlacementFailed", failure),
         )
     }
 }
@@ -214,7 +214,7 @@ fn find_host<'a>(
         region: tenant
             .metadata
             .annotations
-            .get(ANNOTATION_WANTED_REGION)
+            .get(ANNOTATION_REQUESTED_REGION)
             .filter(|r| !r.is_empty())
             .cloned(),
     };
@@ -393,7 +393,7 @@ mod tests {
         wants_us
             .metadata
             .annotations
-            .insert(ANNOTATION_WANTED_REGION.into(), "us".into());
+            .insert(ANNOTATION_REQUESTED_REGION.into(), "us".into());
         let mut names_us = vci("b");
         names_us.spec.cluster_ref.cluster = "us".into();
         fixture.tenant(&vci("free")).tenant(&wants_us).tenant(&names_us);

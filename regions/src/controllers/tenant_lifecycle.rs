@@ -179,7 +179,7 @@ impl Reconciler for TenantLifecycle {
             return Plan::converged();
         };
         plan_status_update(key, tenant, "a controller gave up", |tenant| {
-            let condition = ObservedCondition::no(RECONCILED, "LifecycleFails", failure);
+            let condition = ObservedCondition::no(RECONCILED, "LifecycleFailed", failure);
             conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![condition], false);
         })
     }
@@ -244,7 +244,7 @@ fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<ObservedC
             "{}; the annotated limits are applied once all servers run a version that supports limits",
             describe_limits(applied)
         );
-        return Some(ObservedCondition::no(STORE_LIMITED, "NotTakenYet", message));
+        return Some(ObservedCondition::no(STORE_LIMITED, "LimitsPending", message));
     }
     (!applied.is_none()).then(|| ObservedCondition::yes(STORE_LIMITED, "AsAnnotated", describe_limits(applied)))
 }
@@ -590,7 +590,7 @@ mod tests {
         };
         let (is_true, reason, message) = limits_status(tenant).unwrap();
         assert!(
-            !is_true && reason == "NotTakenYet" && message.starts_with("the store is not limited; "),
+            !is_true && reason == "LimitsPending" && message.starts_with("the store is not limited; "),
             "{message}"
         );
         assert_eq!(store.spec.limits.bytes, 64 << 20);

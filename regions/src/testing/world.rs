@@ -437,13 +437,13 @@ impl World {
     }
 
     /// Creates a tenant cluster, as the gateway would.
-    pub(crate) async fn create_vci(&self, name: &str, wanted_region: Option<&str>) {
+    pub(crate) async fn create_vci(&self, name: &str, requested_region: Option<&str>) {
         let mut vci = vci(name);
         vci.metadata.uid = self.rng.uuid();
-        if let Some(region) = wanted_region {
+        if let Some(region) = requested_region {
             vci.metadata
                 .annotations
-                .insert(hanse_api::kinds::ANNOTATION_WANTED_REGION.into(), region.into());
+                .insert(hanse_api::kinds::ANNOTATION_REQUESTED_REGION.into(), region.into());
         }
         let op = Op::Create {
             key: tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES),

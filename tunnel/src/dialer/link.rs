@@ -135,7 +135,7 @@ pub(super) async fn connect(
         let connector = dialer.connector();
         let conn = connector.connect(&server.name, &server.address, protocol).await?;
         if let Some(key) = conn.peer_key()
-            && dialer.servers.read().refused_keys.contains(&key)
+            && dialer.servers.read().revoked_keys.contains(&key)
         {
             let reason = format!("the server at {} was permanently removed", server.address);
             conn.close(Code::PolicyDenied, "permanently removed");

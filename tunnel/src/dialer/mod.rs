@@ -59,7 +59,7 @@ pub struct Servers {
     pub preferred: BTreeSet<String>,
     /// Key hashes of removed servers ([`hanse_runtime::pki::cert_key_sha256`]). A peer that presents one of these keys
     /// is rejected.
-    pub refused_keys: BTreeSet<String>,
+    pub revoked_keys: BTreeSet<String>,
 }
 
 impl Servers {

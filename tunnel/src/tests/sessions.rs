@@ -295,10 +295,10 @@ async fn agent_follows_changes_to_the_server_list() {
         address: at.to_string(),
     };
     let follow = |all: Vec<ServerAddress>, rejected: Option<String>| {
-        let refused_keys = rejected.into_iter().collect();
+        let revoked_keys = rejected.into_iter().collect();
         let servers = Servers {
             all,
-            refused_keys,
+            revoked_keys,
             ..Servers::default()
         };
         agent.dialer.set_servers(servers)

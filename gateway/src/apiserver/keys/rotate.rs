@@ -19,7 +19,7 @@ const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 /// Maximum grace period.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Request field with the grace period in seconds.
-pub(in crate::apiserver) const GRACE_PERIOD_FIELD: &str = "keepSeconds";
+pub(in crate::apiserver) const GRACE_PERIOD_FIELD: &str = "gracePeriodSeconds";
 
 fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) -> Result<Duration, Box<Status>> {
     let value = &request["spec"][GRACE_PERIOD_FIELD];

@@ -137,7 +137,7 @@ impl LoginHandler<'_> {
         let found = get_active_grant(self.backend, name).await?;
         let within_grace = |grant: &OidcGrant| {
             let created = grant.metadata.creation_timestamp;
-            grant.spec.turn == 0 && created.is_some_and(|at| now.since(at) <= RETRY_GRACE_PERIOD)
+            grant.spec.refresh_count == 0 && created.is_some_and(|at| now.since(at) <= RETRY_GRACE_PERIOD)
         };
         let found = found.filter(|(_, grant)| within_grace(grant) && belongs_to_client(&grant.spec, client));
         Ok(found.map(|(_, grant)| grant.spec))
@@ -166,8 +166,8 @@ impl LoginHandler<'_> {
                 auth_time: code.auth_time,
                 session: code.session.clone(),
                 verified_email: code.verified_email.clone(),
-                turn: 0,
-                renewed: None,
+                refresh_count: 0,
+                last_refresh: None,
                 expires,
             },
             status: (),
@@ -240,20 +240,23 @@ impl LoginHandler<'_> {
                 session: grant.spec.session.clone(),
             };
             let now = self.backend.clock.wall();
-            let within_grace = grant.spec.renewed.is_some_and(|at| now.since(at) <= RETRY_GRACE_PERIOD);
-            if within_grace && grant.spec.turn == refresh.turn + 1 {
+            let within_grace = grant
+                .spec
+                .last_refresh
+                .is_some_and(|at| now.since(at) <= RETRY_GRACE_PERIOD);
+            if within_grace && grant.spec.refresh_count == refresh.refresh_count + 1 {
                 require_valid_user(self.backend, &logged_in).await?;
                 require_client_unchanged(self.backend, client).await?;
                 return self.issue_tokens(&refresh.grant, &grant.spec, None).await;
             }
-            if grant.spec.turn != refresh.turn {
+            if grant.spec.refresh_count != refresh.refresh_count {
                 let (client, user) = (&grant.spec.client, &grant.spec.user);
                 tracing::warn!(client, user, "a refresh token was reused; revoking its grant");
                 revoke_grant(self.backend, &refresh.grant).await?;
                 return Err(OAuthError::invalid_grant());
             }
-            grant.spec.turn += 1;
-            grant.spec.renewed = Some(now);
+            grant.spec.refresh_count += 1;
+            grant.spec.last_refresh = Some(now);
             let update = Op::Update {
                 key: ObjectKey::new(&OIDC_GRANTS, "", &refresh.grant),
                 value: stored_json(&grant)?,
@@ -311,7 +314,7 @@ impl LoginHandler<'_> {
         if allows_refresh(&grant.scopes) {
             let refresh = RefreshToken {
                 grant: name.to_owned(),
-                turn: grant.turn,
+                refresh_count: grant.refresh_count,
                 expires: grant.expires,
             };
             let token = seal(sealer, rng, &refresh).ok_or_else(sealing_failed)?;

@@ -93,5 +93,4 @@ fn spawn_until_shutdown(
 }
 
 #[cfg(test)]
-#[path = "front_door_tests.rs"]
 mod tests;

@@ -26,7 +26,7 @@ pub(crate) fn issue_etcd_cert(app: &App, args: &EtcdCertArgs) -> Result<()> {
         .map_err(|error| Error::io("resolve", &args.dir, &error))?;
     app.output.note(&format!(
         "for one day, these files grant read and write access to all data of {}/{}, bypassing its API server. To \
-         use them in a shell: eval \"$(hanse server store-pass ...)\"",
+         use them in a shell: eval \"$(hanse server etcd-cert ...)\"",
         args.project, args.name
     ));
     app.output

@@ -158,7 +158,7 @@ fn parse_members(list: &Value) -> Option<Members> {
     Some(Members {
         revision,
         servers: list["items"].as_array()?.iter().filter_map(endpoint).collect(),
-        refused_keys: Vec::new(),
+        revoked_keys: Vec::new(),
     })
 }
 
