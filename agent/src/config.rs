@@ -2,8 +2,8 @@
 //! together.
 
 use crate::paths::{Layout, SOCKET_PATH_MAX};
-use hanse_api::members::MAX_SERVERS;
 use hanse_api::name::{check_label, check_subdomain};
+use hanse_api::server_list::MAX_SERVERS;
 use hanse_runtime::config::{ConfigErrors, Validate};
 use hanse_runtime::telemetry::Format;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::files;
 use bytes::Bytes;
-use hanse_api::members::{MAX_SERVERS, Members, SavedMembers, ServerEndpoint};
+use hanse_api::server_list::{MAX_SERVERS, Members, SavedMembers, ServerEndpoint};
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Dialer, ServerAddress, Servers};
 use parking_lot::Mutex;

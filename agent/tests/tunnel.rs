@@ -4,10 +4,10 @@
 
 use hanse_agent::{Agent, AgentConfig, AgentError, Deps};
 use hanse_api::intent::{AgentReport, Intent};
-use hanse_api::members::{Members, ServerEndpoint};
+use hanse_api::server_list::{Members, ServerEndpoint};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::config::load;
-use hanse_runtime::lanes::CpuIsolation;
+use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{LeafSpec, cert_key_sha256, load_certs, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::{Supervisor, error_chain};

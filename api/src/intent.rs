@@ -5,7 +5,8 @@ use crate::access::PolicyRule;
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+
+pub use hanse_meta::KeyPair;
 
 /// Desired state of one connected cluster at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,21 +61,6 @@ pub struct TenantIntent {
     /// Keys and certificates. They are added when the intent is sent and are never stored in plain text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pki: Option<TenantPki>,
-}
-
-/// A certificate and its private key, PEM.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyPair {
-    /// Certificate (chain), PEM.
-    pub cert: String,
-    /// Private key, PKCS#8 PEM.
-    pub key: String,
-}
-
-impl fmt::Debug for KeyPair {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("KeyPair(..)")
-    }
 }
 
 /// Keys and certificates of a tenant control plane. They are the same on every host that may run it.

@@ -1,33 +1,6 @@
 //! Names of the kinds that the management API serves or that the control plane stores internally.
 
-/// Names of one kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KindName {
-    /// API group.
-    pub group: &'static str,
-    /// API version.
-    pub version: &'static str,
-    /// CamelCase kind.
-    pub kind: &'static str,
-    /// Plural resource name in URLs and keys.
-    pub plural: &'static str,
-    /// Whether objects live in a namespace.
-    pub namespaced: bool,
-}
-
-impl KindName {
-    /// `group/version`.
-    pub fn api_version(&self) -> String {
-        format!("{}/{}", self.group, self.version)
-    }
-}
-
-/// API group of the kinds shared with vCluster Platform.
-pub const LOFT_GROUP: &str = "management.loft.sh";
-/// API group of vCluster Platform's storage kinds.
-pub const STORAGE_GROUP: &str = "storage.loft.sh";
-/// API group of the kinds that are specific to Hanse.
-pub const HANSE_GROUP: &str = "hanse.dev";
+pub use hanse_meta::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, HANSE_GROUP, KindName, LOFT_GROUP, STORAGE_GROUP};
 
 const fn loft(kind: &'static str, plural: &'static str, namespaced: bool) -> KindName {
     KindName {
@@ -99,10 +72,6 @@ pub const EVENTS: KindName = KindName {
     plural: "events",
     namespaced: true,
 };
-/// Audit log events, by sequence number.
-pub const AUDIT_EVENTS: KindName = loft("Event", "events", false);
-/// Start and end positions of the audit log's hash chain.
-pub const AUDIT_CHAINS: KindName = hanse("AuditChain", "auditchains", false);
 /// Delivery progress of each audit sink.
 pub const AUDIT_SINKS: KindName = hanse("AuditSink", "auditsinks", false);
 /// Regions.

@@ -2,21 +2,22 @@
 //!
 //! This crate has no I/O, clock, randomness or async runtime. Wire formats follow Kubernetes (`metav1`) and vCluster
 //! Platform (`management.loft.sh/v1`). Kinds that are specific to Hanse are in `hanse.dev/v1`.
+//!
+//! - [`kinds`]: names of all kinds, annotations and finalizers.
+//! - [`resources`]: spec, status and validation of each kind.
+//! - [`access`]: the authorization model.
+//! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
+//! - [`intent`], [`secret_sync`], [`server_list`]: messages between servers and agents.
+//! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
 
 pub mod access;
-pub mod audit;
-pub mod delivery;
 pub mod intent;
 pub mod kinds;
-pub mod members;
 pub mod meta;
-pub mod name;
 pub mod ownership;
 pub mod placement;
 pub mod resources;
-pub mod status;
-pub mod time;
+pub mod secret_sync;
+pub mod server_list;
 
-pub use meta::{Condition, ObjectMeta};
-pub use status::{Cause, Reason, Status};
-pub use time::Timestamp;
+pub use hanse_meta::{Cause, Condition, ObjectMeta, Reason, Status, Timestamp, audit, name, status, time};

@@ -10,7 +10,7 @@ use crate::verbs::version;
 use hanse_agent::{Agent, AgentConfig, Deps};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::config::{Validate, load};
-use hanse_runtime::lanes::EVENT_INTERVAL;
+use hanse_runtime::cpu_isolation::EVENT_INTERVAL;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::{Supervisor, error_chain};
 use hanse_runtime::telemetry::{self, Format};

@@ -19,8 +19,8 @@ mod describe;
 
 use bytes::Bytes;
 use describe::{Server, describe, wait_until};
-use hanse_api::resources::StoreLimits;
 use hanse_consensus::{GROUPS, Node};
+use hanse_meta::StoreLimits;
 use hanse_state::machine::level::MAX_LEVEL;
 use hanse_state::pb::command::restore_space::Part;
 use hanse_state::pb::command::{LeaseGrant, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};

@@ -13,7 +13,7 @@ use crate::meters::SnapshotMetrics;
 use crate::snapshot_form::{SnapshotChecksum, chunk_checksum, family, ranges};
 use crate::types::{GroupId, group_name};
 use bytes::Bytes;
-use hanse_api::Timestamp;
+use hanse_meta::Timestamp;
 use hanse_state::StoreError;
 use hanse_state::engine::{SharedEngine, WriteBatch};
 use std::fs::{self, File, OpenOptions};

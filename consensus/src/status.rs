@@ -9,7 +9,7 @@ use crate::peers::{Peers, TrafficClass};
 use crate::types::{GroupId, Member, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hanse_api::resources::GroupProgress;
+use hanse_meta::GroupProgress;
 use hanse_runtime::clock::timeout;
 use hanse_state::machine::level::MAX_LEVEL;
 use std::collections::{BTreeMap, BTreeSet};

@@ -369,7 +369,7 @@ impl ServerCertVerifier for HostVerifier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::Timestamp;
+    use hanse_meta::Timestamp;
     use hanse_runtime::pki::{Ca, LeafSpec};
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);

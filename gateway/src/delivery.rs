@@ -1,4 +1,4 @@
-//! Syncs project secrets to the tenant clusters that request them (`hanse_api::delivery`).
+//! Syncs project secrets to the tenant clusters that request them (`hanse_api::secret_sync`).
 //!
 //! A tenant cluster receives only the secrets that its owner may use, because the owner can read everything inside it.
 //! As for long-running requests, the owner and the owner's permissions are checked again whenever permissions or
@@ -11,9 +11,9 @@ use crate::{Gateway, Inner, authz};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::{Action, ObjectAccess, Principal, Target};
-use hanse_api::delivery::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
 use hanse_api::kinds::{PROJECT_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::check_subdomain;
+use hanse_api::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
 use hanse_state::objects::ObjectKey;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

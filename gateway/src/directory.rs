@@ -13,7 +13,7 @@ use hanse_api::resources::{
     ClusterAccess, ClusterAccessSpec, ClusterRoleTemplate, EntityInfo, RoleName, Team, TeamSpec, User,
 };
 use hanse_api::status::{Reason, Status};
-use hanse_runtime::recent::GenerationalCache;
+use hanse_runtime::cache::GenerationalCache;
 use hanse_state::objects::{ObjectKey, Objects};
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cork::Cork;
-use hanse_runtime::lanes::ConnectionAccount;
+use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
 use http_body_util::BodyExt;

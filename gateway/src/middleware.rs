@@ -30,7 +30,7 @@ use futures::FutureExt;
 use hanse_api::access::{Principal, Target};
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::clock::timeout;
-use hanse_runtime::lanes::ConnectionAccount;
+use hanse_runtime::cpu_isolation::ConnectionAccount;
 use http::header::{CONNECTION, HeaderValue};
 use http::{HeaderMap, Method, Request, Version};
 use std::net::IpAddr;

@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use hanse_api::resources::Server;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::lanes::CpuIsolation;
+use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;

@@ -14,7 +14,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use hanse_api::Timestamp;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::queue::{HOT_LOOP_THRESHOLD, WorkQueue};
+use hanse_runtime::work_queue::{HOT_LOOP_THRESHOLD, WorkQueue};
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;

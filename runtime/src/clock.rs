@@ -1,7 +1,7 @@
 //! Injectable clock. Use `wall` for timestamps that are stored, and `mono` for durations, which are never stored.
 
 use futures::future::{BoxFuture, FutureExt};
-use hanse_api::Timestamp;
+use hanse_meta::Timestamp;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -3,22 +3,28 @@
 //!
 //! This crate has no product logic. It is the only one that reads the clock, generates random numbers or spawns tasks.
 //! Other crates take those as arguments, so they can be tested deterministically.
+//!
+//! - [`clock`], [`rng`]: injectable time and randomness.
+//! - [`supervisor`], [`shutdown`], [`cpu_isolation`]: tasks, graceful shutdown, and threads for noisy neighbours.
+//! - [`config`], [`telemetry`]: configuration files, logging and metrics.
+//! - [`pki`], [`revocation`], [`seal`]: certificates, revocation lists and encryption of secrets.
+//! - [`backoff`], [`cache`], [`work_queue`], [`cork`]: retries, a bounded cache, a work queue and write coalescing.
 
 pub mod backoff;
+pub mod cache;
 pub mod clock;
 pub mod config;
 pub mod cork;
-pub mod lanes;
+pub mod cpu_isolation;
 pub mod meter;
 pub mod pki;
-pub mod queue;
-pub mod recent;
 pub mod revocation;
 pub mod rng;
 pub mod seal;
 pub mod shutdown;
 pub mod supervisor;
 pub mod telemetry;
+pub mod work_queue;
 
 /// A type-erased error, as returned by tasks.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;

@@ -16,8 +16,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use hanse_api::Timestamp;
-use hanse_api::intent::KeyPair;
+use hanse_meta::KeyPair;
+use hanse_meta::Timestamp;
 
 /// Error from creating or parsing a certificate or key.
 #[derive(Debug, thiserror::Error)]

@@ -338,7 +338,7 @@ mod tests {
     use super::*;
     use crate::clock::testing::ManualClock;
     use crate::pki::{Ca, LeafSpec};
-    use hanse_api::Timestamp;
+    use hanse_meta::Timestamp;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 

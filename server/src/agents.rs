@@ -2,8 +2,8 @@
 //! keys. It reads local state, so it works without a quorum.
 
 use hanse_api::kinds::{AGENT_KEYS, KindName, REVOKED_KEYS, SERVERS};
-use hanse_api::members::{MAX_REVOKED_KEYS, Members, ServerEndpoint, authority};
 use hanse_api::resources::{AgentKey, Server};
+use hanse_api::server_list::{MAX_REVOKED_KEYS, Members, ServerEndpoint, authority};
 use hanse_consensus::Node;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;

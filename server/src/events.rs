@@ -5,7 +5,7 @@ use crate::joining::JoinHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use hanse_api::delivery::{FOLLOW_SECRETS, MAX_REQUEST_BYTES, SecretSyncRequest};
+use hanse_api::secret_sync::{FOLLOW_SECRETS, MAX_REQUEST_BYTES, SecretSyncRequest};
 use hanse_gateway::Gateway;
 use hanse_regions::{HostCheckError, Regions};
 use hanse_runtime::clock::SharedClock;

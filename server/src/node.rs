@@ -23,7 +23,7 @@ use hanse_regions::author::author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
 use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::lanes::CpuIsolation;
+use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::meter;
 use hanse_runtime::pki::{Ca, cert_key_sha256, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::{SharedRng, SystemRng};

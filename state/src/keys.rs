@@ -11,7 +11,7 @@
 
 use crate::error::StoreError;
 use bytes::Bytes;
-use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, KindName};
+use hanse_meta::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, KindName};
 use std::fmt;
 
 /// Maximum length of a tenant ID in bytes. The length must fit in one byte of the prefix.
@@ -270,8 +270,23 @@ pub(crate) fn audit_chain_key(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+    use hanse_meta::kinds::LOFT_GROUP;
     use proptest::prelude::*;
+
+    const PROJECTS: KindName = KindName {
+        group: LOFT_GROUP,
+        version: "v1",
+        kind: "Project",
+        plural: "projects",
+        namespaced: false,
+    };
+    const VIRTUAL_CLUSTER_INSTANCES: KindName = KindName {
+        group: LOFT_GROUP,
+        version: "v1",
+        kind: "VirtualClusterInstance",
+        plural: "virtualclusterinstances",
+        namespaced: true,
+    };
 
     #[test]
     fn prefix_end_is_the_next_key_that_does_not_match() {

@@ -16,7 +16,7 @@ use crate::watch::Watch;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::meter::Family;
 use hanse_runtime::rng::SharedRng;

@@ -9,7 +9,7 @@ use crate::pb::{self, compare, request_op, response_op};
 use crate::store::{Access, Store, WatchItem, WatchRequest};
 use crate::watch::Watch;
 use bytes::Bytes;
-use hanse_api::kinds::KindName;
+use hanse_meta::kinds::KindName;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;

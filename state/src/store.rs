@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::pb;
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use hanse_runtime::meter::Family;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,7 +154,7 @@ pub trait Store: Send + Sync + 'static {
     async fn txn(&self, access: &Access, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError>;
     /// Executes a transaction in the registry. If its compares succeed, the audit events are written atomically in the
     /// same revision. The events are canonical JSON, and the store appends them to the hash chain (see
-    /// `hanse_api::audit`).
+    /// `hanse_meta::audit`).
     ///
     /// # Errors
     ///

@@ -4,8 +4,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
-use hanse_api::audit::{ChainError, HEAD, Head, Verifier, name};
-use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, PROJECTS};
+use hanse_meta::audit::{ChainError, HEAD, Head, Verifier, name};
+use hanse_meta::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, KindName, LOFT_GROUP};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::engine::{Cf, MemoryEngine, SharedEngine, WriteBatch};
 use hanse_state::keys::{kind_prefix, object_key, prefix_end};
@@ -16,6 +16,14 @@ use hanse_state::{Access, GroupId, KeySpace, StoreError};
 use proptest::prelude::*;
 use serde_json::Value;
 use std::sync::Arc;
+
+const PROJECTS: KindName = KindName {
+    group: LOFT_GROUP,
+    version: "v1",
+    kind: "Project",
+    plural: "projects",
+    namespaced: false,
+};
 
 fn memory() -> SharedEngine {
     Arc::new(MemoryEngine::new())

@@ -5,7 +5,7 @@
 mod common;
 
 use common::Fixture;
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::etcd::{
     AccessPolicy, ClusterAdmin, EtcdListener, ListenerSettings, MemberChange, MemberChangeError, MemberErrorKind,

@@ -6,7 +6,7 @@
 mod common;
 
 use common::{Fixture, put, range};
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::backup::{BackupError, Head, KeySpace, RestoredSpace, Scope, ValidatedBackup, extract, take};
 use hanse_state::engine::{MemoryEngine, SharedEngine};

@@ -6,7 +6,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_runtime::clock::SystemClock;
-use hanse_runtime::lanes::CpuIsolation;
+use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::testing::TestPki;

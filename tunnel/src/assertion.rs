@@ -16,7 +16,7 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
-use hanse_runtime::recent::GenerationalCache;
+use hanse_runtime::cache::GenerationalCache;
 use parking_lot::Mutex;
 use prost::Message;
 use rustls_pki_types::{CertificateDer, UnixTime};

@@ -13,10 +13,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
 use futures::StreamExt;
-use hanse_api::delivery::{
+use hanse_api::intent::TenantIntent;
+use hanse_api::secret_sync::{
     FOLLOW_SECRETS, LABEL_PROJECT_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate,
 };
-use hanse_api::intent::TenantIntent;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;

@@ -1,9 +1,8 @@
 //! `metav1` types that every stored object carries.
 
 use crate::time::Timestamp;
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::collections::BTreeMap;
 
 /// `metav1.ObjectMeta`. `resource_version` is the decimal store revision of the last change.
@@ -51,7 +50,7 @@ pub struct ObjectMeta {
     pub other: BTreeMap<String, serde_json::Value>,
 }
 
-pub(crate) fn is_zero(n: &i64) -> bool {
+fn is_zero(n: &i64) -> bool {
     *n == 0
 }
 
@@ -114,28 +113,6 @@ pub struct Object<Spec, Stat> {
     /// Observed state.
     #[serde(default)]
     pub status: Stat,
-}
-
-/// Suffix of the description of a field that is stored but ignored. A client that sets such a field gets a warning.
-pub const IGNORED_FIELD_NOTE: &str = "Stored, but has no effect in this version.";
-
-/// Adds fields to a schema that are stored but ignored, although users may expect them to have an effect.
-pub(crate) fn add_ignored_fields(schema: &mut Schema, fields: &[(&str, &str)]) {
-    for (name, description) in fields {
-        add_preserved_fields(schema, &[(name, &format!("{description} {IGNORED_FIELD_NOTE}"))]);
-    }
-}
-
-/// Adds fields to a schema that are stored as they are, each with a description.
-pub(crate) fn add_preserved_fields(schema: &mut Schema, fields: &[(&str, &str)]) {
-    let properties = schema.ensure_object().entry("properties").or_insert_with(|| json!({}));
-    let Some(properties) = properties.as_object_mut() else {
-        return;
-    };
-    for (name, description) in fields {
-        let property = json!({ "description": description, "x-kubernetes-preserve-unknown-fields": true });
-        properties.entry(*name).or_insert(property);
-    }
 }
 
 #[cfg(test)]

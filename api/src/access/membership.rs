@@ -5,8 +5,10 @@ use super::object::{ObjectAccess, includes_principal};
 use super::policy::{PolicyRule, Role, namespace_of, team_suffix};
 use super::principal::Principal;
 use crate::kinds::{LOFT_GROUP, PROJECTS};
+use crate::meta::add_preserved_fields;
 use crate::name::project_namespace;
-use crate::resources::ProjectSpec;
+use schemars::{JsonSchema, Schema};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Role with all permissions in a project.
@@ -15,6 +17,37 @@ pub const PROJECT_ADMIN: &str = "loft-management-project-admin";
 pub const PROJECT_USER: &str = "loft-management-project-user";
 /// Role that can see what is shared with the member.
 pub const PROJECT_VIEWER: &str = "loft-management-project-viewer";
+
+/// A user or team that belongs to a project.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_member_schema)]
+pub struct Member {
+    /// `User` or `Team`.
+    pub kind: String,
+    /// Name of the user or team, or `*` for all users.
+    pub name: String,
+    /// Role in the project.
+    pub cluster_role: String,
+}
+
+/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
+fn extend_member_schema(schema: &mut Schema) {
+    add_preserved_fields(schema, &[("group", "API group of the member's kind.")]);
+}
+
+/// The fields of a project's `spec` that determine access. It is converted from a `&ProjectSpec`.
+#[derive(Clone, Copy, Debug)]
+pub struct ProjectAccess<'a> {
+    /// `spec.members`.
+    pub members: &'a [Member],
+    /// `spec.owner`.
+    pub owner: Option<&'a Value>,
+    /// `spec.access`.
+    pub access: Option<&'a Value>,
+    /// `spec.requireTemplate`.
+    pub require_template: Option<&'a Value>,
+}
 
 /// A role in a project.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,23 +139,20 @@ impl ProjectRole {
 
 impl Membership {
     /// Resolves the roles of `principal` in `project`. `custom` looks up roles defined by administrators.
-    pub fn resolve(
+    pub fn resolve<'a>(
         principal: &Principal,
         project: &str,
-        spec: &ProjectSpec,
+        spec: impl Into<ProjectAccess<'a>>,
         custom: &dyn Fn(&str) -> Option<Role>,
     ) -> Self {
+        let spec = spec.into();
         let (mut roles, mut teams) = (Vec::new(), Vec::new());
-        let owner = spec
-            .other
-            .get("owner")
-            .map(ObjectAccess::parse_owner)
-            .unwrap_or_default();
+        let owner = spec.owner.map(ObjectAccess::parse_owner).unwrap_or_default();
         if owner.is(principal) {
             roles.push(ProjectRole::Admin);
             teams.push(if owner.user == principal.user { "" } else { &owner.team }.to_owned());
         }
-        for member in &spec.members {
+        for member in spec.members {
             let is_subject = match member.kind.as_str() {
                 "User" => includes_principal(std::slice::from_ref(&member.name), &[], principal),
                 _ => includes_principal(&[], std::slice::from_ref(&member.name), principal),
@@ -141,16 +171,16 @@ impl Membership {
                 teams.push(if member.kind == "User" { "" } else { &member.name }.to_owned());
             }
         }
-        let template_optional = spec.other.get("requireTemplate");
         Self {
             project: project.to_owned(),
             roles,
             teams,
-            template_optional: template_optional
+            template_optional: spec
+                .require_template
                 .and_then(|t| t.get("disabled"))
                 .and_then(Value::as_bool)
                 .unwrap_or(false),
-            access_list_rules: ObjectAccess::rules(spec.other.get("access"), principal, &PROJECTS, project),
+            access_list_rules: ObjectAccess::rules(spec.access, principal, &PROJECTS, project),
         }
     }
 
@@ -202,6 +232,7 @@ impl Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resources::ProjectSpec;
     use serde_json::json;
 
     #[test]

@@ -10,7 +10,9 @@ mod scope;
 mod subject;
 
 pub use decision::{Action, Decision, Roles, Target, cluster_roles, decide, tenant_roles};
-pub use membership::{Membership, PROJECT_ADMIN, PROJECT_USER, PROJECT_VIEWER, ProjectRole, changes_roles};
+pub use membership::{
+    Member, Membership, PROJECT_ADMIN, PROJECT_USER, PROJECT_VIEWER, ProjectAccess, ProjectRole, changes_roles,
+};
 pub(crate) use object::canonical_role_name;
 pub use object::{CLUSTER_ADMIN, MAX_CUSTOM_ROLES, ObjectAccess, Owner, TENANT_ROLES, changes_grants, is_role_name};
 pub use policy::{PolicyRule, Role};

@@ -1,9 +1,9 @@
 //! Users and teams that an object refers to. They are the keys of an index that finds the objects a caller may see
 //! without a full scan.
 
+use super::membership::ProjectAccess;
 use super::object::{ObjectAccess, Owner};
 use super::principal::Principal;
-use crate::resources::ProjectSpec;
 
 /// A user or team that an object refers to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,17 +32,14 @@ impl Subject {
     }
 
     /// Returns the subjects in a project's `spec`. They include every member and every subject of its access list.
-    pub fn in_project(spec: &ProjectSpec) -> Vec<Self> {
-        let owner = spec
-            .other
-            .get("owner")
-            .map(ObjectAccess::parse_owner)
-            .unwrap_or_default();
+    pub fn in_project<'a>(spec: impl Into<ProjectAccess<'a>>) -> Vec<Self> {
+        let spec = spec.into();
+        let owner = spec.owner.map(ObjectAccess::parse_owner).unwrap_or_default();
         let members = spec.members.iter().map(|member| match member.kind.as_str() {
             "User" => Self::User(member.name.clone()),
             _ => Self::Team(member.name.clone()),
         });
-        let (users, teams) = ObjectAccess::listed_subjects(spec.other.get("access"));
+        let (users, teams) = ObjectAccess::listed_subjects(spec.access);
         let listed = users
             .into_iter()
             .map(Self::User)
@@ -77,6 +74,7 @@ fn sorted(mut subjects: Vec<Subject>) -> Vec<Subject> {
 mod tests {
     use super::*;
     use crate::access::{Action, Membership, Roles, Target, decide};
+    use crate::resources::ProjectSpec;
     use proptest::prelude::*;
     use serde_json::{Value, json};
 

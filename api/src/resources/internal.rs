@@ -2,8 +2,9 @@
 
 use crate::intent::{TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
-use crate::meta::{Object, ObjectMeta};
+use crate::meta::{Object, ObjectMeta, is_zero};
 use crate::time::Timestamp;
+use hanse_meta::StoreLimits;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,25 +26,6 @@ pub struct TenantStoreSpec {
     pub limits: StoreLimits,
     /// PKI of the tenant ([`crate::intent::TenantPki`] as JSON), sealed, in base64.
     pub sealed_pki: String,
-}
-
-/// Quota and write rate limit of one key space. 0 means no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct StoreLimits {
-    /// Maximum total size of the live keys and their latest values, in bytes.
-    pub bytes: u64,
-    /// Maximum number of live keys. The same limit applies to leases.
-    pub keys: u64,
-    /// Maximum number of write commands per second that each server accepts.
-    pub writes_per_second: u32,
-}
-
-impl StoreLimits {
-    /// Returns true if no limit is set.
-    pub fn is_none(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// Desired state for the agent of the connected cluster with the same name.
@@ -106,10 +88,6 @@ pub struct AgentKeySpec {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde wants a reference")]
-const fn is_zero(number: &i64) -> bool {
-    *number == 0
-}
-
 /// Maximum number of revoked keys recorded per cluster.
 const MAX_REVOKED_KEYS: usize = 100;
 

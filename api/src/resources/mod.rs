@@ -17,6 +17,7 @@ pub mod virtual_cluster_instance;
 pub use access_key::{AccessKey, AccessKeySpec, AccessKeyStatus, KeyActivity, KeyActivitySpec, PreviousSecret};
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use cluster_access::{ClusterAccess, ClusterAccessSpec};
+pub use hanse_meta::{GroupProgress, StoreLimits};
 pub use identity::{
     Identity, IdentitySpec, LoginGrant, LoginGrantSpec, LoginSession, LoginSessionSpec, Password, PasswordSpec,
     SignOut, SignOutSpec, SpentLogin, SpentLoginSpec,
@@ -24,13 +25,13 @@ pub use identity::{
 pub use identity_provider::{IdentityProvider, IdentityProviderSpec};
 pub use internal::{
     AgentKey, AgentKeySpec, EnrolmentToken, EnrolmentTokenSpec, IntentObject, JoinToken, JoinTokenSpec, JoinTokenUse,
-    RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, StoreLimits, TenantStore, TenantStoreSpec, agent_key,
+    RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, TenantStore, TenantStoreSpec, agent_key,
 };
 pub use oidc::{OidcClient, OidcClientSpec, OidcGrant, OidcGrantSpec, OidcKey, OidcKeySpec};
 pub use project::{Project, ProjectSpec, ProjectStatus};
 pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
 pub use secret::{ProjectSecret, SecretSpec, SharedSecret};
-pub use server::{GroupProgress, MemberRole, Server, ServerSpec, ServerStatus};
+pub use server::{MemberRole, Server, ServerSpec, ServerStatus};
 pub use user::{
     ClusterRoleTemplate, ClusterRoleTemplateSpec, EntityInfo, RoleName, Team, TeamSpec, User, UserSpec, UserStatus,
 };

@@ -1,6 +1,7 @@
 //! `management.loft.sh/v1` Project: the policy boundary for members and tenant clusters.
 
 use super::invalid;
+use crate::access::{Member, ProjectAccess};
 use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
@@ -11,19 +12,6 @@ use std::collections::BTreeMap;
 
 /// A project.
 pub type Project = Object<ProjectSpec, ProjectStatus>;
-
-/// A user or team that belongs to a project.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_member_schema)]
-pub struct Member {
-    /// `User` or `Team`.
-    pub kind: String,
-    /// Name of the user or team, or `*` for all users.
-    pub name: String,
-    /// Role in the project.
-    pub cluster_role: String,
-}
 
 /// A connected cluster that the project's tenant clusters may run on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -67,6 +55,17 @@ impl ProjectSpec {
     /// Returns true if the project's tenant clusters may run on `cluster`.
     pub fn allows_cluster(&self, cluster: &str) -> bool {
         self.allowed_clusters.iter().any(|c| c.name == "*" || c.name == cluster)
+    }
+}
+
+impl<'a> From<&'a ProjectSpec> for ProjectAccess<'a> {
+    fn from(spec: &'a ProjectSpec) -> Self {
+        Self {
+            members: &spec.members,
+            owner: spec.other.get("owner"),
+            access: spec.other.get("access"),
+            require_template: spec.other.get("requireTemplate"),
+        }
     }
 }
 
@@ -139,9 +138,4 @@ fn extend_spec_schema(schema: &mut Schema) {
 /// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
 fn extend_status_schema(schema: &mut Schema) {
     add_preserved_fields(schema, &[("quotas", "Quota usage.")]);
-}
-
-/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
-fn extend_member_schema(schema: &mut Schema) {
-    add_preserved_fields(schema, &[("group", "API group of the member's kind.")]);
 }

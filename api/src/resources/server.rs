@@ -1,6 +1,7 @@
 //! `hanse.dev/v1` Server: one `hanse server` process.
 
 use crate::meta::Object;
+use hanse_meta::GroupProgress;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,27 +25,6 @@ pub struct ServerSpec {
     /// SHA-256 of the server's public key, in lower-case hex. The key is revoked when the server is removed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key_sha256: String,
-}
-
-/// State of one Raft group on one server.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-pub struct GroupProgress {
-    /// Group ID: 0 for the management group, 1 for the tenant group.
-    pub group: u32,
-    /// Raft state: `Leader`, `Follower`, `Learner` or `Candidate`.
-    pub role: String,
-    /// Current Raft term.
-    pub term: u64,
-    /// Name of the leader as known to this server, or empty if it knows of none.
-    pub leader: String,
-    /// Last applied log index.
-    pub applied_index: u64,
-    /// Store revision.
-    pub revision: i64,
-    /// Number of entries by which the server trails the leader's applied index, if known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub lag: Option<u64>,
 }
 
 /// A server's role in the Raft membership.

@@ -7,7 +7,7 @@ use hanse_api::Timestamp;
 use hanse_chaos_tests::relay::{Links, relay};
 use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, fair};
 use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::lanes::CpuIsolation;
+use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;

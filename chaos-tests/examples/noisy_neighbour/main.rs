@@ -26,7 +26,7 @@ mod tenant;
 use bytes::Bytes;
 use clap::Parser;
 use hanse_chaos_tests::bench::pauses::PauseDetector;
-use hanse_runtime::lanes::EVENT_INTERVAL;
+use hanse_runtime::cpu_isolation::EVENT_INTERVAL;
 use hanse_runtime::rng::SystemRng;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hanse_consensus::ReplicatedStore;
-use hanse_runtime::lanes::CpuIsolation;
+use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, Store, StoreError};

@@ -14,7 +14,7 @@ use crate::files;
 use futures::FutureExt as _;
 use futures::future::select_ok;
 use hanse_api::kinds::SERVERS;
-use hanse_api::members::{Members, SavedMembers, ServerEndpoint, authority};
+use hanse_api::server_list::{Members, SavedMembers, ServerEndpoint, authority};
 use hanse_runtime::clock::SharedClock;
 use serde_json::Value;
 use std::path::PathBuf;

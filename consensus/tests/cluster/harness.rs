@@ -2,8 +2,8 @@
 //!
 //! Killing a server drops its runtime with all tasks, timers and sockets, which is the closest equivalent of `kill -9`.
 
-use hanse_api::Timestamp;
 use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, ReplicatedStore, Settings, TlsPem};
+use hanse_meta::Timestamp;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;

@@ -24,7 +24,7 @@ use hanse_api::ownership::DeletionState;
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
-use hanse_runtime::queue::WorkQueue;
+use hanse_runtime::work_queue::WorkQueue;
 use hanse_state::Role;
 use hanse_state::objects::{ObjectEvent, ObjectWatch, StoredObject};
 use std::sync::LazyLock;

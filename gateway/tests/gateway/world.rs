@@ -9,7 +9,7 @@ use hanse_gateway::{
     MembershipError, PreparedRestore, access_key, tls_config,
 };
 use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::lanes::CpuIsolation;
+use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;

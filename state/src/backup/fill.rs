@@ -15,7 +15,7 @@ use crate::machine::restore::RestoreState;
 use crate::pb::backup::{Group, Rows, Space};
 use crate::store::Access;
 use bytes::Bytes;
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use crate::pb::command::{Compact, DropSpace, LeaseGrant, SetFence, SetLevel};
 use crate::pb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request};
 use crate::store::Access;
 use bytes::Bytes;
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use hanse_runtime::rng::SeededRng;
 use proptest::prelude::*;
 use std::io::{Read, Write};

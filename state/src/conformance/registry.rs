@@ -7,8 +7,8 @@ use crate::machine::{MAX_EVENT_BYTES, MAX_EVENTS};
 use crate::pb;
 use crate::store::{Access, Store, WatchItem};
 use futures::future::join_all;
-use hanse_api::audit::{HEAD, Head};
-use hanse_api::kinds::AUDIT_EVENTS;
+use hanse_meta::audit::{HEAD, Head};
+use hanse_meta::kinds::AUDIT_EVENTS;
 use std::sync::Arc;
 
 fn event(id: &str) -> String {

@@ -6,7 +6,7 @@ use crate::pb;
 use crate::pb::command::restore_space::Part;
 use crate::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use crate::store::{Access, WatchItem};
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use hanse_runtime::clock::{Clock, SystemClock};
 use std::time::Duration;
 

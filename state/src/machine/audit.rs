@@ -1,6 +1,6 @@
 //! Size limits of audited transactions.
 //!
-//! `hanse_api::audit` defines the hash chain. [`crate::machine::txn`] appends events to it when a command is applied.
+//! `hanse_meta::audit` defines the hash chain. [`crate::machine::txn`] appends events to it when a command is applied.
 //! Only then is their order known, and writers do not have to agree on the chain head in advance.
 
 use crate::error::StoreError;

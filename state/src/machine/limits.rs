@@ -10,7 +10,7 @@ use crate::machine::index::{Index, stored_bytes};
 use crate::machine::space::Space;
 use crate::pb::command::SetLimits;
 use crate::store::Access;
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 
 /// Maximum size of a key space's history, as a multiple of its byte quota. It is compacted at half of that size.
 pub(crate) const MAX_HISTORY_FACTOR: u64 = 3;

@@ -8,7 +8,7 @@ use crate::machine::index::Version;
 use crate::machine::restore::RestoreState;
 use crate::pb;
 use bytes::Bytes;
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use std::collections::BTreeSet;
 
 /// Format of all records, except key space records with limits or restore state. Unknown formats are rejected.

@@ -10,7 +10,7 @@ use crate::machine::restore::RestoreState;
 use crate::machine::unread::PendingResponses;
 use crate::store::SpaceUsage;
 use bytes::Bytes;
-use hanse_api::resources::StoreLimits;
+use hanse_meta::StoreLimits;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::machine::view::{StagedValues, header};
 use crate::machine::{ApplyError, MAX_LEASE_TTL, MIN_LEASE_TTL, Shared, alarm, audit, check, restore};
 use crate::pb::command::{self, command::Op, outcome::Answer};
 use crate::pb::{self, Command};
-use hanse_api::audit::Head;
+use hanse_meta::audit::Head;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@ use crate::machine::stage::Stage;
 use crate::machine::view::{View, header};
 use crate::pb::{self, request_op::Request, response_op::Response};
 use bytes::Bytes;
-use hanse_api::audit::{HEAD, Head};
+use hanse_meta::audit::{HEAD, Head};
 use hanse_runtime::pki::sha256_hex;
 use std::sync::Arc;
 

@@ -22,7 +22,7 @@ use crate::wire::StoreHead;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::members::MAX_SERVERS;
+use hanse_api::server_list::MAX_SERVERS;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;

@@ -16,7 +16,7 @@ use crate::wire::{self, RequestHead};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::lanes::CpuIsolation;
+use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};

@@ -14,7 +14,7 @@ use crate::wire::{self, Drain, Hello, Welcome};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::lanes::ConnectionAccount;
+use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::supervisor::TaskKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

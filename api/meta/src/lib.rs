@@ -1,0 +1,24 @@
+//! Basic API types that the runtime and the storage crates need. `hanse-api` re-exports them.
+//!
+//! They are in a separate crate so that a change to a resource does not recompile the storage crates. Like `hanse-api`,
+//! this crate has no I/O, clock, randomness or async runtime.
+//!
+//! - [`object`], [`status`], [`time`]: `ObjectMeta`, `Status` and `Time` of Kubernetes' `metav1`.
+//! - [`name`]: validation of names and labels.
+//! - [`kinds`]: names of kinds and API groups.
+//! - [`audit`]: the hash chain of the audit log.
+
+pub mod audit;
+mod key_pair;
+pub mod kinds;
+pub mod name;
+pub mod object;
+pub mod status;
+mod store;
+pub mod time;
+
+pub use key_pair::KeyPair;
+pub use object::{Condition, ObjectMeta};
+pub use status::{Cause, Reason, Status};
+pub use store::{GroupProgress, StoreLimits};
+pub use time::Timestamp;

@@ -1,0 +1,44 @@
+//! Limits and status of the store, which appear both in API objects and in the storage crates.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Quota and write rate limit of one key space. 0 means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StoreLimits {
+    /// Maximum total size of the live keys and their latest values, in bytes.
+    pub bytes: u64,
+    /// Maximum number of live keys. The same limit applies to leases.
+    pub keys: u64,
+    /// Maximum number of write commands per second that each server accepts.
+    pub writes_per_second: u32,
+}
+
+impl StoreLimits {
+    /// Returns true if no limit is set.
+    pub fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// State of one Raft group on one server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct GroupProgress {
+    /// Group ID: 0 for the management group, 1 for the tenant group.
+    pub group: u32,
+    /// Raft state: `Leader`, `Follower`, `Learner` or `Candidate`.
+    pub role: String,
+    /// Current Raft term.
+    pub term: u64,
+    /// Name of the leader as known to this server, or empty if it knows of none.
+    pub leader: String,
+    /// Last applied log index.
+    pub applied_index: u64,
+    /// Store revision.
+    pub revision: i64,
+    /// Number of entries by which the server lags behind the leader's applied index, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
+}
