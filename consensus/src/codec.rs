@@ -3,7 +3,7 @@
 //! openraft does not guarantee that its serde format is stable, so that format is never used.
 
 use crate::error::CodecError;
-use crate::roster::{MembershipChange, MembershipRejection};
+use crate::membership::validation::{MembershipChange, MembershipRejection};
 use crate::types::{
     Entry, LogId, Member, MemberInfo, Membership, NodeId, Proposal, ProposalId, StoredMembership, TypeConfig, Vote,
 };

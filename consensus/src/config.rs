@@ -1,9 +1,9 @@
 //! Configuration of a consensus node.
 
 use crate::error::ConsensusError;
-use crate::fair;
-use crate::purge;
-use crate::tls::{TlsPem, Trust};
+use crate::flow_control;
+use crate::log::purge;
+use crate::transport::tls::{TlsPem, Trust};
 use crate::types::{Member, NodeId};
 use hanse_runtime::revocation::RevocationList;
 use openraft::SnapshotPolicy;
@@ -54,7 +54,7 @@ pub struct Settings {
     /// Minimum number of entries to purge at once.
     pub purge_stride: u64,
     /// Limits for flow control between key spaces.
-    pub flow_control: fair::Limits,
+    pub flow_control: flow_control::Limits,
     /// Peer authentication mode. `hanse server` always uses [`Trust::Names`].
     pub trust: Trust,
     /// Certificates revoked by the CA. `hanse server` revokes keys with [`crate::Node::revoke`] instead.
@@ -80,7 +80,7 @@ impl Default for Settings {
             keep_bytes: 128 << 20,
             hold_bytes: 1 << 30,
             purge_stride: 10_000,
-            flow_control: fair::Limits::default(),
+            flow_control: flow_control::Limits::default(),
             trust: Trust::Names,
             revoked: None,
         }

@@ -5,8 +5,8 @@
 //! Tenant writes are rejected first. Management writes are accepted down to half the threshold, because freeing space
 //! depends on the control plane's leases.
 
-use crate::peers::Peers;
 use crate::status::fetch_all_statuses;
+use crate::transport::peers::Peers;
 use crate::types::{GroupId, Member, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::meter::Family;

@@ -1,6 +1,6 @@
 //! Error types of the consensus layer.
 
-use crate::roster::MembershipRejection;
+use crate::membership::validation::MembershipRejection;
 use crate::types::{GroupId, NodeId};
 use hanse_state::StoreError;
 use std::path::Path;

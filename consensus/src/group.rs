@@ -1,21 +1,21 @@
 //! One Raft group on this server: its shared state, leadership and status.
 
-use crate::arrival::SnapshotReceiver;
-use crate::backing::PreVoteTracker;
 use crate::codec::{self, pb};
 use crate::config::Settings;
-use crate::fair::FlowController;
-use crate::forward::Forwarder;
-use crate::high_water::LogWatermark;
-use crate::log_ends::ProgressHints;
-use crate::meters::ReadMetrics;
-use crate::peers::Peers;
-use crate::pending::PendingWrites;
-use crate::read_index::ReadWaiter;
-use crate::rounds::ConfirmationRequest;
+use crate::election::pre_vote::PreVoteTracker;
+use crate::election::progress_hints::ProgressHints;
+use crate::flow_control::FlowController;
+use crate::log::watermark::LogWatermark;
+use crate::metrics::ReadMetrics;
+use crate::propose::forward::Forwarder;
+use crate::read::confirm_leadership::ConfirmationRequest;
+use crate::read::read_index::ReadWaiter;
+use crate::recovery::peer_progress::PeerProgress;
+use crate::snapshot::receiver::SnapshotReceiver;
+use crate::state_machine::pending::PendingWrites;
 use crate::state_machine::{AppliedMembership, StateMachine};
+use crate::transport::peers::Peers;
 use crate::types::{GroupId, Member, NodeId, StoredMembership, TypeConfig, Vote};
-use crate::witness::PeerProgress;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::machine::Machine;
 use hanse_state::{KeySpace, Role, StoreStatus};

@@ -3,9 +3,9 @@
 use crate::codec::{self, AppliedState};
 use crate::config::{NodeConfig, Settings};
 use crate::error::ConsensusError;
-use crate::peers::{Peers, TrafficClass};
-use crate::roster::ClusterMembership;
-use crate::tls::{Tls, TlsPem};
+use crate::membership::validation::ClusterMembership;
+use crate::transport::peers::{Peers, TrafficClass};
+use crate::transport::tls::{Tls, TlsPem};
 use crate::types::{GROUPS, GroupId, Member, NodeId};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::StoreError;

@@ -4,9 +4,9 @@
 //! the leader's read index. Serializable reads and watches skip that step.
 
 use crate::disk::DiskMonitor;
-use crate::fair::{Permit, WriteClass};
+use crate::flow_control::{Permit, WriteClass};
 use crate::group::Group;
-use crate::meters::{self, GroupMetrics};
+use crate::metrics::{self, GroupMetrics};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -150,7 +150,7 @@ impl ReplicatedStore {
 
     /// Returns the metrics of this group, without those of components that all groups share.
     pub(crate) fn group_families(&self) -> Vec<Family> {
-        let mut families = meters::families(&self.group, &self.metrics);
+        let mut families = metrics::families(&self.group, &self.metrics);
         families.extend(self.group.flow_control.families());
         families
     }

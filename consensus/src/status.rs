@@ -1,11 +1,11 @@
 //! Member status. Each server reports its own over the Raft port, and the caller combines the responses.
 
-use crate::admission::StartupGate;
 use crate::codec::pb;
 use crate::config::NodeConfig;
 use crate::disk::DiskMonitor;
 use crate::group::Group;
-use crate::peers::{Peers, TrafficClass};
+use crate::recovery::startup_check::StartupGate;
+use crate::transport::peers::{Peers, TrafficClass};
 use crate::types::{GroupId, Member, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

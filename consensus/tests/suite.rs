@@ -2,10 +2,10 @@
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 use hanse_consensus::GroupId;
-use hanse_consensus::log_store::LogStore;
-use hanse_consensus::pending::PendingWrites;
-use hanse_consensus::spool::Spool;
+use hanse_consensus::log::store::LogStore;
+use hanse_consensus::snapshot::spool::Spool;
 use hanse_consensus::state_machine::StateMachine;
+use hanse_consensus::state_machine::pending::PendingWrites;
 use hanse_consensus::types::TypeConfig;
 use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};

@@ -8,8 +8,8 @@
 use crate::error::ServerError;
 use crate::files;
 use crate::signals;
-use hanse_consensus::high_water::sync_dir;
 use hanse_consensus::identity::stored_id;
+use hanse_consensus::log::watermark::sync_dir;
 use hanse_consensus::{ConsensusError, JoinInfo, Member, NodeId, Rejoin};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::meter::Family;

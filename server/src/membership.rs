@@ -2,7 +2,7 @@
 
 use hanse_api::kinds::SERVERS;
 use hanse_api::resources::{MemberRole, Server};
-use hanse_consensus::replace::successor;
+use hanse_consensus::membership::replace::successor;
 use hanse_consensus::{
     ClusterMembership, ConsensusError, GroupId, MembershipChange, MembershipRejection, Node, NodeId,
 };

@@ -17,7 +17,7 @@ use crate::rejoin;
 use crate::signals;
 use crate::status::{self, LiveStatus};
 use hanse_api::resources::ServerSpec;
-use hanse_consensus::{Member, Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, fair};
+use hanse_consensus::{Member, Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, flow_control};
 use hanse_gateway::{AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate};
 use hanse_regions::author::author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
@@ -216,7 +216,7 @@ fn tls_pem(secrets: &Secrets) -> TlsPem {
 }
 
 fn settings(config: &ServerConfig) -> Settings {
-    let mut limits = fair::Limits::default();
+    let mut limits = flow_control::Limits::default();
     if config.raft.throttled_tenants_min_kib_per_second > 0 {
         limits.budget = u64::from(config.raft.throttled_tenants_min_kib_per_second) << 10;
     }

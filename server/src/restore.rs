@@ -7,7 +7,7 @@ use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, LOCK_FILE};
 use crate::node::initial_members;
-use hanse_consensus::restore::initial_records;
+use hanse_consensus::recovery::restore::initial_records;
 use hanse_runtime::seal::Sealer;
 use hanse_state::backup::{self, BackupError, Passphrase, Summary};
 use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};

@@ -8,7 +8,7 @@
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use hanse_consensus::GroupId;
-use hanse_consensus::log_store::LogStore;
+use hanse_consensus::log::store::LogStore;
 use hanse_consensus::types::{Entry, LogId, Proposal, ProposalId, TypeConfig};
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, WriterOptions};
 use openraft::EntryPayload;

@@ -5,7 +5,7 @@ use crate::Options;
 use crate::tenant::{Tenant, Transport};
 use hanse_api::Timestamp;
 use hanse_chaos_tests::relay::{Links, relay};
-use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, fair};
+use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, flow_control};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{Ca, LeafSpec};
@@ -101,8 +101,8 @@ async fn start_servers(options: &Options, dir: &Path, settings: Settings, superv
 
 /// Starts the servers and runs `work` with the quiet tenant and the noisy ones.
 pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) {
-    let defaults = fair::Limits::default();
-    let limits = fair::Limits {
+    let defaults = flow_control::Limits::default();
+    let limits = flow_control::Limits {
         max_in_flight: options.window.unwrap_or(defaults.max_in_flight),
         concurrency_limit: options.share.unwrap_or(defaults.concurrency_limit),
         adaptive: options.share.is_none(),

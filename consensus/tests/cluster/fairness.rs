@@ -4,7 +4,7 @@ use crate::TENANTS;
 use crate::harness::*;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hanse_consensus::{ReplicatedStore, Settings, fair};
+use hanse_consensus::{ReplicatedStore, Settings, flow_control};
 use hanse_state::{Access, Store as _, StoreError};
 use std::future::poll_fn;
 use std::task::Poll;
@@ -25,9 +25,9 @@ fn metric(store: &ReplicatedStore, name: &str) -> f64 {
 #[tokio::test]
 async fn single_write_overtakes_the_backlog_of_another_space() {
     // At the minimum concurrency limit, a slow machine would not drain the queue in time.
-    let limits = fair::Limits {
+    let limits = flow_control::Limits {
         adaptive: false,
-        ..fair::Limits::default()
+        ..flow_control::Limits::default()
     };
     let settings = Settings {
         flow_control: limits,
@@ -70,11 +70,11 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
             }
         }
     }
-    let fair::Limits {
+    let flow_control::Limits {
         max_in_flight: window,
         concurrency_limit: share,
         ..
-    } = fair::Limits::default();
+    } = flow_control::Limits::default();
     assert!(before <= 2 * window + share, "{before} of {sent} writes went before it");
     while let Some(done) = noise.next().await {
         done.unwrap();
@@ -84,9 +84,9 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
 #[tokio::test]
 async fn full_queue_rejects_only_the_noisy_space() {
     let settings = Settings {
-        flow_control: fair::Limits {
+        flow_control: flow_control::Limits {
             queue: 100,
-            ..fair::Limits::default()
+            ..flow_control::Limits::default()
         },
         ..Settings::default()
     };
@@ -112,9 +112,9 @@ async fn full_queue_rejects_only_the_noisy_space() {
 async fn space_is_throttled_when_another_writes_through_a_different_member() {
     let settings = Settings {
         // At the minimum rate, a debt lasts for many seconds.
-        flow_control: fair::Limits {
+        flow_control: flow_control::Limits {
             budget: 0,
-            ..fair::Limits::default()
+            ..flow_control::Limits::default()
         },
         ..with_long_election_timeout(Settings::default())
     };
@@ -154,7 +154,7 @@ async fn cancelled_writes_keep_their_permits() {
         Poll::Ready(())
     });
     tokio::task::unconstrained(once).await;
-    let window = fair::Limits::default().max_in_flight as f64;
+    let window = flow_control::Limits::default().max_in_flight as f64;
     assert!(metric(&store, "hanse_store_writes_under_way") >= window);
     drop(writes);
     assert!(
@@ -177,11 +177,11 @@ async fn cancelled_writes_keep_their_permits() {
 #[tokio::test]
 async fn fence_bypasses_flow_control() {
     let settings = Settings {
-        flow_control: fair::Limits {
+        flow_control: flow_control::Limits {
             max_in_flight: 2,
             concurrency_limit: 1,
             queue: 1,
-            ..fair::Limits::default()
+            ..flow_control::Limits::default()
         },
         ..Settings::default()
     };

@@ -5,7 +5,7 @@ use crate::TENANTS;
 use crate::harness::{Cluster, SOON, leaf, wait_for};
 use futures::stream::{BoxStream, StreamExt as _};
 use hanse_consensus::codec::pb;
-use hanse_consensus::tls::Tls;
+use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::machine::level::{FIRST_LEVEL, MAX_LEVEL};
 use hanse_state::pb::command::RestoreSpace;

@@ -16,7 +16,7 @@ mod snapshots;
 mod vacancy;
 mod writers;
 
-use hanse_consensus::tls::Tls;
+use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{ConsensusError, GROUPS, GroupId, MembershipChange, NodeId, Settings, Trust};
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest};
 use harness::{Cluster, SOON, access, eager_snapshots, get, leaf, put, wait_for};

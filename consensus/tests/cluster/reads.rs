@@ -3,7 +3,7 @@
 use crate::TENANTS;
 use crate::harness::{Cluster, leaf, with_long_election_timeout};
 use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
-use hanse_consensus::tls::Tls;
+use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::Store;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use crate::TENANTS;
 use crate::harness::{Cluster, SOON, leaf, open_rocks, wait_for, wait_until, with_long_election_timeout};
 use crate::membership::{StrictWriters, assert_has_writes, wait_for_acknowledged, wait_for_voters};
 use hanse_consensus::codec::pb;
-use hanse_consensus::tls::Tls;
+use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{ConsensusError, GroupId, JoinInfo, NodeId, Rejoin, Settings};
 use hanse_runtime::clock::SystemClock;
 use hanse_state::engine::{Cf, WriteBatch};

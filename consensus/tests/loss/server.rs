@@ -1,9 +1,9 @@
 //! The log and state machine of one group without Raft, and entries with known effects.
 
-use hanse_consensus::log_store::LogStore;
-use hanse_consensus::pending::PendingWrites;
-use hanse_consensus::spool::Spool;
+use hanse_consensus::log::store::LogStore;
+use hanse_consensus::snapshot::spool::Spool;
 use hanse_consensus::state_machine::StateMachine;
+use hanse_consensus::state_machine::pending::PendingWrites;
 use hanse_consensus::types::{Entry, LogId, Proposal, ProposalId, TypeConfig};
 use hanse_consensus::{ConsensusError, GroupId};
 use hanse_runtime::rng::SystemRng;

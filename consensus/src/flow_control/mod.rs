@@ -1,0 +1,351 @@
+//! Flow control for writes: decides whose write is proposed next.
+//!
+//! Every write that this member proposes first acquires a permit. A key space that writes alone can use all permits.
+//! While several write, on this member or through others, three mechanisms protect light writers from noisy neighbours:
+//!
+//! - `fair_queue`: each key space has its own queue. A full queue rejects writes of that key space only.
+//! - `concurrency_limit`: limits the writes in flight, because an entry in the log cannot be overtaken.
+//! - `rate_limit`: limits bytes per second, because the engine has to flush and compact them later.
+//!
+//! A write whose caller has gone away keeps its permit until its outcome is known, because it still occupies the log.
+
+mod concurrency_limit;
+mod fair_queue;
+mod rate_limit;
+
+pub use fair_queue::Limits;
+
+use fair_queue::{Dispatch, FairQueue};
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::meter::{Family, Histogram, Stopwatch};
+use hanse_state::StoreError;
+use hanse_state::meters::Counter;
+use parking_lot::Mutex;
+use rate_limit::RateLimited;
+use std::collections::VecDeque;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Origin of a write, which determines the limits that apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteClass {
+    /// A write by the key space's own clients.
+    Tenant {
+        /// The key space's limit in writes per second, or 0 for no limit.
+        per_second: u32,
+    },
+    /// An administrator's restore. It is queued fairly, but exempt from both rate limits.
+    Admin,
+}
+
+impl From<RateLimited> for StoreError {
+    fn from(_: RateLimited) -> Self {
+        Self::Overloaded
+    }
+}
+
+/// Refunds a write's charge to the rate limiter if it is dropped without a permit. Otherwise cancelled writes could use
+/// up the whole rate.
+struct RefundGuard<'a, K: Clone + Eq + Hash>(Option<(&'a Inner<K>, &'a K, usize)>);
+
+impl<K: Clone + Eq + Hash> Drop for RefundGuard<'_, K> {
+    fn drop(&mut self) {
+        if let Some((inner, key, bytes)) = self.0 {
+            inner.queue.lock().refund(key, bytes);
+        }
+    }
+}
+
+struct Inner<K: Clone + Eq + Hash> {
+    queue: Mutex<FairQueue<K, oneshot::Sender<Permit<K>>>>,
+    /// Maximum time that a write waits in its queue.
+    max_wait: Duration,
+    clock: SharedClock,
+    stopwatch: Stopwatch,
+    wait_duration: Histogram,
+    rejected: Counter,
+}
+
+/// Flow controller of one group on this member. Cheap to clone.
+#[derive(Clone)]
+pub struct FlowController<K: Clone + Eq + Hash> {
+    inner: Arc<Inner<K>>,
+}
+
+impl<K: Clone + Eq + Hash> std::fmt::Debug for FlowController<K> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FlowController(..)")
+    }
+}
+
+/// Permission to have one write in flight. Dropping it admits the next write.
+pub struct Permit<K: Clone + Eq + Hash> {
+    key: Option<K>,
+    dispatch: Dispatch,
+    inner: Arc<Inner<K>>,
+}
+
+impl<K: Clone + Eq + Hash> std::fmt::Debug for Permit<K> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Permit(..)")
+    }
+}
+
+impl<K: Clone + Eq + Hash> Inner<K> {
+    /// Sends permits to admitted writes. The permit of a cancelled write is released immediately.
+    fn grant_permits(self: &Arc<Self>, admitted: Vec<(K, oneshot::Sender<Permit<K>>)>, dispatch: Dispatch) {
+        let mut admitted = VecDeque::from(admitted);
+        while let Some((key, sender)) = admitted.pop_front() {
+            let permit = Permit {
+                key: Some(key),
+                dispatch,
+                inner: Arc::clone(self),
+            };
+            if let Err(mut undelivered) = sender.send(permit)
+                && let Some(key) = undelivered.key.take()
+            {
+                let now = self.clock.mono();
+                admitted.extend(self.queue.lock().release(now, &key));
+            }
+        }
+    }
+}
+
+impl<K: Clone + Eq + Hash> Drop for Permit<K> {
+    fn drop(&mut self) {
+        if let Some(key) = self.key.take() {
+            let now = self.inner.clock.mono();
+            let (admitted, dispatch) = {
+                let mut queue = self.inner.queue.lock();
+                (queue.complete(now, &key, self.dispatch), queue.dispatch(now))
+            };
+            self.inner.grant_permits(admitted, dispatch);
+        }
+    }
+}
+
+impl<K: Clone + Eq + Hash> FlowController<K> {
+    /// Creates a controller in which a write is queued for at most `max_wait`.
+    pub fn new(limits: Limits, max_wait: Duration, clock: SharedClock) -> Self {
+        Self {
+            inner: Arc::new(Inner {
+                queue: Mutex::new(FairQueue::new(limits)),
+                max_wait,
+                clock,
+                stopwatch: Stopwatch::default(),
+                wait_duration: Histogram::of_requests(),
+                rejected: Counter::default(),
+            }),
+        }
+    }
+
+    /// Waits for a permit for a write of `bytes` to the key space `key`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Overloaded` if the queue is full, a rate limit is exceeded, or the wait times out.
+    pub async fn acquire(&self, key: &K, bytes: usize, class: WriteClass) -> Result<Permit<K>, StoreError> {
+        let Inner {
+            stopwatch,
+            wait_duration,
+            rejected,
+            ..
+        } = self.inner.as_ref();
+        let result = stopwatch
+            .time_async(wait_duration, self.wait_for_permit(key, bytes, class))
+            .await;
+        result.inspect_err(|_| rejected.add(1))
+    }
+
+    /// Records the sizes of committed writes that other members proposed.
+    pub(crate) fn record_remote_writes(&self, writes: &[(K, usize)]) {
+        if writes.is_empty() {
+            return;
+        }
+        let (mut queue, now) = (self.inner.queue.lock(), self.inner.clock.mono());
+        for (key, bytes) in writes {
+            queue.record_remote_write(now, key, *bytes);
+        }
+    }
+
+    async fn wait_for_permit(&self, key: &K, bytes: usize, class: WriteClass) -> Result<Permit<K>, StoreError> {
+        let Inner {
+            queue, clock, max_wait, ..
+        } = self.inner.as_ref();
+        let WriteClass::Tenant { per_second } = class else {
+            return self.wait_in_queue(key, bytes).await;
+        };
+        if per_second > 0 {
+            let pace = queue.lock().pace(clock.mono(), key, per_second);
+            self.pause(pace?).await;
+        }
+        let charged = queue.lock().charge(clock.mono(), key, bytes, *max_wait);
+        let Some(pause) = charged.transpose()? else {
+            return self.wait_in_queue(key, bytes).await;
+        };
+        let inner = self.inner.as_ref();
+        let mut guard = RefundGuard(Some((inner, key, bytes)));
+        self.pause(pause).await;
+        let permit = self.wait_in_queue(key, bytes).await?;
+        guard.0 = None;
+        Ok(permit)
+    }
+
+    async fn pause(&self, time: Duration) {
+        if !time.is_zero() {
+            self.inner.clock.sleep(time).await;
+        }
+    }
+
+    async fn wait_in_queue(&self, key: &K, bytes: usize) -> Result<Permit<K>, StoreError> {
+        let Inner {
+            queue, clock, max_wait, ..
+        } = self.inner.as_ref();
+        let (sender, permit) = oneshot::channel();
+        let (admitted, dispatch) = {
+            let (mut queue, now) = (queue.lock(), clock.mono());
+            (queue.enqueue(now, key, bytes, sender), queue.dispatch(now))
+        };
+        self.inner
+            .grant_permits(admitted.map_err(|_| StoreError::Overloaded)?, dispatch);
+        // Nothing has been proposed yet, so a timeout is a rejection and not an unknown outcome.
+        let permit = timeout(clock.as_ref(), *max_wait, permit).await;
+        permit
+            .map_err(|_| StoreError::Overloaded)?
+            .map_err(|_| StoreError::Stopped)
+    }
+
+    /// Returns the flow control metrics.
+    pub(crate) fn families(&self) -> [Family; 7] {
+        let stats = self.inner.queue.lock().stats(self.inner.clock.mono());
+        [
+            Family::gauge(
+                "hanse_store_writes_under_way",
+                "Number of writes from this member that are in flight.",
+                stats.in_flight as u64,
+            ),
+            Family::gauge(
+                "hanse_store_writes_waiting",
+                "Number of writes from this member that are queued for a permit.",
+                stats.waiting as u64,
+            ),
+            Family::gauge(
+                "hanse_store_writes_share",
+                "Concurrency limit for the writes of one key space while others are writing.",
+                stats.concurrency_limit as u64,
+            ),
+            Family::gauge(
+                "hanse_store_loud_spaces",
+                "Number of throttled key spaces. They share one concurrency limit and one rate limit.",
+                stats.throttled as u64,
+            ),
+            Family::gauge(
+                "hanse_store_loud_bytes_per_second",
+                "Combined rate limit of the throttled key spaces, in bytes per second.",
+                stats.budget,
+            ),
+            Family::counter(
+                "hanse_store_writes_refused_total",
+                "Number of writes rejected by flow control.",
+                self.inner.rejected.get(),
+            ),
+            Family::histogram(
+                "hanse_store_turn_duration_seconds",
+                "Time that a write waited for a permit.",
+                Vec::new(),
+                &self.inner.wait_duration,
+            ),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fair_queue::tests::limits;
+    use super::*;
+    use hanse_runtime::clock::SystemClock;
+    use hanse_runtime::clock::testing::ManualClock;
+
+    const MAX_WAIT: Duration = Duration::from_secs(60);
+    const UNLIMITED: WriteClass = WriteClass::Tenant { per_second: 0 };
+
+    fn in_flight(controller: &FlowController<char>) -> usize {
+        controller
+            .inner
+            .queue
+            .lock()
+            .stats(controller.inner.clock.mono())
+            .in_flight
+    }
+
+    #[tokio::test]
+    async fn only_contended_tenant_writes_are_rate_limited() {
+        let controller = FlowController::new(Limits::default(), MAX_WAIT, Arc::new(ManualClock::default()));
+        let is_admitted = |class| futures::FutureExt::now_or_never(controller.acquire(&'a', 1 << 20, class)).is_some();
+        assert!((0..10).all(|_| is_admitted(UNLIMITED)), "alone");
+        controller.record_remote_writes(&[('b', 1)]);
+        assert!((0..10).all(|_| is_admitted(WriteClass::Admin)));
+        assert_eq!(
+            [is_admitted(UNLIMITED), is_admitted(UNLIMITED), is_admitted(UNLIMITED)],
+            [true, true, false]
+        );
+    }
+
+    #[tokio::test]
+    async fn cancelled_write_is_refunded() {
+        let clock = ManualClock::default();
+        let controller = FlowController::new(Limits::default(), MAX_WAIT, Arc::new(clock.clone()));
+        controller.record_remote_writes(&[('b', 1)]);
+        let is_admitted =
+            || futures::FutureExt::now_or_never(controller.acquire(&'a', 1 << 20, UNLIMITED)).map(Result::unwrap);
+        assert_eq!((0..100).filter_map(|_| is_admitted()).count(), 2);
+        clock.advance(Duration::from_secs(1));
+        assert!(is_admitted().is_some());
+    }
+
+    #[tokio::test]
+    async fn cancelled_write_does_not_block_others() {
+        let controller = FlowController::new(limits(1, 1, 10), MAX_WAIT, SystemClock::shared());
+        let first = controller.acquire(&'a', 1, UNLIMITED).await.unwrap();
+        for _ in 0..5 {
+            let waits = controller.acquire(&'a', 1, UNLIMITED);
+            assert!(futures::FutureExt::now_or_never(waits).is_none());
+        }
+        let last = controller.acquire(&'b', 1, UNLIMITED);
+        let (permit, ()) = tokio::join!(last, async { drop(first) });
+        drop(permit.unwrap());
+        assert_eq!(in_flight(&controller), 0);
+        drop(controller.acquire(&'a', 1, UNLIMITED).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn queued_write_times_out() {
+        let clock = ManualClock::default();
+        let controller = FlowController::new(limits(1, 1, 10), MAX_WAIT, Arc::new(clock.clone()));
+        let first = controller.acquire(&'a', 1, UNLIMITED).await.unwrap();
+        let mut second = std::pin::pin!(controller.acquire(&'b', 1, UNLIMITED));
+        assert!(futures::poll!(second.as_mut()).is_pending());
+        clock.advance(MAX_WAIT);
+        assert_eq!(second.await.unwrap_err(), StoreError::Overloaded);
+        drop(first);
+        drop(controller.acquire(&'c', 1, UNLIMITED).await.unwrap());
+        assert_eq!(in_flight(&controller), 0);
+    }
+
+    #[tokio::test]
+    async fn full_queue_returns_too_many_requests() {
+        let controller = FlowController::new(limits(1, 1, 1), MAX_WAIT, SystemClock::shared());
+        let _first = controller.acquire(&'a', 1, UNLIMITED).await.unwrap();
+        let mut second = std::pin::pin!(controller.acquire(&'a', 1, UNLIMITED));
+        assert!(futures::poll!(second.as_mut()).is_pending());
+        let third = controller.acquire(&'a', 1, UNLIMITED).await.unwrap_err();
+        assert_eq!(third, StoreError::Overloaded);
+        assert_eq!(third.status().message(), "etcdserver: too many requests");
+        assert!(
+            futures::poll!(std::pin::pin!(controller.acquire(&'b', 1, UNLIMITED))).is_pending(),
+            "another space may wait"
+        );
+    }
+}

@@ -1,0 +1,7 @@
+//! The read path: makes reads linearizable on any member.
+//!
+//! - `read_index` gets the commit index from the leader, and waits until it is applied on this member.
+//! - `confirm_leadership` runs the heartbeat rounds with which the leader proves that it still leads.
+
+pub(crate) mod confirm_leadership;
+pub(crate) mod read_index;

@@ -1,0 +1,416 @@
+//! Startup check that keeps a server that has lost data from participating in Raft.
+//!
+//! A server that has lost its data must not vote. Its vote could elect a lagging member, and acknowledged writes would
+//! be lost. A wiped server looks the same as a new one, so an empty server first queries its peers. It may participate
+//! if a leader lists it as a member that has never acknowledged entries, or if a majority of the initial members is up
+//! and none of them has data. Until then it serves only status requests. The log records whether a member has
+//! acknowledged entries ([`crate::types::MemberInfo::has_acknowledged`]), so every later leader knows it.
+//!
+//! A server with data also queries its peers once, to check that its log is as long as they remember
+//! ([`crate::recovery::peer_progress`]).
+
+use crate::codec::{AppliedState, pb};
+use crate::config::NodeConfig;
+use crate::error::ConsensusError;
+use crate::group::{Group, role_name};
+use crate::identity::has_data;
+use crate::log::store::LogStore;
+use crate::recovery::peer_progress;
+use crate::snapshot::spool::Spool;
+use crate::status::{LocalStatus, fetch_all_statuses};
+use crate::transport::peers::Peers;
+use crate::types::{GroupId, Member, NodeId};
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_state::engine::{Cf, SharedEngine};
+use hanse_state::keys::{META_MARKER, meta_key};
+use hanse_state::{Role, StoreError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// Interval at which an empty server polls its peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a server without a leader checks whether it has been removed.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Result of the startup check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartupDecision {
+    /// The responses are inconclusive so far.
+    Wait,
+    /// A majority of the initial members is up, and none of them has any data.
+    NewCluster,
+    /// A leader lists this server as a member that has never had data.
+    KnownMember,
+    /// This server once had data of this group and has lost it.
+    DataLost(GroupId),
+    /// This server was removed from the cluster.
+    Removed,
+}
+
+fn management_status(reply: &pb::StatusReply) -> Option<&pb::GroupStatus> {
+    reply.groups.iter().find(|status| status.group == GroupId::MANAGEMENT.0)
+}
+
+fn find_member(status: &pb::GroupStatus, id: NodeId) -> Option<&pb::Member> {
+    status.membership.as_ref()?.members.get(&id)
+}
+
+/// Returns true if the server has never stored a write. Bootstrapping alone creates only entry 0.
+fn has_no_writes(reply: &pb::StatusReply) -> bool {
+    reply.groups.iter().all(|status| status.last_index == 0)
+}
+
+/// Decides from the peers' `replies` whether the server `me` may participate. `empty` lists the groups for which it has
+/// no data.
+pub fn decide_startup(
+    me: NodeId,
+    initial_members: usize,
+    empty: &BTreeSet<GroupId>,
+    replies: &[pb::StatusReply],
+) -> StartupDecision {
+    if replies.iter().any(|reply| reply.removed.contains(&me)) {
+        return StartupDecision::Removed;
+    }
+    let statuses = || replies.iter().flat_map(|reply| &reply.groups);
+    let acked = statuses().find(|status| empty.contains(&GroupId(status.group)) && status.matched.contains_key(&me));
+    if let Some(status) = acked {
+        return StartupDecision::DataLost(GroupId(status.group));
+    }
+    let management_statuses = || replies.iter().filter_map(management_status);
+    if empty.contains(&GroupId::MANAGEMENT)
+        && management_statuses().any(|status| find_member(status, me).is_some_and(|info| info.held))
+    {
+        return StartupDecision::DataLost(GroupId::MANAGEMENT);
+    }
+    let is_leader = |status: &pb::GroupStatus| status.role == role_name(Role::Leader);
+    if management_statuses().any(|status| is_leader(status) && find_member(status, me).is_some()) {
+        return StartupDecision::KnownMember;
+    }
+    if replies.len() + 1 > initial_members / 2 && replies.iter().all(has_no_writes) {
+        return StartupDecision::NewCluster;
+    }
+    StartupDecision::Wait
+}
+
+/// Returns true if `me` was removed from the management group and no leader of `groups` lists it any longer.
+///
+/// A group without a known leader may still need its vote. `replies` must include the server's own status, because it
+/// may be a leader itself.
+pub fn is_fully_removed(me: NodeId, groups: impl IntoIterator<Item = GroupId>, replies: &[pb::StatusReply]) -> bool {
+    let removed = replies.iter().any(|reply| reply.removed.contains(&me));
+    let leader = |group: GroupId| {
+        let statuses = replies.iter().flat_map(|reply| &reply.groups);
+        let leaders = statuses.filter(|status| status.group == group.0 && status.role == role_name(Role::Leader));
+        leaders.max_by_key(|status| status.term)
+    };
+    let has_left = |group: GroupId| leader(group).is_some_and(|status| find_member(status, me).is_none());
+    removed && groups.into_iter().all(has_left)
+}
+
+/// One-way latch that opens when this server may participate in Raft.
+#[derive(Clone, Debug)]
+pub struct StartupGate(Arc<watch::Sender<bool>>);
+
+impl StartupGate {
+    /// Creates the gate. For a server with data it is open from the start.
+    pub fn new(open: bool) -> Self {
+        Self(Arc::new(watch::Sender::new(open)))
+    }
+
+    /// Allows this server to participate.
+    pub fn open(&self) {
+        self.0.send_replace(true);
+    }
+
+    /// Returns true if this server may participate.
+    pub fn is_open(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    /// Waits until the gate is open.
+    pub async fn opened(&self) {
+        // The sender lives as long as this gate.
+        let mut observed = self.0.subscribe();
+        let _open = observed.wait_for(|open| *open).await.is_ok();
+    }
+}
+
+/// Fails if a peer remembers a longer durable log than this server has. Peers that do not respond in time are ignored.
+pub(crate) async fn verify_logs_with_peers(
+    peers: &Peers,
+    config: &NodeConfig,
+    (engine, logs): (&SharedEngine, &BTreeMap<GroupId, LogStore>),
+) -> Result<(), ConsensusError> {
+    let applied = |id| {
+        Ok::<_, ConsensusError>(AppliedState::decode(
+            engine
+                .get(Cf::Meta, &meta_key(id, META_MARKER))
+                .map_err(StoreError::from)?,
+        )?)
+    };
+    let infos = applied(GroupId::MANAGEMENT)?.membership;
+    let members = if infos.nodes().next().is_some() {
+        peers.update_members(infos.nodes());
+        infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect()
+    } else if has_data(engine)? {
+        // The server has a log but has applied none of it. It can still vote, so it must be checked.
+        config.members.clone()
+    } else {
+        return Ok(());
+    };
+    let replies = fetch_statuses(peers, &members).await;
+    for (id, log) in logs {
+        if Spool::new(&config.data_dir, *id).interrupted_install()?.is_some() {
+            // The log continues after a snapshot whose installation has not finished.
+            continue;
+        }
+        for reported in peer_progress::reported_positions(config.id, *id, &replies) {
+            log.verify_against_peer(applied(*id)?.last, reported)?;
+        }
+    }
+    Ok(())
+}
+
+/// Closes every incoming connection, so that peers do not wait for a server that is not serving yet. Never returns.
+pub(crate) async fn reject_connections(listener: &TcpListener, clock: &SharedClock) {
+    loop {
+        if listener.accept().await.is_err() {
+            clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Queries the peers to find out whether this server may participate.
+#[derive(Debug)]
+pub(crate) struct StartupCheck {
+    pub(crate) peers: Peers,
+    pub(crate) members: BTreeMap<NodeId, Member>,
+    pub(crate) empty: BTreeSet<GroupId>,
+    pub(crate) gate: StartupGate,
+    /// True once Raft is running. From then on, empty groups may have received data.
+    pub(crate) started: AtomicBool,
+}
+
+pub(crate) async fn fetch_statuses(peers: &Peers, members: &BTreeMap<NodeId, Member>) -> Vec<pb::StatusReply> {
+    let responses = fetch_all_statuses(peers, members).await;
+    responses.into_iter().filter_map(|(_, reply)| reply).collect()
+}
+
+impl StartupCheck {
+    /// Runs the check once. Returns its result and the groups that may be bootstrapped, or an error if this server must
+    /// not run.
+    pub(crate) async fn evaluate(&self) -> Result<(StartupDecision, BTreeSet<GroupId>), ConsensusError> {
+        let id = self.peers.me();
+        let replies = fetch_statuses(&self.peers, &self.members).await;
+        let formed = replies.iter().flat_map(|reply| &reply.groups);
+        let formed = formed.filter(|status| status.initialized);
+        let formed: BTreeSet<GroupId> = formed.map(|status| GroupId(status.group)).collect();
+        let unformed = self.empty.difference(&formed).copied().collect();
+        if self.started.load(Ordering::Relaxed) && self.gate.is_open() {
+            // This server already participates, so its peers may rightly know it as having data.
+            return Ok((StartupDecision::Wait, unformed));
+        }
+        match decide_startup(id, self.members.len(), &self.empty, &replies) {
+            StartupDecision::DataLost(group) => Err(ConsensusError::DataGone { group, id }),
+            StartupDecision::Removed => Err(ConsensusError::Removed { id }),
+            decision => Ok((decision, unformed)),
+        }
+    }
+
+    /// Waits until a leader lists this server as a member, then opens the gate.
+    pub(crate) async fn wait_until_member(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
+        let clock = Arc::clone(self.peers.clock());
+        while !self.gate.is_open() {
+            let decision = tokio::select! {
+                biased;
+                () = stop.cancelled() => return Ok(()),
+                result = self.evaluate() => result?.0,
+            };
+            match decision {
+                StartupDecision::KnownMember => self.gate.open(),
+                _ => clock.sleep(POLL_INTERVAL).await,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Fails once this server has been removed. A removed server receives no more entries, so it has to poll its peers.
+pub(crate) async fn watch_removal(
+    local_status: Arc<LocalStatus>,
+    group: Arc<Group>,
+    stop: CancellationToken,
+) -> Result<(), BoxError> {
+    loop {
+        let infos = group.applied_membership.borrow().membership.clone();
+        let members = infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect();
+        if !group.has_leader() {
+            let mut replies = fetch_statuses(&group.peers, &members).await;
+            replies.push(local_status.reply());
+            if is_fully_removed(group.me, local_status.groups.keys().copied(), &replies) {
+                return Err(Box::new(ConsensusError::Removed { id: group.me }));
+            }
+        }
+        let clock = group.clock();
+        if timeout(clock.as_ref(), REMOVAL_CHECK_INTERVAL, stop.cancelled())
+            .await
+            .is_ok()
+        {
+            return Ok(());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ME: NodeId = 3;
+
+    fn status(group: GroupId, role: Role, last_index: u64) -> pb::GroupStatus {
+        pb::GroupStatus {
+            group: group.0,
+            role: role_name(role).to_owned(),
+            last_index,
+            initialized: true,
+            ..pb::GroupStatus::default()
+        }
+    }
+
+    fn uninitialized_status(group: GroupId) -> pb::GroupStatus {
+        pb::GroupStatus {
+            initialized: false,
+            ..status(group, Role::Learner, 0)
+        }
+    }
+
+    fn with_own_member(mut status: pb::GroupStatus, held: bool) -> pb::GroupStatus {
+        let info = pb::Member {
+            held,
+            ..pb::Member::default()
+        };
+        let members = [(ME, info)].into_iter().collect();
+        status.membership = Some(pb::Membership {
+            members,
+            ..pb::Membership::default()
+        });
+        status
+    }
+
+    fn reply(groups: Vec<pb::GroupStatus>) -> pb::StatusReply {
+        pb::StatusReply {
+            groups,
+            ..pb::StatusReply::default()
+        }
+    }
+
+    #[test]
+    fn empty_server_participates_only_if_it_never_had_data() {
+        let (management, tenants) = (GroupId::MANAGEMENT, GroupId::TENANTS);
+        let leader = || status(management, Role::Leader, 9);
+        let follower = || status(management, Role::Follower, 9);
+        let uninitialized = uninitialized_status(management);
+        let mut removed = reply(vec![leader()]);
+        removed.removed = vec![ME];
+        let mut acked = status(tenants, Role::Leader, 9);
+        acked.matched.insert(ME, 5);
+        let cases: [(&str, Vec<pb::StatusReply>, StartupDecision); 12] = [
+            ("no peer responds", vec![], StartupDecision::Wait),
+            (
+                "another empty one",
+                vec![reply(vec![uninitialized.clone()])],
+                StartupDecision::NewCluster,
+            ),
+            (
+                "one that has formed and no more",
+                vec![reply(vec![status(management, Role::Candidate, 0)])],
+                StartupDecision::NewCluster,
+            ),
+            (
+                "one empty, one with entries",
+                vec![reply(vec![uninitialized]), reply(vec![follower()])],
+                StartupDecision::Wait,
+            ),
+            (
+                "entries in the other group",
+                vec![reply(vec![status(tenants, Role::Follower, 4)])],
+                StartupDecision::Wait,
+            ),
+            (
+                "a leader that knows it",
+                vec![reply(vec![with_own_member(leader(), false)])],
+                StartupDecision::KnownMember,
+            ),
+            (
+                "a leader that does not",
+                vec![reply(vec![leader()])],
+                StartupDecision::Wait,
+            ),
+            (
+                "a follower that knows it",
+                vec![reply(vec![with_own_member(follower(), false)])],
+                StartupDecision::Wait,
+            ),
+            (
+                "a leader that knows of its data",
+                vec![reply(vec![with_own_member(leader(), true)])],
+                StartupDecision::DataLost(management),
+            ),
+            (
+                "a follower that knows of its data",
+                vec![reply(vec![with_own_member(follower(), true)])],
+                StartupDecision::DataLost(management),
+            ),
+            (
+                "a leader that counts on it",
+                vec![reply(vec![with_own_member(leader(), false), acked])],
+                StartupDecision::DataLost(tenants),
+            ),
+            (
+                "one that knows it as removed",
+                vec![reply(vec![follower()]), removed],
+                StartupDecision::Removed,
+            ),
+        ];
+        let empty = BTreeSet::from([management, tenants]);
+        for (case, replies, expected) in cases {
+            assert_eq!(decide_startup(ME, 3, &empty, &replies), expected, "{case}");
+        }
+        assert_eq!(decide_startup(ME, 1, &empty, &[]), StartupDecision::NewCluster, "alone");
+    }
+
+    #[test]
+    fn server_is_fully_removed_when_no_group_lists_it() {
+        let groups = [GroupId::MANAGEMENT, GroupId::TENANTS];
+        let out = |replies: &[pb::StatusReply]| is_fully_removed(ME, groups, replies);
+        let leader_status = |group: GroupId, term: u64| pb::GroupStatus {
+            term,
+            ..status(group, Role::Leader, 9)
+        };
+        let (management_status, tenants) = (
+            leader_status(GroupId::MANAGEMENT, 7),
+            leader_status(GroupId::TENANTS, 7),
+        );
+        let mut other = reply(vec![management_status.clone(), tenants]);
+        assert!(!out(&[other.clone()]), "no peer reports the removal");
+        assert!(!out(&[]), "no peer responds");
+        other.removed = vec![ME];
+        assert!(out(&[other.clone()]));
+        let own = |term| reply(vec![with_own_member(leader_status(GroupId::TENANTS, term), false)]);
+        assert!(out(&[other.clone(), own(6)]), "it does not know yet that another leads");
+        assert!(!out(&[other.clone(), own(8)]), "it leads that group itself");
+        other.groups = vec![
+            management_status.clone(),
+            with_own_member(leader_status(GroupId::TENANTS, 7), false),
+        ];
+        assert!(!out(&[other.clone()]), "a group has it still");
+        other.groups = vec![management_status, status(GroupId::TENANTS, Role::Candidate, 9)];
+        assert!(!out(&[other]), "a group may need its vote to elect a leader");
+    }
+}

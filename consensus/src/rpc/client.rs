@@ -1,0 +1,444 @@
+//! Client side of the Raft RPCs.
+//!
+//! Replication uses one long-lived, pipelined stream per follower and group. openraft-multi's adapter sends only one
+//! request per round trip, so it is not used, and [`crate::transport::peers`] shares the connections instead.
+
+use crate::codec::{self, pb};
+use crate::election::progress_hints::ProgressHints;
+use crate::log::watermark::LogWatermark;
+use crate::snapshot::sender::{SnapshotContext, SnapshotSender, wait_for_stall};
+use crate::snapshot::view::{Pacer, SnapshotData, SnapshotTransfer};
+use crate::transport::peers::{Peers, RECONNECT_BACKOFF, RaftClient, TrafficClass};
+use crate::transport::streams::{InFlightRequests, ReusableStream};
+use crate::types::{GroupId, Member, MemberInfo, NodeId, TypeConfig, Vote};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
+use hanse_runtime::clock::timeout;
+use hanse_state::StoreError;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::{
+    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RPCTypes,
+    RaftNetworkFactory,
+};
+use openraft::raft::{
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tonic::{Code, Status};
+
+/// Creates the Raft clients of one group.
+#[derive(Clone, Debug)]
+pub struct NetworkFactory {
+    peers: Peers,
+    group: GroupId,
+    watermark: Arc<LogWatermark>,
+    progress_hints: Arc<ProgressHints>,
+    snapshot_context: SnapshotContext,
+}
+
+impl NetworkFactory {
+    /// Creates the factory for `group` on the shared connections. `watermark` is the durable position of the local log.
+    pub fn new(peers: Peers, group: GroupId, watermark: Arc<LogWatermark>, snapshot_context: SnapshotContext) -> Self {
+        Self {
+            peers,
+            group,
+            watermark,
+            progress_hints: Arc::default(),
+            snapshot_context,
+        }
+    }
+
+    /// Returns the log positions that the clients have learned from vote responses.
+    pub(crate) fn progress_hints(&self) -> Arc<ProgressHints> {
+        Arc::clone(&self.progress_hints)
+    }
+
+    fn network(&self, target: NodeId, member: &Member, class: TrafficClass) -> PeerNetwork {
+        PeerNetwork {
+            peers: self.peers.clone(),
+            group: self.group,
+            target,
+            member: member.clone(),
+            class,
+            watermark: Arc::clone(&self.watermark),
+            progress_hints: Arc::clone(&self.progress_hints),
+            heartbeat_stream: Arc::default(),
+            snapshot_context: self.snapshot_context.clone(),
+        }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
+    type Network = PeerNetwork;
+
+    async fn new_client(&mut self, target: NodeId, node: &MemberInfo) -> PeerNetwork {
+        self.network(target, &node.member, TrafficClass::Bulk)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &MemberInfo) -> PeerNetwork {
+        self.network(target, &node.member, TrafficClass::Control)
+    }
+}
+
+/// Raft client for one peer in one group.
+#[derive(Clone, Debug)]
+pub struct PeerNetwork {
+    peers: Peers,
+    group: GroupId,
+    target: NodeId,
+    member: Member,
+    class: TrafficClass,
+    watermark: Arc<LogWatermark>,
+    progress_hints: Arc<ProgressHints>,
+    /// Shared stream for heartbeats. openraft would otherwise open a new stream for each one.
+    heartbeat_stream: Arc<ReusableStream<pb::AppendRequest, tonic::Streaming<pb::AppendReply>>>,
+    snapshot_context: SnapshotContext,
+}
+
+type RaftRpcError = RPCError<TypeConfig>;
+
+impl PeerNetwork {
+    fn client(&self, class: TrafficClass) -> Result<RaftClient, RaftRpcError> {
+        self.peers
+            .raft_client(self.target, &self.member, class)
+            .map_err(|error| unreachable(&error))
+    }
+
+    fn append_message(&self, request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
+        codec::append_to_pb(self.group.0, request, self.watermark.position().next_index)
+    }
+
+    fn timed_out(&self, action: RPCTypes, after: Duration) -> RaftRpcError {
+        RPCError::Timeout(Timeout {
+            action,
+            id: self.peers.me(),
+            target: self.target,
+            timeout: after,
+        })
+    }
+
+    /// Runs one RPC with a timeout. The future owns its data, because one that borrowed `self` would not be `Send`
+    /// inside openraft's boxed futures.
+    fn call<T, F>(
+        &self,
+        action: RPCTypes,
+        limit: Duration,
+        call: F,
+    ) -> impl Future<Output = Result<T, RaftRpcError>> + Send + use<T, F>
+    where
+        T: Send,
+        F: Future<Output = Result<tonic::Response<T>, Status>> + Send,
+    {
+        let network = self.clone();
+        async move {
+            match timeout(network.peers.clock().as_ref(), limit, call).await {
+                Ok(Ok(reply)) => Ok(reply.into_inner()),
+                Ok(Err(status)) => Err(network.status_to_error(action, limit, &status)),
+                Err(_) => Err(network.timed_out(action, limit)),
+            }
+        }
+    }
+
+    /// Sends a single append request on the heartbeat stream.
+    async fn send_heartbeat(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+        limit: Duration,
+    ) -> Result<pb::AppendReply, RaftRpcError> {
+        let mut client = self.client(self.class)?;
+        let open = |requests| async move { client.append(requests).await };
+        let pending_response = self.heartbeat_stream.send_request(self.append_message(&request), open);
+        let pending_response = async { pending_response.await.map(tonic::Response::new) };
+        self.call(RPCTypes::AppendEntries, limit, pending_response).await
+    }
+
+    fn status_to_error(&self, action: RPCTypes, limit: Duration, status: &Status) -> RaftRpcError {
+        match status.code() {
+            Code::DeadlineExceeded => self.timed_out(action, limit),
+            _ => unreachable(status),
+        }
+    }
+}
+
+/// Maps an error to `Unreachable`, which makes openraft back off. Used for everything but timeouts, because an
+/// immediate retry would fail too.
+fn unreachable<E: std::error::Error + 'static>(error: &E) -> RaftRpcError {
+    // openraft keeps only the text, so include the causes (connection refused, certificate, reset).
+    RPCError::Unreachable(Unreachable::from_string(hanse_runtime::supervisor::error_chain(error)))
+}
+
+impl NetBackoff<TypeConfig> for PeerNetwork {
+    fn backoff(&self) -> Option<Backoff> {
+        let (first, longest) = RECONNECT_BACKOFF;
+        Some(Backoff::new(std::iter::successors(Some(first), move |wait| {
+            Some((*wait * 2).min(longest))
+        })))
+    }
+}
+
+impl NetVote<TypeConfig> for PeerNetwork {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RaftRpcError> {
+        let mut client = self.client(TrafficClass::Control)?;
+        let request = codec::vote_request_to_pb(self.group.0, &rpc);
+        let reply = self
+            .call(RPCTypes::Vote, option.soft_ttl(), client.vote(request))
+            .await?;
+        let reply = codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))?;
+        self.progress_hints.record_vote(self.target, &rpc, &reply);
+        Ok(reply)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RaftRpcError> {
+        let mut client = self.client(TrafficClass::Control)?;
+        let request = codec::vote_request_to_pb(self.group.0, &rpc);
+        let reply = self
+            .call(RPCTypes::Vote, option.soft_ttl(), client.pre_vote(request))
+            .await?;
+        codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))
+    }
+}
+
+impl NetTransferLeader<TypeConfig> for PeerNetwork {
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RaftRpcError> {
+        let mut client = self.client(TrafficClass::Control)?;
+        let request = codec::transfer_to_pb(self.group.0, &req);
+        let reply = self
+            .call(
+                RPCTypes::TransferLeader,
+                option.soft_ttl(),
+                client.transfer_leader(request),
+            )
+            .await?;
+        if reply.refused.is_empty() {
+            return Ok(Ok(()));
+        }
+        tracing::info!(group = %self.group, target = self.target, reason = reply.refused, "the target rejected the leadership transfer");
+        let expected = *req.from_leader();
+        Ok(Err(TransferLeaderError::VoteChanged {
+            expected,
+            actual: expected,
+        }))
+    }
+}
+
+impl NetSnapshot<TypeConfig> for PeerNetwork {
+    type SnapshotData = SnapshotData;
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let transfer_id = self.snapshot_context.next_transfer_id();
+        let transfer = SnapshotTransfer::new(self.group, transfer_id, &vote, &snapshot.meta, snapshot.snapshot);
+        let no_data = || StreamingError::from(unreachable(&StoreError::Stopped));
+        let transfer = transfer.ok_or_else(no_data)?;
+        let (clock, limit) = (Arc::clone(self.peers.clock()), option.soft_ttl());
+        let progress = watch::Sender::new(());
+        let stalled = wait_for_stall(Arc::clone(&clock), limit, progress.subscribe());
+        let sender = SnapshotSender {
+            client: self.client(TrafficClass::Bulk)?,
+            target: (self.group, self.target),
+            peers: self.peers.clone(),
+            context: self.snapshot_context.clone(),
+            transfer,
+            progress: progress.subscribe(),
+            pacer: Pacer::new(clock, self.peers.settings().snapshot_rate, progress),
+        };
+        let action = RPCTypes::InstallSnapshot;
+        let reply = tokio::select! {
+            reply = sender.send() => reply.map_err(|status| self.status_to_error(action, limit, &status))?.into_inner(),
+            () = stalled => return Err(self.timed_out(action, limit).into()),
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+        };
+        let vote = codec::required_vote(reply.vote).map_err(|error| StreamingError::from(unreachable(&error)))?;
+        Ok(SnapshotResponse::new(vote))
+    }
+}
+
+impl NetStreamAppend<TypeConfig> for PeerNetwork {
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RaftRpcError>>, RaftRpcError>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let network = self.clone();
+        let mut input = input;
+        Box::pin(async move {
+            // openraft applies its backoff before it produces a request. Connecting before the first request exists
+            // would spin while the peer is down.
+            let Some(first) = input.next().await else {
+                let empty: BoxStream<'s, _> = Box::pin(futures::stream::empty());
+                return Ok(empty);
+            };
+            // A follower responds only after its disk sync, which may take longer than the heartbeat timeout.
+            let limit = option.soft_ttl().max(network.peers.settings().append_timeout);
+            if network.class == TrafficClass::Control {
+                let reply = network.send_heartbeat(first, limit).await?;
+                let response: BoxStream<'s, _> = Box::pin(futures::stream::iter([append_result(reply)]));
+                return Ok(response);
+            }
+            if let Some(matched) = network.progress_hints.respond_locally(network.target, &first) {
+                return Ok(futures::stream::iter([Ok(Ok(Some(matched)))]).boxed());
+            }
+            let input = futures::stream::iter([first]).chain(input);
+            let mut client = network.client(network.class)?;
+            let in_flight = InFlightRequests::default();
+            let (sent, sender) = (in_flight.clone(), network.clone());
+            let requests = input.map(move |request| {
+                sent.record_sent(sender.peers.clock().mono());
+                sender.append_message(&request)
+            });
+            let replies = network
+                .call(RPCTypes::AppendEntries, limit, client.append(requests))
+                .await?;
+            let stream = ReplicationStream {
+                network: network.clone(),
+                replies,
+                in_flight,
+                limit,
+            };
+            let results = futures::stream::unfold(Some(stream), |stream| async move {
+                let mut stream = stream?;
+                let result = stream.next().await?;
+                let keep_running = matches!(result, Ok(Ok(_)));
+                Some((result, keep_running.then_some(stream)))
+            });
+            let results: BoxStream<'s, _> = Box::pin(results);
+            Ok(results)
+        })
+    }
+}
+
+/// One replication stream.
+struct ReplicationStream {
+    network: PeerNetwork,
+    replies: tonic::Streaming<pb::AppendReply>,
+    in_flight: InFlightRequests,
+    limit: Duration,
+}
+
+impl ReplicationStream {
+    /// Returns the next response, or `None` if the stream has ended. Fails if a request times out, so that a connection
+    /// that drops responses cannot stall replication forever.
+    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RaftRpcError>> {
+        let clock = self.network.peers.clock();
+        let action = RPCTypes::AppendEntries;
+        loop {
+            tokio::select! {
+                biased;
+                reply = self.replies.next() => {
+                    self.in_flight.record_response();
+                    return match reply? {
+                        Ok(reply) => Some(append_result(reply)),
+                        Err(status) => Some(Err(self.network.status_to_error(action, self.limit, &status))),
+                    };
+                }
+                () = clock.sleep(self.limit) => {
+                    let waited = self.in_flight.oldest().map(|sent| clock.mono().saturating_sub(sent));
+                    if waited.is_some_and(|waited| waited >= self.limit) {
+                        return Some(Err(self.network.timed_out(action, self.limit)));
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn append_result(reply: pb::AppendReply) -> Result<StreamAppendResult<TypeConfig>, RaftRpcError> {
+    use pb::append_reply::Result as R;
+    match reply.result {
+        Some(R::Matched(matched)) => Ok(Ok(matched.log_id.map(codec::log_id_from_pb))),
+        Some(R::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(codec::log_id_from_pb(at)))),
+        Some(R::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(codec::vote_from_pb(vote)))),
+        None => Err(RPCError::Unreachable(Unreachable::from_string(
+            "an append reply without a result",
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{NodeConfig, Settings};
+    use crate::transport::tls::{Tls, TlsPem, Trust};
+    use hanse_runtime::clock::SystemClock;
+    use std::collections::BTreeMap;
+
+    /// Regression test. openraft calls again immediately when replication has nothing to send. That must not reach the
+    /// network, or a dead follower is dialed in a busy loop.
+    #[tokio::test]
+    async fn dead_peer_is_not_dialed_while_there_is_nothing_to_send() {
+        // Bind and release a port to get an address without a listener.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        drop(listener);
+        let member = Member {
+            name: "dead".into(),
+            address,
+        };
+        let empty = String::new;
+        let pem = TlsPem {
+            ca: empty(),
+            cert: empty(),
+            key: empty(),
+        };
+        let settings = Settings {
+            trust: Trust::Open,
+            ..Settings::default()
+        };
+        let tls = Tls::from_settings(&settings, &pem, "here").unwrap();
+        let config = NodeConfig {
+            id: 1,
+            name: "here".into(),
+            listen: empty(),
+            data_dir: std::path::PathBuf::new(),
+            tls: pem,
+            members: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            settings,
+            version: empty(),
+        };
+        let peers = Peers::new(&config, tls, SystemClock::shared());
+        let log = Arc::new(LogWatermark::open(None).unwrap());
+        let factory = NetworkFactory::new(peers, GroupId::MANAGEMENT, log, SnapshotContext::new(1, Arc::default()));
+        let mut network = factory.network(2, &member, TrafficClass::Bulk);
+        let option = || RPCOption::new(Duration::from_secs(5));
+        let idle = futures::stream::empty();
+        let mut responses = network.stream_append(idle, option()).await.unwrap();
+        assert!(
+            responses.next().await.is_none(),
+            "nothing was sent, so nothing is answered"
+        );
+        drop(responses);
+        let request = AppendEntriesRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let result = network.stream_append(futures::stream::iter([request]), option()).await;
+        assert!(matches!(result, Err(RPCError::Unreachable(_))), "a request is tried");
+    }
+}

@@ -1,0 +1,426 @@
+//! Server side of the Raft port.
+
+use crate::codec::{self, pb};
+use crate::error::CodecError;
+use crate::group::Group;
+use crate::membership::manager::MembershipManager;
+use crate::status::LocalStatus;
+use crate::transport::incoming::PeerStream;
+use crate::transport::peers::{
+    CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, TARGET_ID_HEADER,
+};
+use crate::transport::revocation::{Caller, authorized_caller};
+use crate::transport::tls::Tls;
+use crate::types::GroupId;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use openraft::raft::StreamAppendError;
+use pb::consensus_server::{Consensus, ConsensusServer};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_rustls::TlsAcceptor;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
+
+/// Maximum number of concurrent calls per connection. Each group needs only a few streams.
+const MAX_CONCURRENT_CALLS: u32 = 1_024;
+/// Maximum number of concurrent TLS handshakes.
+const MAX_HANDSHAKES: usize = 128;
+/// Timeout for a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay after a failed `accept`, for example with too many open files.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The gRPC service for all groups of this server.
+#[derive(Clone)]
+pub struct Service {
+    local_status: Arc<LocalStatus>,
+    membership_manager: Arc<MembershipManager>,
+}
+
+/// An undecodable message is the caller's error.
+impl From<CodecError> for Status {
+    fn from(error: CodecError) -> Self {
+        Self::invalid_argument(error_chain(&error))
+    }
+}
+
+fn raft_stopped<E: std::fmt::Display>(error: E) -> Status {
+    Status::unavailable(format!("Raft is not running on this server: {error}"))
+}
+
+fn append_reply(
+    result: Result<Option<crate::types::LogId>, StreamAppendError<crate::types::TypeConfig>>,
+) -> pb::AppendReply {
+    use pb::append_reply::{Matched, Result as R};
+    let result = match result {
+        Ok(matched) => R::Matched(Matched {
+            log_id: matched.as_ref().map(codec::log_id_to_pb),
+        }),
+        Err(StreamAppendError::Conflict(at)) => R::Conflict(codec::log_id_to_pb(&at)),
+        Err(StreamAppendError::HigherVote(vote)) => R::HigherVote(codec::vote_to_pb(&vote)),
+    };
+    pb::AppendReply { result: Some(result) }
+}
+
+type AppendResponses = BoxStream<'static, Result<pb::AppendReply, Status>>;
+type ForwardResponses = BoxStream<'static, Result<pb::ForwardReply, Status>>;
+type ReadIndexResponses = BoxStream<'static, Result<pb::ReadIndexReply, Status>>;
+
+impl Service {
+    /// Creates the service.
+    pub fn new(local_status: Arc<LocalStatus>, membership_manager: Arc<MembershipManager>) -> Self {
+        Self {
+            local_status,
+            membership_manager,
+        }
+    }
+
+    /// Authorizes a Raft RPC and verifies that it targets this member's ID.
+    ///
+    /// A server that has rejoined must not respond for its old ID, nor a server with old data for the new one. Its
+    /// votes and acknowledgements would be attributed to a different log.
+    fn check_target<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        let caller = authorized_caller(request)?;
+        let target = request
+            .metadata()
+            .get(TARGET_ID_HEADER)
+            .and_then(|target| target.to_str().ok());
+        match target.map(str::parse::<u64>) {
+            // Older versions do not send a target ID.
+            None => Ok(caller),
+            Some(Ok(id)) if id == self.local_status.id() => Ok(caller),
+            Some(_) => Err(Status::failed_precondition(format!(
+                "this call is for another member: this server has id {:x}",
+                self.local_status.id()
+            ))),
+        }
+    }
+
+    /// Returns a group once the startup check allows this server to participate.
+    async fn participating_group(&self, id: u32) -> Result<Arc<Group>, Status> {
+        let group = self.group(id)?;
+        let opened = self.local_status.gate.opened();
+        // This is shorter than the caller's timeout, and a new server normally passes the check quickly.
+        if timeout(group.clock().as_ref(), group.settings().election_min, opened)
+            .await
+            .is_err()
+        {
+            return Err(Status::unavailable(
+                "this server has no data, and no leader has confirmed yet that it is a new member",
+            ));
+        }
+        Ok(group)
+    }
+
+    fn group(&self, id: u32) -> Result<Arc<Group>, Status> {
+        let group = self.local_status.groups.get(&GroupId(id));
+        group
+            .cloned()
+            .ok_or_else(|| Status::not_found(format!("Raft group {id} is not on this server")))
+    }
+
+    /// Serves a replication stream. The first request identifies the group.
+    async fn serve_append(
+        self,
+        caller: Caller,
+        mut requests: Streaming<pb::AppendRequest>,
+    ) -> Result<AppendResponses, Status> {
+        let Some(first) = requests.next().await else {
+            return Ok(futures::stream::empty().boxed());
+        };
+        let first = first?;
+        let group = self.participating_group(first.group).await?;
+        let group_id = first.group;
+        let follower = Arc::clone(&group);
+        let requests = futures::stream::once(async { Ok(first) }).chain(requests);
+        // End the stream if it breaks, changes its group, or its caller is revoked. The leader opens a new one.
+        let requests = requests.take_while(move |request| {
+            let is_valid = request.as_ref().is_ok_and(|request| request.group == group_id) && caller.is_authorized();
+            futures::future::ready(is_valid)
+        });
+        let requests = requests.filter_map(move |request| {
+            follower.record_contact();
+            let request = request.map_err(|status| status.to_string());
+            let request = request.inspect(|request| follower.peer_progress.record_append(request));
+            let request = request.and_then(|r| codec::append_from_pb(r).map_err(|error| error_chain(&error)));
+            let request = request
+                .inspect_err(|error| tracing::error!(error, "cannot decode an append request"))
+                .ok();
+            futures::future::ready(request)
+        });
+        let results = group.raft.stream_append(requests);
+        Ok(results
+            .map(|result| result.map(append_reply).map_err(raft_stopped))
+            .boxed())
+    }
+
+    /// Serves a stream of forwarded writes. The first message identifies the group.
+    async fn serve_forward(
+        self,
+        caller: Caller,
+        mut requests: Streaming<pb::ForwardRequest>,
+    ) -> Result<ForwardResponses, Status> {
+        let Some(first) = requests.next().await else {
+            return Ok(futures::stream::empty().boxed());
+        };
+        let first = first?;
+        let group_id = first.group;
+        let group = self.group(group_id)?;
+        let requests = futures::stream::once(async { Ok(first) }).chain(requests);
+        // End the stream if it breaks or changes its group. The sender opens a new one.
+        let requests = requests.scan((), move |(), request: Result<pb::ForwardRequest, Status>| {
+            let request = request.ok().filter(|request| request.group == group_id);
+            futures::future::ready(request.filter(|_| caller.is_authorized()))
+        });
+        Ok(group.handle_forwarded(requests).map(Ok).boxed())
+    }
+
+    async fn serve_read_index(&self, request: pb::ReadIndexRequest) -> Result<pb::ReadIndexReply, Status> {
+        let group = self.group(request.group)?;
+        let index = timeout(
+            group.clock().as_ref(),
+            group.read_timeout(),
+            group.handle_read_index(request),
+        )
+        .await
+        .ok()
+        .flatten();
+        Ok(pb::ReadIndexReply {
+            leader: index.is_some(),
+            index: index.unwrap_or(0),
+        })
+    }
+
+    async fn receive_snapshot(&self, mut frames: Streaming<pb::SnapshotFrame>) -> Result<pb::SnapshotReply, Status> {
+        use pb::snapshot_frame::Frame;
+        let Some(Frame::Head(head)) = frames.message().await?.and_then(|frame| frame.frame) else {
+            return Err(Status::invalid_argument("a snapshot must begin with a head frame"));
+        };
+        let group = self.participating_group(head.group).await?;
+        group.snapshot_receiver.receive(&group, head, frames).await
+    }
+}
+
+#[tonic::async_trait]
+impl Consensus for Service {
+    type AppendStream = AppendResponses;
+    type ForwardStream = ForwardResponses;
+    type ReadIndexesStream = ReadIndexResponses;
+
+    async fn append(
+        &self,
+        request: Request<Streaming<pb::AppendRequest>>,
+    ) -> Result<Response<AppendResponses>, Status> {
+        // Send the response headers now. The first request may be delayed until there is something to replicate.
+        let caller = self.check_target(&request)?;
+        let replies = self
+            .clone()
+            .serve_append(caller, request.into_inner())
+            .try_flatten_stream();
+        Ok(Response::new(replies.boxed()))
+    }
+
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
+        self.check_target(&request)?;
+        let request = request.into_inner();
+        let group = self.participating_group(request.group).await?;
+        let reply = group
+            .raft
+            .vote(codec::vote_request_from_pb(request)?)
+            .await
+            .map_err(raft_stopped)?;
+        Ok(Response::new(codec::vote_reply_to_pb(&reply)))
+    }
+
+    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
+        self.check_target(&request)?;
+        let request = request.into_inner();
+        let group = self.participating_group(request.group).await?;
+        let request = codec::vote_request_from_pb(request)?;
+        let term = request.vote.leader_id.term;
+        let reply = group.raft.pre_vote(request).await.map_err(raft_stopped)?;
+        if reply.vote_granted {
+            group.pre_votes.grant(term, group.clock().mono());
+        }
+        Ok(Response::new(codec::vote_reply_to_pb(&reply)))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<pb::SnapshotFrame>>,
+    ) -> Result<Response<pb::SnapshotReply>, Status> {
+        self.check_target(&request)?;
+        Ok(Response::new(self.receive_snapshot(request.into_inner()).await?))
+    }
+
+    async fn snapshot_held(
+        &self,
+        request: Request<pb::SnapshotHeldRequest>,
+    ) -> Result<Response<pb::SnapshotHeldReply>, Status> {
+        self.check_target(&request)?;
+        let request = request.into_inner();
+        let group = self.participating_group(request.group).await?;
+        Ok(Response::new(group.snapshot_receiver.progress(request.transfer).await?))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<pb::TransferRequest>,
+    ) -> Result<Response<pb::TransferReply>, Status> {
+        self.check_target(&request)?;
+        let request = request.into_inner();
+        let group = self.participating_group(request.group).await?;
+        let response = group
+            .raft
+            .handle_transfer_leader(codec::transfer_from_pb(request)?)
+            .await
+            .map_err(raft_stopped)?;
+        let refused = response.err().map(|error| error.to_string()).unwrap_or_default();
+        Ok(Response::new(pb::TransferReply { refused }))
+    }
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<pb::ForwardRequest>>,
+    ) -> Result<Response<ForwardResponses>, Status> {
+        let caller = authorized_caller(&request)?;
+        let failures = self
+            .clone()
+            .serve_forward(caller, request.into_inner())
+            .try_flatten_stream();
+        Ok(Response::new(failures.boxed()))
+    }
+
+    async fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexReply>, Status> {
+        authorized_caller(&request)?;
+        Ok(Response::new(self.serve_read_index(request.into_inner()).await?))
+    }
+
+    async fn read_indexes(
+        &self,
+        request: Request<Streaming<pb::ReadIndexRequest>>,
+    ) -> Result<Response<ReadIndexResponses>, Status> {
+        let (service, caller) = (self.clone(), authorized_caller(&request)?);
+        let responses = request.into_inner().and_then(move |request| {
+            let (service, authorized) = (service.clone(), caller.check());
+            async move {
+                authorized?;
+                service.serve_read_index(request).await
+            }
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+
+    async fn status(&self, _request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
+        // Removed servers are allowed too, because this is how they learn of their removal.
+        Ok(Response::new(self.local_status.reply()))
+    }
+
+    async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {
+        authorized_caller(&request)?;
+        Ok(Response::new(
+            self.membership_manager.handle_change(request.into_inner()).await?,
+        ))
+    }
+
+    async fn rejoin(&self, request: Request<pb::RejoinRequest>) -> Result<Response<pb::RejoinReply>, Status> {
+        let caller = authorized_caller(&request)?;
+        let request = request.get_ref();
+        // Without names in certificates, any peer on this port counts as a member, and could also call `change`.
+        let name = caller.name().unwrap_or(&request.name);
+        if name.is_empty() {
+            return Err(Status::invalid_argument(
+                "a rejoin request must include the member's name",
+            ));
+        }
+        Ok(Response::new(
+            self.membership_manager.handle_rejoin(name, request.old).await,
+        ))
+    }
+}
+
+/// The gRPC server on the Raft port.
+pub struct Server {
+    /// Accepts connections.
+    pub listener: TcpListener,
+    /// TLS configuration.
+    pub tls: Tls,
+    /// Notified when a connection closes.
+    pub peers: Peers,
+    /// Clock for timeouts.
+    pub clock: SharedClock,
+    /// Supervisor for the handshake tasks.
+    pub supervisor: Supervisor,
+    /// Stops the server when cancelled.
+    pub stop: CancellationToken,
+}
+
+impl Server {
+    /// Serves until stopped, then drops the open connections.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the gRPC transport fails.
+    pub async fn run(self, service: Service) -> Result<(), BoxError> {
+        let (sender, connections) = mpsc::channel(MAX_HANDSHAKES);
+        let stop = self.stop.clone();
+        let service = ConsensusServer::new(service)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        let serve = tonic::transport::Server::builder()
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_concurrent_streams(MAX_CONCURRENT_CALLS)
+            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+            .add_service(service)
+            .serve_with_incoming(ReceiverStream::new(connections));
+        tokio::select! {
+            served = serve => served.map_err(Into::into),
+            () = self.accept(sender) => Ok(()),
+            () = stop.cancelled() => Ok(()),
+        }
+    }
+
+    async fn accept(&self, connections: mpsc::Sender<Result<PeerStream, std::io::Error>>) {
+        let acceptor = self.tls.server().map(TlsAcceptor::from);
+        let trust = self.tls.trust();
+        let handshake_permits = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+        loop {
+            let Ok(permit) = Arc::clone(&handshake_permits).acquire_owned().await else {
+                return;
+            };
+            let stream = match self.listener.accept().await {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a peer connection");
+                    self.clock.sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                }
+            };
+            let (acceptor, clock, connections) = (acceptor.clone(), Arc::clone(&self.clock), connections.clone());
+            let peers = self.peers.clone();
+            self.supervisor.spawn(TaskKind::Request, "raft handshake", async move {
+                stream.set_nodelay(true)?;
+                let stream = match acceptor {
+                    Some(acceptor) => {
+                        let accepted = timeout(clock.as_ref(), HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
+                        PeerStream::from_tls(accepted, trust, peers)?
+                    }
+                    None => PeerStream::from_plaintext(stream, peers),
+                };
+                drop(permit);
+                // If the service has stopped, the connection is dropped.
+                connections.send(Ok(stream)).await.ok();
+                Ok(())
+            });
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! An incoming connection on the Raft port, with TLS or, if so configured, in plaintext.
+
+use crate::transport::peers::Peers;
+use crate::transport::revocation::Caller;
+use crate::transport::tls::{self, Trust};
+use hanse_runtime::BoxError;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+use tonic::transport::server::Connected;
+
+/// A connection from a peer. Dropping it notifies the subscribers of [`Peers::disconnects`].
+#[derive(Debug)]
+pub struct PeerStream {
+    transport: Transport,
+    caller: Caller,
+    peers: Peers,
+}
+
+#[derive(Debug)]
+enum Transport {
+    /// TLS. The caller is identified by its certificate.
+    Tls(Box<TlsStream<TcpStream>>),
+    /// Plaintext.
+    Plaintext(TcpStream),
+}
+
+impl PeerStream {
+    /// Wraps a TLS connection. The handshake has verified the issuer. This verifies that the certificate belongs to a
+    /// server.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the client's certificate is missing, revoked, or does not name a server when `trust`
+    /// requires it.
+    pub fn from_tls(stream: TlsStream<TcpStream>, trust: Trust, peers: Peers) -> Result<Self, BoxError> {
+        let certs = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let server_name = certs
+            .first()
+            .and_then(tls::server_name)
+            .filter(|_| trust == Trust::Names);
+        match (trust, certs.first()) {
+            (Trust::Names, _) if server_name.is_none() => {
+                Err("rejected a client on the Raft port: its certificate does not name a server".into())
+            }
+            (_, None) => Err("rejected a client on the Raft port: it presented no certificate".into()),
+            (_, Some(_)) => {
+                let caller = Caller::from_certs(certs, server_name, peers.revoked())?;
+                if let Some(holder) = caller.revoked_chain() {
+                    return Err(format!("rejected a member: its certificate was revoked ({holder})").into());
+                }
+                let transport = Transport::Tls(Box::new(stream));
+                Ok(Self {
+                    transport,
+                    caller,
+                    peers,
+                })
+            }
+        }
+    }
+
+    /// Wraps a plaintext connection.
+    pub fn from_plaintext(stream: TcpStream, peers: Peers) -> Self {
+        let (transport, caller) = (Transport::Plaintext(stream), Caller::anonymous());
+        Self {
+            transport,
+            caller,
+            peers,
+        }
+    }
+}
+
+impl Drop for PeerStream {
+    fn drop(&mut self) {
+        self.peers.record_disconnect();
+    }
+}
+
+impl Connected for PeerStream {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.caller.clone()
+    }
+}
+
+impl AsyncRead for PeerStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_read(cx, buf),
+        }
+    }
+}
+
+impl AsyncWrite for PeerStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_write(cx, buf),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match &self.transport {
+            Transport::Tls(stream) => stream.is_write_vectored(),
+            Transport::Plaintext(stream) => stream.is_write_vectored(),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &mut self.get_mut().transport {
+            Transport::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            Transport::Plaintext(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! Connections between servers on the Raft port. All groups share them.
+//!
+//! - `peers` is the pool of outgoing connections, and `incoming` wraps an accepted one.
+//! - [`tls`] authenticates both ends, and `revocation` rejects the keys of removed servers.
+//! - `streams` has helpers for long-lived request/response streams.
+//!
+//! The Raft RPCs that use these connections are in `rpc`.
+
+pub(crate) mod incoming;
+pub(crate) mod peers;
+pub(crate) mod revocation;
+pub(crate) mod streams;
+pub mod tls;

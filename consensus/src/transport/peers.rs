@@ -1,0 +1,300 @@
+//! Connections to the other servers, shared by all groups.
+//!
+//! Each peer has two connections: one for latency-sensitive traffic (heartbeats, votes, reads and forwarded writes) and
+//! one for log replication and snapshots. A third is opened to probe a leader that seems to have died.
+
+use crate::codec::pb;
+use crate::config::{NodeConfig, Settings};
+use crate::error::ConsensusError;
+use crate::transport::revocation::Revocations;
+use crate::transport::tls::Tls;
+use crate::types::{Member, MemberInfo, NodeId};
+use hanse_runtime::clock::SharedClock;
+use parking_lot::Mutex;
+use pb::consensus_client::ConsensusClient;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Channel, Endpoint};
+
+/// Maximum size of a message between servers. It fits [`crate::log::store::MAX_READ_BYTES`] of entries plus one more.
+pub const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
+/// HTTP/2 window of a stream: at least bandwidth x round trip (1 Gbit/s x 80 ms = 10 MB).
+pub const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
+/// HTTP/2 window of a connection.
+pub const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+/// Interval between pings on an idle connection, to detect a dead path.
+pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Time without a ping response after which the connection is closed.
+pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Initial and maximum backoff between attempts to reach a peer that is down.
+pub(crate) const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+
+/// Kind of traffic, which selects the connection to use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum TrafficClass {
+    /// Small, latency-sensitive requests.
+    Control,
+    /// Large transfers.
+    Bulk,
+    /// Liveness probes. Calls on a broken connection reconnect one after another, at one round trip each, so a probe
+    /// must not queue behind the reads and writes for a dead leader.
+    Probe,
+}
+
+struct Peer {
+    member: Member,
+    control: Channel,
+    bulk: Channel,
+    probe: Channel,
+}
+
+/// Connections to the other servers. Cheap to clone.
+#[derive(Clone)]
+pub struct Peers {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    me: NodeId,
+    tls: Tls,
+    clock: SharedClock,
+    settings: Settings,
+    /// Members from this server's configuration.
+    configured: BTreeMap<NodeId, Member>,
+    addresses: BTreeMap<NodeId, String>,
+    /// Members whose address was updated by a membership change. Replication streams outlive such a change and look the
+    /// address up here.
+    updated: Mutex<BTreeMap<NodeId, Member>>,
+    peers: Mutex<HashMap<NodeId, Peer>>,
+    /// Number of incoming peer connections that have closed.
+    disconnects: watch::Sender<u64>,
+}
+
+impl fmt::Debug for Peers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Peers")
+            .field("me", &self.inner.me)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A client on one connection.
+pub type Client = ConsensusClient<Channel>;
+/// A client for Raft RPCs, which carry the ID of the target member.
+pub(crate) type RaftClient = ConsensusClient<InterceptedService<Channel, TargetIdInterceptor>>;
+
+/// Metadata key for the target member's ID. A server may rejoin under a new ID at the same address, and must not
+/// respond for the old ID.
+pub(crate) const TARGET_ID_HEADER: &str = "hanse-to";
+
+/// Interceptor that adds the target member's ID to each request.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetIdInterceptor(MetadataValue<Ascii>);
+
+impl Interceptor for TargetIdInterceptor {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
+        request.metadata_mut().insert(TARGET_ID_HEADER, self.0.clone());
+        Ok(request)
+    }
+}
+
+impl Peers {
+    /// Creates the connection pool. Connections are opened on first use.
+    pub fn new(config: &NodeConfig, tls: Tls, clock: SharedClock) -> Self {
+        Self {
+            inner: Arc::new(Inner {
+                me: config.id,
+                tls,
+                clock,
+                settings: config.settings.clone(),
+                configured: config.members.clone(),
+                addresses: config.addresses.clone(),
+                updated: Mutex::default(),
+                peers: Mutex::default(),
+                disconnects: watch::Sender::new(0),
+            }),
+        }
+    }
+
+    /// Updates the address overrides from the membership in the log, and drops connections to former members.
+    pub fn update_members<'a>(&self, infos: impl Iterator<Item = (&'a NodeId, &'a MemberInfo)>) {
+        let infos: BTreeMap<&NodeId, &MemberInfo> = infos.collect();
+        let updated = infos.iter().filter(|(_, info)| info.address_updated);
+        *self.inner.updated.lock() = updated.map(|(id, info)| (**id, info.member.clone())).collect();
+        if !infos.is_empty() {
+            let configured = &self.inner.configured;
+            let mut peers = self.inner.peers.lock();
+            peers.retain(|id, _| infos.contains_key(id) || configured.contains_key(id));
+        }
+    }
+
+    /// Resolves the address of `member`. An address that was updated by a membership change takes precedence. Otherwise
+    /// this server's configuration applies, if it names the same server.
+    pub fn resolve(&self, id: NodeId, member: &Member) -> Member {
+        if let Some(updated) = self.inner.updated.lock().get(&id) {
+            return updated.clone();
+        }
+        let mut found = self.configured(id, member);
+        if let Some(address) = self.inner.addresses.get(&id) {
+            found.address.clone_from(address);
+        }
+        found
+    }
+
+    /// Resolves `member` by the configured member list, ignoring this server's private address overrides.
+    fn configured(&self, id: NodeId, member: &Member) -> Member {
+        let configured = self.inner.configured.get(&id);
+        let same = configured.filter(|configured| configured.name == member.name);
+        same.unwrap_or(member).clone()
+    }
+
+    /// Returns the address at which all servers reach a member.
+    pub(crate) fn public_address(&self, id: NodeId, info: &MemberInfo) -> String {
+        if info.address_updated {
+            return info.member.address.clone();
+        }
+        self.configured(id, &info.member).address
+    }
+
+    /// Records that an incoming peer connection has closed.
+    pub(crate) fn record_disconnect(&self) {
+        self.inner.disconnects.send_modify(|count| *count += 1);
+    }
+
+    /// Subscribes to the closing of incoming peer connections.
+    pub(crate) fn disconnects(&self) -> watch::Receiver<u64> {
+        self.inner.disconnects.subscribe()
+    }
+
+    /// Replaces the set of revoked keys. It applies to both new and existing connections.
+    pub(crate) fn revoke(&self, keys: BTreeSet<String>) {
+        self.revoked().set(keys);
+    }
+
+    /// Returns the revoked keys and certificates.
+    pub(crate) fn revoked(&self) -> &Revocations {
+        self.inner.tls.revoked()
+    }
+
+    /// Returns this server's member ID.
+    pub fn me(&self) -> NodeId {
+        self.inner.me
+    }
+
+    /// Returns the clock used for timeouts.
+    pub fn clock(&self) -> &SharedClock {
+        &self.inner.clock
+    }
+
+    /// Returns this server's consensus settings.
+    pub fn settings(&self) -> &Settings {
+        &self.inner.settings
+    }
+
+    /// Returns a client for `member`. It connects on the first call, and reconnects after a failure.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the member's address or the TLS configuration is invalid.
+    pub fn client(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Client, ConsensusError> {
+        let client = ConsensusClient::new(self.channel(id, member, class)?);
+        Ok(client
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES))
+    }
+
+    /// Returns a client whose requests are accepted only by the member with this ID.
+    pub(crate) fn raft_client(
+        &self,
+        id: NodeId,
+        member: &Member,
+        class: TrafficClass,
+    ) -> Result<RaftClient, ConsensusError> {
+        let channel = self.channel(id, member, class)?;
+        let client = ConsensusClient::with_interceptor(channel, TargetIdInterceptor(MetadataValue::from(id)));
+        Ok(client
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES))
+    }
+
+    fn channel(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Channel, ConsensusError> {
+        let member = &self.resolve(id, member);
+        let mut peers = self.inner.peers.lock();
+        let is_current = peers.get(&id).is_some_and(|peer| peer.member == *member);
+        if !is_current {
+            let connect = || self.endpoint(member).map(|endpoint| endpoint.connect_lazy());
+            peers.insert(
+                id,
+                Peer {
+                    member: member.clone(),
+                    control: connect()?,
+                    bulk: connect()?,
+                    probe: connect()?,
+                },
+            );
+        }
+        let channel = peers.get(&id).map(|peer| match class {
+            TrafficClass::Control => peer.control.clone(),
+            TrafficClass::Bulk => peer.bulk.clone(),
+            TrafficClass::Probe => peer.probe.clone(),
+        });
+        channel.ok_or_else(|| invalid_address(member, "was just added"))
+    }
+
+    fn endpoint(&self, member: &Member) -> Result<Endpoint, ConsensusError> {
+        let url = format!("{}://{}", self.inner.tls.scheme(), member.address);
+        let endpoint = Endpoint::from_shared(url)
+            .map_err(|error| invalid_address(member, &error.to_string()))?
+            .connect_timeout(self.inner.settings.connect_timeout)
+            .tcp_nodelay(true)
+            .tcp_keepalive(Some(KEEPALIVE_INTERVAL))
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .http2_adaptive_window(false)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .keep_alive_while_idle(true);
+        self.inner.tls.configure_endpoint(endpoint, &member.name)
+    }
+}
+
+fn invalid_address(member: &Member, reason: &str) -> ConsensusError {
+    let reason = format!(
+        "address {:?} of server {} is not usable ({reason}): write host:port",
+        member.address, member.name
+    );
+    ConsensusError::Config {
+        field: "members",
+        reason,
+    }
+}
+
+/// Returns true if the call failed while connecting, so that no part of the request was sent.
+pub(crate) fn failed_before_send(status: &tonic::Status) -> bool {
+    let mut source = std::error::Error::source(status);
+    while let Some(error) = source {
+        if error.is::<tonic::ConnectError>() {
+            return true;
+        }
+        source = error.source();
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_connect_errors_count_as_not_sent() {
+        assert!(!failed_before_send(&tonic::Status::unavailable("connection reset")));
+        let source: Box<dyn std::error::Error + Send + Sync> = Box::new(tonic::ConnectError("refused".into()));
+        assert!(failed_before_send(&tonic::Status::from_error(source)));
+    }
+}

@@ -1,0 +1,435 @@
+//! Mutual TLS between servers. A certificate is accepted only if the installation's CA signed it and it names
+//! `hanse://server/<name>`. Names are used because addresses change, and because an agent's certificate from the same
+//! CA must not be accepted.
+//!
+//! When the store replaces etcd ([`Trust::Hosts`], [`Trust::Open`]), it follows etcd's rules instead.
+
+use crate::config::Settings;
+use crate::error::ConsensusError;
+use crate::transport::revocation::Revocations;
+use hanse_runtime::revocation::RevocationList;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use std::fmt;
+use std::sync::Arc;
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+/// Prefix of the URI that names a server in its certificate.
+const SERVER_URI_PREFIX: &str = "hanse://server/";
+/// SNI value that clients send. The server ignores it.
+const SNI: &str = "hanse-server";
+
+/// A server's certificates and key, in PEM format.
+#[derive(Clone)]
+pub struct TlsPem {
+    /// The CA that signs all servers.
+    pub ca: String,
+    /// This server's certificate chain.
+    pub cert: String,
+    /// This server's private key.
+    pub key: String,
+}
+
+impl fmt::Debug for TlsPem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TlsPem(..)")
+    }
+}
+
+/// Peer authentication mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Trust {
+    /// Peers present a certificate that names `hanse://server/<name>`.
+    #[default]
+    Names,
+    /// Peers present any certificate from the CA. A server's certificate must match the host of its address. This is
+    /// etcd's rule.
+    Hosts,
+    /// No authentication or encryption, like etcd peers with `http` URLs. Any client that reaches the port has full
+    /// control.
+    Open,
+}
+
+/// Parsed TLS configuration for incoming and outgoing connections.
+#[derive(Clone)]
+pub struct Tls {
+    trust: Trust,
+    material: Option<Material>,
+    revoked: Revocations,
+}
+
+#[derive(Clone)]
+struct Material {
+    provider: Arc<CryptoProvider>,
+    roots: Arc<RootCertStore>,
+    ca: Certificate,
+    identity: Identity,
+    server: Arc<ServerConfig>,
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Tls(..)")
+    }
+}
+
+fn tls_error<E>(operation: &str) -> impl FnOnce(E) -> ConsensusError
+where
+    E: std::error::Error + Send + Sync + 'static,
+{
+    let operation = operation.to_owned();
+    move |source| ConsensusError::Tls {
+        operation,
+        source: Box::new(source),
+    }
+}
+
+impl Tls {
+    /// Parses `pem` for the default mode, [`Trust::Names`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `pem` is invalid or the certificate does not name the server `name`.
+    pub fn new(pem: &TlsPem, name: &str) -> Result<Self, ConsensusError> {
+        Self::from_settings(&Settings::default(), pem, name)
+    }
+
+    /// Parses `pem` for the mode in `settings`. [`Trust::Open`] ignores it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `pem` is invalid, or if the mode requires the certificate to name this server and it does
+    /// not.
+    pub fn from_settings(settings: &Settings, pem: &TlsPem, name: &str) -> Result<Self, ConsensusError> {
+        let trust = settings.trust;
+        let material = match trust {
+            Trust::Names => {
+                check_name(pem, name)?;
+                Some(Material::read(pem)?)
+            }
+            Trust::Hosts => Some(Material::read(pem)?),
+            Trust::Open => None,
+        };
+        Ok(Self {
+            trust,
+            material,
+            revoked: Revocations::new(settings.revoked.clone()),
+        })
+    }
+
+    /// Returns the keys and certificates that are rejected in both directions.
+    pub fn revoked(&self) -> &Revocations {
+        &self.revoked
+    }
+
+    /// Returns the peer authentication mode.
+    pub fn trust(&self) -> Trust {
+        self.trust
+    }
+
+    /// Returns the listener's configuration, or `None` for plaintext.
+    pub fn server(&self) -> Option<Arc<ServerConfig>> {
+        self.material.as_ref().map(|material| Arc::clone(&material.server))
+    }
+
+    /// Returns the URL scheme for peer addresses.
+    pub fn scheme(&self) -> &'static str {
+        match self.trust {
+            Trust::Names | Trust::Hosts => "https",
+            Trust::Open => "http",
+        }
+    }
+
+    /// Configures TLS on `endpoint`. With [`Trust::Names`], only the server `name` is accepted.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the client configuration cannot be built.
+    pub fn configure_endpoint(&self, endpoint: Endpoint, name: &str) -> Result<Endpoint, ConsensusError> {
+        let Some(material) = &self.material else {
+            return Ok(endpoint);
+        };
+        let config = ClientTlsConfig::new()
+            .identity(material.identity.clone())
+            .assume_http2(true);
+        match self.trust {
+            Trust::Names => {
+                let verifier = NameVerifier {
+                    provider: Arc::clone(&material.provider),
+                    roots: Arc::clone(&material.roots),
+                    name: name.to_owned(),
+                    revoked: self.revoked.clone(),
+                };
+                endpoint.tls_config_with_verifier(config.domain_name(SNI), Arc::new(verifier))
+            }
+            Trust::Hosts | Trust::Open => match self.revoked.revocation_list() {
+                None => endpoint.tls_config(config.ca_certificate(material.ca.clone())),
+                Some(list) => {
+                    let verifier = HostVerifier {
+                        inner: material.host_verifier()?,
+                        list: list.clone(),
+                    };
+                    endpoint.tls_config_with_verifier(config, Arc::new(verifier))
+                }
+            },
+        }
+        .map_err(tls_error("the client configuration"))
+    }
+}
+
+fn check_name(pem: &TlsPem, name: &str) -> Result<(), ConsensusError> {
+    let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
+    match chain.first().and_then(server_name) {
+        Some(found) if found == name => Ok(()),
+        found => {
+            let found = found.unwrap_or_else(|| "no server".to_owned());
+            let reason = format!(
+                "the certificate names {found}, but this server is {name}: issue one for {SERVER_URI_PREFIX}{name}"
+            );
+            Err(ConsensusError::Config {
+                field: "tls.cert",
+                reason,
+            })
+        }
+    }
+}
+
+impl Material {
+    fn read(pem: &TlsPem) -> Result<Self, ConsensusError> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let mut roots = RootCertStore::empty();
+        for root in hanse_runtime::pki::load_certs(&pem.ca).map_err(tls_error("the CA certificate"))? {
+            roots.add(root).map_err(tls_error("the CA certificate"))?;
+        }
+        let roots = Arc::new(roots);
+        let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
+        let key = hanse_runtime::pki::load_key(&pem.key).map_err(tls_error("the server's key"))?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+            .build()
+            .map_err(tls_error("the verifier of client certificates"))?;
+        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .map_err(tls_error("the protocol versions"))?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain, key)
+            .map_err(tls_error("the server's certificate and key"))?;
+        server.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(Self {
+            provider,
+            roots,
+            ca: Certificate::from_pem(&pem.ca),
+            identity: Identity::from_pem(&pem.cert, &pem.key),
+            server: Arc::new(server),
+        })
+    }
+}
+
+impl Material {
+    fn host_verifier(&self) -> Result<Arc<WebPkiServerVerifier>, ConsensusError> {
+        WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::clone(&self.provider))
+            .build()
+            .map_err(tls_error("the verifier of servers' certificates"))
+    }
+}
+
+/// Returns the server name in a certificate's URI SAN.
+pub fn server_name(cert: &CertificateDer<'_>) -> Option<String> {
+    let (_, cert) = X509Certificate::from_der(cert).ok()?;
+    let names = cert.subject_alternative_name().ok()??;
+    names.value.general_names.iter().find_map(|name| match name {
+        GeneralName::URI(uri) => uri.strip_prefix(SERVER_URI_PREFIX).map(str::to_owned),
+        _ => None,
+    })
+}
+
+/// Verifies that a certificate names a given server, whatever its address.
+#[derive(Debug)]
+struct NameVerifier {
+    provider: Arc<CryptoProvider>,
+    roots: Arc<RootCertStore>,
+    name: String,
+    revoked: Revocations,
+}
+
+impl ServerCertVerifier for NameVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _sni: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let algorithms = self.provider.signature_verification_algorithms.all;
+        rustls::client::verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.roots,
+            intermediates,
+            now,
+            algorithms,
+        )?;
+        if self.revoked.contains_key_of(end_entity) {
+            return Err(CertificateError::Revoked.into());
+        }
+        if server_name(end_entity).as_deref() == Some(self.name.as_str()) {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(CertificateError::NotValidForName.into())
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(
+            message,
+            cert,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(
+            message,
+            cert,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Verifies that a certificate matches the host of the address and is not revoked.
+#[derive(Debug)]
+struct HostVerifier {
+    inner: Arc<WebPkiServerVerifier>,
+    list: RevocationList,
+}
+
+impl ServerCertVerifier for HostVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let verified = self
+            .inner
+            .verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
+        let presented: Vec<CertificateDer<'_>> = [end_entity].into_iter().chain(intermediates).cloned().collect();
+        if self.list.check_for(&presented).is_revoked() {
+            return Err(CertificateError::Revoked.into());
+        }
+        Ok(verified)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls12_signature(message, cert, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls13_signature(message, cert, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_meta::Timestamp;
+    use hanse_runtime::pki::{Ca, LeafSpec};
+
+    const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
+
+    fn pem(uri: &str) -> TlsPem {
+        let ca = Ca::generate("test", 10, NOW).unwrap();
+        let spec = LeafSpec {
+            common_name: "x".into(),
+            uris: vec![uri.into()],
+            client: true,
+            server: true,
+            days: 1,
+            ..Default::default()
+        };
+        let leaf = ca.issue(&spec, NOW).unwrap();
+        TlsPem {
+            ca: ca.cert_pem().to_owned(),
+            cert: leaf.cert,
+            key: leaf.key,
+        }
+    }
+
+    #[test]
+    fn certificate_for_another_name_is_rejected_at_startup() {
+        assert!(Tls::new(&pem("hanse://server/eu"), "eu").is_ok());
+        for uri in ["hanse://server/us", "hanse://agent/eu", "https://eu"] {
+            let error = Tls::new(&pem(uri), "eu").unwrap_err().to_string();
+            assert!(error.contains("issue one for hanse://server/eu"), "{error}");
+        }
+        let broken = TlsPem {
+            key: "nonsense".into(),
+            ..pem("hanse://server/eu")
+        };
+        assert!(Tls::new(&broken, "eu").unwrap_err().to_string().contains("key"));
+        assert!(!format!("{:?}", pem("hanse://server/eu")).contains("PRIVATE"));
+    }
+
+    #[test]
+    fn verifier_requires_the_ca_the_name_and_an_unrevoked_key() {
+        let ours = pem("hanse://server/eu");
+        let tls = Tls::new(&ours, "eu").unwrap();
+        let at = UnixTime::since_unix_epoch(std::time::Duration::from_millis(1_790_000_000_000));
+        let verify = |name: &str, cert: &str| {
+            let verifier = NameVerifier {
+                provider: Arc::clone(&tls.material.as_ref().unwrap().provider),
+                roots: Arc::clone(&tls.material.as_ref().unwrap().roots),
+                name: name.into(),
+                revoked: tls.revoked().clone(),
+            };
+            let cert = hanse_runtime::pki::load_certs(cert).unwrap();
+            verifier
+                .verify_server_cert(&cert[0], &[], &SNI.try_into().unwrap(), &[], at)
+                .is_ok()
+        };
+        assert!(verify("eu", &ours.cert));
+        assert!(!verify("us", &ours.cert));
+        assert!(!verify("eu", &pem("hanse://server/eu").cert), "another CA");
+        let own = &hanse_runtime::pki::load_certs(&ours.cert).unwrap()[0];
+        let own = hanse_runtime::pki::cert_key_sha256(own).unwrap();
+        tls.revoked().set([own].into());
+        assert!(!verify("eu", &ours.cert), "of a server that was removed");
+    }
+}
