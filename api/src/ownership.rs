@@ -1,9 +1,10 @@
 //! Owner references and cascading deletion.
 //!
 //! These pure functions implement the rules of the Kubernetes API server and garbage collector
-//! (`metav1.OwnerReference`, `DeleteOptions`). The gateway's garbage collector gathers their inputs and carries out
+//! (`metav1.OwnerReference`, `DeleteOptions`). The garbage collector gathers their inputs and carries out
 //! their decisions.
 
+use crate::kinds::KindName;
 use crate::status::Cause;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -237,6 +238,19 @@ pub enum OwnerState {
     Absent,
     /// The kind is unknown or the reference cannot be resolved. The owner may exist.
     Unknown,
+}
+
+/// A kind that the management API serves, as the garbage collector sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServedKind {
+    /// Names that clients and owner references use.
+    pub names: KindName,
+    /// Kind under which the objects are stored.
+    pub stored_as: KindName,
+    /// True if objects can be deleted, and this kind is not an alias of another.
+    pub is_deletable: bool,
+    /// True for short-lived objects that are deleted with their project regardless of finalizers.
+    pub is_ephemeral: bool,
 }
 
 /// Inputs to the garbage collection decision for one object.

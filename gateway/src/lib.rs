@@ -4,13 +4,13 @@
 //! - `listen`: TLS, HTTP/1.1 and HTTP/2 on one port; connection limits; draining.
 //! - `middleware`, `router`: the handler chain for every request, and routing by path.
 //! - `seats`, `fair`: flow control between users; `gzip`: response compression.
-//! - `throttle`: rate limits for failed logins; `sweep`: removal of expired keys, tokens and sessions.
+//! - `throttle`: rate limits for failed logins.
 //! - `authn`, `authz`: authentication and authorization; `directory`: cache of teams and roles; `named`: index from
 //!   subjects to objects; `insider`: cluster access and identity mapping.
 //! - `oidc`: login through identity providers or by password; `passwords`: password hashing and verification.
 //! - `audit`: the audit log.
-//! - `kinds`, `apiserver`: the registry of kinds and the generic API server; `garbage`: garbage collection by owner
-//!   reference.
+//! - `kinds`, `apiserver`: the registry of kinds and the generic API server; `cleanup`: its interface to the garbage
+//!   collector.
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `https`: the HTTPS client for external services.
 //! - `reference`: generates `docs/api` from the kinds.
@@ -25,13 +25,13 @@ mod authn;
 mod authz;
 mod backup;
 mod body;
+mod cleanup;
 mod delivery;
 mod directory;
 mod error;
 mod fair;
 #[cfg(test)]
 mod fuzzing;
-mod garbage;
 mod gzip;
 mod https;
 mod insider;
@@ -51,13 +51,13 @@ mod restore;
 mod rights;
 mod router;
 mod seats;
-mod sweep;
 mod throttle;
 
 pub use audit::policy::{AuditLevel, AuditPolicy, AuditResources, AuditRule, AuditStage, AuditTarget};
 pub use audit::settings::{AuditRetention, AuditSettings, AuditSink, FileSink, SyslogSink, WebhookSink};
 pub use audit::sinks::{AuditSinkFiles, AuditSinks};
 pub use authn::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, access_key, enrolment_token};
+pub use cleanup::served_kinds;
 pub use error::GatewayError;
 pub use listen::tls_config;
 pub use oidc::{Oidc, OidcFiles, OidcIssuer};
@@ -77,9 +77,11 @@ use authn::activity::ActivityTracker;
 use authn::revocation::{PermissionChanges, watch_permissions};
 use directory::{LookupCache, RbacCache};
 use gzip::Gzip;
+use hanse_api::ownership::Propagation;
 use hanse_api::status::Status;
 use hanse_runtime::shutdown::{Phase, Shutdown};
 use hanse_runtime::supervisor::TaskKind;
+use hanse_state::objects::{ObjectKey, Op};
 use meters::GatewayMetrics;
 use named::SubjectIndex;
 use parking_lot::Mutex;
@@ -153,14 +155,9 @@ impl Gateway {
         let subject_index = subject_index.run(deps.objects.clone(), deps.clock.clone(), stop.clone());
         deps.supervisor
             .spawn(TaskKind::Controller, "subject index", subject_index);
-        let sweep = sweep::run(backend.clone(), stop.clone());
-        deps.supervisor.spawn(TaskKind::Controller, "sweep", sweep);
         let key_activity = activity.clone().run(deps.clock.clone(), stop.clone());
         deps.supervisor
             .spawn(TaskKind::Controller, "access key activity", key_activity);
-        let collector = garbage::run(backend.clone(), stop.clone());
-        deps.supervisor
-            .spawn(TaskKind::Controller, "garbage collector", collector);
         let (max_requests, clock) = (deps.limits.requests, &deps.clock);
         let (seats, proxied) = (
             FlowController::new(max_requests, clock.clone()),
@@ -199,6 +196,23 @@ impl Gateway {
     /// Returns an error if accepting connections fails persistently.
     pub async fn serve(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> Result<(), GatewayError> {
         listen::serve(Arc::clone(&self.inner), listener, tls).await
+    }
+
+    /// Admits the deletion of a stored object by the system itself, and returns the operations for the caller to commit.
+    ///
+    /// The first operation deletes the object, or marks it if it has finalizers. There are none if nothing is left to
+    /// commit. If `revision` is set, the object must still have that revision.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the object does not exist, has another revision, or may not be deleted.
+    pub async fn prepare_delete(
+        &self,
+        key: &ObjectKey,
+        revision: Option<i64>,
+        policy: Propagation,
+    ) -> Result<Vec<Op>, Box<Status>> {
+        cleanup::prepare_delete(&self.inner.backend, key, revision, policy).await
     }
 }
 

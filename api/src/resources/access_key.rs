@@ -97,6 +97,12 @@ impl AccessKeySpec {
         let seconds = u64::try_from(self.ttl_after_last_activity).ok()?;
         (seconds > 0).then(|| Duration::from_secs(seconds))
     }
+
+    /// Returns the time at which the key expires from inactivity, or `None` if it has no idle timeout.
+    pub fn idle_expiry(&self, created: Option<Timestamp>, last_use: Option<Timestamp>) -> Option<Timestamp> {
+        let last = [created, self.rotated, last_use].into_iter().flatten().max()?;
+        Some(last.plus(self.idle_timeout()?))
+    }
 }
 
 /// Adds the fields that appear only in create requests and their responses to the schema.

@@ -160,37 +160,10 @@ pub(crate) async fn remove(
     authz_context: Option<AuthzContext<'_>>,
 ) -> Result<Deletion, Box<Status>> {
     for _ in 0..MAX_ATTEMPTS {
-        let (stored, current) = object_ref.read(backend).await?;
-        check_preconditions(object_ref, options, &stored, &current)?;
-        if mark_for_deletion(backend, &current, options.policy, None).as_ref() == Some(&current) {
-            // Deletion was already requested, and completes when the finalizers are removed.
-            return Ok(Deletion {
-                marked: Some(current.clone()),
-                previous: current,
-                warning: None,
-            });
-        }
-        let plan = object_ref.kind.admit_delete(backend, authz_context, &current).await?;
-        let mut deletion = Deletion {
-            marked: mark_for_deletion(backend, &current, options.policy, plan.finalizer),
-            previous: current,
-            warning: plan.warning,
-        };
-        if options.dry_run {
+        let (mut deletion, ops) = prepare(backend, object_ref, options, authz_context).await?;
+        if ops.is_empty() {
             return Ok(deletion);
         }
-        if object_ref.kind.custom_delete(backend, &deletion.previous).await? {
-            deletion.marked = None;
-            return Ok(deletion);
-        }
-        let op = match &deletion.marked {
-            Some(marked) => object_ref.write_op(backend, &stored, marked)?,
-            None => Op::Delete {
-                key: ObjectKey::new(object_ref.kind.stored_as(), &stored.namespace, &stored.name),
-                expected: stored.revision,
-            },
-        };
-        let ops = std::iter::once(op).chain(plan.guards).collect();
         match backend.objects.commit(ops).await {
             Ok(revision) => {
                 if let Some(marked) = &mut deletion.marked {
@@ -203,6 +176,48 @@ pub(crate) async fn remove(
         }
     }
     Err(conflict(object_ref.kind, object_ref.name))
+}
+
+/// Admits a deletion, and returns its result and the operations that perform it. The first operation deletes or marks
+/// the object. There are none if nothing is left to commit.
+pub(crate) async fn prepare(
+    backend: &Backend,
+    object_ref: ObjectRef<'_>,
+    options: &DeleteOptions,
+    authz_context: Option<AuthzContext<'_>>,
+) -> Result<(Deletion, Vec<Op>), Box<Status>> {
+    let (stored, current) = object_ref.read(backend).await?;
+    check_preconditions(object_ref, options, &stored, &current)?;
+    if mark_for_deletion(backend, &current, options.policy, None).as_ref() == Some(&current) {
+        // Deletion was already requested, and completes when the finalizers are removed.
+        let deletion = Deletion {
+            marked: Some(current.clone()),
+            previous: current,
+            warning: None,
+        };
+        return Ok((deletion, Vec::new()));
+    }
+    let plan = object_ref.kind.admit_delete(backend, authz_context, &current).await?;
+    let mut deletion = Deletion {
+        marked: mark_for_deletion(backend, &current, options.policy, plan.finalizer),
+        previous: current,
+        warning: plan.warning,
+    };
+    if options.dry_run {
+        return Ok((deletion, Vec::new()));
+    }
+    if object_ref.kind.custom_delete(backend, &deletion.previous).await? {
+        deletion.marked = None;
+        return Ok((deletion, Vec::new()));
+    }
+    let op = match &deletion.marked {
+        Some(marked) => object_ref.write_op(backend, &stored, marked)?,
+        None => Op::Delete {
+            key: ObjectKey::new(object_ref.kind.stored_as(), &stored.namespace, &stored.name),
+            expected: stored.revision,
+        },
+    };
+    Ok((deletion, std::iter::once(op).chain(plan.guards).collect()))
 }
 
 /// The supported fields of Kubernetes' `DeleteOptions`.

@@ -99,12 +99,11 @@ impl ActivityTracker {
 
     /// Returns the time at which a key expires from inactivity, or `None` if it has no idle timeout.
     pub(crate) async fn idle_expiry(&self, key: &AccessKey) -> Result<Option<Timestamp>, ObjectError> {
-        let Some(idle) = key.spec.idle_timeout() else {
+        if key.spec.idle_timeout().is_none() {
             return Ok(None);
-        };
-        let last = self.last_use(&key.metadata.name).await?;
-        let candidates = [key.metadata.creation_timestamp, key.spec.rotated, last];
-        Ok(candidates.into_iter().max().flatten().map(|last| last.plus(idle)))
+        }
+        let last_use = self.last_use(&key.metadata.name).await?;
+        Ok(key.spec.idle_expiry(key.metadata.creation_timestamp, last_use))
     }
 
     /// Flushes periodically until `stop` is cancelled, then flushes everything that is left.

@@ -1,6 +1,6 @@
 //! Projects. As with a Kubernetes namespace, deletion marks the project, which blocks new objects in it, and the
-//! garbage collector ([`crate::garbage`]) deletes its contents first. An empty project is deleted immediately, in a
-//! transaction that requires it to be empty.
+//! garbage collector deletes its contents first. An empty project is deleted immediately, in a transaction that
+//! requires it to be empty.
 
 use super::grants::admit_owner;
 use super::{Column, DeletePlan, Kind, Subresource, cell, check, check_deletion_protection, contents, wide_column};

@@ -1,5 +1,5 @@
 //! Events, served as both `v1` and `events.k8s.io/v1` and stored as `v1`. They are deleted an hour after they were last
-//! observed ([`crate::sweep`]).
+//! observed, by the `expiry` controller.
 
 use super::{BuiltinKind, BuiltinTraits, Conversion, field_error, invalid, required};
 use crate::apiserver::messages::{FieldType, METADATA, Message, atomic, embedded, field, message};
