@@ -12,7 +12,6 @@
 //! - `kinds`, `apiserver`: the registry of kinds and the generic API server; `cleanup`: its interface to the garbage
 //!   collector.
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
-//! - `https`: the HTTPS client for external services.
 //! - `reference`: generates `docs/api` from the kinds.
 //! - `ops`: health, version and metrics; `backup`, `restore`: store backups and tenant restores, for administrators.
 //!
@@ -33,7 +32,6 @@ mod fair;
 #[cfg(test)]
 mod fuzzing;
 mod gzip;
-mod https;
 mod insider;
 mod kinds;
 mod listen;

@@ -8,6 +8,7 @@
 //! - [`supervisor`], [`shutdown`], [`cpu_isolation`]: tasks, graceful shutdown, and threads for noisy neighbours.
 //! - [`config`], [`telemetry`]: configuration files, logging and metrics.
 //! - [`pki`], [`revocation`], [`seal`]: certificates, revocation lists and encryption of secrets.
+//! - [`http_client`]: the HTTPS client for the CLI and for external services.
 //! - [`backoff`], [`cache`], [`work_queue`], [`cork`]: retries, a bounded cache, a work queue and write coalescing.
 
 pub mod backoff;
@@ -16,6 +17,7 @@ pub mod clock;
 pub mod config;
 pub mod cork;
 pub mod cpu_isolation;
+pub mod http_client;
 pub mod meter;
 pub mod pki;
 pub mod revocation;

@@ -1,16 +1,21 @@
 //! HTTP client for identity providers, in the form that the `openidconnect` crate expects.
 
 use crate::error::GatewayError;
-use crate::https::HttpsClient;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::http_client::{Client, Limits, Trust};
 use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Timeout of one request, including the wait for a permit and connection setup.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Limits of one request. Key sets and user info responses are a few kilobytes.
+const LIMITS: Limits = Limits {
+    timeout: REQUEST_TIMEOUT,
+    max_body_bytes: 1024 * 1024,
+};
 /// Maximum number of concurrent requests per provider. Further requests wait.
 const MAX_CONCURRENT_REQUESTS: usize = 32;
 
@@ -30,7 +35,7 @@ impl<'c> AsyncHttpClient<'c> for ProviderHttpClient {
 
 /// HTTP client for one provider.
 pub(super) struct ProviderHttpClient {
-    https: HttpsClient,
+    https: Client,
     clock: SharedClock,
     permits: Semaphore,
 }
@@ -38,9 +43,10 @@ pub(super) struct ProviderHttpClient {
 impl ProviderHttpClient {
     /// Creates a client that trusts the PEM certificates in `ca`, or the system roots.
     pub(super) fn new(id: &str, ca: Option<&str>, clock: SharedClock) -> Result<Self, GatewayError> {
-        let https = HttpsClient::new(ca, clock.clone()).map_err(|error| GatewayError::IdentityProvider {
+        let https = Client::new(&Trust::pinned_or_system(ca), REQUEST_TIMEOUT, clock.clone());
+        let https = https.map_err(|error| GatewayError::IdentityProvider {
             id: id.to_owned(),
-            reason: error,
+            reason: error.to_string(),
         })?;
         Ok(Self {
             https,
@@ -55,10 +61,10 @@ impl ProviderHttpClient {
         let endpoint = format!("{host}{}", request.uri().path());
         let work = async {
             let _permit = self.permits.acquire().await.map_err(|e| e.to_string())?;
-            self.https.exchange(request, REQUEST_TIMEOUT).await
+            self.https.fetch(request, LIMITS).await.map_err(|e| e.reason)
         };
         let result = timeout(self.clock.as_ref(), REQUEST_TIMEOUT, work).await;
-        let result = result.unwrap_or_else(|_| Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())));
+        let result = result.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
         result.map_err(|reason| HttpError(format!("{endpoint}: {reason}")))
     }
 }

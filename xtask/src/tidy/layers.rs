@@ -74,7 +74,12 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
 ];
 
 /// Third-party libraries, as name prefixes, that only one crate may depend on, so that they can be replaced there.
-const OWNERS: &[(&str, &str)] = &[("openraft", "consensus"), ("rocksdb", "state"), ("quinn", "tunnel")];
+const OWNERS: &[(&str, &str)] = &[
+    ("reqwest", "runtime"),
+    ("openraft", "consensus"),
+    ("rocksdb", "state"),
+    ("quinn", "tunnel"),
+];
 
 /// Checks the manifests of all workspace members.
 pub(super) fn check(root: &Path) -> Result<Vec<Finding>> {

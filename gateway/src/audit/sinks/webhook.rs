@@ -3,19 +3,25 @@
 
 use super::{AuditSinkFiles, DELIVERY_TIMEOUT, Sink};
 use crate::audit::settings::WebhookSink;
-use crate::https::HttpsClient;
 use async_trait::async_trait;
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::http_client::{Client, Limits, Trust};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use http::{Request, Uri};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
+/// Limits of one delivery. The response body is discarded.
+const LIMITS: Limits = Limits {
+    timeout: DELIVERY_TIMEOUT,
+    max_body_bytes: 1024 * 1024,
+};
+
 /// Client for a webhook endpoint.
 pub(super) struct Webhook {
     url: Uri,
     authorization: Option<HeaderValue>,
-    https: HttpsClient,
+    https: Client,
 }
 
 impl Webhook {
@@ -26,10 +32,11 @@ impl Webhook {
             value.set_sensitive(true);
             Ok::<_, String>(value)
         };
+        let trust = Trust::pinned_or_system(files.ca.as_deref());
         Ok(Self {
             url: settings.url.parse().map_err(|e| format!("url: {e}"))?,
             authorization: files.token.as_ref().map(bearer).transpose()?,
-            https: HttpsClient::new(files.ca.as_deref(), clock)?,
+            https: Client::new(&trust, DELIVERY_TIMEOUT, clock).map_err(|e| e.to_string())?,
         })
     }
 
@@ -47,7 +54,7 @@ impl Webhook {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
-        let response = self.https.exchange(request, DELIVERY_TIMEOUT).await?;
+        let response = self.https.fetch(request, LIMITS).await.map_err(|e| e.reason)?;
         if response.status().is_success() {
             Ok(())
         } else {
