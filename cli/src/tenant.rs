@@ -4,6 +4,7 @@ use crate::client::http::HttpRequest;
 use crate::client::{FailureStage, ManagementClient};
 use crate::error::{Error, ErrorClass, Result};
 use crate::kubeconfig::ContextTarget;
+use crate::objects::{name_list, text};
 use crate::output::progress::{Step, format_duration};
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
@@ -12,18 +13,6 @@ use std::time::Duration;
 
 /// Interval between polls while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum number of names listed in a message.
-const MAX_LISTED_NAMES: usize = 20;
-
-/// Returns the string at the JSON `pointer`, or an empty string if there is none.
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// Returns the object's name.
-pub(crate) fn name(object: &Value) -> &str {
-    text(object, "/metadata/name")
-}
 
 /// Returns the phase that is shown to users.
 pub(crate) fn phase(vci: &Value) -> &str {
@@ -91,12 +80,6 @@ pub(crate) async fn require(management: &ManagementClient, project: &str, tenant
         existing if existing.is_empty() => format!("create it with `hanse create {tenant} --project {project}`"),
         existing => format!("the tenant clusters are: {existing}; use --project NAME for another project"),
     }))
-}
-
-pub(crate) fn name_list(objects: &[Value]) -> String {
-    let names: Vec<&str> = objects.iter().take(MAX_LISTED_NAMES).map(name).collect();
-    let more = if objects.len() > MAX_LISTED_NAMES { ", ..." } else { "" };
-    format!("{}{more}", names.join(", "))
 }
 
 /// Waits until the tenant's API server is ready through the gateway, and shows progress in `step`.
@@ -239,14 +222,5 @@ mod tests {
         ] {
             assert_eq!((phase(&vci), waiting_for(&vci).as_str()), (shown, waits), "{vci}");
         }
-    }
-
-    #[test]
-    fn long_name_lists_are_truncated() {
-        let many: Vec<Value> = (0..30)
-            .map(|n| json!({"metadata": {"name": format!("n{n}")}}))
-            .collect();
-        assert!(name_list(&many).ends_with("n19, ..."));
-        assert_eq!(name_list(&many[..2]), "n0, n1");
     }
 }

@@ -65,7 +65,7 @@ fn usage_errors_go_to_stderr_with_exit_code_2() {
         &["list", "-o", "xml"],
         &["login", "http://plain"],
         &["key", "create", "--user", "a", "--team", "b"],
-        &["key", "create", "--ttl", "1w"],
+        &["key", "create", "--ttl", "0s"],
         &["key", "create", "--only-tenant", "demo"],
         &["members", "add"],
         &["auth", "can-i", "get"],
@@ -354,7 +354,7 @@ fn connect_and_disconnect_change_only_their_own_entries() {
     assert_eq!(run.code, 0, "{run:?}");
     let config = user.read(".kube/config");
     assert!(
-        config.contains("current-context: hanse_demo_default\n") && config.starts_with("# mine\n"),
+        config.contains("current-context: hanse_demo_default\n") && config.contains("name: kind-a\n"),
         "{config}"
     );
     assert!(

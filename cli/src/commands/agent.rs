@@ -1,18 +1,130 @@
-//! `hanse agent list`, `token` and `revoke`: management of the agents of connected clusters.
+//! `hanse agent`: runs an agent, or manages the agents of connected clusters.
 
-use super::people::require_exists;
-use super::{print_document, status, tenant};
-use crate::agent_args::{AgentCommand, AgentTokenCommand};
+use super::{block_on, status, version};
 use crate::app::App;
 use crate::client::management::path as api_path;
-use crate::error::Result;
+use crate::daemon::{ProcessArgs, build_runtime, shutdown_signal};
+use crate::duration::parse_ttl;
+use crate::error::{Error, Result};
+use crate::flags::OutputArgs;
+use crate::local::service::register_process;
+use crate::objects::{self, require_exists};
 use crate::output::Format;
+use clap::{Args, Subcommand};
+use hanse_agent::{Agent, AgentConfig, Deps};
 use hanse_api::kinds::{CLUSTERS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::config::load;
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::supervisor::{Supervisor, error_chain};
+use hanse_runtime::telemetry;
 use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::thread::available_parallelism;
 use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
 
-/// Runs an `agent` subcommand.
-pub(crate) async fn agent(app: &App, command: &AgentCommand) -> Result<()> {
+/// Timeout for each phase of the agent's shutdown.
+const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of CPUs per worker thread of the agent.
+const CPUS_PER_AGENT_THREAD: usize = 4;
+
+/// Options of `agent`. With `--config` and no subcommand, it runs the agent process.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct AgentArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<AgentCommand>,
+    /// Configuration file
+    #[arg(long, value_name = "FILE", required = true)]
+    pub(crate) config: Option<PathBuf>,
+    /// Run detached and record the process identity in this file
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(crate) pid_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AgentCommand {
+    /// List connected clusters and the status of their agents
+    #[command(visible_alias = "ls")]
+    List(OutputArgs),
+    /// Manage agent enrolment tokens
+    Token {
+        #[command(subcommand)]
+        command: AgentTokenCommand,
+    },
+    /// Revoke the agent of a connected cluster immediately (a new token is required to enrol again)
+    Revoke {
+        /// Name of the connected cluster
+        cluster: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AgentTokenCommand {
+    /// Create and print a one-time enrolment token (the new agent replaces the cluster's current one)
+    Create {
+        /// Connected cluster that the agent will manage
+        #[arg(long, value_name = "NAME")]
+        cluster: String,
+        /// Lifetime of the token, such as 30m or 2h [default: 1h]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+/// Runs an `agent` subcommand, or the agent process itself.
+pub(crate) fn run(app: &App, args: AgentArgs) -> Result<()> {
+    let AgentArgs {
+        command,
+        config,
+        pid_file,
+    } = args;
+    match (command, config) {
+        (Some(command), _) => block_on(run_subcommand(app, &command)),
+        (None, Some(config)) => run_process(&ProcessArgs { config, pid_file }),
+        (None, None) => Err(Error::usage("a configuration file is required: use --config FILE")),
+    }
+}
+
+/// Runs the agent until it fails or receives a shutdown signal.
+fn run_process(args: &ProcessArgs) -> Result<()> {
+    let config: AgentConfig = load(&args.config).map_err(|e| Error::usage(e.to_string()))?;
+    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
+    telemetry::init(config.log_format);
+    agent_runtime()?.block_on(async {
+        let supervisor = Supervisor::default();
+        let deps = Deps {
+            clock: SystemClock::shared(),
+            rng: SystemRng::shared(),
+            supervisor: supervisor.clone(),
+            version: version::CLIENT_VERSION.to_owned(),
+        };
+        let outcome = tokio::select! {
+            outcome = Agent::run(config, deps) => outcome.map_err(|e| Error::failed(error_chain(&e))),
+            signalled = shutdown_signal() => signalled,
+        };
+        if let Err(error) = &outcome {
+            tracing::error!(%error, "agent is stopping after an error");
+        }
+        supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
+        outcome?;
+        supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
+    })
+}
+
+/// Builds the runtime for an agent, with few worker threads.
+///
+/// The agent only forwards requests, which cost the control planes on the same machine far more to process. With fewer
+/// threads, there are also fewer cross-thread wake-ups.
+fn agent_runtime() -> Result<Runtime> {
+    let processors = available_parallelism().map_or(1, usize::from);
+    build_runtime(Builder::new_multi_thread().worker_threads(processors.div_ceil(CPUS_PER_AGENT_THREAD)))
+}
+
+async fn run_subcommand(app: &App, command: &AgentCommand) -> Result<()> {
     match command {
         AgentCommand::List(output) => list(app, output.output).await,
         AgentCommand::Token {
@@ -29,7 +141,7 @@ async fn list(app: &App, format: Format) -> Result<()> {
         management.list(&SERVERS, None),
         management.list(&VIRTUAL_CLUSTER_INSTANCES, None),
     )?;
-    if print_document(&app.output, format, &clusters)? {
+    if app.output.print_document(format, &clusters)? {
         return Ok(());
     }
     let table = status::agents(&clusters, &servers, &tenants, format == Format::Wide);
@@ -50,15 +162,15 @@ async fn token(app: &App, cluster: &str, ttl: Option<Duration>, format: Format) 
     }
     let path = format!("{}/enrolmenttoken", api_path(&CLUSTERS, None, Some(cluster)));
     let created: Value = management.parse(&management.post(path, &body).await?)?;
-    if print_document(&app.output, format, &created)? {
+    if app.output.print_document(format, &created)? {
         return Ok(());
     }
     app.output.note(&format!(
         "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once: save it with \
          mode 0600 in the file that the agent's enrolment_token_file names",
-        tenant::text(&created, "/status/expires")
+        objects::text(&created, "/status/expires")
     ));
-    app.output.line(tenant::text(&created, "/status/token"))
+    app.output.line(objects::text(&created, "/status/token"))
 }
 
 async fn revoke(app: &App, cluster: &str) -> Result<()> {

@@ -3,16 +3,18 @@
 //! Verification runs in the client. A server that tampers with its log would have to forge the whole hash chain, and
 //! even that would not match an earlier checkpoint.
 
-use super::{print_document, tenant};
 use crate::app::App;
-use crate::audit_args::{AuditCommand, EventFilterArgs};
 use crate::client::ManagementClient;
 use crate::client::http::HttpRequest;
 use crate::client::management::{path, status_error};
+use crate::duration::parse_ttl;
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
+use crate::flags::OutputArgs;
+use crate::objects;
 use crate::output::Format;
 use crate::output::table::Table;
+use clap::{Args, Subcommand};
 use hanse_api::Timestamp;
 use hanse_api::audit::{self, ANCHOR, HEAD, Head, Link, Verifier};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
@@ -23,13 +25,79 @@ use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Maximum length of a line in a watch or an export.
 const MAX_LINE_BYTES: usize = 1 << 20;
 /// Maximum number of consecutive reconnects of `follow` without progress.
 const MAX_RECONNECTS: u32 = 10;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AuditCommand {
+    /// List audit events, oldest first
+    #[command(visible_alias = "ls")]
+    List {
+        #[command(flatten)]
+        events: EventFilterArgs,
+        /// Maximum number of recent events to show
+        #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+        limit: u32,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Stream new audit events until interrupted
+    Follow {
+        #[command(flatten)]
+        events: EventFilterArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Verify that no event was modified or removed (exit code 1 if verification fails)
+    Verify {
+        /// Verify a file written by `audit export` instead of the server's log
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        /// Checkpoint printed by an earlier `verify`; the log must contain it, which detects a complete rewrite
+        #[arg(long, value_name = "SEQUENCE:HASH", value_parser = parse_checkpoint)]
+        checkpoint: Option<(u64, String)>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Export all events with their hashes, as JSON lines in audit.k8s.io/v1 format
+    Export {
+        /// Output file, which must not exist [default: standard output]
+        file: Option<PathBuf>,
+    },
+}
+
+/// Filters for audit events.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct EventFilterArgs {
+    /// Only show events newer than this, such as 30m, 12h or 7d
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    pub(crate) since: Option<Duration>,
+    /// Only show events of this user, including requests that impersonated the user
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Only show events with this verb, such as create or delete
+    #[arg(long, value_name = "VERB")]
+    pub(crate) verb: Option<String>,
+    /// Only show events for this resource, such as projects or pods/exec
+    #[arg(long, value_name = "PLURAL")]
+    pub(crate) resource: Option<String>,
+    /// Only show denied requests
+    #[arg(long)]
+    pub(crate) denied: bool,
+}
+
+fn parse_checkpoint(text: &str) -> std::result::Result<(u64, String), String> {
+    let parts = text.split_once(':').and_then(|(number, hash)| {
+        let hex = hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit());
+        Some((number.parse().ok()?, hash.to_ascii_lowercase())).filter(|_| hex)
+    });
+    parts.ok_or_else(|| "must be a checkpoint printed by `hanse audit verify`, such as 1234:9f86...".to_owned())
+}
 
 /// Runs an `audit` subcommand.
 pub(crate) async fn audit(app: &App, command: &AuditCommand) -> Result<()> {
@@ -72,7 +140,7 @@ impl<'a> EventFilter<'a> {
 
     fn matches(&self, object: &Value) -> bool {
         let event = &object["status"];
-        let text = |pointer: &str| tenant::text(event, pointer);
+        let text = |pointer: &str| objects::text(event, pointer);
         let matches_any = |expected: &Option<String>, actual: &[&str]| {
             expected.as_deref().is_none_or(|expected| actual.contains(&expected))
         };
@@ -94,8 +162,8 @@ impl<'a> EventFilter<'a> {
 
 fn resource(event: &Value) -> String {
     joined(
-        tenant::text(event, "/objectRef/resource"),
-        tenant::text(event, "/objectRef/subresource"),
+        objects::text(event, "/objectRef/resource"),
+        objects::text(event, "/objectRef/subresource"),
     )
 }
 
@@ -122,7 +190,7 @@ async fn list(app: &App, args: &EventFilterArgs, limit: u32, format: Format) -> 
         Ok(())
     };
     management.pages(&AUDIT_EVENTS, None, &mut on_page).await?;
-    if print_document(&app.output, format, &events)? {
+    if app.output.print_document(format, &events)? {
         return Ok(());
     }
     if events.is_empty() {
@@ -156,10 +224,10 @@ const fn headers(wide: bool) -> &'static [&'static str] {
 
 fn row(object: &Value, wide: bool) -> Vec<String> {
     let event = &object["status"];
-    let text = |pointer: &str| tenant::text(event, pointer).to_owned();
+    let text = |pointer: &str| objects::text(event, pointer).to_owned();
     let annotation =
-        |name: &str| tenant::text(&event["annotations"], &format!("/{}", name.replace('/', "~1"))).to_owned();
-    let user = match tenant::text(event, "/impersonatedUser/username") {
+        |name: &str| objects::text(&event["annotations"], &format!("/{}", name.replace('/', "~1"))).to_owned();
+    let user = match objects::text(event, "/impersonatedUser/username") {
         "" => text("/user/username"),
         other => format!("{} as {other}", text("/user/username")),
     };
@@ -169,8 +237,8 @@ fn row(object: &Value, wide: bool) -> Vec<String> {
         text("/verb"),
         resource(event),
         joined(
-            tenant::text(event, "/objectRef/namespace"),
-            tenant::text(event, "/objectRef/name"),
+            objects::text(event, "/objectRef/namespace"),
+            objects::text(event, "/objectRef/name"),
         ),
         event["responseStatus"]["code"]
             .as_u64()
@@ -223,7 +291,7 @@ async fn follow(app: &App, args: &EventFilterArgs, format: Format) -> Result<()>
     let newest: Value = management
         .fetch(&format!("{}?limit=1", path(&AUDIT_EVENTS, None, None)))
         .await?;
-    let mut resource_version = tenant::text(&newest, "/metadata/resourceVersion").to_owned();
+    let mut resource_version = objects::text(&newest, "/metadata/resourceVersion").to_owned();
     let (mut failures, mut previous_version) = (0, String::new());
     loop {
         let query = format!("watch=true&allowWatchBookmarks=true&resourceVersion={resource_version}");
@@ -233,11 +301,11 @@ async fn follow(app: &App, args: &EventFilterArgs, format: Format) -> Result<()>
             for change in lines.push(chunk)? {
                 let object = &change["object"];
                 match change["type"].as_str() {
-                    Some("ERROR") => return Err(Error::failed(tenant::text(object, "/message"))),
+                    Some("ERROR") => return Err(Error::failed(objects::text(object, "/message"))),
                     Some("ADDED") if filter.matches(object) => print_event(app, object, format)?,
                     _ => {}
                 }
-                tenant::text(object, "/metadata/resourceVersion").clone_into(&mut resource_version);
+                objects::text(object, "/metadata/resourceVersion").clone_into(&mut resource_version);
             }
             Ok(())
         };
@@ -263,7 +331,7 @@ fn print_event(app: &App, object: &Value, format: Format) -> Result<()> {
     match format {
         Format::Table | Format::Wide => app.output.line(&row(object, format == Format::Wide).join("   ")),
         Format::Json => app.output.line(&object.to_string()),
-        Format::Yaml => print_document(&app.output, format, object).map(|_| ()),
+        Format::Yaml => app.output.print_document(format, object).map(|_| ()),
     }
 }
 
@@ -278,7 +346,7 @@ fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
     let VerifyReport { events, first, head } = report;
     let Head { sequence, hash, .. } = head;
     let document = json!({ "verified": true, "events": events, "first": first, "last": sequence, "hash": hash });
-    if print_document(&app.output, format, &document)? {
+    if app.output.print_document(format, &document)? {
         return Ok(());
     }
     if *events == 0 {
@@ -371,7 +439,7 @@ fn verification_error(reason: &str) -> Error {
 async fn verify(management: &ManagementClient, checkpoint: Option<&(u64, String)>) -> Result<VerifyReport> {
     let page = format!("{}?limit=1", path(&AUDIT_EVENTS, None, None));
     let newest: Value = management.fetch(&page).await?;
-    let revision = tenant::text(&newest, "/metadata/resourceVersion").to_owned();
+    let revision = objects::text(&newest, "/metadata/resourceVersion").to_owned();
     let exact_query = format!("resourceVersion={revision}&resourceVersionMatch=Exact");
     // Read the anchor, the head and the events at one revision, because the log grows and is trimmed concurrently.
     let chains: Value = management
@@ -509,5 +577,20 @@ mod tests {
         assert_eq!(lines.push(b"1}\n{}\n{").unwrap(), [json!({ "a": 1 }), json!({})]);
         assert!(lines.push(b"x\n").is_err());
         assert!(LineDecoder::default().push(&vec![b'x'; MAX_LINE_BYTES + 1]).is_err());
+    }
+
+    #[test]
+    fn parses_checkpoints() {
+        let hash = "ab".repeat(32);
+        assert_eq!(parse_checkpoint(&format!("17:{hash}")), Ok((17, hash.clone())));
+        for bad in [
+            String::new(),
+            "17".into(),
+            "17:ab".into(),
+            format!("x:{hash}"),
+            format!("1:{}", "zz".repeat(32)),
+        ] {
+            assert!(parse_checkpoint(&bad).is_err(), "{bad}");
+        }
     }
 }

@@ -2,22 +2,23 @@
 //!
 //! The client encrypts the file, so the passphrase never leaves this machine.
 
-use super::{print_document, tenant};
 use crate::app::App;
-use crate::backup_args::{BackupArgs, PassphraseArgs};
 use crate::client::http::{HttpRequest, RateLimiter};
 use crate::client::management::status_error;
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
+use crate::flags::{OutputArgs, ProjectArgs};
+use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::output::{Format, Output, secret};
+use crate::tenant;
+use clap::Args;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_of_namespace};
 use hanse_runtime::supervisor::error_chain;
-use hanse_server::ServerError;
 use hanse_server::backup_file::{BackupError, Passphrase, SealedWriter, SpaceSummary, Summary};
-use hanse_server::restore;
+use hanse_server::{ServerError, restore};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -27,6 +28,36 @@ use std::path::{Path, PathBuf};
 
 /// Number of bytes between progress updates.
 const PROGRESS_INTERVAL_BYTES: u64 = 1 << 20;
+
+/// Options of `backup`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// Output file, which must not exist
+    pub(crate) file: PathBuf,
+    /// Back up only the key space of this tenant cluster
+    #[arg(long, value_name = "NAME")]
+    pub(crate) tenant: Option<String>,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    /// Limit the transfer rate, in MiB per second, to reduce the impact on tenants
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) rate: Option<u32>,
+    /// Encrypt the backup with a passphrase from --passphrase-file or a prompt
+    #[arg(long)]
+    pub(crate) encrypt: bool,
+    #[command(flatten)]
+    pub(crate) passphrase: PassphraseArgs,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+}
+
+/// Source of the passphrase. It is never accepted as a command-line argument.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PassphraseArgs {
+    /// File with the passphrase (mode 0600), or - for standard input
+    #[arg(long, value_name = "FILE")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+}
 
 /// Runs `hanse backup`.
 pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
@@ -93,10 +124,10 @@ async fn tenant_names(app: &App, args: &BackupArgs) -> Result<TenantNames> {
         None => management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?,
     };
     let named = instances.iter().map(|vci| {
-        let namespace = tenant::text(vci, "/metadata/namespace");
+        let namespace = objects::text(vci, "/metadata/namespace");
         let project = project_of_namespace(namespace).unwrap_or(namespace);
-        let id = tenant::text(vci, "/metadata/uid").to_owned();
-        (id, format!("{project}/{}", tenant::name(vci)))
+        let id = objects::text(vci, "/metadata/uid").to_owned();
+        (id, format!("{project}/{}", objects::name(vci)))
     });
     Ok(named.collect())
 }
@@ -268,7 +299,7 @@ pub(super) fn print_summary(
     summary: &Summary,
     tenants: &TenantNames,
 ) -> Result<()> {
-    if print_document(output, format, &document(file, summary, tenants))? {
+    if output.print_document(format, &document(file, summary, tenants))? {
         return Ok(());
     }
     let mut table = Table::new(&["TENANT", "KEY SPACE", "KEYS", "LEASES", "BYTES", "HASH"]);

@@ -1,43 +1,61 @@
 //! `hanse connect` and `hanse disconnect`: manage contexts in the user's kubeconfig.
 
-use super::people::require_exists;
-use super::tenant;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
-use crate::kubeconfig::edit;
+use crate::flags::{KubeconfigArgs, ProjectArgs, TimeoutArgs};
 use crate::kubeconfig::store::KubeconfigStore;
-use crate::kubeconfig::{Changes, ConnectionInfo, ContextTarget, entries};
+use crate::kubeconfig::{Changes, ConnectionInfo, ContextTarget, edit, entries};
 use crate::logins::{CONFIG_ENV_VAR, Login};
+use crate::objects::{self, require_exists};
 use crate::output::progress::Step;
+use crate::tenant;
+use clap::Args;
 use hanse_api::kinds::{CLUSTERS, SERVERS};
 use serde_json::{Value, json};
 use std::path::Path;
-use std::time::Duration;
 
-/// Options of `hanse connect`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ConnectOptions<'a> {
-    pub(crate) kubeconfig: Option<&'a Path>,
-    /// Makes the new context the current one.
-    pub(crate) switch: bool,
-    /// Prints a standalone kubeconfig instead of modifying the user's.
+/// Options of `connect`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ConnectArgs {
+    /// Name of the tenant cluster
+    #[arg(required_unless_present_any = ["management", "cluster"])]
+    pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    /// Add a context for the management API instead
+    #[arg(long, conflicts_with = "name")]
+    pub(crate) management: bool,
+    /// Add a context for this connected cluster instead (its agent must have a kubeconfig for it)
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "management", "project"])]
+    pub(crate) cluster: Option<String>,
+    /// Do not switch the current context
+    #[arg(long)]
+    pub(crate) no_switch: bool,
+    /// Keep your access key out of the kubeconfig: all contexts of this installation run `hanse token` to get a
+    /// one-hour token
+    #[arg(long)]
+    pub(crate) no_key: bool,
+    /// Print a kubeconfig instead of modifying the kubeconfig file
+    #[arg(long, conflicts_with_all = ["no_switch", "kubeconfig"])]
     pub(crate) print: bool,
-    /// Writes the access key into the kubeconfig. Otherwise, kubectl gets tokens from `hanse token`.
-    pub(crate) embed_key: bool,
-    /// Maximum time to wait for the tenant cluster to become ready.
-    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
 }
 
 /// Runs `hanse connect` for a tenant cluster, a connected cluster or the management API.
-pub(crate) async fn connect(app: &App, target: &ContextTarget, options: ConnectOptions<'_>) -> Result<()> {
+pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
+    let target = ContextTarget::from_args(&args.project.project, args.name.as_deref(), args.cluster.as_deref());
+    let target = &target.unwrap_or(ContextTarget::Management);
     let login = app.login()?;
     let management = ManagementClient::new(app.http(&login)?);
     if let ContextTarget::Tenant { project, name } = target {
         let vci = tenant::require(&management, project, name).await?;
         if tenant::phase(&vci) != "Ready" {
             let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
-            tenant::wait_ready(&management, project, name, &mut step, options.timeout).await?;
+            tenant::wait_ready(&management, project, name, &mut step, args.timeout.timeout).await?;
             step.done("ready");
         }
     }
@@ -46,20 +64,21 @@ pub(crate) async fn connect(app: &App, target: &ContextTarget, options: ConnectO
         // Fail here if the cluster has no API. kubectl would only report that a resource was not found.
         let _version: Value = management.fetch(&format!("{}/version", target.path())).await?;
     }
-    let credentials = credentials(&login, options.embed_key)?;
+    let credentials = credentials(&login, !args.no_key)?;
     let access = connection_info(app, &login, credentials, &management).await?;
-    if options.print {
+    if args.print {
         let config = json!({});
         let text = edit::apply("", &entries::connect(&config, &access, target, true)).map_err(Error::failed)?;
         return app.output.print(&text);
     }
-    let store = KubeconfigStore::find(options.kubeconfig, &app.clock)?;
+    let switch = !args.no_switch;
+    let store = KubeconfigStore::find(args.kubeconfig.path(), &app.clock)?;
     store
-        .change(|config| entries::connect(config, &access, target, options.switch))
+        .change(|config| entries::connect(config, &access, target, switch))
         .await?;
     let context = target.context();
     let file = store.primary_path().display();
-    if options.switch {
+    if switch {
         app.output.note(&format!(
             "switched to context {context} ({file}); run `hanse disconnect` to switch back"
         ));
@@ -130,8 +149,8 @@ fn regions(servers: &[Value]) -> Vec<(String, String)> {
     let mut regions: Vec<(String, String)> = Vec::new();
     for server in sorted {
         let (region, gateway) = (
-            tenant::text(server, "/spec/region"),
-            tenant::text(server, "/spec/gateway"),
+            objects::text(server, "/spec/region"),
+            objects::text(server, "/spec/gateway"),
         );
         let seen = regions.iter().any(|(name, _)| name == region);
         if !seen && !region.is_empty() && crate::client::BaseUrl::parse(gateway).is_ok() {

@@ -1,21 +1,61 @@
-//! `hanse create` and `hanse delete`.
+//! `hanse create`: creates a tenant cluster.
 
-use super::tenant;
 use crate::app::App;
-use crate::args::StoreLimitArgs;
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
-use crate::kubeconfig::entries;
-use crate::kubeconfig::{ContextTarget, store::KubeconfigStore};
+use crate::flags::{ProjectArgs, TimeoutArgs};
+use crate::objects;
 use crate::output::progress::Step;
+use crate::tenant;
+use clap::Args;
 use hanse_api::kinds::{
     ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES,
     ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES, CLUSTERS, KindName, REGIONS, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_label, project_namespace};
 use serde_json::{Map, Value, json};
-use std::path::Path;
-use std::time::Duration;
+
+/// Options of `create`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Name of the tenant cluster
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    /// Region to place the tenant cluster in [default: any]
+    #[arg(long, value_name = "NAME", conflicts_with = "cluster")]
+    pub(crate) region: Option<String>,
+    /// Connected cluster to place the tenant cluster on [default: any]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster: Option<String>,
+    /// Number of simulated nodes [default: 3]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
+    pub(crate) simulated_nodes: Option<u32>,
+    /// Number of GPUs per simulated node [default: 0]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64))]
+    pub(crate) gpus: Option<u32>,
+    #[command(flatten)]
+    pub(crate) limits: StoreLimitArgs,
+    /// Do not wait for the tenant cluster to become ready
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
+}
+
+/// Store limits of a tenant cluster. The server validates them.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct StoreLimitArgs {
+    /// Storage quota in bytes (minimum 16777216) [default: no limit]
+    #[arg(long, value_name = "N")]
+    pub(crate) store_bytes: Option<u64>,
+    /// Maximum number of stored objects (minimum 1000) [default: no limit]
+    #[arg(long, value_name = "N")]
+    pub(crate) store_keys: Option<u64>,
+    /// Maximum store writes per second on each server (minimum 20) [default: no limit]
+    #[arg(long, value_name = "N")]
+    pub(crate) store_writes_per_second: Option<u32>,
+}
 
 /// Parameters of a new tenant cluster.
 #[derive(Clone, Debug, Default)]
@@ -30,16 +70,32 @@ pub(crate) struct NewTenant {
 }
 
 /// Runs `hanse create`.
-pub(crate) async fn create(app: &App, new_tenant: &NewTenant, wait: bool, timeout: Duration) -> Result<()> {
+pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
+    let new_tenant = NewTenant {
+        name: args.name,
+        project: args.project.project,
+        region: args.region,
+        cluster: args.cluster,
+        simulated_nodes: args.simulated_nodes,
+        gpus: args.gpus,
+        limits: args.limits,
+    };
     check_name(&new_tenant.name)?;
     let management = app.management()?;
     let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", new_tenant.name));
-    create_instance(&management, new_tenant).await?;
-    if !wait {
+    create_instance(&management, &new_tenant).await?;
+    if args.no_wait {
         step.done("created; not waiting for it to become ready");
         return app.output.line(&format!("{} created", new_tenant.name));
     }
-    tenant::wait_ready(&management, &new_tenant.project, &new_tenant.name, &mut step, timeout).await?;
+    tenant::wait_ready(
+        &management,
+        &new_tenant.project,
+        &new_tenant.name,
+        &mut step,
+        args.timeout.timeout,
+    )
+    .await?;
     step.done("ready");
     let project = if new_tenant.project == "default" {
         String::new()
@@ -92,10 +148,10 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
 
 async fn require_named(management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Result<()> {
     let all: Vec<Value> = management.list(kind, None).await?;
-    if all.iter().any(|o| tenant::name(o) == name) {
+    if all.iter().any(|o| objects::name(o) == name) {
         return Ok(());
     }
-    let names: Vec<&str> = all.iter().map(tenant::name).collect();
+    let names: Vec<&str> = all.iter().map(objects::name).collect();
     Err(Error::not_found(format!("there is no {noun} {name:?}")).hint(format!("the {noun}s are: {}", names.join(", "))))
 }
 
@@ -136,61 +192,6 @@ fn body(new_tenant: &NewTenant) -> Value {
         },
         "spec": spec,
     })
-}
-
-/// Runs `hanse delete`.
-pub(crate) async fn delete(
-    app: &App,
-    name: &str,
-    project: &str,
-    wait: Option<Duration>,
-    kubeconfig: Option<&Path>,
-) -> Result<()> {
-    let management = app.management()?;
-    tenant::require(&management, project, name).await?;
-    let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
-    management
-        .delete(&VIRTUAL_CLUSTER_INSTANCES, Some(&project_namespace(project)), name)
-        .await?;
-    if let Some(timeout) = wait {
-        tenant::wait_deleted(&management, project, name, &mut step, timeout).await?;
-        step.done("deleted");
-    } else {
-        step.done("deletion requested");
-    }
-    let names = ContextTarget::Tenant {
-        project: project.to_owned(),
-        name: name.to_owned(),
-    };
-    remove_tenant_contexts(app, &management, &[names], kubeconfig).await?;
-    app.output.line(&format!(
-        "{name} {}",
-        if wait.is_some() { "deleted" } else { "is being deleted" }
-    ))
-}
-
-/// Removes the contexts of deleted tenant clusters from the kubeconfig.
-pub(super) async fn remove_tenant_contexts(
-    app: &App,
-    management: &ManagementClient,
-    deleted: &[ContextTarget],
-    kubeconfig: Option<&Path>,
-) -> Result<()> {
-    let server = management.http().base().to_string();
-    let changes = KubeconfigStore::find(kubeconfig, &app.clock)?
-        .change(|config| {
-            // Another installation may have a tenant cluster of the same name, so remove only this installation's
-            // contexts.
-            let user = entries::user_name(&server);
-            entries::remove_contexts(config, |context, _| {
-                deleted.iter().any(|names| names.owns(context)) && entries::uses_user(config, context, &user)
-            })
-        })
-        .await?;
-    if !changes.is_empty() {
-        app.output.note("removed its contexts from the kubeconfig");
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,20 +1,31 @@
 //! `hanse down`: stops all local processes, each before the ones it depends on. With `--delete`, it also removes the
 //! data.
 
-use super::installation::{Installation, InstallationLock};
-use super::layout::Layout;
-use super::service::{Role, Service};
-use super::tenants;
+use super::login::remove_server_contexts;
 use crate::app::App;
-use crate::error::{Error, Result};
+use crate::error::Result;
+use crate::flags::KubeconfigArgs;
+use crate::local::cleanup;
+use crate::local::installation::{Installation, InstallationLock};
+use crate::local::layout::Layout;
+use crate::local::service::{Role, Service};
 use crate::logins::Logins;
 use crate::output::progress::Step;
-use crate::verbs::login::remove_server_contexts;
+use clap::Args;
 use futures::future::try_join_all;
-use std::path::Path;
+
+/// Options of `down`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct DownArgs {
+    /// Also delete all data
+    #[arg(long)]
+    delete: bool,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+}
 
 /// Runs `hanse down`.
-pub(crate) async fn down(app: &App, delete: bool, kubeconfig: Option<&Path>) -> Result<()> {
+pub(crate) async fn down(app: &App, args: &DownArgs) -> Result<()> {
     let layout = app.layout()?;
     if !layout.home().exists() {
         app.output.note(&format!(
@@ -25,7 +36,7 @@ pub(crate) async fn down(app: &App, delete: bool, kubeconfig: Option<&Path>) -> 
     }
     let lock = InstallationLock::acquire(&layout, &*app.clock).await?;
     stop_all(app, &layout).await?;
-    if !delete {
+    if !args.delete {
         app.output.note("stopped; run `hanse up` to restart with the same data");
         return Ok(());
     }
@@ -34,13 +45,13 @@ pub(crate) async fn down(app: &App, delete: bool, kubeconfig: Option<&Path>) -> 
         let server = installation.plan.url();
         let mut logins = Logins::load()?;
         if logins.find(&server).is_some() {
-            remove_server_contexts(app, &server, kubeconfig).await?;
+            remove_server_contexts(app, &server, args.kubeconfig.path()).await?;
             logins.remove(&server);
             logins.save()?;
         }
     }
     let step = Step::start(app.output, &app.clock, "files");
-    tenants::remove_all(&layout)?;
+    cleanup::remove_all(&layout)?;
     step.done("removed");
     drop(lock);
     Ok(())
@@ -48,12 +59,12 @@ pub(crate) async fn down(app: &App, delete: bool, kubeconfig: Option<&Path>) -> 
 
 /// Stops the processes of all regions that are found on disk.
 async fn stop_all(app: &App, layout: &Layout) -> Result<()> {
-    let regions = tenants::regions_on_disk(layout)?;
+    let regions = cleanup::regions_on_disk(layout)?;
     stop_role(app, layout, &regions, Role::Agent, "agents").await?;
     let step = Step::start(app.output, &app.clock, "tenants");
     let stops = regions
         .iter()
-        .map(|region| tenants::stop(layout, region, tenants::SHUTDOWN_GRACE, &*app.clock));
+        .map(|region| cleanup::stop(layout, region, cleanup::SHUTDOWN_GRACE, &*app.clock));
     let count: usize = try_join_all(stops).await?.into_iter().sum();
     step.done(&stopped_summary(count, "process", "processes"));
     // Stop servers one at a time, so that each transfers leadership to a server that is still running.
@@ -88,14 +99,4 @@ fn stopped_summary(count: usize, singular: &str, plural: &str) -> String {
         1 => format!("1 {singular} stopped"),
         n => format!("{n} {plural} stopped"),
     }
-}
-
-/// Loads the installation and checks that it has `region`. The error lists the valid regions.
-pub(crate) fn require_region(layout: &Layout, region: &str) -> Result<Installation> {
-    let installation = Installation::require(layout)?;
-    installation.plan.region(region).map(|_| ())?;
-    if layout.region(region, "server.toml").is_file() {
-        return Ok(installation);
-    }
-    Err(Error::failed(format!("the files of region {region} are missing")).hint("run `hanse up` to recreate them"))
 }

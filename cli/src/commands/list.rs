@@ -1,18 +1,44 @@
 //! `hanse list` and `hanse get`.
 
-use super::{print_document, tenant};
 use crate::app::App;
 use crate::error::Result;
+use crate::flags::{OutputArgs, ProjectArgs};
+use crate::objects;
+use crate::output::Format;
 use crate::output::progress::age;
+use crate::output::style::Painter;
 use crate::output::table::Table;
-use crate::output::{Format, style::Painter};
+use crate::tenant;
+use clap::Args;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{ANNOTATION_REGION, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use serde_json::Value;
 
+/// Options of `list`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Only list tenant clusters in this project
+    #[arg(short, long, value_name = "NAME")]
+    project: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Options of `get`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct GetArgs {
+    /// Name of the tenant cluster
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
 /// Runs `hanse list`, for one project or for all.
-pub(crate) async fn list(app: &App, project: Option<&str>, format: Format) -> Result<()> {
+pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
+    let (project, format) = (args.project.as_deref(), args.output.output);
     let management = app.management()?;
     if let Some(project) = project {
         tenant::require_project(&management, project).await?;
@@ -21,7 +47,7 @@ pub(crate) async fn list(app: &App, project: Option<&str>, format: Format) -> Re
     let tenants: Vec<Value> = management
         .list(&VIRTUAL_CLUSTER_INSTANCES, namespace.as_deref())
         .await?;
-    if print_document(&app.output, format, &tenants)? {
+    if app.output.print_document(format, &tenants)? {
         return Ok(());
     }
     if tenants.is_empty() {
@@ -41,14 +67,14 @@ pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
     }
     let mut table = Table::new(&headers);
     for vci in tenants {
-        let namespace = tenant::text(vci, "/metadata/namespace");
+        let namespace = objects::text(vci, "/metadata/namespace");
         let mut row = vec![
-            tenant::name(vci).to_owned(),
+            objects::name(vci).to_owned(),
             project_of_namespace(namespace).unwrap_or(namespace).to_owned(),
-            tenant::text(vci, "/spec/clusterRef/cluster").to_owned(),
+            objects::text(vci, "/spec/clusterRef/cluster").to_owned(),
             tenant::phase(vci).to_owned(),
-            tenant::text(vci, "/status/kubernetesVersion").to_owned(),
-            object_age(vci, now),
+            objects::text(vci, "/status/kubernetesVersion").to_owned(),
+            objects::age(vci, now),
         ];
         if wide {
             let message = if tenant::phase(vci) == "Ready" {
@@ -63,48 +89,38 @@ pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
     table
 }
 
-/// Returns the formatted age of an object.
-pub(crate) fn object_age(object: &Value, now: Timestamp) -> String {
-    let created = object
-        .pointer("/metadata/creationTimestamp")
-        .cloned()
-        .unwrap_or_default();
-    serde_json::from_value::<Timestamp>(created)
-        .map(|created_at| age(now.since(created_at)))
-        .unwrap_or_default()
-}
-
 /// Runs `hanse get`.
-pub(crate) async fn get(app: &App, name: &str, project: &str, format: Format) -> Result<()> {
+pub(crate) async fn get(app: &App, args: &GetArgs) -> Result<()> {
+    let (name, project, format) = (&args.name, &args.project.project, args.output.output);
     let management = app.management()?;
     let vci = tenant::require(&management, project, name).await?;
-    if print_document(&app.output, format, &vci)? {
+    if app.output.print_document(format, &vci)? {
         return Ok(());
     }
     app.output.print(&describe(&vci, app.clock.wall(), app.output.out))
 }
 
 fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
-    let namespace = tenant::text(vci, "/metadata/namespace");
+    let namespace = objects::text(vci, "/metadata/namespace");
     let mut out = String::new();
     let mut line = |key: &str, value: &str| {
         if !value.is_empty() {
             out.push_str(&format!("{:<12} {}\n", format!("{key}:"), paint.state(value)));
         }
     };
-    line("Name", tenant::name(vci));
+    line("Name", objects::name(vci));
     line("Project", project_of_namespace(namespace).unwrap_or(namespace));
-    line("Cluster", tenant::text(vci, "/spec/clusterRef/cluster"));
+    line("Cluster", objects::text(vci, "/spec/clusterRef/cluster"));
     line(
         "Region",
-        tenant::text(
+        objects::text(
             &vci["metadata"]["annotations"],
             &format!("/{}", ANNOTATION_REGION.replace('/', "~1")),
         ),
     );
     line("Phase", tenant::phase(vci));
-    line("Version", tenant::text(vci, "/status/kubernetesVersion"));
-    line("Age", &object_age(vci, now));
+    line("Version", objects::text(vci, "/status/kubernetesVersion"));
+    line("Age", &objects::age(vci, now));
     if tenant::phase(vci) != "Ready" {
         line("Waiting for", &tenant::waiting_for(vci));
     }
@@ -121,11 +137,11 @@ fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
                 .map(|t| age(now.since(t)))
                 .unwrap_or_default();
             table.row(vec![
-                tenant::text(condition, "/type").to_owned(),
-                tenant::text(condition, "/status").to_owned(),
+                objects::text(condition, "/type").to_owned(),
+                objects::text(condition, "/status").to_owned(),
                 since,
-                tenant::text(condition, "/reason").to_owned(),
-                tenant::text(condition, "/message").to_owned(),
+                objects::text(condition, "/reason").to_owned(),
+                objects::text(condition, "/message").to_owned(),
             ]);
         }
         out.push('\n');

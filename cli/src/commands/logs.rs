@@ -1,13 +1,33 @@
 //! `hanse logs`: prints the control plane logs of a tenant cluster.
 
-use super::tenant;
 use crate::app::App;
-use crate::args::LogsArgs;
 use crate::client::http::HttpRequest;
 use crate::client::management::{path, status_error};
 use crate::error::Result;
+use crate::flags::ProjectArgs;
+use crate::tenant;
+use clap::Args;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_namespace;
+
+/// Options of `logs`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LogsArgs {
+    /// Name of the tenant cluster
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    /// Control plane component to show logs for
+    #[arg(long, value_name = "NAME", default_value = "kube-apiserver")]
+    #[arg(value_parser = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"])]
+    pub(crate) component: String,
+    /// Number of recent lines to show
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    pub(crate) tail: u64,
+    /// Stream new log lines
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+}
 
 /// Runs `hanse logs`.
 pub(crate) async fn logs(app: &App, args: &LogsArgs) -> Result<()> {

@@ -1,39 +1,203 @@
-//! User commands, with one module per command or group of related commands.
+//! The command line. Each module defines the arguments of a command, or of a few related commands, and implements it.
 
-pub(crate) mod admin_key;
-pub(crate) mod agent;
-pub(crate) mod audit;
-pub(crate) mod auth;
-pub(crate) mod backup;
-pub(crate) mod connect;
-pub(crate) mod create;
-mod etcd_cert;
-pub(crate) mod key;
-pub(crate) mod list;
-pub(crate) mod login;
-pub(crate) mod logs;
-pub(crate) mod passwords;
-pub(crate) mod people;
-pub(crate) mod project;
-mod resources;
-pub(crate) mod restore;
-pub(crate) mod server;
-pub(crate) mod sso;
-pub(crate) mod status;
-pub(crate) mod tenant;
-pub(crate) mod token;
-pub(crate) mod version;
+mod agent;
+mod audit;
+mod auth;
+mod backup;
+mod config;
+mod connect;
+mod create;
+mod delete;
+mod down;
+mod key;
+mod list;
+mod load_balancer;
+mod login;
+mod logs;
+mod members;
+mod project;
+mod region;
+mod restore;
+mod server;
+mod status;
+mod store;
+mod team;
+mod token;
+mod up;
+mod user;
+mod version;
 
-use crate::error::Result;
-use crate::output::{Format, Output, document};
-use serde::Serialize;
+use crate::app::App;
+use crate::daemon::ProcessArgs;
+use crate::error::{EXIT_CODES, Error, Result};
+use crate::flags::{KubeconfigArgs, OutputArgs};
+use clap::{CommandFactory as _, Parser, Subcommand};
+use clap_complete::Shell;
+use std::path::PathBuf;
 
-/// Prints `value` as JSON or YAML if that format was requested. Returns `false` if the caller should print a table.
-pub(crate) fn print_document(output: &Output, format: Format, value: &impl Serialize) -> Result<bool> {
-    match format {
-        Format::Json => output.print(&document::json(value)?)?,
-        Format::Yaml => output.print(&document::yaml(value)?)?,
-        Format::Table | Format::Wide => return Ok(false),
+/// A multi-region control plane for fleets of tenant Kubernetes clusters
+#[derive(Debug, Parser)]
+#[command(name = "hanse", version, disable_help_subcommand = true, after_help = EXIT_CODES)]
+pub(crate) struct Cli {
+    /// Directory of the local installation [default: ~/.local/share/hanse]
+    #[arg(long, global = true, env = "HANSE_HOME", value_name = "DIR", hide_env_values = true)]
+    pub(crate) home: Option<PathBuf>,
+    /// URL of an installation that you are logged in to [default: the most recent login]
+    #[arg(
+        long,
+        global = true,
+        env = "HANSE_SERVER",
+        value_name = "URL",
+        hide_env_values = true
+    )]
+    pub(crate) server: Option<String>,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// The top-level commands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Start a local installation: three regions with one server and one agent each, and an initial tenant cluster
+    Up(up::UpArgs),
+    /// Stop the local installation (`up` restarts it with its data)
+    Down(down::DownArgs),
+    /// Kill all processes of a local region with SIGKILL
+    Kill(region::RegionArgs),
+    /// Restart a region of the local installation
+    Start(region::RegionArgs),
+    /// Log in to an installation with an identity provider, an access key or a password
+    Login(login::LoginArgs),
+    /// Log out and remove the installation's contexts from the kubeconfig
+    Logout(KubeconfigArgs),
+    /// Create a tenant cluster and wait until its API server is ready
+    Create(create::CreateArgs),
+    /// Add a kubeconfig context for a tenant cluster and switch to it
+    Connect(connect::ConnectArgs),
+    /// Print a one-hour token for a cluster (for scripts, and for kubectl after `connect --no-key`)
+    Token(token::TokenArgs),
+    /// Switch back to the context that was current before `connect`
+    Disconnect(KubeconfigArgs),
+    /// List tenant clusters
+    #[command(visible_alias = "ls")]
+    List(list::ListArgs),
+    /// Show a tenant cluster and its conditions
+    Get(list::GetArgs),
+    /// Print the control plane logs of a tenant cluster
+    Logs(logs::LogsArgs),
+    /// Delete a tenant cluster and all its data
+    Delete(delete::DeleteArgs),
+    /// Inspect authorization and test identity providers
+    #[command(subcommand)]
+    Auth(auth::AuthCommand),
+    /// Manage access keys
+    #[command(subcommand)]
+    Key(key::KeyCommand),
+    /// Manage users, passwords and sessions
+    #[command(subcommand)]
+    User(user::UserCommand),
+    /// Manage teams
+    #[command(subcommand)]
+    Team(team::TeamCommand),
+    /// Manage projects
+    #[command(subcommand)]
+    Project(project::ProjectCommand),
+    /// Manage the members of a project
+    #[command(subcommand)]
+    Members(members::MembersCommand),
+    /// List, verify and export the audit log (administrators only)
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
+    /// Write an online backup of the installation or of one tenant cluster (administrators only)
+    Backup(backup::BackupArgs),
+    /// Restore a server's data directory offline, or one tenant cluster online, from a backup
+    Restore(restore::RestoreArgs),
+    /// Show the status of regions, servers, agents and tenant clusters
+    Status(OutputArgs),
+    /// Print the client and server versions
+    Version(OutputArgs),
+    /// Print a shell completion script
+    Completion {
+        /// Shell to generate the script for
+        shell: Shell,
+    },
+    /// Validate or print the configuration of a server, agent or load balancer
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
+    /// Run a server, or manage servers
+    Server(server::ServerArgs),
+    /// Run the agent of a connected cluster, or manage agents
+    Agent(agent::AgentArgs),
+    /// Run the replicated store as a drop-in replacement for etcd, with etcd's flags and ETCD_* variables
+    #[command(disable_help_flag = true, disable_version_flag = true)]
+    Store {
+        /// Flags in etcd's syntax (--help lists the supported ones)
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAGS")]
+        flags: Vec<String>,
+    },
+    /// Run the TCP load balancer for the local gateways
+    #[command(hide = true)]
+    LoadBalancer(ProcessArgs),
+}
+
+/// Runs the command that the user selected.
+pub(crate) fn run(cli: Cli) -> Result<()> {
+    let app = &App::new(cli.home, cli.server);
+    match cli.command {
+        Command::Up(args) => block_on(up::up(app, &args)),
+        Command::Down(args) => block_on(down::down(app, &args)),
+        Command::Kill(args) => block_on(region::kill(app, &args)),
+        Command::Start(args) => block_on(region::start(app, &args)),
+        Command::Login(args) => block_on(login::login(app, &args)),
+        Command::Logout(kubeconfig) => block_on(login::logout(app, kubeconfig.path())),
+        Command::Create(args) => block_on(create::create(app, args)),
+        Command::Connect(args) => block_on(connect::connect(app, &args)),
+        Command::Token(args) => block_on(token::token(app, &args)),
+        Command::Disconnect(kubeconfig) => block_on(connect::disconnect(app, kubeconfig.path())),
+        Command::List(args) => block_on(list::list(app, &args)),
+        Command::Get(args) => block_on(list::get(app, &args)),
+        Command::Logs(args) => block_on(logs::logs(app, &args)),
+        Command::Delete(args) => block_on(delete::delete(app, &args)),
+        Command::Auth(command) => block_on(auth::auth(app, &command)),
+        Command::Key(command) => block_on(key::key(app, &command)),
+        Command::User(command) => block_on(user::user(app, command)),
+        Command::Team(command) => block_on(team::team(app, command)),
+        Command::Project(command) => block_on(project::project(app, command)),
+        Command::Members(command) => block_on(members::members(app, command)),
+        Command::Audit(command) => block_on(audit::audit(app, &command)),
+        Command::Backup(args) => block_on(backup::backup(app, &args)),
+        Command::Restore(args) => block_on(restore::restore(app, &args)),
+        Command::Status(args) => block_on(status::status(app, args.output)),
+        Command::Version(args) => block_on(version::version(app, args.output)),
+        Command::Completion { shell } => completion(app, shell),
+        Command::Config(command) => config::config(&command, &app.output),
+        Command::Server(args) => server::run(app, args),
+        Command::Agent(args) => agent::run(app, args),
+        Command::Store { flags } => store::run(&flags, &app.output),
+        Command::LoadBalancer(args) => load_balancer::run(&args),
     }
-    Ok(true)
+}
+
+/// Runs a client command on a single-threaded runtime. Long-running processes build their own runtimes.
+fn block_on<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|e| Error::failed(format!("cannot start the async runtime: {e}")))?;
+    runtime.block_on(command)
+}
+
+/// Runs `hanse completion`.
+fn completion(app: &App, shell: Shell) -> Result<()> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "hanse", &mut script);
+    app.output.write_bytes(&script)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_definition_is_valid() {
+        Cli::command().debug_assert();
+    }
 }

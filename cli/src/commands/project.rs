@@ -1,13 +1,15 @@
-//! `hanse project`.
+//! `hanse project`: manages projects.
 
-use super::create::remove_tenant_contexts;
-use super::{people, tenant};
-use crate::access_args::{ProjectCommand, ProjectDeleteArgs};
+use super::delete::remove_tenant_contexts;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
+use crate::flags::{KubeconfigArgs, OutputArgs, TimeoutArgs};
 use crate::kubeconfig::ContextTarget;
+use crate::objects;
 use crate::output::progress::{Step, format_duration};
+use crate::tenant;
+use clap::{Args, Subcommand};
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use serde_json::{Value, json};
@@ -19,6 +21,40 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum length of the confirmation input, in bytes.
 const MAX_INPUT_BYTES: u64 = 1024;
 
+#[derive(Debug, Subcommand)]
+pub(crate) enum ProjectCommand {
+    /// List projects
+    #[command(visible_alias = "ls")]
+    List(OutputArgs),
+    /// Create a project that can place tenant clusters on any connected cluster
+    Create {
+        /// Name of the project
+        name: String,
+        /// Human-readable name
+        #[arg(long, value_name = "TEXT")]
+        display_name: Option<String>,
+    },
+    /// Delete a project and everything in it, including its tenant clusters
+    Delete(ProjectDeleteArgs),
+}
+
+/// Options of `project delete`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ProjectDeleteArgs {
+    /// Name of the project
+    pub(crate) name: String,
+    /// Delete the project's tenant clusters without prompting for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Do not wait for the project to be deleted
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
+    #[command(flatten)]
+    pub(crate) kubeconfig: KubeconfigArgs,
+}
+
 /// Runs a `project` subcommand.
 pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
     let management = app.management()?;
@@ -27,8 +63,8 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             let row = |project: &Value| {
                 let members = project["spec"]["members"].as_array().map_or(0, Vec::len);
                 vec![
-                    tenant::name(project).to_owned(),
-                    tenant::text(project, "/spec/displayName").to_owned(),
+                    objects::name(project).to_owned(),
+                    objects::text(project, "/spec/displayName").to_owned(),
                     members.to_string(),
                     if is_terminating(project) {
                         "Terminating"
@@ -40,7 +76,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             };
             let headers = &["NAME", "DISPLAY NAME", "MEMBERS", "STATE"];
             let all = management.list(&PROJECTS, None).await?;
-            people::print_objects(app, &all, output.output, headers, row)
+            objects::print_objects(app, &all, output.output, headers, row)
         }
         ProjectCommand::Create { name, display_name } => {
             check_label(&name)
@@ -49,7 +85,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             if let Some(text) = display_name {
                 spec["displayName"] = text.into();
             }
-            people::create(&management, &PROJECTS, &name, spec).await?;
+            objects::create(&management, &PROJECTS, &name, spec).await?;
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
                 "add members with `hanse members add --project {name} --user NAME`"
@@ -83,10 +119,10 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
         .iter()
         .map(|tenant| ContextTarget::Tenant {
             project: name.clone(),
-            name: tenant::name(tenant).to_owned(),
+            name: objects::name(tenant).to_owned(),
         })
         .collect();
-    remove_tenant_contexts(app, management, &deleted, args.kubeconfig.kubeconfig.as_deref()).await?;
+    remove_tenant_contexts(app, management, &deleted, args.kubeconfig.path()).await?;
     app.output.line(&format!(
         "{name} {}",
         if args.no_wait { "is being deleted" } else { "deleted" }
@@ -103,7 +139,7 @@ fn confirm(app: &App, project: &str, tenants: &[Value]) -> Result<()> {
     let warning = format!(
         "deleting project {project} also deletes {} tenant cluster(s) and all their data: {}",
         tenants.len(),
-        tenant::name_list(tenants)
+        objects::name_list(tenants)
     );
     if !std::io::stdin().is_terminal() {
         return Err(Error::usage(warning).hint("pass --yes to confirm"));
@@ -139,8 +175,8 @@ async fn wait_deleted(management: &ManagementClient, project: &str, step: &mut S
         };
         let status = match remaining.as_slice() {
             [] => "waiting for its remaining objects".to_owned(),
-            [one] => format!("waiting for {}: {}", tenant::name(one), tenant::waiting_for(one)),
-            many => format!("waiting for {}", tenant::name_list(many)),
+            [one] => format!("waiting for {}: {}", objects::name(one), tenant::waiting_for(one)),
+            many => format!("waiting for {}", objects::name_list(many)),
         };
         step.set_status(&status);
         if clock.mono() >= deadline {

@@ -1,17 +1,26 @@
 //! `hanse kill` and `hanse start`: simulate the failure and recovery of a region, for demos and drills.
 
-use super::down::require_region;
-use super::installation::InstallationLock;
-use super::ports;
-use super::service::{Role, Service};
-use super::{tenants, up};
+use super::up::launcher::Launcher;
 use crate::app::App;
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::local::installation::{Installation, InstallationLock};
+use crate::local::layout::Layout;
+use crate::local::service::{Role, Service};
+use crate::local::{cleanup, ports};
 use crate::output::progress::Step;
+use clap::Args;
 use std::time::Duration;
 
+/// Options of `kill` and `start`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RegionArgs {
+    /// Name of the region
+    region: String,
+}
+
 /// Runs `hanse kill`: sends SIGKILL to all processes of the region, including tenant control planes.
-pub(crate) async fn kill(app: &App, region: &str) -> Result<()> {
+pub(crate) async fn kill(app: &App, args: &RegionArgs) -> Result<()> {
+    let region = args.region.as_str();
     let layout = app.layout()?;
     require_region(&layout, region)?;
     let _lock = InstallationLock::acquire(&layout, &*app.clock).await?;
@@ -21,7 +30,7 @@ pub(crate) async fn kill(app: &App, region: &str) -> Result<()> {
         Service::in_region(&layout, region, Role::Agent),
     );
     let (server, agent) = futures::try_join!(server.kill(&*app.clock), agent.kill(&*app.clock))?;
-    let processes = tenants::stop(&layout, region, Duration::ZERO, &*app.clock).await?;
+    let processes = cleanup::stop(&layout, region, Duration::ZERO, &*app.clock).await?;
     let describe = |killed: bool, label: &str| {
         if killed {
             format!("{label} killed")
@@ -41,7 +50,8 @@ pub(crate) async fn kill(app: &App, region: &str) -> Result<()> {
 }
 
 /// Runs `hanse start`: restarts a region.
-pub(crate) async fn start(app: &App, region: &str) -> Result<()> {
+pub(crate) async fn start(app: &App, args: &RegionArgs) -> Result<()> {
+    let region = args.region.as_str();
     let layout = app.layout()?;
     let installation = require_region(&layout, region)?;
     let lock = InstallationLock::acquire(&layout, &*app.clock).await?;
@@ -53,8 +63,18 @@ pub(crate) async fn start(app: &App, region: &str) -> Result<()> {
             ports::check(address, protocol, &format!("{label} of {region}"))?;
         }
     }
-    let up = up::Launcher::new(app, &installation, &lock)?;
-    up.start_servers(std::slice::from_ref(&planned)).await?;
-    up.start_agents(std::slice::from_ref(&planned)).await?;
-    up.wait_for_tenants_in(std::slice::from_ref(&planned)).await
+    let launcher = Launcher::new(app, &installation, &lock)?;
+    launcher.start_servers(std::slice::from_ref(&planned)).await?;
+    launcher.start_agents(std::slice::from_ref(&planned)).await?;
+    launcher.wait_for_tenants_in(std::slice::from_ref(&planned)).await
+}
+
+/// Loads the installation and checks that it has `region`. The error lists the valid regions.
+fn require_region(layout: &Layout, region: &str) -> Result<Installation> {
+    let installation = Installation::require(layout)?;
+    installation.plan.region(region).map(|_| ())?;
+    if layout.region(region, "server.toml").is_file() {
+        return Ok(installation);
+    }
+    Err(Error::failed(format!("the files of region {region} are missing")).hint("run `hanse up` to recreate them"))
 }

@@ -3,17 +3,19 @@
 //! For an online restore, the client verifies the whole file first, decrypts it locally, and uploads only the tenant's
 //! part.
 
-use super::backup::{TenantNames, backup_error, format_mib, is_sealed, print_summary, read_passphrase};
-use super::{print_document, tenant};
+use super::backup::{PassphraseArgs, TenantNames, backup_error, format_mib, is_sealed, print_summary, read_passphrase};
 use crate::app::App;
-use crate::backup_args::RestoreArgs;
 use crate::client::http::{HttpRequest, Upload};
 use crate::client::management::status_error;
 use crate::error::{Error, ErrorClass, Result};
+use crate::flags::{OutputArgs, ProjectArgs};
+use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::Table;
+use crate::tenant;
 use ::http::Method;
 use bytes::Bytes;
+use clap::Args;
 use hanse_api::name::check_label;
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::backup_file::{self, BackupError, KeySpace, Passphrase, Summary};
@@ -29,6 +31,28 @@ const READ_AHEAD_CHUNKS: usize = 4;
 const MAX_LINE_BYTES: usize = 64 * 1024;
 /// Maximum number of key spaces listed in an error.
 const MAX_LISTED_KEY_SPACES: usize = 8;
+
+/// Options of `restore`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// Backup file written by `hanse backup`
+    pub(crate) file: PathBuf,
+    /// Configuration of the server whose empty data directory is restored (repeat on every server, then start them)
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["check", "tenant"])]
+    pub(crate) config: Option<PathBuf>,
+    /// Only verify the file and show a summary of its contents
+    #[arg(long, conflicts_with = "config")]
+    pub(crate) check: bool,
+    /// Restore this tenant cluster in the running installation, replacing its current data
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["config", "check"])]
+    pub(crate) tenant: Option<String>,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    #[command(flatten)]
+    pub(crate) passphrase: PassphraseArgs,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+}
 
 /// Runs `hanse restore`.
 pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
@@ -87,10 +111,10 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
         ),
         _ => error,
     })?;
-    let id = tenant::text(&target, "/tenant").to_owned();
+    let id = objects::text(&target, "/tenant").to_owned();
     check_contains_tenant(args, &summary, (project, name), &id)?;
     let restored = upload(app, args, path, id, passphrase).await?;
-    if print_document(&app.output, args.output.output, &restored)? {
+    if app.output.print_document(args.output.output, &restored)? {
         return Ok(());
     }
     let mut table = Table::new(&["TENANT", "KEYS", "LEASES", "BYTES", "HASH", "REVISION"]);
@@ -247,7 +271,7 @@ impl ProgressParser {
             return Err(with_retry_hint(Error::failed(message)));
         }
         let restored = last["restored"].take();
-        self.step.done(&format!("hash {}", tenant::text(&restored, "/hash")));
+        self.step.done(&format!("hash {}", objects::text(&restored, "/hash")));
         Ok(restored)
     }
 }

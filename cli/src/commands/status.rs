@@ -1,10 +1,11 @@
 //! `hanse status`: an overview of regions, servers, agents and tenant clusters.
 
-use super::{list, print_document, tenant};
+use super::list;
 use crate::app::App;
 use crate::error::{ErrorClass, Result};
 use crate::local::installation::Installation;
 use crate::local::service::Service;
+use crate::objects;
 use crate::output::Format;
 use crate::output::style::Painter;
 use crate::output::table::Table;
@@ -48,7 +49,7 @@ pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
         clusters,
         tenants,
     };
-    if print_document(&app.output, format, &status)? {
+    if app.output.print_document(format, &status)? {
         return Ok(());
     }
     app.output.print(&render(
@@ -121,8 +122,8 @@ fn regions(regions: &[Value]) -> Table {
     let mut table = Table::new(&["NAME", "COORDINATOR", "EPOCH"]);
     for region in regions {
         table.row(vec![
-            tenant::name(region).to_owned(),
-            tenant::text(region, "/status/coordinator").to_owned(),
+            objects::name(region).to_owned(),
+            objects::text(region, "/status/coordinator").to_owned(),
             number(region, "/status/coordinatorEpoch"),
         ]);
     }
@@ -145,20 +146,20 @@ fn servers(servers: &[Value], wide: bool) -> Table {
         let groups = if groups.is_empty() { vec![Value::Null] } else { groups };
         for group in &groups {
             let mut row = vec![
-                tenant::name(server).to_owned(),
-                tenant::text(server, "/spec/region").to_owned(),
+                objects::name(server).to_owned(),
+                objects::text(server, "/spec/region").to_owned(),
                 yes_no(server, "/status/online"),
                 group_name(group),
-                tenant::text(group, "/role").to_owned(),
+                objects::text(group, "/role").to_owned(),
                 number(group, "/term"),
                 number(group, "/appliedIndex"),
                 number(group, "/lag"),
             ];
             if wide {
-                row.push(tenant::text(group, "/leader").to_owned());
+                row.push(objects::text(group, "/leader").to_owned());
                 row.push(number(group, "/revision"));
-                row.push(tenant::text(server, "/status/version").to_owned());
-                row.push(tenant::text(server, "/spec/gateway").to_owned());
+                row.push(objects::text(server, "/status/version").to_owned());
+                row.push(objects::text(server, "/spec/gateway").to_owned());
             }
             table.row(row);
         }
@@ -182,20 +183,20 @@ fn sessions<'a>(servers: &'a [Value], cluster: &str) -> Vec<&'a str> {
         let agents = server.pointer("/status/agents").and_then(Value::as_array);
         agents.is_some_and(|agents| agents.iter().any(|agent| agent == cluster))
     };
-    servers.iter().filter(has_session).map(tenant::name).collect()
+    servers.iter().filter(has_session).map(objects::name).collect()
 }
 
 /// Returns the status message of each cluster whose agent was revoked, one per line.
 pub(super) fn revoked_messages(clusters: &[Value]) -> String {
     let revoked_clusters = clusters.iter().filter(|cluster| is_revoked(cluster));
     revoked_clusters
-        .map(|cluster| format!("{}\n", tenant::text(cluster, "/status/message")))
+        .map(|cluster| format!("{}\n", objects::text(cluster, "/status/message")))
         .collect()
 }
 
 /// Returns true if the cluster's agent was revoked and has not been replaced.
 pub(crate) fn is_revoked(cluster: &Value) -> bool {
-    tenant::text(cluster, "/status/reason") == "AgentRevoked"
+    objects::text(cluster, "/status/reason") == "AgentRevoked"
 }
 
 /// Builds the table of connected clusters and their agents.
@@ -206,10 +207,10 @@ pub(super) fn agents(clusters: &[Value], servers: &[Value], tenants: &[Value], w
     }
     let mut table = Table::new(&headers);
     for cluster in clusters {
-        let name = tenant::name(cluster);
+        let name = objects::name(cluster);
         let hosted = tenants
             .iter()
-            .filter(|t| tenant::text(t, "/spec/clusterRef/cluster") == name)
+            .filter(|t| objects::text(t, "/spec/clusterRef/cluster") == name)
             .count();
         let region = cluster["metadata"]["annotations"][ANNOTATION_REGION]
             .as_str()
@@ -223,12 +224,12 @@ pub(super) fn agents(clusters: &[Value], servers: &[Value], tenants: &[Value], w
             if is_revoked(cluster) {
                 "Revoked".to_owned()
             } else {
-                tenant::text(cluster, "/status/phase").to_owned()
+                objects::text(cluster, "/status/phase").to_owned()
             },
             hosted.to_string(),
         ];
         if wide {
-            row.push(tenant::text(cluster, "/status/message").to_owned());
+            row.push(objects::text(cluster, "/status/message").to_owned());
         }
         table.row(row);
     }

@@ -1,21 +1,36 @@
 //! `hanse token`: prints a one-hour token for one cluster. It is also kubectl's exec credential plugin after
 //! `connect --no-key`.
 
-use super::people::require_exists;
-use super::tenant;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::error::{Error, Result};
+use crate::flags::ProjectArgs;
 use crate::kubeconfig::ContextTarget;
+use crate::objects::require_exists;
+use crate::tenant;
+use clap::Args;
 use hanse_api::kinds::{CLUSTERS, SCOPED_TOKENS};
 use serde_json::{Value, json};
 
 /// Environment variable in which kubectl passes the target cluster (`provideClusterInfo`).
 const EXEC_INFO_ENV_VAR: &str = "KUBERNETES_EXEC_INFO";
 
-/// Prints a token for `target`. Without a target, it acts as kubectl's credential plugin and prints an
+/// Options of `token`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct TokenArgs {
+    /// Name of the tenant cluster [default: the cluster requested by kubectl]
+    pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    /// Print a token for this connected cluster instead
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "project"])]
+    pub(crate) cluster: Option<String>,
+}
+
+/// Prints a token for the selected cluster. Without one, it acts as kubectl's credential plugin and prints an
 /// `ExecCredential`.
-pub(crate) async fn token(app: &App, target: Option<ContextTarget>) -> Result<()> {
+pub(crate) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
+    let target = ContextTarget::from_args(&args.project.project, args.name.as_deref(), args.cluster.as_deref());
     if let Some(target) = target {
         require_target(app, &target).await?;
         let (token, _) = issue_token(app, &target).await?;

@@ -1,6 +1,5 @@
 //! `hanse version`: prints the client version and, if logged in, the server version.
 
-use super::print_document;
 use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::error::Result;
@@ -42,7 +41,7 @@ pub(crate) async fn version(app: &App, format: Format) -> Result<()> {
         client: CLIENT_VERSION.to_owned(),
         server,
     };
-    if !print_document(&app.output, format, &versions)? {
+    if !app.output.print_document(format, &versions)? {
         app.output.line(&format!("hanse {CLIENT_VERSION}"))?;
         if let Some(server) = &versions.server {
             let server_version = server

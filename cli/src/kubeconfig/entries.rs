@@ -1,7 +1,7 @@
 //! Kubeconfig entries that `connect` writes: one context through the load balancer, one per region, and one shared user
 //! per server.
 
-use super::edit::{self, Changes, Section, object};
+use super::edit::{self, Changes, Section};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -48,6 +48,18 @@ pub(crate) enum ContextTarget {
 }
 
 impl ContextTarget {
+    /// Returns the tenant cluster or connected cluster that a command's arguments select, if any.
+    pub(crate) fn from_args(project: &str, tenant: Option<&str>, cluster: Option<&str>) -> Option<Self> {
+        match (tenant, cluster) {
+            (Some(name), _) => Some(Self::Tenant {
+                project: project.to_owned(),
+                name: name.to_owned(),
+            }),
+            (None, Some(name)) => Some(Self::Cluster { name: name.to_owned() }),
+            (None, None) => None,
+        }
+    }
+
     /// Returns the name of the context that uses the load balancer.
     pub(crate) fn context(&self) -> String {
         match self {
@@ -71,12 +83,18 @@ impl ContextTarget {
         }
     }
 
-    /// Returns true if `context` is one of Hanse's contexts for this target, in any region.
-    pub(crate) fn owns(&self, context: &str) -> bool {
-        let own = self.context();
-        context
-            .strip_prefix(&own)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
+    /// Returns true if `context`, whose cluster entry is `cluster`, is one of Hanse's contexts for this target.
+    ///
+    /// The name is not enough: `hanse_management_eu` can be the management API in region `eu`, or the tenant cluster
+    /// `management` of project `eu`.
+    pub(crate) fn owns(&self, context: &str, cluster: &Value) -> bool {
+        let name_matches = context
+            .strip_prefix(&self.context())
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('_'));
+        name_matches
+            && cluster["server"]
+                .as_str()
+                .is_some_and(|url| url.ends_with(&self.path()))
     }
 }
 
@@ -96,13 +114,10 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
     let mut add = |context: String, server: &str| {
         let cluster = cluster_entry(access, &format!("{server}{}", target.path()));
         changes.set.push((Section::Clusters, context.clone(), cluster));
-        let mut content = object([("cluster", json!(context)), ("user", json!(user))]);
-        if let (Some(previous), Some(map)) = (&previous, content.as_object_mut()) {
+        let mut content = json!({ "cluster": context, "user": user });
+        if let Some(previous) = &previous {
             let extension = json!({ "context": previous });
-            map.insert(
-                "extensions".to_owned(),
-                json!([{ "name": PREVIOUS_CONTEXT_EXTENSION, "extension": extension }]),
-            );
+            content["extensions"] = json!([{ "name": PREVIOUS_CONTEXT_EXTENSION, "extension": extension }]);
         }
         changes.set.push((Section::Contexts, context, content));
     };
@@ -115,13 +130,11 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
 }
 
 fn cluster_entry(access: &ConnectionInfo, server: &str) -> Value {
-    let mut cluster = object([("server", json!(server))]);
-    if let Some(map) = cluster.as_object_mut() {
-        if access.insecure {
-            map.insert("insecure-skip-tls-verify".to_owned(), json!(true));
-        } else if let Some(ca) = &access.ca {
-            map.insert("certificate-authority-data".to_owned(), json!(STANDARD.encode(ca)));
-        }
+    let mut cluster = json!({ "server": server });
+    if access.insecure {
+        cluster["insecure-skip-tls-verify"] = true.into();
+    } else if let Some(ca) = &access.ca {
+        cluster["certificate-authority-data"] = STANDARD.encode(ca).into();
     }
     cluster
 }
@@ -283,7 +296,7 @@ mod tests {
     fn removing_a_tenant_keeps_other_contexts_and_their_user() {
         let both = connected(&connected(KIND_CONFIG, &tenant("a")), &tenant("a-b"));
         let config = edit::parse(&both).unwrap();
-        let changes = remove_contexts(&config, |context, _| tenant("a").owns(context));
+        let changes = remove_contexts(&config, |context, cluster| tenant("a").owns(context, cluster));
         assert_eq!(changes.current, None, "a-b is current and stays");
         let left = edit::apply(&both, &changes).unwrap();
         let config = edit::parse(&left).unwrap();
@@ -299,5 +312,16 @@ mod tests {
         assert_eq!(edit::names(&config, Section::Contexts), ["kind-a"]);
         assert!(edit::names(&config, Section::Users).is_empty(), "no key is left behind");
         assert!(edit::names(&config, Section::Clusters).is_empty());
+    }
+
+    #[test]
+    fn removing_a_tenant_named_management_keeps_the_management_contexts() {
+        let config = edit::parse(&connected("", &ContextTarget::Management)).unwrap();
+        let target = ContextTarget::Tenant {
+            project: "eu".into(),
+            name: "management".into(),
+        };
+        assert!(edit::names(&config, Section::Contexts).contains(&target.context()));
+        assert!(remove_contexts(&config, |context, cluster| target.owns(context, cluster)).is_empty());
     }
 }

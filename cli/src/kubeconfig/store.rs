@@ -5,6 +5,8 @@ use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use hanse_runtime::clock::SharedClock;
 use serde_json::Value;
+use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -42,9 +44,7 @@ impl KubeconfigStore {
             });
         }
         let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
-        let mut paths: Vec<PathBuf> = std::env::split_paths(&listed)
-            .filter(|p| !p.as_os_str().is_empty())
-            .collect();
+        let mut paths = distinct_paths(&listed);
         if paths.is_empty() {
             let home = std::env::var_os("HOME").filter(|h| !h.is_empty()).ok_or_else(|| {
                 Error::failed("neither KUBECONFIG nor HOME is set").hint("specify the file with --kubeconfig FILE")
@@ -160,6 +160,18 @@ impl KubeconfigStore {
             }
         }
     }
+}
+
+/// Splits a value of `$KUBECONFIG` into paths. Each file is returned once, because it cannot be locked twice.
+fn distinct_paths(list: &OsStr) -> Vec<PathBuf> {
+    let mut seen = HashSet::new();
+    std::env::split_paths(list)
+        .filter(|path| !path.as_os_str().is_empty())
+        .filter(|path| {
+            let resolved = std::fs::canonicalize(path).or_else(|_| std::path::absolute(path));
+            seen.insert(resolved.unwrap_or_else(|_| path.clone()))
+        })
+        .collect()
 }
 
 /// Splits `changes` by file. Each change goes to the file that has the entry, or else to the first file.
@@ -293,5 +305,15 @@ mod tests {
         }
         let config = edit::parse(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!(edit::names(&config, Section::Users).len(), 8);
+    }
+
+    #[tokio::test]
+    async fn file_that_is_listed_twice_is_locked_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (a, b) = (dir.path().join("a"), dir.path().join("b"));
+        let list = std::env::join_paths([&a, &b, &a, &dir.path().join("./b")]).unwrap();
+        let paths = distinct_paths(&list);
+        assert_eq!(paths, [a, b]);
+        store(paths).change(|_| token("u")).await.unwrap();
     }
 }

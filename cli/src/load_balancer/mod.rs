@@ -5,18 +5,18 @@
 
 pub(crate) mod backends;
 pub(crate) mod config;
+mod discovery;
 mod health;
-mod members;
-mod pass;
+mod proxy;
 
+use crate::daemon::shutdown_signal;
 use crate::error::{Error, Result};
-use crate::role::shutdown_signal;
 use backends::{Backend, Backends};
 use config::LoadBalancerConfig;
+use discovery::Discovery;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::config::load;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use members::Discovery;
 use std::path::Path;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -71,7 +71,7 @@ pub(crate) fn start(
         "gateway discovery".to_owned(),
         discover,
     );
-    let accept = pass::accept(listener, backends.clone(), supervisor.clone(), clock.clone());
+    let accept = proxy::accept(listener, backends.clone(), supervisor.clone(), clock.clone());
     supervisor.spawn(TaskKind::Listener, "load balancer", accept);
     Ok(backends)
 }

@@ -1,5 +1,6 @@
-//! Local tenant control plane processes. They outlive their agent, so `down` and `kill` find them through the agent's
-//! records.
+//! Stops the tenant control planes of a local installation, and removes its files.
+//!
+//! Control plane processes outlive their agent, so `down` and `kill` find them through the agent's records.
 
 use super::layout::Layout;
 use crate::error::{Error, Result};

@@ -1,17 +1,18 @@
-//! The local installation: its files, its processes, and how they start and stop.
+//! The local installation that `hanse up` creates: its files and its processes.
 //!
-//! `layout` defines paths and addresses, `generate` creates keys and configuration files, `process` identifies
-//! processes safely, and `service` starts and stops one process. `up`, `down` and `region` implement the commands.
+//! - [`layout`]: paths and addresses.
+//! - [`installation`]: the installation on disk, and its lock.
+//! - [`generate`]: keys and configuration files.
+//! - [`preflight`], [`ports`], [`tools`]: checks of the machine before anything starts.
+//! - [`service`], [`process`]: starting, identifying and stopping one process.
+//! - [`cleanup`]: stopping tenant processes and removing files.
 
-pub(crate) mod checks;
-pub(crate) mod down;
+pub(crate) mod cleanup;
 pub(crate) mod generate;
 pub(crate) mod installation;
 pub(crate) mod layout;
 pub(crate) mod ports;
+pub(crate) mod preflight;
 pub(crate) mod process;
-pub(crate) mod region;
 pub(crate) mod service;
-pub(crate) mod tenants;
 pub(crate) mod tools;
-pub(crate) mod up;

@@ -8,6 +8,7 @@ pub(crate) mod style;
 pub(crate) mod table;
 
 use crate::error::{Error, Result};
+use serde::Serialize;
 use std::io::{IsTerminal as _, Write as _};
 use style::Painter;
 
@@ -83,5 +84,15 @@ impl Output {
         if let Some(hint) = error.remedy().or(retry_hint) {
             eprintln!("{} {hint}", self.err.yellow(" hint:"));
         }
+    }
+
+    /// Prints `value` as JSON or YAML if requested. Returns `false` if the caller should print a table.
+    pub(crate) fn print_document(&self, format: Format, value: &impl Serialize) -> Result<bool> {
+        match format {
+            Format::Json => self.print(&document::json(value)?)?,
+            Format::Yaml => self.print(&document::yaml(value)?)?,
+            Format::Table | Format::Wide => return Ok(false),
+        }
+        Ok(true)
     }
 }

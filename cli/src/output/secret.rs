@@ -4,7 +4,7 @@
 use crate::error::{Error, Result};
 use crate::files;
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -58,4 +58,19 @@ pub(crate) fn prompt(label: &str) -> Result<Zeroizing<String>> {
     writeln!(terminal).map_err(to_error)?;
     read.map_err(to_error)?;
     Ok(line)
+}
+
+/// Reads a non-empty secret from a file, a prompt or standard input.
+pub(crate) fn read(label: &str, file: Option<&Path>) -> Result<Zeroizing<String>> {
+    let text = match file {
+        Some(path) if path == Path::new("-") => from_stdin(label)?,
+        Some(path) => from_file(label, path)?,
+        None if std::io::stdin().is_terminal() => prompt(label)?,
+        None => from_stdin(label)?,
+    };
+    let trimmed = Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned());
+    if trimmed.is_empty() {
+        return Err(Error::usage(format!("{label} is empty")));
+    }
+    Ok(trimmed)
 }

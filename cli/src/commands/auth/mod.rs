@@ -1,15 +1,19 @@
 //! `hanse auth`: checks which actions a user may perform, and explains which rule decides.
 
-use super::resources::{self, Resource};
-use super::{people, print_document, sso, tenant};
-use crate::access_args::{AccessCheckArgs, AuthCommand, CanIArgs};
+mod resources;
+
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::client::management::path as api_path;
 use crate::error::{Error, ErrorClass, Result};
+use crate::flags::OutputArgs;
+use crate::objects;
 use crate::output::Format;
 use crate::output::table::Table;
-use hanse_api::kinds::{HANSE_GROUP, KindName, USERS};
-use hanse_api::name::project_namespace;
+use clap::{Args, Subcommand};
+use hanse_api::kinds::{HANSE_GROUP, IDENTITY_PROVIDERS, KindName, USERS};
+use hanse_api::name::{check_label, project_namespace};
+use resources::Resource;
 use serde_json::{Value, json};
 
 /// Kind of the review that lists the subjects allowed to perform an action.
@@ -23,16 +27,78 @@ const WHO_CAN: KindName = KindName {
 
 const AUTHORIZATION_API: &str = "/kubernetes/management/apis/authorization.k8s.io/v1";
 
+#[derive(Debug, Subcommand)]
+pub(crate) enum AuthCommand {
+    /// Check whether an action is allowed (exit code 4 if it is not)
+    CanI(CanIArgs),
+    /// Explain which rule allows or denies an action
+    Why {
+        #[command(flatten)]
+        check: AccessCheckArgs,
+        /// Check for this user instead of yourself
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+    },
+    /// List the users and teams that are allowed to perform an action
+    WhoCan(AccessCheckArgs),
+    /// Test the configuration of an identity provider, with a dry-run login
+    TestLogin {
+        /// Name of the identity provider, defined by an API object or in the server configuration
+        provider: String,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+/// The action that `auth why` and `auth who-can` evaluate.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct AccessCheckArgs {
+    /// Verb to check, such as get, create or use
+    pub(crate) verb: String,
+    /// Resource to check, as KIND or KIND/NAME, such as tenant/demo
+    pub(crate) resource: String,
+    /// Project of the resource, for project-scoped kinds
+    #[arg(short, long, default_value = "default", value_name = "NAME")]
+    pub(crate) project: String,
+    /// Subresource such as status, or a field with its own permission, such as allowedClusters
+    #[arg(long, visible_alias = "field", value_name = "NAME")]
+    pub(crate) subresource: Option<String>,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+}
+
+/// Options of `auth can-i`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CanIArgs {
+    /// Verb to check, such as get, create or use
+    #[arg(required_unless_present = "list")]
+    pub(crate) verb: Option<String>,
+    /// Resource to check, as KIND or KIND/NAME, such as tenant/demo
+    #[arg(required_unless_present = "list")]
+    pub(crate) resource: Option<String>,
+    /// List all actions that you are allowed to perform, in the project and globally
+    #[arg(long, conflicts_with_all = ["verb", "resource", "subresource"])]
+    pub(crate) list: bool,
+    /// Project of the resource, for project-scoped kinds
+    #[arg(short, long, default_value = "default", value_name = "NAME")]
+    pub(crate) project: String,
+    /// Subresource such as status, or a field with its own permission, such as allowedClusters
+    #[arg(long, visible_alias = "field", value_name = "NAME")]
+    pub(crate) subresource: Option<String>,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+}
+
 /// Runs an `auth` subcommand.
 pub(crate) async fn auth(app: &App, command: &AuthCommand) -> Result<()> {
     let management = app.management()?;
     match command {
-        AuthCommand::TestLogin { provider, output } => sso::test_login(app, &management, provider, output.output).await,
+        AuthCommand::TestLogin { provider, output } => test_login(app, &management, provider, output.output).await,
         AuthCommand::CanI(args) => match access_check(args) {
             Some(check) => can_i(app, &management, &check).await,
             None => list(app, &management, &args.project, args.output.output).await,
         },
-        AuthCommand::Why { question: check, user } => explain(app, &management, check, user.as_deref()).await,
+        AuthCommand::Why { check, user } => explain(app, &management, check, user.as_deref()).await,
         AuthCommand::WhoCan(check) => who_can(app, &management, check).await,
     }
 }
@@ -41,7 +107,7 @@ pub(crate) async fn auth(app: &App, command: &AuthCommand) -> Result<()> {
 fn access_check(args: &CanIArgs) -> Option<AccessCheckArgs> {
     Some(AccessCheckArgs {
         verb: args.verb.clone()?,
-        what: args.what.clone()?,
+        resource: args.resource.clone()?,
         project: args.project.clone(),
         subresource: args.subresource.clone(),
         output: args.output,
@@ -52,12 +118,15 @@ fn access_check(args: &CanIArgs) -> Option<AccessCheckArgs> {
 /// simply deny them, as Kubernetes does.
 async fn resolve_attributes(management: &ManagementClient, check: &AccessCheckArgs) -> Result<Value> {
     resources::check_verb(&check.verb)?;
-    let kind = check.what.split_once('/').map_or(check.what.as_str(), |(kind, _)| kind);
+    let kind = check
+        .resource
+        .split_once('/')
+        .map_or(check.resource.as_str(), |(kind, _)| kind);
     Ok(attributes(check, &resources::find(management, kind).await?))
 }
 
 fn attributes(check: &AccessCheckArgs, resource: &Resource) -> Value {
-    let name = check.what.split_once('/').map_or("", |(_, name)| name);
+    let name = check.resource.split_once('/').map_or("", |(_, name)| name);
     let mut attributes = json!({
         "verb": check.verb, "group": resource.group, "version": resource.version, "resource": resource.plural, "name": name,
     });
@@ -97,7 +166,7 @@ fn allowed(status: &Value) -> bool {
 
 async fn can_i(app: &App, management: &ManagementClient, check: &AccessCheckArgs) -> Result<()> {
     let status = review_access(management, &resolve_attributes(management, check).await?, None).await?;
-    if !print_document(&app.output, check.output.output, &status)? {
+    if !app.output.print_document(check.output.output, &status)? {
         app.output.line(if allowed(&status) { "yes" } else { "no" })?;
     }
     if allowed(&status) {
@@ -105,7 +174,7 @@ async fn can_i(app: &App, management: &ManagementClient, check: &AccessCheckArgs
     }
     Err(Error::new(
         ErrorClass::Denied,
-        tenant::text(&status, "/reason").to_owned(),
+        objects::text(&status, "/reason").to_owned(),
     ))
 }
 
@@ -113,15 +182,15 @@ async fn explain(app: &App, management: &ManagementClient, check: &AccessCheckAr
     let attributes = resolve_attributes(management, check).await?;
     // Names with a colon are reserved for the system and have no `User` object.
     if let Some(user) = user.filter(|user| !user.contains(':')) {
-        people::require_exists(management, &USERS, "user", user).await?;
+        objects::require_exists(management, &USERS, "user", user).await?;
     }
     let status = review_access(management, &attributes, user.map(|u| (u, &[][..]))).await?;
-    if print_document(&app.output, check.output.output, &status)? {
+    if app.output.print_document(check.output.output, &status)? {
         return Ok(());
     }
     let verdict = if allowed(&status) { "yes" } else { "no" };
     app.output
-        .line(&format!("{verdict}: {}", tenant::text(&status, "/reason")))
+        .line(&format!("{verdict}: {}", objects::text(&status, "/reason")))
 }
 
 /// Lists the users and teams that may perform the action, each with the rule that allows it.
@@ -132,7 +201,7 @@ async fn who_can(app: &App, management: &ManagementClient, check: &AccessCheckAr
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
-    if print_document(&app.output, check.output.output, &subjects)? {
+    if app.output.print_document(check.output.output, &subjects)? {
         return Ok(());
     }
     if subjects.is_empty() {
@@ -143,7 +212,7 @@ async fn who_can(app: &App, management: &ManagementClient, check: &AccessCheckAr
     for subject in subjects {
         table.row(
             ["/kind", "/name", "/reason"]
-                .map(|p| tenant::text(subject, p).to_owned())
+                .map(|p| objects::text(subject, p).to_owned())
                 .into(),
         );
     }
@@ -158,7 +227,7 @@ async fn list(app: &App, management: &ManagementClient, project: &str, format: F
         .await?;
     let review: Value = management.parse(&reply)?;
     let status = &review["status"];
-    if print_document(&app.output, format, status)? {
+    if app.output.print_document(format, status)? {
         return Ok(());
     }
     app.output.print(&rules_table(status).render(app.output.out))?;
@@ -204,21 +273,46 @@ fn rules_table(status: &Value) -> Table {
     table
 }
 
+/// Runs `hanse auth test-login`: shows the server's checks of a provider, and fails if its configuration must be
+/// changed.
+async fn test_login(app: &App, management: &ManagementClient, provider: &str, format: Format) -> Result<()> {
+    check_label(provider).map_err(|reason| Error::usage(format!("provider {provider:?}: {reason}")))?;
+    let path = format!("{}/test", api_path(&IDENTITY_PROVIDERS, None, Some(provider)));
+    let result: Value = management.parse(&management.post(path, &json!({})).await?)?;
+    let status = &result["status"];
+    if !app.output.print_document(format, &result)? {
+        let mut table = Table::new(&["RESULT", "CHECK", "MESSAGE"]);
+        for check in status["checks"].as_array().into_iter().flatten() {
+            let text = |field: &str| check[field].as_str().unwrap_or_default().to_owned();
+            table.row(vec![text("result"), text("check"), text("message")]);
+        }
+        app.output.print(&table.render(app.output.out))?;
+    }
+    if status["succeeded"] != true {
+        return Err(Error::failed(format!(
+            "login through {provider:?} does not work with its current configuration"
+        )));
+    }
+    let page = status["loginURL"].as_str().unwrap_or_default();
+    app.output.note(&format!(
+        "open this URL for a test login, which shows the resulting identity without creating a session:\n  {page}"
+    ));
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
+    use super::AuthCommand;
     use super::*;
-    use crate::access_args::AuthCommand;
-    use crate::args::{Cli, Command};
+    use crate::commands::{Cli, Command};
     use clap::Parser as _;
 
     fn attributes_for(args: &[&str]) -> Value {
         let cli = Cli::try_parse_from([&["hanse", "auth", "can-i"], args].concat()).unwrap();
         match cli.command {
-            Command::Auth {
-                command: AuthCommand::CanI(check),
-            } => {
+            Command::Auth(AuthCommand::CanI(check)) => {
                 let check = super::access_check(&check).unwrap();
-                let kind = check.what.split('/').next().unwrap();
+                let kind = check.resource.split('/').next().unwrap();
                 attributes(&check, &resources::find_builtin(kind).unwrap())
             }
             other => panic!("{other:?}"),

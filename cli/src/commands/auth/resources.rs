@@ -2,7 +2,7 @@
 
 use crate::client::ManagementClient;
 use crate::error::{Error, Result};
-use crate::near;
+use crate::suggest;
 use futures::future::join_all;
 use hanse_api::kinds::{
     CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName, OIDC_CLIENTS, PROJECT_SECRETS, PROJECTS,
@@ -79,7 +79,7 @@ pub(super) fn check_verb(verb: &str) -> Result<()> {
 }
 
 fn unknown_name(noun: &str, input: &str, valid: &[&str]) -> Error {
-    let suggestion = near::did_you_mean(input, valid);
+    let suggestion = suggest::did_you_mean(input, valid);
     let all = format!("the {noun}s are: {}", valid.join(", "));
     let hint = suggestion.map_or(all.clone(), |suggestion| format!("{suggestion} {all}"));
     Error::usage(format!("there is no {noun} {input:?}")).hint(hint)

@@ -1,5 +1,7 @@
 //! `hanse login` and `hanse logout`.
 
+mod sso;
+
 use crate::app::App;
 use crate::client::tls::Trust;
 use crate::client::{BaseUrl, HttpClient, ManagementClient};
@@ -10,41 +12,79 @@ use crate::kubeconfig::store::KubeconfigStore;
 use crate::local::installation::Installation;
 use crate::logins::{Login, Logins};
 use crate::output::secret;
-use crate::verbs::passwords;
-use crate::verbs::sso::{self, LoginFlow};
+use clap::Args;
 use hanse_api::kinds::PROJECTS;
 use serde_json::Value;
+use sso::LoginFlow;
 use std::io::IsTerminal as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// Options of `hanse login`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LoginOptions<'a> {
-    /// File with the access key, or `-` for standard input.
-    pub(crate) access_key_file: Option<&'a Path>,
-    pub(crate) ca_file: Option<&'a Path>,
+/// Options of `login`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LoginArgs {
+    /// URL of the installation, such as https://hanse.example.com
+    pub(crate) url: String,
+    /// File with the access key, or - for standard input
+    #[arg(long, value_name = "FILE")]
+    pub(crate) access_key_file: Option<PathBuf>,
+    /// File with the installation's CA certificate [default: the system trust store]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca_file: Option<PathBuf>,
+    /// Skip verification of the server's certificate
+    #[arg(long, conflicts_with = "ca_file")]
     pub(crate) insecure: bool,
-    /// User name and optional password file, for a password login.
-    pub(crate) password: Option<(&'a str, Option<&'a Path>)>,
-    /// Flow for a login through an identity provider.
-    pub(crate) flow: Option<LoginFlow>,
+    /// Log in with a password, as the user with this name or email address
+    #[arg(long, value_name = "NAME", conflicts_with = "access_key_file")]
+    pub(crate) user: Option<String>,
+    /// File with the password (mode 0600), or - for standard input [default: prompt]
+    #[arg(long, value_name = "FILE", requires = "user")]
+    pub(crate) password_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) flow: LoginFlowArgs,
+}
+
+/// Flags that select the flow for logging in through an identity provider.
+#[derive(Clone, Copy, Debug, Args)]
+#[group(multiple = false, conflicts_with_all = ["access_key_file", "user"])]
+pub(crate) struct LoginFlowArgs {
+    /// Log in through an identity provider, using the browser on this machine
+    #[arg(long)]
+    pub(crate) browser: bool,
+    /// Log in through an identity provider, using any browser, and paste the resulting code here
+    #[arg(long)]
+    pub(crate) headless: bool,
+    /// Log in through an identity provider, by approving a device code in any browser
+    #[arg(long)]
+    pub(crate) device: bool,
+}
+
+impl LoginFlowArgs {
+    /// Returns the flow that the flags select, if any.
+    const fn selected(self) -> Option<LoginFlow> {
+        match self {
+            Self { browser: true, .. } => Some(LoginFlow::Browser),
+            Self { headless: true, .. } => Some(LoginFlow::Headless),
+            Self { device: true, .. } => Some(LoginFlow::Device),
+            Self { .. } => None,
+        }
+    }
 }
 
 /// Runs `hanse login`.
-pub(crate) async fn login(app: &App, url: &str, options: LoginOptions<'_>) -> Result<()> {
-    let base = BaseUrl::parse(url)?;
+pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
+    let base = BaseUrl::parse(&args.url)?;
     let local = app
         .layout()
         .ok()
         .and_then(|layout| Installation::load(&layout).ok().flatten());
     let local = local.filter(|installation| installation.plan.url() == base.to_string());
-    let ca = match (options.ca_file, &local) {
+    let ca = match (&args.ca_file, &local) {
         (Some(path), _) => Some(files::read_required(path)?),
-        (None, Some(installation)) if !options.insecure => Some(installation.ca()?),
+        (None, Some(installation)) if !args.insecure => Some(installation.ca()?),
         (None, _) => None,
     };
-    let trust = match (&ca, options.insecure) {
+    let trust = match (&ca, args.insecure) {
         (_, true) => Trust::Insecure,
         (Some(pem), false) => Trust::Pinned(pem.clone()),
         (None, false) => Trust::System,
@@ -55,20 +95,18 @@ pub(crate) async fn login(app: &App, url: &str, options: LoginOptions<'_>) -> Re
         .connect()
         .await
         .map_err(|error| anonymous.to_user_error(&error))?;
-    let access_key = match (
-        options.password,
-        choose_flow(&options, local.as_ref(), &anonymous).await,
-    ) {
-        (Some((user, file)), _) => {
-            sso::password_login(&anonymous, user, &passwords::read_secret("Password", file)?).await?
+    let access_key = match (&args.user, choose_flow(args, local.as_ref(), &anonymous).await) {
+        (Some(user), _) => {
+            let password = secret::read("Password", args.password_file.as_deref())?;
+            sso::password_login(&anonymous, user, &password).await?
         }
         (None, Some(flow)) => sso::access_key(app, &anonymous, flow).await?,
-        (None, None) => read_key(options.access_key_file, local.as_ref())?,
+        (None, None) => read_key(args.access_key_file.as_deref(), local.as_ref())?,
     };
     let login = Login {
         server: base.to_string(),
         access_key,
-        insecure: options.insecure,
+        insecure: args.insecure,
         ca,
     };
     let management = ManagementClient::new(app.http(&login)?);
@@ -77,7 +115,7 @@ pub(crate) async fn login(app: &App, url: &str, options: LoginOptions<'_>) -> Re
     logins.set(login);
     logins.save()?;
     app.output.note(&format!("logged in to {base}"));
-    if options.insecure {
+    if args.insecure {
         app.output.note(
             "warning: the server's certificate is not verified, so an attacker on the network could steal the \
                  access key",
@@ -88,17 +126,11 @@ pub(crate) async fn login(app: &App, url: &str, options: LoginOptions<'_>) -> Re
 
 /// Chooses the identity provider flow, if any: the one requested, or the browser flow if the user would otherwise be
 /// prompted for a key.
-async fn choose_flow(
-    options: &LoginOptions<'_>,
-    local: Option<&Installation>,
-    anonymous: &HttpClient,
-) -> Option<LoginFlow> {
-    let has_credentials = options.access_key_file.is_some()
-        || options.password.is_some()
-        || local.is_some()
-        || !std::io::stdin().is_terminal();
-    if options.flow.is_some() || has_credentials {
-        return options.flow;
+async fn choose_flow(args: &LoginArgs, local: Option<&Installation>, anonymous: &HttpClient) -> Option<LoginFlow> {
+    let has_credentials =
+        args.access_key_file.is_some() || args.user.is_some() || local.is_some() || !std::io::stdin().is_terminal();
+    if args.flow.selected().is_some() || has_credentials {
+        return args.flow.selected();
     }
     sso::has_provider(anonymous).await.then_some(LoginFlow::Browser)
 }

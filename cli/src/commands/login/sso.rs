@@ -3,20 +3,14 @@
 //! The access key is only ever sent over the connection to the server. URLs contain only codes, which are useless
 //! without the secret verifier that this process holds.
 
-use super::print_document;
 use crate::app::App;
+use crate::client::HttpClient;
 use crate::client::http::{HttpRequest, HttpResponse};
-use crate::client::management::path as api_path;
-use crate::client::{HttpClient, ManagementClient};
 use crate::error::{Error, ErrorClass, Result};
-use crate::output::Format;
-use crate::output::table::Table;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use hanse_api::kinds::IDENTITY_PROVIDERS;
-use hanse_api::name::check_label;
 use hanse_runtime::clock::timeout;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -94,33 +88,6 @@ async fn login_url(http: &HttpClient, require_provider: bool) -> Result<String> 
         Some(url) if reply.status == StatusCode::OK && usable => Ok(url.to_owned()),
         _ => Err(no_provider()),
     }
-}
-
-/// Runs `hanse auth test-login`: shows the server's checks of a provider, and fails if its configuration must be
-/// changed.
-pub(crate) async fn test_login(app: &App, management: &ManagementClient, provider: &str, format: Format) -> Result<()> {
-    check_label(provider).map_err(|reason| Error::usage(format!("provider {provider:?}: {reason}")))?;
-    let path = format!("{}/test", api_path(&IDENTITY_PROVIDERS, None, Some(provider)));
-    let result: Value = management.parse(&management.post(path, &json!({})).await?)?;
-    let status = &result["status"];
-    if !print_document(&app.output, format, &result)? {
-        let mut table = Table::new(&["RESULT", "CHECK", "MESSAGE"]);
-        for check in status["checks"].as_array().into_iter().flatten() {
-            let text = |field: &str| check[field].as_str().unwrap_or_default().to_owned();
-            table.row(vec![text("result"), text("check"), text("message")]);
-        }
-        app.output.print(&table.render(app.output.out))?;
-    }
-    if status["succeeded"] != true {
-        return Err(Error::failed(format!(
-            "login through {provider:?} does not work with its current configuration"
-        )));
-    }
-    let page = status["loginURL"].as_str().unwrap_or_default();
-    app.output.note(&format!(
-        "open this URL for a test login, which shows the resulting identity without creating a session:\n  {page}"
-    ));
-    Ok(())
 }
 
 /// Waits on a loopback port for the browser's callback, and returns the code.

@@ -5,11 +5,29 @@
 use crate::app::App;
 use crate::error::{Error, Result};
 use crate::files::{self, PRIVATE, PUBLIC};
-use crate::server_args::EtcdCertArgs;
+use clap::Args;
 use hanse_api::name::check_label;
 use hanse_runtime::config::load;
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::{ServerConfig, operators};
+use std::path::PathBuf;
+
+/// Options of `server etcd-cert`.
+#[derive(Debug, Args)]
+pub(crate) struct EtcdCertArgs {
+    /// Name of the tenant cluster
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// Project of the tenant cluster
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    pub(crate) project: String,
+    /// Configuration file of the server
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Directory to write the certificate and key to
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+}
 
 /// Writes the certificate files, and prints the shell exports for etcdctl.
 pub(crate) fn issue_etcd_cert(app: &App, args: &EtcdCertArgs) -> Result<()> {

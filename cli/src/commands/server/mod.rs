@@ -1,39 +1,148 @@
-//! `hanse server` subcommands: list servers and change their membership (docs/design/0009-membership.md).
+//! `hanse server`: runs a server, or lists servers and changes their membership (docs/design/0009-membership.md).
 
-use super::{admin_key, etcd_cert, list, print_document, tenant};
+mod admin_key;
+mod etcd_cert;
+mod join;
+
+use super::block_on;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
+use crate::daemon::{self, ProcessArgs};
+use crate::duration::parse_ttl;
 use crate::error::{Error, ErrorClass, Result};
-use crate::files;
+use crate::flags::{OutputArgs, TimeoutArgs};
+use crate::local::service::register_process;
+use crate::objects;
 use crate::output::Format;
 use crate::output::progress::{Step, format_duration};
-use crate::output::secret;
 use crate::output::table::Table;
-use crate::server_args::{JoinArgs, LeaderPreferenceArgs, RemoveArgs, ServerCommand, TokenCommand};
+use clap::{Args, Subcommand};
+use etcd_cert::EtcdCertArgs;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{REGIONS, SERVERS};
 use hanse_api::name::check_label;
-use hanse_runtime::pki;
 use hanse_runtime::supervisor::error_chain;
-use hanse_server::config::TlsConfig;
-use hanse_server::joining::{self, JoinOutcome, ServerDescription};
+use join::JoinArgs;
 use serde_json::{Value, json};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Interval between attempts of `remove --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Names of the Raft groups.
 const GROUPS: [&str; 2] = ["management", "tenants"];
-/// Default port of a tunnel endpoint.
-const TUNNEL_PORT: u16 = 8445;
-/// Files that `join` writes to the server's directory.
-const SERVER_FILES: [&str; 4] = ["ca.pem", "server.pem", "server-key.pem", "server.toml"];
+
+/// Options of `server`. With `--config` and no subcommand, it runs the server process.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct ServerArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<ServerCommand>,
+    /// Configuration file
+    #[arg(long, value_name = "FILE", required = true)]
+    pub(crate) config: Option<PathBuf>,
+    /// Run detached and record the process identity in this file
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(crate) pid_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServerCommand {
+    /// List servers and their status
+    #[command(visible_alias = "ls")]
+    List(OutputArgs),
+    /// Manage server join tokens
+    Token {
+        #[command(subcommand)]
+        command: TokenCommand,
+    },
+    /// Create the initial administrator's access key, or replace it to recover access (run on a server's host)
+    AdminKey {
+        /// Server configuration to write the key's hash to (restart the server afterwards)
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// Issue a one-day client certificate for etcdctl access to a tenant cluster's store (run on a server's host)
+    EtcdCert(EtcdCertArgs),
+    /// Join an installation as a new server, and write its key, certificate and configuration (run on the new host)
+    Join(JoinArgs),
+    /// Change the peer address of a server (update its configuration to match)
+    Update {
+        /// Name or ID of the server
+        #[arg(value_name = "NAME|ID")]
+        name_or_id: String,
+        /// New address at which other servers reach its Raft port
+        #[arg(long, value_name = "HOST:PORT")]
+        peer_address: String,
+    },
+    /// Set the preferred region for Raft leaders (write latency is lowest near the leader)
+    LeaderPreference(LeaderPreferenceArgs),
+    /// Permanently remove a server (rejected if too few servers would remain)
+    Remove(RemoveArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a one-time join token and print it (it cannot be shown again)
+    Create {
+        /// Region of the new server (an existing or a new region)
+        #[arg(long, value_name = "NAME")]
+        region: String,
+        /// Lifetime of the token, such as 30m or 2h [default: 1h]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+/// Options of `server leader-preference`.
+#[derive(Debug, Args)]
+pub(crate) struct LeaderPreferenceArgs {
+    /// Region whose servers should lead whenever one of them is able to
+    #[arg(value_name = "REGION", required_unless_present = "clear")]
+    pub(crate) region: Option<String>,
+    /// Clear the preference and keep the current leaders
+    #[arg(long, conflicts_with = "region")]
+    pub(crate) clear: bool,
+    /// Apply to one Raft group only: management (management API objects) or tenants (tenant cluster data)
+    #[arg(long, value_name = "GROUP", value_parser = ["management", "tenants"])]
+    pub(crate) group: Option<String>,
+}
+
+/// Options of `server remove`.
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    /// Name or ID of the server
+    #[arg(value_name = "NAME|ID")]
+    pub(crate) name_or_id: String,
+    /// Keep retrying until the server is removed
+    #[arg(long)]
+    pub(crate) wait: bool,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
+}
+
+/// Runs a `server` subcommand, or the server process itself.
+pub(crate) fn run(app: &App, args: ServerArgs) -> Result<()> {
+    let config = match &args.command {
+        Some(command) => block_on(run_subcommand(app, command))?,
+        None => args.config,
+    };
+    let pid_file = args.pid_file;
+    config.map_or(Ok(()), |config| run_process(&ProcessArgs { config, pid_file }))
+}
+
+/// Runs the server until it fails or receives a shutdown signal.
+fn run_process(args: &ProcessArgs) -> Result<()> {
+    let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
+    let outcome = daemon::runtime()?.block_on(hanse_server::run(&args.config));
+    outcome.map_err(|e| Error::failed(error_chain(&e)))
+}
 
 /// Runs a `server` subcommand. Returns a configuration path if this process should continue as a server.
-pub(crate) async fn server(app: &App, command: &ServerCommand) -> Result<Option<PathBuf>> {
+async fn run_subcommand(app: &App, command: &ServerCommand) -> Result<Option<PathBuf>> {
     match command {
         ServerCommand::List(output) => list_servers(app, output.output).await.map(|()| None),
         ServerCommand::Token {
@@ -41,9 +150,9 @@ pub(crate) async fn server(app: &App, command: &ServerCommand) -> Result<Option<
         } => token(app, region, *ttl, output.output).await.map(|()| None),
         ServerCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
         ServerCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).map(|()| None),
-        ServerCommand::Join(args) => join(app, args).await,
+        ServerCommand::Join(args) => join::join(app, args).await,
         ServerCommand::Update {
-            which: name_or_id,
+            name_or_id,
             peer_address,
         } => update_peer_address(app, name_or_id, peer_address).await.map(|()| None),
         ServerCommand::LeaderPreference(args) => set_leader_preference(app, args).await.map(|()| None),
@@ -53,7 +162,7 @@ pub(crate) async fn server(app: &App, command: &ServerCommand) -> Result<Option<
 
 async fn list_servers(app: &App, format: Format) -> Result<()> {
     let servers: Vec<Value> = app.management()?.list(&SERVERS, None).await?;
-    if print_document(&app.output, format, &servers)? {
+    if app.output.print_document(format, &servers)? {
         return Ok(());
     }
     app.output
@@ -76,19 +185,19 @@ fn table(servers: &[Value], now: Timestamp) -> Table {
         };
         let online = server["status"]["online"] == true;
         table.row(vec![
-            tenant::name(server).to_owned(),
+            objects::name(server).to_owned(),
             format_number(&server["spec"]["id"]),
-            tenant::text(server, "/spec/region").to_owned(),
-            tenant::text(server, "/status/role").to_owned(),
+            objects::text(server, "/spec/region").to_owned(),
+            objects::text(server, "/status/role").to_owned(),
             if online { "Online" } else { "Offline" }.to_owned(),
             led_groups(groups),
-            match tenant::text(server, "/status/address") {
-                "" => tenant::text(server, "/spec/raft").to_owned(),
+            match objects::text(server, "/status/address") {
+                "" => objects::text(server, "/spec/raft").to_owned(),
                 address => address.to_owned(),
             },
             numbers("appliedIndex"),
             numbers("lag"),
-            list::object_age(server, now),
+            objects::age(server, now),
         ]);
     }
     table
@@ -119,155 +228,28 @@ async fn token(app: &App, region: &str, ttl: Option<Duration>, format: Format) -
     }
     let path = format!("{}/jointoken", api_path(&REGIONS, None, Some(region)));
     let created: Value = management.parse(&management.post(path, &body).await?)?;
-    if print_document(&app.output, format, &created)? {
+    if app.output.print_document(format, &created)? {
         return Ok(());
     }
     app.output.note(&format!(
         "join token for one server in region {region}, valid until {}. It is shown only once: save it in a file \
          with mode 0600",
-        tenant::text(&created, "/status/expires")
+        objects::text(&created, "/status/expires")
     ));
-    app.output.line(tenant::text(&created, "/status/token"))
-}
-
-/// Directory of a joining server.
-struct ServerDir<'a>(&'a Path);
-
-impl ServerDir<'_> {
-    fn file(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-
-    /// Returns the server's private key, reusing the one from an earlier attempt. It is written before the join request
-    /// and never sent.
-    fn key(&self) -> Result<String> {
-        let path = self.file(SERVER_FILES[2]);
-        if let Some(key) = files::read(&path)? {
-            return Ok(key);
-        }
-        let pair = pki::generate_key_pair().map_err(|e| Error::failed(format!("cannot generate a key: {e}")))?;
-        files::write(&path, pair.key.as_bytes(), files::PRIVATE)?;
-        Ok(pair.key)
-    }
-
-    /// Writes the certificates and then the configuration, whose presence marks the join as complete.
-    fn write(&self, args: &JoinArgs, joined: &JoinOutcome) -> Result<()> {
-        let [ca, cert, key, config] = SERVER_FILES.map(|name| self.file(name));
-        files::write(&ca, joined.ca_pem.as_bytes(), files::PUBLIC)?;
-        files::write(&cert, joined.cert_pem.as_bytes(), files::PUBLIC)?;
-        let tls = TlsConfig {
-            ca,
-            cert,
-            key,
-            ca_key: absolute(&args.ca_key)?,
-            seal_key: absolute(&args.seal_key)?,
-        };
-        let any_address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-        let listen = args.listen.or_else(|| args.address.parse().ok()).unwrap_or(any_address);
-        let server_config = joining::build_config(joined, tls, &self.file("data"), listen);
-        let server_config = server_config.map_err(|e| Error::failed(error_chain(&e)))?;
-        let text = toml::to_string(&server_config)
-            .map_err(|e| Error::failed(format!("cannot serialize the configuration: {e}")))?;
-        let text = format!("# Written by `hanse server join`. Check it with `hanse config check FILE`.\n{text}");
-        files::write(&config, text.as_bytes(), files::PUBLIC)
-    }
-}
-
-fn server_info(args: &JoinArgs) -> ServerDescription {
-    let host = match args.address.parse::<Ipv6Addr>() {
-        Ok(ip) => format!("[{ip}]"),
-        Err(_) => args.address.clone(),
-    };
-    ServerDescription {
-        name: args.name.clone(),
-        gateway: format!("https://{host}:{}", args.gateway_port),
-        raft: format!("{host}:{}", args.raft_port),
-        tunnel: format!("{host}:{}", args.tunnel_port),
-        version: String::new(),
-    }
-}
-
-/// Returns `host:port` of a tunnel endpoint, adding the default port if needed.
-fn endpoint(at: &str) -> String {
-    if let Ok(ip) = at.parse::<Ipv6Addr>() {
-        return format!("[{ip}]:{TUNNEL_PORT}");
-    }
-    let has_port = at.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    if has_port && !at.ends_with(']') {
-        at.to_owned()
-    } else {
-        format!("{at}:{TUNNEL_PORT}")
-    }
-}
-
-fn absolute(path: &Path) -> Result<PathBuf> {
-    std::path::absolute(path).map_err(|e| Error::io("resolve", path, &e))
-}
-
-async fn join(app: &App, args: &JoinArgs) -> Result<Option<PathBuf>> {
-    check_label(&args.name).map_err(|reason| Error::usage(format!("name {:?}: {reason}", args.name)))?;
-    let dir = absolute(&args.dir)?;
-    let server_dir = ServerDir(&dir);
-    let config_file = server_dir.file(SERVER_FILES[3]);
-    if config_file.exists() {
-        let message = format!("{} exists: this server has already joined", config_file.display());
-        let hint = format!("start it with `hanse server --config {}`", config_file.display());
-        return Err(Error::new(ErrorClass::Conflict, message).hint(hint));
-    }
-    let ca_key = secret::from_file("the CA key", &args.ca_key)?;
-    // The key's contents are checked later, against the join response.
-    secret::check_file("the seal key", &args.seal_key)?;
-    let token = if args.token_file == Path::new("-") {
-        secret::from_stdin("the token")?
-    } else {
-        secret::from_file("the token", &args.token_file)?
-    };
-    files::create_dir(&dir, true)?;
-    let key = server_dir.key()?;
-    let mut step = Step::start(app.output, &app.clock, &format!("join as {}", args.name));
-    let at = endpoint(&args.at);
-    step.set_status(&format!("contacting {at}"));
-    let outcome = joining::request_join(&at, token.trim(), &key, server_info(args), &app.clock).await;
-    let retry_hint = "you can retry the same command with the same directory until the token expires";
-    let joined = outcome.map_err(|e| Error::failed(error_chain(&e)).hint(retry_hint))?;
-    joining::check_keys(&joined, &ca_key, &args.seal_key)
-        .map_err(|e| Error::failed(error_chain(&e)).hint(retry_hint))?;
-    server_dir.write(args, &joined)?;
-    let assignment = &joined.assignment;
-    step.done(&format!(
-        "ID {}, region {}, {} members; it becomes a voter once it has caught up",
-        assignment.id,
-        assignment.region,
-        assignment.members.len()
-    ));
-    if !assignment.oidc.is_empty() {
-        app.output.note(&format!(
-            "the other servers have the identity providers {}: copy their [[oidc]] sections into {}",
-            assignment.oidc.join(", "),
-            config_file.display()
-        ));
-    }
-    if args.start {
-        return Ok(Some(config_file));
-    }
-    app.output.note(&format!(
-        "start it with `hanse server --config {}`, and follow its progress with `hanse server list`",
-        config_file.display()
-    ));
-    Ok(None)
+    app.output.line(objects::text(&created, "/status/token"))
 }
 
 /// Finds a server by name or ID.
 async fn find(management: &ManagementClient, name_or_id: &str) -> Result<Value> {
     let servers: Vec<Value> = management.list(&SERVERS, None).await?;
-    let by_name = servers.iter().find(|server| tenant::name(server) == name_or_id);
+    let by_name = servers.iter().find(|server| objects::name(server) == name_or_id);
     let by_id = || {
         servers
             .iter()
             .find(|server| format_number(&server["spec"]["id"]) == name_or_id)
     };
     by_name.or_else(by_id).cloned().ok_or_else(|| {
-        let names: Vec<&str> = servers.iter().map(tenant::name).collect();
+        let names: Vec<&str> = servers.iter().map(objects::name).collect();
         Error::not_found(format!("there is no server {name_or_id:?}"))
             .hint(format!("the servers are: {}", names.join(", ")))
     })
@@ -275,7 +257,7 @@ async fn find(management: &ManagementClient, name_or_id: &str) -> Result<Value> 
 
 async fn update_peer_address(app: &App, name_or_id: &str, raft: &str) -> Result<()> {
     let management = app.management()?;
-    let name = tenant::name(&find(&management, name_or_id).await?).to_owned();
+    let name = objects::name(&find(&management, name_or_id).await?).to_owned();
     let path = format!("{}/move", api_path(&SERVERS, None, Some(&name)));
     management.post(path, &json!({ "spec": { "raft": raft } })).await?;
     app.output.note(&format!(
@@ -296,7 +278,7 @@ fn preferred_groups(region: &Value, groups: &[&str], chosen: Option<&str>) -> Ve
         .iter()
         .filter_map(Value::as_str)
         .filter(|group| !groups.contains(group));
-    let own = groups.iter().copied().filter(|_| chosen == Some(tenant::name(region)));
+    let own = groups.iter().copied().filter(|_| chosen == Some(objects::name(region)));
     let mut led: Vec<String> = others.chain(own).map(str::to_owned).collect();
     led.sort();
     led
@@ -307,9 +289,9 @@ async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result
     let groups = args.group.as_deref().map_or(GROUPS.to_vec(), |group| vec![group]);
     let mut regions: Vec<Value> = management.list(&REGIONS, None).await?;
     let chosen = args.region.as_deref();
-    let exists = |name: &str| regions.iter().any(|region| tenant::name(region) == name);
+    let exists = |name: &str| regions.iter().any(|region| objects::name(region) == name);
     if let Some(region) = chosen.filter(|name| !exists(name)) {
-        let names: Vec<&str> = regions.iter().map(tenant::name).collect();
+        let names: Vec<&str> = regions.iter().map(objects::name).collect();
         let error = Error::new(ErrorClass::NotFound, format!("there is no region {region:?}"));
         return Err(error.hint(format!("the regions are: {}", names.join(", "))));
     }
@@ -323,7 +305,7 @@ async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result
         {
             region["spec"]["leaderPreference"] = json!(led);
             (region["apiVersion"], region["kind"]) = (REGIONS.api_version().into(), REGIONS.kind.into());
-            let name = tenant::name(region).to_owned();
+            let name = objects::name(region).to_owned();
             management.replace(&REGIONS, None, &name, region).await?;
         }
     }
@@ -339,7 +321,7 @@ async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result
 
 async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
     let management = app.management()?;
-    let name = tenant::name(&find(&management, &args.which).await?).to_owned();
+    let name = objects::name(&find(&management, &args.name_or_id).await?).to_owned();
     let mut step = Step::start(app.output, &app.clock, &format!("remove {name}"));
     let deadline = app.clock.mono() + args.timeout.timeout;
     loop {
@@ -391,18 +373,5 @@ mod tests {
                         eu-1   1    eu       Voter       Online    management,tenants   h:8444    70/9      0/0   60s\n\
                         us-1   4    us       Promoting   Offline   -                    u:8444    -         -     -\n";
         assert_eq!(text, expected);
-    }
-
-    #[test]
-    fn endpoint_adds_default_port() {
-        for (at, expected) in [
-            ("eu.example.com", "eu.example.com:8445"),
-            ("127.0.1.1:9", "127.0.1.1:9"),
-            ("::1", "[::1]:8445"),
-            ("[::1]:7", "[::1]:7"),
-            ("[::1]", "[::1]:8445"),
-        ] {
-            assert_eq!(endpoint(at), expected);
-        }
     }
 }

@@ -5,9 +5,9 @@
 mod flags;
 
 use self::flags::{FLAGS, FlagKind, read_flags, usage_error};
+use crate::daemon::runtime;
 use crate::error::{Error, Result};
 use crate::output::Output;
-use crate::role::runtime;
 use hanse_runtime::supervisor::error_chain;
 use hanse_runtime::telemetry::{self, Format};
 use hanse_server::store_config::{

@@ -1,23 +1,21 @@
-//! `hanse up`: brings the local installation to a running state from any current state.
+//! Starts the servers, agents and tenant clusters of a local installation, and waits until they are ready.
 
-use super::checks;
-use super::generate::{self, GenerateDeps};
-use super::installation::{Installation, InstallationLock};
-use super::layout::{Layout, Plan, Region};
-use super::service::{Role, Service, StartedService};
-use super::tenants;
 use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::management::path;
 use crate::client::tls::Trust;
 use crate::client::{BaseUrl, FailureStage, HttpClient, ManagementClient};
+use crate::commands::create::{NewTenant, create_instance};
+use crate::commands::status::is_revoked;
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
-use crate::logins::{Login, Logins};
+use crate::local::generate;
+use crate::local::installation::{Installation, InstallationLock};
+use crate::local::layout::{Layout, Region};
+use crate::local::service::{Role, Service, StartedService};
+use crate::objects;
 use crate::output::progress::{Step, format_duration};
-use crate::verbs::create::{NewTenant, create_instance};
-use crate::verbs::status::is_revoked;
-use crate::verbs::tenant;
+use crate::tenant;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::MemberRole;
@@ -25,8 +23,6 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Default regions of a new installation.
-const DEFAULT_REGIONS: [&str; 3] = ["eu", "us", "ap"];
 /// Interval between status polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the servers to elect leaders and become ready.
@@ -42,151 +38,23 @@ const TENANT_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for the initial administrator to be created after the first election.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Name of the initial tenant cluster.
-const DEMO_TENANT: &str = "demo";
+pub(super) const DEMO_TENANT: &str = "demo";
 /// Project of the initial tenant cluster.
 const DEFAULT_PROJECT: &str = "default";
 /// Maximum number of existing tenant clusters to wait for after a restart.
 const MAX_TENANTS_TO_AWAIT: usize = 16;
-
-/// Options of `hanse up`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct UpOptions {
-    pub(crate) regions: Option<Vec<String>>,
-    pub(crate) address_block: Option<u8>,
-    pub(crate) tenant: bool,
-}
-
-/// Runs `hanse up`.
-pub(crate) async fn up(app: &App, options: &UpOptions) -> Result<()> {
-    let start = app.clock.mono();
-    let layout = app.layout()?;
-    let (plan, existing) = resolve_plan(&layout, options)?;
-    let is_new = !layout.home().exists();
-    checks::preflight(&layout, &plan, &*app.clock).await?;
-    let prepared = prepare(app, &layout, &plan, existing).await;
-    if prepared.is_err() && is_new {
-        // Nothing has started yet, so leave the machine as it was.
-        tenants::remove_all(&layout)?;
-    }
-    let (installation, lock) = prepared?;
-    let regions = installation.plan.regions();
-    let up = Launcher::new(app, &installation, &lock)?;
-    up.start_servers(&regions).await?;
-    up.start_agents(&regions).await?;
-    log_in(&installation)?;
-    let suggested = up.ensure_tenants(options.tenant).await?;
-    let took = format_duration(app.clock.mono().saturating_sub(start));
-    app.output
-        .line(&summary(&installation.plan, suggested.as_deref(), &took))
-}
-
-/// Returns the existing plan or a new one. The flag is true if the plan already existed.
-fn resolve_plan(layout: &Layout, options: &UpOptions) -> Result<(Plan, bool)> {
-    let Some(installation) = Installation::load(layout)? else {
-        let regions = options
-            .regions
-            .clone()
-            .unwrap_or_else(|| DEFAULT_REGIONS.map(str::to_owned).to_vec());
-        return Ok((Plan::new(&regions, options.address_block.unwrap_or(0))?, false));
-    };
-    let plan = installation.plan;
-    let mismatch = |what: &str, actual: &str, requested: &str| {
-        Error::usage(format!(
-            "the installation in {} has {what} {actual}, not {requested}",
-            layout.home().display()
-        ))
-        .hint("omit the flag, or create another installation with --home DIR and --address-block N")
-    };
-    match &options.regions {
-        Some(requested) if *requested != plan.regions => {
-            return Err(mismatch("the regions", &plan.regions.join(","), &requested.join(",")));
-        }
-        Some(_) | None => {}
-    }
-    match options.address_block {
-        Some(requested) if requested != plan.address_block => Err(mismatch(
-            "the address block",
-            &plan.address_block.to_string(),
-            &requested.to_string(),
-        )),
-        Some(_) | None => Ok((plan, true)),
-    }
-}
-
-async fn prepare(app: &App, layout: &Layout, plan: &Plan, existing: bool) -> Result<(Installation, InstallationLock)> {
-    files::create_dir(layout.home(), true)?;
-    let lock = InstallationLock::acquire(layout, &*app.clock).await?;
-    let step = Step::start(app.output, &app.clock, "configuration");
-    let installation = match Installation::load(layout)? {
-        Some(installation) => {
-            generate::write_missing_configs(&installation)?;
-            installation
-        }
-        None => generate::generate(
-            layout,
-            plan,
-            &GenerateDeps {
-                rng: &*app.rng,
-                now: app.clock.wall(),
-            },
-        )?,
-    };
-    let what = if existing { "found in" } else { "created in" };
-    step.done(&format!("{what} {}", layout.home().display()));
-    Ok((installation, lock))
-}
-
-/// Logs the user in to the installation, so that later commands use it.
-fn log_in(installation: &Installation) -> Result<()> {
-    let mut logins = Logins::load()?;
-    logins.set(Login {
-        server: installation.plan.url(),
-        access_key: installation.admin_key()?,
-        insecure: false,
-        ca: Some(installation.ca()?),
-    });
-    logins.save()
-}
-
-fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
-    let mut text = format!(
-        "\nHanse is running with {} region{} ({}) at {}, and you are logged in. Startup took {took}.\n\n",
-        plan.regions.len(),
-        if plan.regions.len() == 1 { "" } else { "s" },
-        plan.regions.join(", "),
-        plan.url(),
-    );
-    let mut line = |command: &str, what: &str| text.push_str(&format!("  {command:<34} # {what}\n"));
-    match tenant {
-        Some(name) => line(&format!("hanse connect {name}"), "point kubectl at a tenant cluster"),
-        None => line(
-            &format!("hanse create {DEMO_TENANT}"),
-            "create a tenant cluster, then run hanse connect",
-        ),
-    }
-    line("kubectl get nodes", "list its nodes, once connected");
-    let elsewhere = plan.regions.get(1).map(|region| format!(" --region {region}"));
-    let another = format!("hanse create team-b{}", elsewhere.unwrap_or_default());
-    line(&another, "create another tenant cluster");
-    line("hanse status", "show regions, servers, agents and tenants");
-    if let [first, _, ..] = &plan.regions[..] {
-        line(
-            &format!("hanse kill {first}"),
-            "kill a region (hanse start restarts it)",
-        );
-    }
-    line("hanse down", "stop everything (--delete also removes the data)");
-    text.truncate(text.trim_end().len());
-    text
-}
 
 /// Returns whether `region` has no server left in `servers`, or `None` if that cannot be determined yet.
 ///
 /// An entry without a role is ambiguous. It belongs either to a server that removed itself and that the management
 /// group's leader has not cleaned up yet, or to one that is about to join.
 fn is_removed(servers: &[Value], region: &str) -> Option<bool> {
-    let own = || servers.iter().filter(|one| tenant::text(one, "/spec/region") == region);
-    let has_role = |server: &Value| tenant::text(server, "/status/role") != MemberRole::None.as_str();
+    let own = || {
+        servers
+            .iter()
+            .filter(|one| objects::text(one, "/spec/region") == region)
+    };
+    let has_role = |server: &Value| objects::text(server, "/status/role") != MemberRole::None.as_str();
     if region.is_empty() || own().any(has_role) {
         return Some(false);
     }
@@ -310,7 +178,7 @@ impl<'a> Launcher<'a> {
             let online = |region: &&Region| {
                 // The cluster's status may be stale. An agent that has yet to enrol cannot be connected.
                 let enrolled = agent_cert(layout, &region.name).is_file();
-                let own = clusters.iter().find(|c| tenant::name(c) == region.name);
+                let own = clusters.iter().find(|c| objects::name(c) == region.name);
                 enrolled && own.and_then(|c| c.pointer("/status/online")).and_then(Value::as_bool) == Some(true)
             };
             let waiting: Vec<&str> = regions.iter().filter(|r| !online(r)).map(|r| r.name.as_str()).collect();
@@ -498,7 +366,7 @@ impl<'a> Launcher<'a> {
         all.retain(|vci| {
             regions
                 .iter()
-                .any(|r| r.name == tenant::text(vci, "/spec/clusterRef/cluster"))
+                .any(|r| r.name == objects::text(vci, "/spec/clusterRef/cluster"))
         });
         self.wait_for_tenants(&all).await;
         Ok(())
@@ -544,7 +412,7 @@ fn agent_cert(layout: &Layout, region: &str) -> PathBuf {
 
 /// Returns true if the agent of `region` was revoked and has no new token.
 fn is_agent_revoked(layout: &Layout, clusters: &[Value], region: &str) -> bool {
-    let own = clusters.iter().find(|cluster| tenant::name(cluster) == region);
+    let own = clusters.iter().find(|cluster| objects::name(cluster) == region);
     own.is_some_and(is_revoked) && !generate::enrolment_token(layout, region).exists()
 }
 
@@ -561,10 +429,10 @@ fn revoked_error(layout: &Layout, region: &str) -> Error {
 }
 
 fn project_and_name(vci: &Value) -> (String, String) {
-    let namespace = tenant::text(vci, "/metadata/namespace");
+    let namespace = objects::text(vci, "/metadata/namespace");
     (
         project_of_namespace(namespace).unwrap_or(namespace).to_owned(),
-        tenant::name(vci).to_owned(),
+        objects::name(vci).to_owned(),
     )
 }
 
@@ -603,7 +471,7 @@ async fn check_ready(http: &HttpClient, path: &str) -> std::result::Result<(), S
     }
 }
 
-/// Finds the enrolment token anywhere in the response, by its unique prefix (see gateway/src/authn/bearer.rs).
+/// Finds the enrolment token anywhere in the response, by its unique prefix.
 fn find_token(response: &Value) -> Option<&str> {
     match response {
         Value::String(text) => text.starts_with("het1.").then_some(text.as_str()),
@@ -634,38 +502,6 @@ mod tests {
     }
 
     #[test]
-    fn existing_plan_cannot_be_changed() {
-        let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::find(Some(dir.path())).unwrap();
-        let options = |regions: &[&str], block| UpOptions {
-            regions: (!regions.is_empty()).then(|| regions.iter().map(|r| (*r).to_owned()).collect()),
-            address_block: block,
-            tenant: true,
-        };
-        let (new, existing) = resolve_plan(&layout, &options(&[], None)).unwrap();
-        assert_eq!(
-            (new.regions.join(","), new.address_block, existing),
-            ("eu,us,ap".to_owned(), 0, false)
-        );
-        std::fs::write(
-            layout.plan(),
-            "format = 1\nregions = [\"a\", \"b\"]\naddress_block = 4\n",
-        )
-        .unwrap();
-        assert!(resolve_plan(&layout, &options(&[], None)).unwrap().1);
-        assert!(resolve_plan(&layout, &options(&["a", "b"], Some(4))).unwrap().1);
-        let error = resolve_plan(&layout, &options(&["a"], None)).unwrap_err();
-        assert!(error.to_string().contains("regions a,b, not a"), "{error}");
-        assert!(
-            resolve_plan(&layout, &options(&[], Some(5)))
-                .unwrap_err()
-                .remedy()
-                .unwrap()
-                .contains("--home")
-        );
-    }
-
-    #[test]
     fn token_is_found_at_any_depth() {
         assert_eq!(
             find_token(&json!({"status": {"token": "het1.a.b.c"}})),
@@ -678,19 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_lists_next_steps() {
-        let plan = Plan::new(&["eu".into(), "us".into()], 0).unwrap();
-        let text = summary(&plan, Some("demo"), "12.3 s");
-        for part in [
-            "2 regions (eu, us)",
-            "hanse connect demo",
-            "hanse status",
-            "hanse down",
-            "12.3 s",
-        ] {
-            assert!(text.contains(part), "{part}: {text}");
-        }
-        assert!(summary(&plan, None, "").contains("hanse create demo"));
+    fn start_summary_counts_running_processes() {
         assert_eq!(start_summary(3, 0), "all 3 already running");
         assert_eq!(start_summary(3, 1), "1 started, 2 already running");
     }

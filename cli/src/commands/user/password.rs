@@ -2,19 +2,19 @@
 //!
 //! Passwords are read from a prompt, a file or standard input. They never appear in an argument or a URL.
 
-use super::people::{not_found_error, require_exists};
-use super::tenant;
-use crate::access_args::{PasswordArgs, ResetPasswordArgs};
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path;
+use crate::duration::parse_ttl;
 use crate::error::{Error, ErrorClass, Result};
+use crate::objects::{self, not_found_error, require_exists};
 use crate::output::secret;
+use clap::Args;
 use hanse_api::kinds::{KindName, LOFT_GROUP, RESET_ACCESS_KEYS, USERS};
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
-use std::path::Path;
-use zeroize::Zeroizing;
+use std::path::PathBuf;
+use std::time::Duration;
 
 const SELVES: KindName = KindName {
     group: LOFT_GROUP,
@@ -24,30 +24,38 @@ const SELVES: KindName = KindName {
     namespaced: false,
 };
 
+/// Options of `user password`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PasswordArgs {
+    /// Name of the user [default: the current user]
+    pub(crate) name: Option<String>,
+    /// File with the new password (mode 0600), or - for standard input [default: prompt]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) password_file: Option<PathBuf>,
+    /// File with your current password (mode 0600)
+    #[arg(long = "current-password-file", value_name = "FILE")]
+    pub(crate) current: Option<PathBuf>,
+}
+
+/// Options of `user reset-password`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ResetPasswordArgs {
+    /// Name of the user
+    pub(crate) name: String,
+    /// Lifetime of the reset code, such as 30m or 2d (maximum 7d) [default: 1h]
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    pub(crate) ttl: Option<Duration>,
+}
+
 /// Returns the name of the logged-in user.
 async fn current_user_name(management: &ManagementClient) -> Result<String> {
     let review: Value = management.create(&SELVES, None, &json!({})).await?;
-    match tenant::text(&review, "/status/user/name") {
+    match objects::text(&review, "/status/user/name") {
         "" => Err(Error::usage(
             "you are logged in as a team, which has no password; specify a user",
         )),
         name => Ok(name.to_owned()),
     }
-}
-
-/// Reads a non-empty secret from a file, a prompt or standard input.
-pub(crate) fn read_secret(label: &str, file: Option<&Path>) -> Result<Zeroizing<String>> {
-    let text = match file {
-        Some(path) if path == Path::new("-") => secret::from_stdin(label)?,
-        Some(path) => secret::from_file(label, path)?,
-        None if std::io::stdin().is_terminal() => secret::prompt(label)?,
-        None => secret::from_stdin(label)?,
-    };
-    let trimmed = Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned());
-    if trimmed.is_empty() {
-        return Err(Error::usage(format!("{label} is empty")));
-    }
-    Ok(trimmed)
 }
 
 async fn post(management: &ManagementClient, user: &str, subresource: &str, body: &Value) -> Result<()> {
@@ -84,15 +92,15 @@ pub(crate) async fn set(app: &App, args: &PasswordArgs) -> Result<()> {
     if needs_current {
         let label = "Current password (leave empty if there is none)";
         let current = match &args.current {
-            Some(file) => read_secret("the current password", Some(file))?,
+            Some(file) => secret::read("the current password", Some(file))?,
             None => secret::prompt(label)?,
         };
         body["currentPassword"] = current.trim_end_matches(['\r', '\n']).into();
     }
-    let password = read_secret("New password", args.password_file.as_deref())?;
+    let password = secret::read("New password", args.password_file.as_deref())?;
     if args.password_file.is_none()
         && std::io::stdin().is_terminal()
-        && *read_secret("Confirm new password", None)? != *password
+        && *secret::read("Confirm new password", None)? != *password
     {
         return Err(Error::usage("the passwords do not match"));
     }
@@ -123,7 +131,7 @@ pub(crate) async fn reset(app: &App, args: &ResetPasswordArgs) -> Result<()> {
         args.name,
         management.http().base()
     ));
-    app.output.line(tenant::text(&created, "/spec/key"))
+    app.output.line(objects::text(&created, "/spec/key"))
 }
 
 /// Ends all sessions of a user.

@@ -1,0 +1,45 @@
+//! Support for the long-running processes: their flags, async runtimes and shutdown signals.
+
+use crate::error::{Error, Result};
+use clap::Args;
+use hanse_runtime::cpu_isolation::EVENT_INTERVAL;
+use std::path::PathBuf;
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Options of a long-running process.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ProcessArgs {
+    /// Configuration file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Run detached and record the process identity in this file
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(crate) pid_file: Option<PathBuf>,
+}
+
+/// Completes when the process receives SIGTERM or SIGINT.
+pub(crate) async fn shutdown_signal() -> Result<()> {
+    let to_error = |e: std::io::Error| Error::failed(format!("cannot install signal handlers: {e}"));
+    let mut terminate = signal(SignalKind::terminate()).map_err(to_error)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(to_error)?;
+    tokio::select! {
+        _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
+        _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
+    }
+    Ok(())
+}
+
+/// Builds a runtime with one worker thread per CPU.
+pub(crate) fn runtime() -> Result<Runtime> {
+    build_runtime(&mut Builder::new_multi_thread())
+}
+
+/// Builds a runtime with the settings that all long-running processes share.
+pub(crate) fn build_runtime(builder: &mut Builder) -> Result<Runtime> {
+    builder
+        .enable_all()
+        .event_interval(EVENT_INTERVAL)
+        .build()
+        .map_err(|e| Error::failed(format!("cannot start the async runtime: {e}")))
+}
