@@ -8,12 +8,10 @@
 //! This command builds all binaries and runs the example with their paths. Absolute results depend on the machine, so
 //! compare the ratios.
 
-#![allow(missing_docs, reason = "a program")]
-
 use anyhow::Result;
 use clap::Parser;
 use hanse_chaos_tests::api_bench::{Plan, Programs, run};
-use hanse_chaos_tests::programs::tool;
+use hanse_testkit::tool;
 use std::path::PathBuf;
 
 #[derive(Parser)]
@@ -78,7 +76,7 @@ async fn main() -> Result<()> {
     let etcd = match options.etcd {
         Some(etcd) => etcd,
         None if sibling.is_file() => sibling,
-        None => tool("etcd")?,
+        None => tool("etcd"),
     };
     let programs = Programs {
         hanse: options.hanse,

@@ -4,8 +4,8 @@
 //! This is the informer that Go controllers use. It connects to one region and fails over to the next.
 
 use crate::Installation;
-use crate::programs::client;
 use anyhow::{Context as _, Result, ensure};
+use hanse_testkit::tool;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -30,7 +30,7 @@ impl Informer {
     ///
     /// Returns an error if the informer cannot be started or does not sync in time.
     pub async fn start(installation: &Installation, context: &str) -> Result<Self> {
-        let mut command = installation.program_command(&client("informer")?);
+        let mut command = installation.program_command(&tool("informer"));
         command.args(["--context", context, "--resource", "projects.v1.management.loft.sh"]);
         command.args(["--dial", &installation.gateways().join(",")]);
         let mut child = command.stdout(Stdio::piped()).spawn().context("start the informer")?;

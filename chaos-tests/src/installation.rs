@@ -3,9 +3,10 @@
 //! [`Installation::finish`] removes it completely. If a test fails before that, the processes are stopped and the files
 //! are kept for inspection.
 
+use crate::command::checked_stdout;
 use crate::processes::{self, Process};
-use crate::programs::{binary, checked_stdout, tool};
 use anyhow::{Context as _, Result, anyhow, bail};
+use hanse_testkit::{hanse_binary, tool};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -55,7 +56,7 @@ impl Installation {
     ///
     /// Returns an error if a binary is missing or the directory cannot be created.
     pub fn new(block: u8) -> Result<Self> {
-        Self::with_binary(binary()?, block)
+        Self::with_binary(hanse_binary(), block)
     }
 
     /// Prepares an installation like [`Self::new`] that runs `binary` instead of the current build.
@@ -74,15 +75,10 @@ impl Installation {
         Ok(Self {
             dir: Some(dir),
             binary,
-            kubectl: tool("kubectl")?,
+            kubectl: tool("kubectl"),
             block,
             regions: Vec::new(),
         })
-    }
-
-    /// Sets the `hanse` binary for later commands, and for the servers and agents that they start.
-    pub fn set_binary(&mut self, program: PathBuf) {
-        self.binary = program;
     }
 
     /// Starts `hanse up` and kills it after `delay`.

@@ -1,12 +1,15 @@
 //! Runs a command with a small tmpfs in a private mount namespace. The file system is invisible to other processes and
-//! disappears with the command. Requires permission to mount, which root usually has.
+//! disappears with the command. Users other than root need unprivileged user namespaces.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 /// Timeout of the command, in seconds.
 const COMMAND_TIMEOUT_SECONDS: &str = "60";
+
+/// Exit code of [`SCRIPT`] if it cannot mount the file system.
+const MOUNT_FAILED: i32 = 99;
 
 /// Arguments: `$1` mount point, `$2` size, `$3` bytes to prefill, `$4` output file for the list of remaining files,
 /// then the command.
@@ -30,24 +33,17 @@ pub struct SmallDiskRun {
     pub leftovers: Vec<String>,
 }
 
-/// Returns true if the current user may mount file systems.
-pub fn can_mount() -> bool {
-    let status = Command::new("unshare")
-        .args(["--mount", "mount", "-t", "tmpfs", "none", "/tmp"])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status();
-    status.is_ok_and(|status| status.success())
-}
-
 /// Runs `command` with a file system of `size` bytes mounted at `mount_point`, of which `used` bytes are already taken.
 ///
 /// # Errors
 ///
-/// Returns an error if `unshare` cannot be run or the list of remaining files cannot be read.
+/// Returns an error if `unshare` cannot mount the file system, or the list of remaining files cannot be read.
 pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Result<SmallDiskRun> {
     let list = tempfile::NamedTempFile::new().context("make a file")?;
-    let mut shell = Command::new("unshare");
+    let mut shell = Command::new(hanse_testkit::tool("unshare"));
+    if !rustix::process::geteuid().is_root() {
+        shell.args(["--user", "--map-root-user"]);
+    }
     shell
         .args(["--mount", "sh", "-c", SCRIPT, COMMAND_TIMEOUT_SECONDS])
         .arg(mount_point);
@@ -60,6 +56,11 @@ pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Re
         };
     }
     let output = shell.stdin(Stdio::null()).output().context("run unshare")?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.code() != Some(MOUNT_FAILED) && !stderr.starts_with("unshare:"),
+        "cannot mount a file system; run as root or allow unprivileged user namespaces: {stderr}"
+    );
     let leftovers = std::fs::read_to_string(list.path()).context("read what was left")?;
     let leftovers = leftovers.lines().map(str::to_owned).collect();
     Ok(SmallDiskRun { output, leftovers })

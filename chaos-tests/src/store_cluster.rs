@@ -1,8 +1,8 @@
 //! A standalone store cluster, started as processes with the flags that etcd and `hanse store` share.
 
 use crate::gather;
+use crate::latency_proxy::{Links, SlowLink, relay};
 use crate::processes::stop;
-use crate::relay::{Links, SlowLink, relay};
 use anyhow::{Context as _, Result, ensure};
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
@@ -246,11 +246,6 @@ impl StoreCluster {
         .await
     }
 
-    /// Sets the binary that member `n` runs from its next start.
-    pub fn set_binary(&mut self, n: usize, program: PathBuf) {
-        self.members[n].program = program;
-    }
-
     /// Suspends member `n` permanently with SIGSTOP, and excludes it from client connections.
     ///
     /// # Errors
@@ -362,7 +357,7 @@ impl StoreCluster {
     ///
     /// Returns an error if its URL is invalid.
     pub fn channel(&self, n: usize) -> Result<Channel> {
-        gather::channel(&self.members[n].client_url, STATUS_TIMEOUT)
+        batching_channel::channel(&self.members[n].client_url, STATUS_TIMEOUT)
     }
 
     /// Returns a new channel to a member that is not excluded, chosen round robin by `n`.

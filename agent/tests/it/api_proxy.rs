@@ -1,10 +1,6 @@
 //! Tests the API proxy against a fake API server that records the requests it receives.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "support/keys.rs"]
-mod keys;
-
+use crate::support::keys::tenant_keys;
 use bytes::Bytes;
 use hanse_agent::api_proxy::{ApiProxy, ApiTarget, Targets};
 use hanse_api::Timestamp;
@@ -21,7 +17,6 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use keys::tenant_keys;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};

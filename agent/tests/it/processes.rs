@@ -1,7 +1,5 @@
 //! Tests process records, adoption and cleanup with real processes.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use hanse_agent::process::{self, Process, ProcessExit, ProcessRecord, ProcessSpec, adopt, spawn, stop, stop_records};
 use hanse_agent::{files, stop_all};
 use hanse_runtime::clock::SystemClock;

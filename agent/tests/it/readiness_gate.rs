@@ -1,10 +1,6 @@
 //! Tests the readiness gate against a fake API server.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "support/keys.rs"]
-mod keys;
-
+use crate::support::keys::tenant_keys;
 use bytes::Bytes;
 use hanse_agent::api_proxy::{ApiTarget, Targets};
 use hanse_agent::tenant::health::{Health, Probe};
@@ -17,7 +13,6 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use keys::tenant_keys;
 use serde_json::json;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,7 +1,5 @@
 //! Tests the store socket between a tonic client and a tonic server.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;

@@ -1,7 +1,5 @@
 //! Tests how the agent handles process and host failures, with shell scripts in place of the Kubernetes binaries.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use hanse_agent::tools::KubeTools;
 use hanse_agent::{Agent, AgentConfig, AgentError, Deps, PortRange, SimulationConfig, process, stop_all};
 use hanse_api::intent::{AgentReport, Intent, KeyPair, TenantIntent, TenantPki, TenantReport, TenantState};

@@ -1,10 +1,7 @@
 //! Tests a tenant's full lifecycle with real binaries: kube-apiserver on the store socket, simulated nodes, and kubectl
 //! through the proxy. The agent restarts, processes are killed, and the tenant is finally removed without leftovers.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod support;
-
+use crate::support::{Etcd, EtcdUplink, start_fake_gateway, tenant_pki};
 use hanse_agent::tools::{KubeTools, ToolSearch};
 use hanse_agent::{Agent, AgentConfig, Deps, PortRange, ServerEntry, SimulationConfig, process};
 use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ADMINS, Principal};
@@ -20,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use support::{Etcd, EtcdUplink, start_fake_gateway, tenant_pki};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 const TENANT: &str = "tenant-one";
@@ -42,7 +38,7 @@ impl Fixture {
         // Keeps the logs for inspection.
         dir.disable_cleanup(std::env::var_os("HANSE_TEST_KEEP").is_some());
         let tools = ToolSearch::from_env(None).find().unwrap();
-        let etcd = Etcd::start(&tools.apiserver.with_file_name("etcd"), dir.path()).await;
+        let etcd = Etcd::start(&hanse_testkit::tool("etcd"), dir.path()).await;
         let system = TestPki::new(SystemClock::new().wall()).unwrap();
         Self {
             dir,

@@ -1,7 +1,5 @@
 //! Tests a complete agent against a real tunnel hub: enrolment, intents and reports.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use hanse_agent::{Agent, AgentConfig, AgentError, Deps};
 use hanse_api::intent::{AgentReport, Intent};
 use hanse_api::server_list::{Members, ServerEndpoint};

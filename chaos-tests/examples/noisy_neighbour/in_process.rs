@@ -4,7 +4,7 @@
 use crate::Options;
 use crate::tenant::{Tenant, Transport};
 use hanse_api::Timestamp;
-use hanse_chaos_tests::relay::{Links, relay};
+use hanse_chaos_tests::latency_proxy::{Links, relay};
 use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, flow_control};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;

@@ -5,7 +5,7 @@ use crate::load::{Client, closed_loop};
 use crate::works::Puts;
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::bench::{ClientOperation, RunStats, Window};
-use hanse_chaos_tests::relay::SlowLink;
+use hanse_chaos_tests::latency_proxy::SlowLink;
 use hanse_chaos_tests::slow_disk::SlowDisk;
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::pb;

@@ -1,7 +1,7 @@
 //! Tests the checker with handwritten histories and with histories generated from the model.
 
 use super::*;
-use crate::linear::{OpInput, OpOutput, VersionedValue};
+use crate::linearizability::{OpInput, OpOutput, VersionedValue};
 use std::collections::BTreeMap;
 
 /// Builds a completed operation. Times are in milliseconds.

@@ -1,7 +1,7 @@
 //! Reflector for one kind. Like a controller, it lists, watches, and resumes from the last revision after each
 //! disconnect.
 
-use super::book::{EventType, ObservedEvent, Relist, WatchHistory};
+use super::history::{EventType, ObservedEvent, Relist, WatchHistory};
 use super::kinds::ResourceKind;
 use super::tally::{RequestRecorder, transient_cause};
 use super::writer::revision;

@@ -10,10 +10,10 @@
 //! - the members' contents differ;
 //! - a request fails in a way, or at a time, that no killed member explains.
 //!
-//! [`book`] contains the histories and their checkers, and [`report`] renders the results.
+//! [`history`] contains the histories and their checkers, and [`report`] renders the results.
 
-pub mod book;
 mod follower;
+pub mod history;
 mod kinds;
 pub mod report;
 mod tally;
@@ -25,10 +25,10 @@ use crate::api_server::ApiServer;
 use crate::standstill::Standstills;
 use crate::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use anyhow::{Context as _, Result, bail, ensure};
-use book::{WriteHistory, check_state, check_ttl, check_watch};
 use follower::Reflector;
 use futures::future::try_join_all;
 use hanse_runtime::rng::{Rng as _, SeededRng};
+use history::{WriteHistory, check_state, check_ttl, check_watch};
 use kinds::{COMPACTION_INTERVAL, EVENT_TTL, ResourceKind};
 use kube::api::ListParams;
 use report::Report;

@@ -1,6 +1,6 @@
 //! Client that creates, updates, reads and deletes objects of one kind, and always knows their expected state.
 
-use super::book::{ObjectHistory, WriteHistory, check_state};
+use super::history::{ObjectHistory, WriteHistory, check_state};
 use super::kinds::ResourceKind;
 use super::tally::{RequestRecorder, transient_cause};
 use anyhow::{Result, bail, ensure};

@@ -2,11 +2,9 @@
 //! cluster, bypassing its API server, and cannot see any other. Administrators can also choose the region of the Raft
 //! leaders.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::Installation;
-use hanse_chaos_tests::programs::tool;
+use hanse_testkit::tool;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
@@ -43,7 +41,7 @@ impl EtcdctlEnv {
     }
 
     fn etcdctl(&self, args: &[&str]) -> Result<String> {
-        let mut command = Command::new(tool("etcdctl")?);
+        let mut command = Command::new(tool("etcdctl"));
         let output = command.envs(self.0.iter().cloned()).args(args).output()?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "etcdctl {args:?}: {stderr}");

@@ -1,8 +1,6 @@
 //! Kills an agent with `kill -9` and checks that its tenant processes keep running and are adopted. Then kills a whole
 //! region with `hanse kill` and restarts it with `hanse start`.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::{Installation, Process};
 use std::collections::BTreeMap;

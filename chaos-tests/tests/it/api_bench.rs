@@ -1,11 +1,9 @@
 //! Smoke test of `cargo xtask bench api` with the real binaries and a small plan. It checks that results are produced,
 //! not how good they are.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::api_bench::{Plan, Programs, run};
-use hanse_chaos_tests::programs::{binary, tool};
+use hanse_testkit::{hanse_binary, tool};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_systems_complete_every_workload() -> Result<()> {
@@ -19,9 +17,9 @@ async fn both_systems_complete_every_workload() -> Result<()> {
         ..Plan::default()
     };
     let programs = Programs {
-        hanse: binary()?,
-        kube_apiserver: tool("kube-apiserver")?,
-        etcd: tool("etcd")?,
+        hanse: hanse_binary(),
+        kube_apiserver: tool("kube-apiserver"),
+        etcd: tool("etcd"),
         data: std::env::temp_dir(),
     };
     let report = run(&plan, &programs).await?;

@@ -1,22 +1,12 @@
 //! Tests audit log sinks under faults. The webhook rejects requests, loses responses and goes down, and the server that
 //! feeds it is killed and restarted. Every event must arrive, in order.
 
-#![allow(missing_docs, reason = "test code")]
-#![allow(
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "the receiver is shared with tests of the gateway"
-)]
-
-#[path = "../../gateway/tests/webhook/receiver.rs"]
-mod receiver;
-
+use crate::webhook_receiver::{Receiver, TOKEN};
 use anyhow::{Context as _, Result, ensure};
 use hanse_api::audit::import;
 use hanse_chaos_tests::Installation;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
-use receiver::{Receiver, TOKEN};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,8 +1,6 @@
 //! Takes a backup while clients write, and then destroys all servers. The restored installation must contain every
 //! write that was acknowledged before the backup began, including tenant data. Corrupt backup files must be rejected.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_chaos_tests::Installation;
 use hanse_chaos_tests::load::check_no_lost_writes;

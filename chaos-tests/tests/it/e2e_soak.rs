@@ -1,11 +1,11 @@
-//! A one-minute soak test of kube-apiserver on `hanse store` while members are killed. `cargo xtask soak` runs longer
-//! ones.
-
-#![allow(missing_docs, reason = "test code")]
+//! Tests Kubernetes programs under load while servers are killed. `cargo xtask e2e soak` runs them, and
+//! `cargo xtask bench soak` runs a longer soak test.
 
 use anyhow::{Result, ensure};
-use hanse_chaos_tests::programs::{binary, tool};
 use hanse_chaos_tests::soak::{Plan, SoakPrograms, run};
+use hanse_chaos_tests::writers::management_writes;
+use hanse_chaos_tests::{Informer, Installation};
+use hanse_testkit::{hanse_binary, tool};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -16,8 +16,8 @@ async fn kube_apiserver_survives_killed_members() -> Result<()> {
         seed: 1,
     };
     let tools = SoakPrograms {
-        hanse: binary()?,
-        api_server: tool("kube-apiserver")?,
+        hanse: hanse_binary(),
+        api_server: tool("kube-apiserver"),
         data: std::env::temp_dir(),
     };
     let report = run(&plan, &tools).await?;
@@ -32,4 +32,25 @@ async fn kube_apiserver_survives_killed_members() -> Result<()> {
         "no watch event was delivered, or no object expired"
     );
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn informer_resumes_on_another_server_without_relisting() -> Result<()> {
+    const MANAGEMENT: &str = "hanse_management";
+    const ACKS: usize = 30;
+    let installation = Installation::up(37)?;
+    installation.hanse(&["connect", "--management"])?;
+    let informer = Informer::start(&installation, MANAGEMENT).await?;
+    let mut writes = management_writes(&installation.client(MANAGEMENT).await?, "m");
+    // The informer connects to `eu` first. Killing each server in turn also kills the leader.
+    for region in ["eu", "us", "ap"] {
+        writes.wait_for_acks(ACKS).await?;
+        installation.process("server", region)?.kill()?;
+        writes.wait_for_acks(ACKS).await?;
+        installation.hanse(&["start", region])?;
+    }
+    let names = writes.stop().await?;
+    informer.check_resumed(&names, 1, Duration::from_secs(60)).await?;
+    drop(informer);
+    installation.finish()
 }

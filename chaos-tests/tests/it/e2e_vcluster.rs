@@ -1,11 +1,9 @@
 //! Tests the unmodified `vcluster` CLI against an installation, as an administrator and as a project member.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use hanse_chaos_tests::Installation;
-use hanse_chaos_tests::programs::client;
+use hanse_testkit::tool;
 use kube::api::{Api, ApiResource, DynamicObject, WatchParams};
 use serde_json::Value;
 use std::fs;
@@ -36,7 +34,7 @@ impl CliUser {
     fn new() -> Result<Self> {
         Ok(Self {
             home: tempfile::tempdir().context("make a home")?,
-            program: client("vcluster")?,
+            program: tool("vcluster"),
         })
     }
 

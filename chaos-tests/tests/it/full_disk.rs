@@ -1,11 +1,9 @@
 //! Starts a server or a whole installation on a full file system. It must report the problem, exit, and leave nothing
 //! that blocks the next start.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::Installation;
-use hanse_chaos_tests::small_disk::{can_mount, run_on};
+use hanse_chaos_tests::small_disk::run_on;
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;
@@ -53,10 +51,6 @@ fn check_fails_cleanly(
 
 #[test]
 fn startup_on_a_full_disk_fails_cleanly() -> Result<()> {
-    if !can_mount() {
-        println!("skipped: this test needs permission to mount a file system; try as root");
-        return Ok(());
-    }
     let installation = Installation::up(28)?;
     installation.process("server", "eu")?.kill()?;
     let region = installation.region_dir("eu");
@@ -75,7 +69,7 @@ fn startup_on_a_full_disk_fails_cleanly() -> Result<()> {
     // A new installation on a full file system must not be partially created.
     let other = tempfile::tempdir()?;
     let home = other.path().join("h").display().to_string();
-    let up = ["up", "--no-tenant", "--address-block", "29", "--home", &home];
+    let up = ["up", "--no-tenant", "--address-block", "30", "--home", &home];
     check_fails_cleanly(&installation, other.path(), [64 * MIB, 0], &up, &["h"])?;
     installation.finish()
 }

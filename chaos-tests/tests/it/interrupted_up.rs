@@ -1,7 +1,5 @@
 //! Tests that `up` resumes from any state that an interrupted `up` left, and that `down` cleans up all of it.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::Installation;
 use std::fs;

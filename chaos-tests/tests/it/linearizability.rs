@@ -4,12 +4,10 @@
 //! `HANSE_SEED` selects a different workload. With `HANSE_STALE_READS`, the clients use serializable reads. The test
 //! must then fail, which shows that the checker detects a broken read path.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::linear::{CheckResult, History, HistoryClients, OpInput, Operation, check};
-use hanse_chaos_tests::programs::binary;
+use hanse_chaos_tests::linearizability::{CheckResult, History, HistoryClients, OpInput, Operation, check};
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_testkit::hanse_binary;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -56,7 +54,7 @@ async fn final_reads(clients: &HistoryClients) -> Result<Vec<Operation>> {
 async fn history_is_linearizable_while_members_are_killed() -> Result<()> {
     let programs = StorePrograms {
         etcd: PathBuf::new(),
-        hanse: binary()?,
+        hanse: hanse_binary(),
         data: std::env::temp_dir(),
     };
     let seed = std::env::var("HANSE_SEED")

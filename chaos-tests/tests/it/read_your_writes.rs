@@ -1,8 +1,6 @@
 //! Tests that a write acknowledged in one region is immediately visible in every other, both on a new installation and
 //! right after the leader dies.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, bail};
 use hanse_chaos_tests::Installation;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};

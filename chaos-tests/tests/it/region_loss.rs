@@ -1,15 +1,13 @@
 //! Kills servers with `kill -9` while clients write and watch through the load balancer.
 //!
 //! A tenant hosted in `us` and the management API must recover within three seconds, without losing an acknowledged
-//! write. A client-go informer that was connected to the first server must resume on another without relisting.
-
-#![allow(missing_docs, reason = "test code")]
+//! write.
 
 use anyhow::{Context as _, Result};
 use futures::FutureExt as _;
 use hanse_chaos_tests::load::{WriteOutcome, check_no_lost_writes};
 use hanse_chaos_tests::writers::{config_map_names, management_writes, project_names, tenant_writes};
-use hanse_chaos_tests::{Informer, Installation, Watcher, WriteLoad};
+use hanse_chaos_tests::{Installation, Watcher, WriteLoad};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -77,7 +75,6 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
         installation.client(MANAGEMENT).await?,
     );
     let watcher = Watcher::start(tenant.clone()).await?;
-    let informer = Informer::start(&installation, MANAGEMENT).await?;
     let (mut w, mut m) = (tenant_writes(&tenant, "w"), management_writes(&management, "m"));
     let mut k = kubectl_writes(&installation, &context);
     kill_and_restart(
@@ -102,7 +99,6 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
     watcher
         .check_seen_once(&[w.clone(), k.clone()].concat(), Duration::from_secs(20))
         .await?;
-    informer.check_resumed(&m, 1, Duration::from_secs(20)).await?;
     for region in ["eu", "us", "ap"] {
         let found = config_map_names(&installation.client(&format!("{context}_{region}")).await?).await?;
         check_no_lost_writes(&format!("tenant writes through {region}"), &w, &found)?;
@@ -110,7 +106,7 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
         let found = project_names(&installation.client(&format!("{MANAGEMENT}_{region}")).await?).await?;
         check_no_lost_writes(&format!("management writes through {region}"), &m, &found)?;
     }
-    drop((watcher, informer));
+    drop(watcher);
     Arc::into_inner(installation)
         .context("the installation is still in use")?
         .finish()

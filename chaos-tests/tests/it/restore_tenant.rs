@@ -1,8 +1,6 @@
 //! Restores one tenant from a backup while another tenant writes. kubectl must see the restored objects, the API server
 //! must survive and serve no stale state, and the other tenant must lose nothing.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::Installation;
 use hanse_chaos_tests::load::check_no_lost_writes;

@@ -3,11 +3,9 @@
 //! Revoking a key, user or membership must end all sessions that depend on it, for real clients on every endpoint.
 //! Revoking an agent must end its tunnels, and the CLI and the agent's log must report it.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_chaos_tests::Installation;
-use hanse_chaos_tests::newcomer::{path_arg, servers};
+use hanse_chaos_tests::joining_server::{path_arg, servers};
 use hanse_chaos_tests::standstill::Standstills;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};

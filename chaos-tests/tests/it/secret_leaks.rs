@@ -4,8 +4,6 @@
 //! unencrypted backup. Each source must also contain a known non-secret value, which proves that the search is
 //! effective.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_chaos_tests::Installation;
 use std::collections::BTreeSet;

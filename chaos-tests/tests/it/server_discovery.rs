@@ -3,12 +3,10 @@
 //! Under tenant writes, an installation grows from one server to three and then shrinks to one of the new servers. The
 //! agent and the load balancer must reconnect after a restart, although none of their configured servers is left.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::Installation;
+use hanse_chaos_tests::joining_server::{JoiningServer, join_under_load, path_arg, servers, wait_for_voters};
 use hanse_chaos_tests::load::check_no_lost_writes;
-use hanse_chaos_tests::newcomer::{JoiningServer, join_under_load, path_arg, servers, wait_for_voters};
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use std::fs::File;
 use std::path::Path;

@@ -1,12 +1,10 @@
 //! Tests `hanse server join` and `remove` with real processes. One server grows to three and shrinks back to one while
 //! a client writes through the API, without a failed request. New servers enrol with one-time tokens.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_chaos_tests::Installation;
+use hanse_chaos_tests::joining_server::{JoiningServer, join_under_load, path_arg, servers, wait_for_voters};
 use hanse_chaos_tests::load::check_no_lost_writes;
-use hanse_chaos_tests::newcomer::{JoiningServer, join_under_load, path_arg, servers, wait_for_voters};
 use hanse_chaos_tests::writers::{management_writes, project_names};
 use serde_json::Value;
 use std::fs;

@@ -1,10 +1,8 @@
 //! Partitions the server in a tenant's region from the other servers, but not from the agent. The tenant must keep
 //! working through the other servers.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result};
-use hanse_chaos_tests::gate::PartitionProxy;
+use hanse_chaos_tests::partition::PartitionProxy;
 use hanse_chaos_tests::writers::tenant_writes;
 use hanse_chaos_tests::{Installation, Watcher};
 use std::fs;

@@ -1,8 +1,6 @@
 //! Tests a server that was down long enough for the agents' reconnect backoff to reach its maximum. Load balancers rely
 //! on `/readyz`, so it must not pass before the server can reach the tenants.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result};
 use hanse_chaos_tests::Installation;
 use std::time::{Duration, Instant};

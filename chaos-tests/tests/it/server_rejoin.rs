@@ -2,8 +2,6 @@
 //! as a new member with the same command line. A client writes through another server meanwhile, without a failed
 //! request. The old ID cannot be reused, and a second loss stops the server.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{management_writes, project_names};

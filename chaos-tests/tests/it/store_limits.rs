@@ -1,14 +1,12 @@
 //! Tests the resource limits of a running `hanse store`. Excessive requests are rejected with etcd's error messages or
 //! are bounded, and other clients are still served.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_chaos_tests::bench::usage::memory_mib;
-use hanse_chaos_tests::programs::{binary, tool};
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::pb::{self, request_op::Request, watch_request::RequestUnion};
 use hanse_state::pb::{kv_client::KvClient, watch_client::WatchClient};
+use hanse_testkit::{hanse_binary, tool};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -270,7 +268,7 @@ fn file_limit_wrapper(dir: &Path) -> Result<std::path::PathBuf> {
     let script = dir.join("hanse");
     let text = format!(
         "#!/bin/sh\nulimit -n {FILE_LIMIT}\nexec '{}' \"$@\"\n",
-        binary()?.display()
+        hanse_binary().display()
     );
     std::fs::write(&script, text)?;
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
@@ -281,7 +279,7 @@ fn file_limit_wrapper(dir: &Path) -> Result<std::path::PathBuf> {
 async fn excessive_requests_are_rejected_like_etcd_or_bounded() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let programs = StorePrograms {
-        etcd: tool("etcd")?,
+        etcd: tool("etcd"),
         hanse: file_limit_wrapper(dir.path())?,
         data: std::env::temp_dir(),
     };

@@ -2,19 +2,17 @@
 //! same command line, while a client writes through another member without a failed put. A second loss stops it until
 //! an administrator has moved the old data away.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use futures::FutureExt as _;
 use hanse_chaos_tests::WriteLoad;
 use hanse_chaos_tests::load::{WriteOutcome, check_no_lost_writes};
-use hanse_chaos_tests::programs::binary;
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::engine::{Cf, Engine as _, Reader as _, RocksEngine, RocksOptions, WriteBatch};
 use hanse_state::keys::{GroupId, prefix_end};
 use hanse_state::pb;
 use hanse_state::pb::cluster_client::ClusterClient;
 use hanse_state::pb::kv_client::KvClient;
+use hanse_testkit::hanse_binary;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -114,7 +112,7 @@ async fn wait_for_exit(cluster: &mut StoreCluster, n: usize) -> Result<String> {
 async fn member_that_lost_entries_rejoins_without_a_failed_put() -> Result<()> {
     let programs = StorePrograms {
         etcd: PathBuf::new(),
-        hanse: binary()?,
+        hanse: hanse_binary(),
         data: std::env::temp_dir(),
     };
     let mut cluster = StoreCluster::start(StoreKind::Hanse, &programs, 3).await?;

@@ -1,10 +1,8 @@
 //! Tests an unmodified kube-apiserver that connects to `hanse store` only through a Unix socket, as it can with etcd.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::api_server::ApiServer;
-use hanse_chaos_tests::programs::{binary, tool};
+use hanse_testkit::{hanse_binary, tool};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, PostParams};
 use std::fs::File;
@@ -29,7 +27,7 @@ async fn kube_apiserver_connects_to_the_store_over_a_unix_socket() -> Result<()>
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let peer = format!("http://{port}");
     let log = File::create(dir.path().join("log"))?;
-    let child = Command::new(binary()?)
+    let child = Command::new(hanse_binary())
         .args(["store", "--initial-cluster", &format!("default={peer}")])
         .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
@@ -41,7 +39,7 @@ async fn kube_apiserver_connects_to_the_store_over_a_unix_socket() -> Result<()>
         .spawn()
         .context("start a store")?;
     let _store = StoreProcess(child);
-    let mut server = ApiServer::start_on(&tool("kube-apiserver")?, &url, dir.path(), &[])?;
+    let mut server = ApiServer::start_on(&tool("kube-apiserver"), &url, dir.path(), &[])?;
     let create = async |client: &kube::Client| {
         let api: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
         let mut object = ConfigMap::default();

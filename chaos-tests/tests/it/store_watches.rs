@@ -1,12 +1,10 @@
 //! Tests watches that require a leader, as kube-apiserver's do, during a `hanse store` election.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
-use hanse_chaos_tests::programs::binary;
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::pb::{self, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion};
+use hanse_testkit::hanse_binary;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
@@ -54,7 +52,7 @@ async fn watch_until_new_term(channel: Channel, term: u64) -> Result<()> {
 async fn watch_created_during_an_election_is_not_rejected() -> Result<()> {
     let programs = StorePrograms {
         etcd: PathBuf::new(),
-        hanse: binary()?,
+        hanse: hanse_binary(),
         data: std::env::temp_dir(),
     };
     let mut cluster = StoreCluster::start_with_links(StoreKind::Hanse, &programs, MEMBERS, LINK_DELAY).await?;

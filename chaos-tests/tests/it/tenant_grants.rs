@@ -1,8 +1,6 @@
 //! Tests that roles and secrets granted by the platform take effect inside tenant clusters automatically, and grant
 //! nothing more. It uses real kube-apiservers and real clients.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::Installation;
 use serde_json::{Value, json};

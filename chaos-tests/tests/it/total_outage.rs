@@ -1,7 +1,5 @@
 //! Kills every process at once with `kill -9`. `hanse up` must then bring everything back with all data.
 
-#![allow(missing_docs, reason = "test code")]
-
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::Installation;
 use std::time::{Duration, Instant};

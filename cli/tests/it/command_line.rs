@@ -1,10 +1,6 @@
 //! Tests of the binary's output and exit codes, against a fake server or none.
 
-#![allow(missing_docs, clippy::unwrap_used, reason = "test code")]
-
-mod support;
-
-use support::{GOOD_KEY, Server, User, is_private, status_body};
+use crate::support::{GOOD_KEY, Server, User, is_private, status_body};
 
 const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects";
 const TENANTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
@@ -320,7 +316,7 @@ fn colours_only_on_a_terminal_and_never_with_no_color() {
         // script(1) gives the command a terminal.
         let mut command = user.command(&[]);
         let line = format!("{} list", env!("CARGO_BIN_EXE_hanse"));
-        let mut script = std::process::Command::new("script");
+        let mut script = std::process::Command::new(hanse_testkit::tool("script"));
         script
             .args(["-qec", &line, "/dev/null"])
             .env_clear()
@@ -332,12 +328,9 @@ fn colours_only_on_a_terminal_and_never_with_no_color() {
         if no_color {
             script.env("NO_COLOR", "1");
         }
-        script.output().map(support::finish)
+        script.output().map(crate::support::finish)
     };
-    let Ok(coloured) = on_terminal(false) else {
-        eprintln!("skipped: script(1) is not installed");
-        return;
-    };
+    let coloured = on_terminal(false).unwrap();
     assert!(coloured.out.contains("\u{1b}[32mReady"), "{coloured:?}");
     assert!(!on_terminal(true).unwrap().out.contains('\u{1b}'));
 }
@@ -439,7 +432,7 @@ fn failed_preflight_is_reported_and_leaves_no_files() {
         .command(&["up", "--address-block", "251"])
         .env("HANSE_KUBE_TOOLS", user.path("tools"))
         .output();
-    let run = support::finish(output.unwrap());
+    let run = crate::support::finish(output.unwrap());
     assert_eq!(run.code, 5, "{run:?}");
     let own_pid = format!("pid {}", std::process::id());
     assert!(

@@ -1,23 +1,9 @@
 //! Tests of `hanse login` through an identity provider, with a real server, a real provider and a scripted browser.
 
-#![allow(
-    missing_docs,
-    unreachable_pub,
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code"
-)]
-
-#[path = "../../gateway/tests/oidc-provider/browser.rs"]
-mod browser;
-#[allow(dead_code, reason = "this test uses only part of the module")]
-#[path = "support/processes.rs"]
-mod processes;
-
-use browser::{Browser, RealProvider, SECRET, authority};
+use crate::oidc_browser::{Browser, RealProvider, SECRET, authority};
+use crate::support::processes::free_ports;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{LeafSpec, sha256_hex};
-use processes::free_ports;
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -46,12 +32,12 @@ struct Installation {
 }
 
 impl Installation {
-    async fn start() -> Option<Self> {
+    async fn start() -> Self {
         let ports = free_ports(3);
         let url = format!("https://{}", ports[0]);
         let redirects = [format!("{url}/auth/corp/callback")];
         let accounts = json!({ "ann-1": { "preferred_username": "ann", "groups": ["devs"] } });
-        let provider = RealProvider::start(&redirects, accounts, true).await?;
+        let provider = RealProvider::start(&redirects, accounts, true).await;
         let (dir, ca) = (tempfile::tempdir().unwrap(), authority());
         let spec = LeafSpec {
             common_name: "eu-1".into(),
@@ -124,7 +110,7 @@ impl Installation {
             server,
         };
         with_timeout("the server is ready", installation.ready()).await;
-        Some(installation)
+        installation
     }
 
     async fn ready(&mut self) {
@@ -237,9 +223,7 @@ impl LoginProcess {
 
 #[tokio::test]
 async fn all_identity_provider_flows_log_in() {
-    let Some(installation) = Installation::start().await else {
-        return;
-    };
+    let installation = Installation::start().await;
     let mut browser = installation.browser();
 
     // Headless flow, with a pasted code.

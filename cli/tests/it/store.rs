@@ -1,11 +1,7 @@
 //! Tests of `hanse store` as a replacement for etcd, with real processes driven by etcdctl.
 
-#![allow(missing_docs, clippy::unwrap_used, reason = "test code")]
-
-#[path = "support/processes.rs"]
-mod processes;
-
-use processes::{free_ports, tool, wait_until_ready};
+use crate::support::processes::{free_ports, wait_until_ready};
+use hanse_testkit::tool;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -45,15 +41,12 @@ impl Setup {
 
 impl Cluster {
     /// Starts `count` members and waits until each is ready.
-    fn start(count: usize) -> Option<Self> {
+    fn start(count: usize) -> Self {
         Self::set_up(Setup::plain(count))
     }
 
-    fn set_up(setup: Setup) -> Option<Self> {
-        let Some(etcdctl) = tool("etcdctl") else {
-            println!("skipped: no etcdctl; `cargo xtask kube-tools` builds it");
-            return None;
-        };
+    fn set_up(setup: Setup) -> Self {
+        let etcdctl = tool("etcdctl");
         let dir = tempfile::tempdir().unwrap();
         let ports = free_ports(2 * setup.count);
         let url = |n: usize| format!("{}://{}", setup.scheme, ports[n]);
@@ -77,13 +70,13 @@ impl Cluster {
         };
         let mut members: Vec<Child> = urls.iter().enumerate().map(start).collect();
         members.iter_mut().for_each(wait_until_ready);
-        Some(Self {
+        Self {
             members,
             endpoints: urls.into_iter().map(|(client, _)| client).collect(),
             etcdctl,
             dir,
             client: setup.client,
-        })
+        }
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -163,7 +156,7 @@ impl Drop for Running {
 
 #[test]
 fn etcdctl_reads_and_writes() {
-    let Some(cluster) = Cluster::start(1) else { return };
+    let cluster = Cluster::start(1);
     for (key, value) in [("a", "1"), ("b", "2"), ("c", "3")] {
         assert_eq!(cluster.ok(&["put", key, value]), "OK\n");
     }
@@ -253,7 +246,7 @@ fn store_shuts_down_without_overrunning_a_phase() {
 
 #[test]
 fn etcdctl_leases_locks_and_elects() {
-    let Some(cluster) = Cluster::start(1) else { return };
+    let cluster = Cluster::start(1);
     let granted = cluster.ok(&["lease", "grant", "600"]);
     let id = granted.split(' ').nth(1).unwrap().to_owned();
     assert_eq!(granted, format!("lease {id} granted with TTL(600s)\n"));
@@ -284,7 +277,7 @@ fn etcdctl_leases_locks_and_elects() {
 
 #[test]
 fn etcdctl_maintenance_commands() {
-    let Some(cluster) = Cluster::start(3) else { return };
+    let cluster = Cluster::start(3);
     cluster.ok(&["put", "k", "v"]);
     let members = cluster.ok(&["member", "list"]);
     assert_eq!(members.lines().count(), 3, "{members}");
@@ -335,7 +328,7 @@ fn cluster_works_with_auto_tls() {
         client: &["--insecure-transport=false", "--insecure-skip-tls-verify"],
         ..Setup::plain(3)
     };
-    let Some(cluster) = Cluster::set_up(setup) else { return };
+    let cluster = Cluster::set_up(setup);
     cluster.ok(&["put", "k", "v"]);
     assert_eq!(cluster.ok(&["get", "k", "--print-value-only"]), "v\n");
     let health = cluster.ok(&["endpoint", "health", "--write-out=json"]);
@@ -394,11 +387,8 @@ fn query_fields(etcdctl: &PathBuf, endpoint: &str, args: &[&str]) -> String {
 
 #[test]
 fn etcd_restores_from_our_snapshot() {
-    let (Some(etcd), Some(etcdutl)) = (tool("etcd"), tool("etcdutl")) else {
-        println!("skipped: no etcd and etcdutl; `cargo xtask test` builds them");
-        return;
-    };
-    let Some(cluster) = Cluster::start(1) else { return };
+    let (etcd, etcdutl) = (tool("etcd"), tool("etcdutl"));
+    let cluster = Cluster::start(1);
     for n in 0..300 {
         cluster.ok(&["put", &format!("key-{:03}", n % 40), &format!("{n}").repeat(n % 50)]);
     }
@@ -517,11 +507,8 @@ fn sample_value(text: &str, prefix: &str) -> f64 {
 
 #[test]
 fn etcd_dashboard_metrics_match_etcd() {
-    let Some(cluster) = Cluster::start(1) else { return };
-    let Some(etcd) = tool("etcd") else {
-        println!("skipped: no etcd; `cargo xtask kube-tools` builds it");
-        return;
-    };
+    let cluster = Cluster::start(1);
+    let etcd = tool("etcd");
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&etcd, dir.path());
     for endpoint in [&etcd.endpoint, &cluster.endpoints[0]] {

@@ -1,16 +1,11 @@
 //! Compares the additional listeners of `hanse store` with a real etcd: Unix sockets, metrics ports and certificate
 //! revocation lists.
 
-#![allow(missing_docs, clippy::unwrap_used, reason = "test code")]
-
-#[path = "support/processes.rs"]
-#[allow(dead_code, reason = "each test file uses only part of the module")]
-mod processes;
-
+use crate::support::processes::free_ports;
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
-use processes::{free_ports, tool};
+use hanse_testkit::tool;
 use rustix::process::{Pid, Signal, kill_process};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject as _;
@@ -28,12 +23,9 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns commands for etcd and for `hanse store`, each with a label for assertions.
-fn programs() -> Option<[(&'static str, Command); 2]> {
-    let (Some(etcd), Some(_)) = (tool("etcd"), tool("etcdctl")) else {
-        println!("skipped: no etcd; `cargo xtask kube-tools` builds it");
-        return None;
-    };
-    Some([("etcd", Command::new(etcd)), ("hanse", hanse())])
+fn programs() -> [(&'static str, Command); 2] {
+    let etcd = tool("etcd");
+    [("etcd", Command::new(etcd)), ("hanse", hanse())]
 }
 
 fn hanse() -> Command {
@@ -84,7 +76,7 @@ impl Drop for Process {
 }
 
 fn etcdctl(endpoint: &str, more: &[&str], args: &[&str]) -> Output {
-    let mut command = Command::new(tool("etcdctl").unwrap());
+    let mut command = Command::new(tool("etcdctl"));
     command.args(["--endpoints", endpoint, "--command-timeout=3s"]);
     command.args(more).args(args).output().unwrap()
 }
@@ -186,7 +178,7 @@ fn observe_unix_sockets(command: &mut Command, dir: &Path) -> Vec<String> {
 
 #[test]
 fn unix_sockets_behave_as_in_etcd() {
-    let Some(programs) = programs() else { return };
+    let programs = programs();
     let [theirs, ours] = programs.map(|(_, mut command)| {
         let dir = tempfile::tempdir().unwrap();
         observe_unix_sockets(&mut command, dir.path())
@@ -205,7 +197,7 @@ fn status(address: &str, path: &str) -> String {
 
 #[test]
 fn metrics_and_client_ports_serve_the_same_paths_as_etcd() {
-    let Some(programs) = programs() else { return };
+    let programs = programs();
     let paths = [
         "/metrics",
         "/health",
@@ -333,7 +325,7 @@ impl MtlsMember {
 
 #[test]
 fn revoked_client_is_rejected_and_invalid_crl_admits_no_new_client() {
-    let Some(programs) = programs() else { return };
+    let programs = programs();
     for (name, mut command) in programs {
         let member = MtlsMember::new();
         let dir = member.dir.path();
@@ -345,7 +337,7 @@ fn revoked_client_is_rejected_and_invalid_crl_admits_no_new_client() {
         assert_eq!(admitted(), [true, true], "{name}");
         // Open a watch before its client is revoked.
         let watch_output = dir.join("told");
-        let mut watch = Command::new(tool("etcdctl").unwrap());
+        let mut watch = Command::new(tool("etcdctl"));
         watch.args(["--endpoints", &member.client()]).args(member.flags("bad"));
         watch
             .args(["watch", "k"])
@@ -437,10 +429,6 @@ impl Members {
 
 #[test]
 fn member_with_revoked_certificate_is_rejected_by_all_peers() {
-    if tool("etcdctl").is_none() {
-        println!("skipped: no etcdctl; `cargo xtask kube-tools` builds it");
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let ca = Ca::generate("members", 1, now()).unwrap();
     fs::write(dir.path().join("ca.crt"), ca.cert_pem()).unwrap();

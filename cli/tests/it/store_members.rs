@@ -1,11 +1,7 @@
 //! Tests of membership changes in `hanse store`, with real processes driven by etcdctl and compared with etcd.
 
-#![allow(missing_docs, clippy::unwrap_used, reason = "test code")]
-
-#[path = "support/processes.rs"]
-mod processes;
-
-use processes::{free_ports, tool, wait_until_ready};
+use crate::support::processes::{free_ports, wait_until_ready};
+use hanse_testkit::tool;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -80,7 +76,7 @@ fn hanse(member: &MemberSpec, cluster: &[&MemberSpec], state: &str) -> Process {
 }
 
 fn etcdctl(endpoint: &str, args: &[&str]) -> Output {
-    let program = tool("etcdctl").unwrap();
+    let program = tool("etcdctl");
     Command::new(program)
         .args(["--endpoints", endpoint])
         .args(args)
@@ -172,10 +168,6 @@ fn is_voter(member: &MemberSpec) -> bool {
 
 #[test]
 fn scaling_from_one_to_three_members_and_back_fails_no_put() {
-    if tool("etcdctl").is_none() {
-        println!("skipped: no etcdctl; `cargo xtask kube-tools` builds it");
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let all = member_specs(dir.path(), 3);
     let [first, second, third] = [&all[0], &all[1], &all[2]];
@@ -261,10 +253,7 @@ fn scaling_from_one_to_three_members_and_back_fails_no_put() {
 /// Sends the same requests to etcd and to `hanse store`, and compares the errors.
 #[test]
 fn member_errors_match_etcd_exactly() {
-    let (Some(etcd), Some(_)) = (tool("etcd"), tool("etcdctl")) else {
-        println!("skipped: no etcd; `cargo xtask kube-tools` builds it");
-        return;
-    };
+    let etcd = tool("etcd");
     let dir = TempDir::new().unwrap();
     let all = member_specs(dir.path(), 2);
     let mut theirs = Process(flags(Command::new(etcd), &all[0], &[&all[0]], "new").spawn().unwrap());
@@ -315,7 +304,7 @@ fn member_errors_match_etcd_exactly() {
 /// Starts an etcdctl watch, which requires a leader, and writes its output to `file`.
 fn watch_into(endpoint: &str, file: &Path) -> Process {
     let output = File::create(file).unwrap();
-    let mut command = Command::new(tool("etcdctl").unwrap());
+    let mut command = Command::new(tool("etcdctl"));
     command.args(["--endpoints", endpoint, "watch", "k"]);
     Process(
         command
@@ -329,10 +318,7 @@ fn watch_into(endpoint: &str, file: &Path) -> Process {
 /// With two of three members down, both etcd and Hanse end open watches and reject new ones with a "no leader" error.
 #[test]
 fn watch_that_requires_a_leader_ends_without_one() {
-    let (Some(etcd), Some(_)) = (tool("etcd"), tool("etcdctl")) else {
-        println!("skipped: no etcd; `cargo xtask kube-tools` builds it");
-        return;
-    };
+    let etcd = tool("etcd");
     for ours in [false, true] {
         let dir = TempDir::new().unwrap();
         let all = member_specs(dir.path(), 3);

@@ -1,6 +1,6 @@
 //! Tests of authentication, authorization and impersonation.
 
-use crate::world::{API, Client, DEMO, NoServers, World, soon, until};
+use crate::fixture::{API, Client, DEMO, NoServers, World, soon, until};
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
 use hanse_gateway::access_key;
 use serde_json::{Value, json};

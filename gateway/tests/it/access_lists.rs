@@ -1,6 +1,6 @@
 //! Tests of access lists on users, teams and projects, and of the subresources that report a user's permissions.
 
-use crate::world::{API, Client, World, until};
+use crate::fixture::{API, Client, World, until};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use serde_json::{Value, json};

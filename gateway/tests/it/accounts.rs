@@ -1,7 +1,7 @@
 //! Tests of the access key lifecycle, passwords, sign-out, and who-can reviews.
 
-use crate::oidc_world::{BoundGateway, OffsetClock};
-use crate::world::{API, Client, World, soon};
+use crate::fixture::{API, Client, World, soon};
+use crate::oidc_fixture::{BoundGateway, OffsetClock};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, KEY_ACTIVITIES, PASSWORDS, TEAMS, USERS};
 use hanse_gateway::{GatewayDeps, Oidc};
 use hanse_runtime::clock::SystemClock;

@@ -1,6 +1,6 @@
 //! Tests of agent revocation, both explicit and through the deletion of the cluster.
 
-use crate::world::{API, World};
+use crate::fixture::{API, World};
 use hanse_api::Timestamp;
 use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::resources::{AgentKey, agent_key};

@@ -1,7 +1,7 @@
 //! Tests that the reference in `docs/api` matches the served API, and that a real gateway accepts its example requests
 //! verbatim.
 
-use crate::world::World;
+use crate::fixture::World;
 use hanse_gateway::api_reference;
 use serde_json::Value;
 use std::path::Path;

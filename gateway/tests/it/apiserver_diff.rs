@@ -1,10 +1,10 @@
 //! Differential tests against a real kube-apiserver that serves the same kind as a custom resource. Responses must be
-//! equal except for UIDs, times and revisions. Skipped if kube-apiserver is not available.
+//! equal except for UIDs, times and revisions.
 
-use crate::kubectl::tool;
-use crate::world::{Client, TIMEOUT, TestResponse, World};
+use crate::fixture::{Client, TIMEOUT, TestResponse, World};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::LeafSpec;
+use hanse_testkit::tool;
 use hanse_tunnel::testing::TestPki;
 use serde_json::{Value, json};
 use std::net::{SocketAddr, TcpListener};
@@ -33,16 +33,13 @@ fn free_port() -> u16 {
 
 impl Oracle {
     /// Starts both processes and installs the custom resource definitions.
-    pub async fn start(definitions: Vec<Value>) -> Option<Self> {
+    pub async fn start(definitions: Vec<Value>) -> Self {
         Self::start_with_audit_policy(definitions, None).await
     }
 
     /// Like [`Self::start`], with an optional `audit.k8s.io/v1` Policy.
-    pub async fn start_with_audit_policy(definitions: Vec<Value>, policy: Option<&Value>) -> Option<Self> {
-        let (Some(etcd), Some(server)) = (tool("etcd"), tool("kube-apiserver")) else {
-            eprintln!("left out: there is no kube-apiserver (HANSE_KUBE_TOOLS, the cache of the kube tools, PATH)");
-            return None;
-        };
+    pub async fn start_with_audit_policy(definitions: Vec<Value>, policy: Option<&Value>) -> Self {
+        let (etcd, server) = (tool("etcd"), tool("kube-apiserver"));
         let home = tempfile::tempdir().unwrap();
         let now = SystemClock::shared().wall();
         let pki = TestPki::new(now).unwrap();
@@ -107,12 +104,12 @@ impl Oracle {
         let client = Client::new(addr, pki.authority().cert_pem().to_owned(), Some("oracle".into()));
         let oracle = Self { client, children, home };
         oracle.install_definitions(addr, &definitions).await;
-        Some(oracle)
+        oracle
     }
 
     /// Starts kube-controller-manager with only the garbage collector enabled.
-    pub fn start_garbage_collector(&mut self) -> Option<()> {
-        let manager = tool("kube-controller-manager")?;
+    pub fn start_garbage_collector(&mut self) {
+        let manager = tool("kube-controller-manager");
         let file = |name: &str| self.home.path().join(name).display().to_string();
         let config = format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: m\n\
@@ -136,7 +133,6 @@ impl Oracle {
             .stdout(log.try_clone().unwrap())
             .stderr(log);
         self.children.push(command.kill_on_drop(true).spawn().unwrap());
-        Some(())
     }
 
     /// Returns the events of the audit log.
@@ -346,10 +342,10 @@ async fn with_uids(client: &Client, prefix: &str, text: String) -> String {
 }
 
 impl Pair {
-    async fn new(world: &World) -> Option<Self> {
+    async fn new(world: &World) -> Self {
         let ours = world.admin();
-        let oracle = Oracle::start(vec![definition(&ours, &PROJECT).await]).await?;
-        Some(Self { ours, oracle })
+        let oracle = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
+        Self { ours, oracle }
     }
 
     /// Sends a request to both servers, asserts that the responses are equal, and returns the status code.

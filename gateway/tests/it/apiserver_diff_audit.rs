@@ -1,11 +1,10 @@
 //! Differential test of audit events against a real kube-apiserver with `--audit-policy-file`.
 //!
 //! With the same rules and requests, the events must be equal in level, stage, user, verb, URI, object and outcome.
-//! Intentional differences are listed in `docs/design/0014-audit-log.md` and are not exercised here. Skipped if
-//! kube-apiserver is not available.
+//! Intentional differences are listed in `docs/design/0014-audit-log.md` and are not exercised here.
 
-use crate::oracle::{Oracle, PROJECT, ServedKind, definition};
-use crate::world::{Client, TIMEOUT, World};
+use crate::apiserver_diff::{Oracle, PROJECT, ServedKind, definition};
+use crate::fixture::{Client, TIMEOUT, World};
 use hanse_gateway::AuditSettings;
 use serde_json::{Value, json};
 use std::time::Instant;
@@ -139,9 +138,7 @@ async fn audit_events_match_kube_apiserver() {
     };
     let definitions = vec![definition(&admin, &PROJECT).await, definition(&admin, &teams).await];
     let policy = json!({ "apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules });
-    let Some(oracle) = Oracle::start_with_audit_policy(definitions, Some(&policy)).await else {
-        return;
-    };
+    let oracle = Oracle::start_with_audit_policy(definitions, Some(&policy)).await;
     let base = "/kubernetes/management";
     send_all(&admin, base).await;
     send_all(&oracle.client, "").await;

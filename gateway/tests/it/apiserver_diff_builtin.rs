@@ -1,10 +1,10 @@
 //! Differential tests of built-in Kubernetes kinds against a real kube-apiserver: the generated requests of
-//! [`crate::oracle_kinds`], protobuf interoperability, and acceptance of Hanse's custom resource definitions.
+//! [`crate::apiserver_diff_kinds`], protobuf interoperability, and acceptance of Hanse's custom resource definitions.
 
+use crate::apiserver_diff::{Oracle, ServedKind, comparable};
+use crate::apiserver_diff_kinds::compare;
 use crate::differences::{Differences, strip_defaults};
-use crate::oracle::{Oracle, ServedKind, comparable};
-use crate::oracle_kinds::compare;
-use crate::world::{Client, World};
+use crate::fixture::{Client, World};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -134,9 +134,7 @@ async fn assert_definitions_are_accepted(ours: &Client, theirs: &Client) {
 async fn built_in_kinds_match_kubernetes() {
     let world = World::start().await;
     let admin = world.admin();
-    let Some(oracle) = Oracle::start(Vec::new()).await else {
-        return;
-    };
+    let oracle = Oracle::start(Vec::new()).await;
     let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "p-default" } });
     oracle.client.post("/api/v1/namespaces", &namespace).await.ok();
     assert_definitions_are_accepted(&admin, &oracle.client).await;

@@ -7,9 +7,9 @@
 //!
 //! `HANSE_SEED` selects the sequences, and `HANSE_FUZZ_CASES` sets the number of requests per kind.
 
+use crate::apiserver_diff::{Oracle, PROJECT, ServedKind, comparable, definition, strip};
 use crate::differences::{Differences, normalize_response, strip_defaults};
-use crate::oracle::{Oracle, PROJECT, ServedKind, comparable, definition, strip};
-use crate::world::{Client, TestResponse, World};
+use crate::fixture::{Client, TestResponse, World};
 use serde_json::{Value, json};
 
 const MERGE: &str = "application/merge-patch+json";
@@ -511,9 +511,7 @@ async fn every_kind_matches_kubernetes() {
     for (served, _) in &kinds {
         definitions.push(definition(&admin, served).await);
     }
-    let Some(oracle) = Oracle::start(definitions).await else {
-        return;
-    };
+    let oracle = Oracle::start(definitions).await;
     let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "p-default" } });
     oracle.client.post("/api/v1/namespaces", &namespace).await.ok();
     for (plural, name) in SEEDED {

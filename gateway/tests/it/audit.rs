@@ -1,6 +1,6 @@
 //! Tests of the audit log through the API: events for changes, denials, logins and sessions, and tamper detection.
 
-use crate::world::{API, CLUSTER, Client, DEMO, World, plain, soon};
+use crate::fixture::{API, CLUSTER, Client, DEMO, World, plain, soon};
 use hanse_api::audit::{ANCHOR, ChainError, HEAD, Head, Verifier};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
 use hanse_runtime::clock::{Clock as _, SystemClock};

@@ -1,6 +1,6 @@
 //! Tests of audit policy rules that raise or lower the default level of detail.
 
-use crate::world::{API, CLUSTER, Client, DEMO, World, plain};
+use crate::fixture::{API, CLUSTER, Client, DEMO, World, plain};
 use hanse_gateway::AuditSettings;
 use serde_json::{Value, json};
 
@@ -110,7 +110,7 @@ async fn rules_select_which_denials_and_reads_are_audited() {
     }
     // Denials are written asynchronously and in order, so seeing the later one implies that the earlier one was
     // handled.
-    let denied = crate::world::soon(async {
+    let denied = crate::fixture::soon(async {
         loop {
             let all = events(&admin).await;
             if let Some(found) = all.iter().find(|e| e["user"]["username"] == "bob") {

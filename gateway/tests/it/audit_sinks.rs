@@ -1,17 +1,14 @@
 //! Tests of audit sinks: webhooks (including their failures), files and syslog.
 
-#[path = "../webhook/receiver.rs"]
-mod receiver;
-
-use crate::oidc_world::{authority, leaf};
-use crate::world::{API, Client, World};
+use crate::fixture::{API, Client, World};
+use crate::oidc_fixture::{authority, leaf};
+use crate::webhook_receiver::{Receiver, TOKEN};
 use hanse_api::audit::{Verifier, import};
 use hanse_gateway::{AuditSink, AuditSinkFiles, AuditSinks, Gateway, GatewayDeps};
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{load_certs, load_key, sha256_hex};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_runtime::telemetry::Metrics;
-use receiver::{Receiver, TOKEN};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};

@@ -1,6 +1,6 @@
 //! Tests of the backup endpoint: authorization, scope, and termination when access is revoked.
 
-use crate::world::{TENANT, World, soon};
+use crate::fixture::{TENANT, World, soon};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_api::access::GROUP_ADMINS;

@@ -1,6 +1,6 @@
 //! Tests of built-in Kubernetes kinds: authorization, quotas, lifecycle, and the read-only RBAC views.
 
-use crate::world::{API, World, soon};
+use crate::fixture::{API, World, soon};
 use futures::future::join_all;
 use hanse_api::kinds::{KindName, PROJECTS};
 use hanse_state::objects::{ObjectKey, Op};

@@ -1,7 +1,7 @@
 //! Tests that large responses are compressed on request, in the same cases as by kube-apiserver.
 
-use crate::oracle::{Oracle, PROJECT, definition};
-use crate::world::{Client, TestResponse, World};
+use crate::apiserver_diff::{Oracle, PROJECT, definition};
+use crate::fixture::{Client, TestResponse, World};
 use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 use std::io::Read as _;

@@ -1,8 +1,8 @@
 //! Tests of credentials that are issued on request (kubeconfigs and keys of tenant clusters, tokens of connected
 //! clusters), and of member lists.
 
+use crate::fixture::{API, CLUSTER, Client, DEMO, TIMEOUT, World, plain};
 use crate::kubectl::tool;
-use crate::world::{API, CLUSTER, Client, DEMO, TIMEOUT, World, plain};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::{

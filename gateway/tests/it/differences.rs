@@ -3,7 +3,7 @@
 //! Each rule has a name, under which `docs/design/0018-api-differences.md` gives the reason. A rule is as narrow as
 //! possible: it makes one pair of responses equal, and any remaining difference is a bug.
 
-use crate::oracle_kinds::{Request, SEEDED};
+use crate::apiserver_diff_kinds::{Request, SEEDED};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! Tests that long-expired objects, and no others, are deleted in the background.
 
-use crate::world::World;
+use crate::fixture::World;
 use hanse_api::kinds::{ACCESS_KEYS, ENROLMENT_TOKENS, JOIN_TOKENS, KindName, LOGIN_GRANTS, OIDC_GRANTS, SPENT_LOGINS};
 use hanse_state::objects::{ObjectKey, Objects, Op, Page};
 use serde_json::{Value, json};

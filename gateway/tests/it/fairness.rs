@@ -1,6 +1,6 @@
 //! Tests that one caller's flood of requests does not affect other callers.
 
-use crate::world::{API, DEMO, World, plain, soon};
+use crate::fixture::{API, DEMO, World, plain, soon};
 use hanse_api::kinds::PROJECTS;
 use hanse_gateway::Limits;
 use serde_json::json;

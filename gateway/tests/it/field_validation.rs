@@ -1,6 +1,6 @@
 //! Tests of field validation (unknown and duplicate fields), `deletecollection`, and dry runs.
 
-use crate::world::{API, Client, TestResponse, World, until};
+use crate::fixture::{API, Client, TestResponse, World, until};
 use serde_json::{Value, json};
 
 const JSON: (&str, &str) = ("content-type", "application/json");

@@ -1,7 +1,7 @@
 //! Tests of filtered lists for callers who may see only some objects of a kind. They are served from the subject index,
 //! which must never omit an object.
 
-use crate::world::{API, Client, World, soon};
+use crate::fixture::{API, Client, World, soon};
 use hanse_api::kinds::{PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use hanse_runtime::rng::{Rng, SeededRng};

@@ -1,8 +1,8 @@
 //! Tests of owner-reference garbage collection, compared with kube-controller-manager and with kubectl's `--cascade`.
 
+use crate::apiserver_diff::{Oracle, PROJECT, definition};
+use crate::fixture::{API, Client, TIMEOUT, World};
 use crate::kubectl::Kubectl;
-use crate::oracle::{Oracle, PROJECT, definition};
-use crate::world::{API, Client, TIMEOUT, World};
 use hanse_api::kinds::{KindName, PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use hanse_runtime::rng::{Rng, SeededRng};
@@ -248,13 +248,8 @@ async fn garbage_collection_matches_kubernetes() {
     for seed in 1..5 {
         forests(&ours, seed, "ours").await;
     }
-    let Some(mut oracle) = Oracle::start(vec![definition(&ours.client, &PROJECT).await]).await else {
-        return;
-    };
-    if oracle.start_garbage_collector().is_none() {
-        eprintln!("left out: there is no kube-controller-manager");
-        return;
-    }
+    let mut oracle = Oracle::start(vec![definition(&ours.client, &PROJECT).await]).await;
+    oracle.start_garbage_collector();
     let theirs = Side {
         client: oracle.client.clone(),
         path: "/apis/management.loft.sh/v1/projects".into(),
@@ -269,9 +264,7 @@ async fn garbage_collection_matches_kubernetes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubectl_cascades() {
     let world = World::start().await;
-    let Some(kubectl) = Kubectl::new(&world, &access_key("admin", "admin-secret")) else {
-        return;
-    };
+    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
     let ours = Side::ours(&world);
     for (policy, wanted) in [("foreground", "gone"), ("background", "goes"), ("orphan", "stays")] {
         let (owner, dependent) = (format!("{policy}-owner"), format!("{policy}-dependent"));

@@ -1,13 +1,11 @@
-//! Tests with the real Helm 4 and a chart of Hanse's kinds, and with client-go informers over protobuf. Skipped if the
-//! binaries have not been built.
+//! Tests with the real Helm 4 and a chart of Hanse's kinds.
 
-use crate::kubectl::{Kubectl, client};
-use crate::world::{API, Client, World, soon};
+use crate::fixture::{API, Client, World, soon};
+use crate::kubectl::Kubectl;
 use hanse_gateway::access_key;
+use hanse_testkit::tool;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::process::ChildStdout;
 
 const CHART: &str = "apiVersion: v2\nname: shop\nversion: 0.1.0\n";
 const KINDS: &str = r#"{{ if .Values.web }}
@@ -52,13 +50,7 @@ async fn finalize_when_deleted(client: Client, path: String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn helm_installs_upgrades_rolls_back_and_uninstalls_a_chart() {
     let world = World::start().await;
-    let (Some(program), Some(helm)) = (
-        client("helm"),
-        Kubectl::new(&world, &access_key("admin", "admin-secret")),
-    ) else {
-        return;
-    };
-    let helm = helm.with(program);
+    let helm = Kubectl::new(&world, &access_key("admin", "admin-secret")).with(tool("helm"));
     helm.file("chart/Chart.yaml", CHART);
     let templates = helm.file("chart/templates/all.yaml", KINDS);
     let chart = templates.trim_end_matches("/templates/all.yaml");
@@ -101,50 +93,4 @@ async fn helm_installs_upgrades_rolls_back_and_uninstalls_a_chart() {
         .get("/kubernetes/management/api/v1/namespaces/p-default/secrets")
         .await;
     assert_eq!(releases.ok()["items"], json!([]));
-}
-
-/// Reads until a line contains all of `words`.
-async fn expect_line(lines: &mut Lines<BufReader<ChildStdout>>, words: &[&str]) {
-    expect_lines(lines, &[words]).await;
-}
-
-/// Reads until each entry of `wanted` has matched a line, in any order.
-async fn expect_lines(lines: &mut Lines<BufReader<ChildStdout>>, wanted: &[&[&str]]) {
-    let mut wanted = wanted.to_vec();
-    let wait = async {
-        while !wanted.is_empty() {
-            let line = lines.next_line().await.unwrap().expect("the informer goes on");
-            wanted.retain(|words| !words.iter().all(|word| line.contains(word)));
-        }
-    };
-    soon(wait).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn protobuf_informers_watch_built_in_kinds() {
-    let world = World::start().await;
-    let key = access_key("admin", "admin-secret");
-    let (Some(program), Some(informer)) = (client("informer"), Kubectl::new(&world, &key)) else {
-        return;
-    };
-    let admin = world.admin();
-    let core = "/kubernetes/management/api/v1/namespaces/p-default";
-    let map = json!({ "metadata": { "name": "before" }, "data": { "a": "b" } });
-    admin.post(&format!("{core}/configmaps"), &map).await.ok();
-    let informer = informer.with(program);
-    let mut child = informer.command(&["--typed", "p-default"]).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    // The cache may report that it is synced before its handlers have run.
-    expect_lines(&mut lines, &[&["add", "ConfigMap", "before"], &["synced"]]).await;
-    let secret = json!({ "metadata": { "name": "later" }, "stringData": { "a": "b" } });
-    admin.post(&format!("{core}/secrets"), &secret).await.ok();
-    expect_line(&mut lines, &["add", "Secret", "later"]).await;
-    admin
-        .merge(&format!("{core}/configmaps/before"), &json!({ "data": { "a": "c" } }))
-        .await
-        .ok();
-    expect_line(&mut lines, &["update", "ConfigMap", "before"]).await;
-    admin.delete(&format!("{core}/configmaps/before")).await.ok();
-    expect_line(&mut lines, &["delete", "ConfigMap", "before"]).await;
-    child.kill().await.unwrap();
 }

@@ -1,45 +1,12 @@
-//! Tests of the management API with the real kubectl. Skipped if kubectl is not available.
+//! Tests of the management API with the real kubectl.
 
-use crate::world::{TIMEOUT, World};
+use crate::fixture::{TIMEOUT, World};
 use hanse_gateway::access_key;
+use hanse_testkit::tool;
 use std::path::PathBuf;
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
-
-/// Returns the path of a Kubernetes binary, if it is available.
-pub fn tool(name: &str) -> Option<PathBuf> {
-    let tools_dir = std::env::var("HANSE_KUBE_TOOLS").ok();
-    let cache = std::env::var("XDG_CACHE_HOME").ok().map(PathBuf::from);
-    let cache = cache.or_else(|| {
-        std::env::var("HOME")
-            .ok()
-            .map(|home| PathBuf::from(home).join(".cache"))
-    });
-    let cached = cache.map(|c| c.join("hanse/kube-tools/current/bin").join(name));
-    let on_path = || {
-        std::env::split_paths(&std::env::var_os("PATH")?)
-            .map(|d| d.join(name))
-            .find(|p| p.is_file())
-    };
-    match tools_dir.as_deref() {
-        Some("PATH") => on_path(),
-        Some(dir) => Some(PathBuf::from(dir).join("bin").join(name)).filter(|p| p.is_file()),
-        None => cached.filter(|p| p.is_file()).or_else(on_path),
-    }
-}
-
-/// Returns the path of a third-party client that `cargo xtask kube-tools --clients` builds.
-pub fn client(name: &str) -> Option<PathBuf> {
-    let variable = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
-    let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-    let directory = variable("HANSE_KUBE_CLIENTS").or_else(|| Some(cache?.join("hanse/kube-tools/clients")))?;
-    let found = Some(directory.join("bin").join(name)).filter(|program| program.is_file());
-    if found.is_none() {
-        eprintln!("left out: there is no {name} (HANSE_KUBE_CLIENTS, the cache of the kube tools)");
-    }
-    found
-}
 
 /// kubectl, or another program that reads a kubeconfig.
 pub struct Kubectl {
@@ -48,11 +15,8 @@ pub struct Kubectl {
 }
 
 impl Kubectl {
-    pub fn new(world: &World, key: &str) -> Option<Self> {
-        let Some(binary) = tool("kubectl") else {
-            eprintln!("left out: there is no kubectl (HANSE_KUBE_TOOLS, the cache of the kube tools, PATH)");
-            return None;
-        };
+    pub fn new(world: &World, key: &str) -> Self {
+        let binary = tool("kubectl");
         let home = tempfile::tempdir().unwrap();
         let ca = home.path().join("ca.pem");
         std::fs::write(&ca, &world.ca_pem).unwrap();
@@ -65,7 +29,7 @@ impl Kubectl {
             ca.display()
         );
         std::fs::write(home.path().join("config"), config).unwrap();
-        Some(Self { binary, home })
+        Self { binary, home }
     }
 
     /// Uses the same kubeconfig with another binary.
@@ -130,9 +94,7 @@ const DEMO: &str = "apiVersion: management.loft.sh/v1\nkind: VirtualClusterInsta
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_through_kubectl() {
     let world = World::start().await;
-    let Some(kubectl) = Kubectl::new(&world, &access_key("admin", "admin-secret")) else {
-        return;
-    };
+    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
     let resources = kubectl.ok(&["api-resources"]).await;
     for word in ["projects", "vci", "clusters", "regions", "servers", "namespaces"] {
         assert!(resources.contains(word), "{word}: {resources}");
@@ -268,9 +230,7 @@ async fn objects_through_kubectl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_and_watching_through_kubectl() {
     let world = World::start().await;
-    let Some(kubectl) = Kubectl::new(&world, &access_key("admin", "admin-secret")) else {
-        return;
-    };
+    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
     let vci = kubectl.file("vci.yaml", DEMO);
     kubectl.ok(&["create", "-f", &vci]).await;
     let mut watching = kubectl.command(&["get", "vci", "-w"]).spawn().unwrap();
@@ -338,9 +298,7 @@ async fn waiting_and_watching_through_kubectl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn built_in_kinds_through_kubectl() {
     let world = World::start().await;
-    let Some(kubectl) = Kubectl::new(&world, &access_key("admin", "admin-secret")) else {
-        return;
-    };
+    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
     kubectl
         .ok(&["create", "secret", "generic", "s", "--from-literal=a=b"])
         .await;
@@ -414,9 +372,7 @@ async fn built_in_kinds_through_kubectl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn auth_commands_and_denials_through_kubectl() {
     let world = World::start().await;
-    let Some(bob) = Kubectl::new(&world, &access_key("bob", "bob-secret")) else {
-        return;
-    };
+    let bob = Kubectl::new(&world, &access_key("bob", "bob-secret"));
     let whoami = bob.ok(&["auth", "whoami"]).await;
     assert!(whoami.contains("bob") && whoami.contains("devs"), "{whoami}");
     assert!(
@@ -428,9 +384,7 @@ async fn auth_commands_and_denials_through_kubectl() {
     assert!(denied.contains("Forbidden") && denied.contains("bob"), "{denied}");
     let none = bob.ok(&["get", "projects"]).await;
     assert!(none.contains("No resources found"), "{none}");
-    let Some(admin) = Kubectl::new(&world, &access_key("admin", "admin-secret")) else {
-        return;
-    };
+    let admin = Kubectl::new(&world, &access_key("admin", "admin-secret"));
     assert!(
         admin
             .ok(&["auth", "can-i", "list", "projects.management.loft.sh"])
@@ -443,12 +397,10 @@ async fn auth_commands_and_denials_through_kubectl() {
             .await
             .contains("Forbidden")
     );
-    let Some(anonymous) = Kubectl::new(&world, "hak1.bob.wrong") else {
-        return;
-    };
+    let anonymous = Kubectl::new(&world, "hak1.bob.wrong");
     let out = anonymous.fails(&["get", "projects"]).await;
     assert!(out.contains("You must be logged in"), "{out}");
-    let Some(empty) = Kubectl::new(&world, " ") else { return };
+    let empty = Kubectl::new(&world, " ");
     empty.fails(&["get", "projects"]).await;
 }
 
@@ -456,9 +408,7 @@ async fn auth_commands_and_denials_through_kubectl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schemas_through_kubectl() {
     let world = World::start().await;
-    let Some(kubectl) = Kubectl::new(&world, &access_key("admin", "admin-secret")) else {
-        return;
-    };
+    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
     let all = kubectl.ok(&["explain", "projects", "--recursive"]).await;
     for word in [
         "displayName",

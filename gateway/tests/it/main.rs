@@ -1,56 +1,60 @@
 //! Integration tests of a real gateway, with TLS on loopback, an in-memory store and an in-process agent.
+
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    missing_docs,
     reason = "these are tests"
 )]
 
 mod access;
+mod access_lists;
+mod accounts;
 mod agents;
-mod attacks;
+mod api_reference;
+mod apiserver_diff;
+mod apiserver_diff_audit;
+mod apiserver_diff_builtin;
+mod apiserver_diff_kinds;
 mod audit;
 mod audit_policy;
 mod audit_sinks;
 mod backup;
+mod builtin_kinds;
 mod compression;
 mod credentials;
 mod differences;
+mod e2e_soak;
+mod e2e_vcluster;
+mod expiry;
 mod fairness;
-mod fields;
-mod garbage;
-mod granted;
+mod field_validation;
+mod filtered_lists;
+mod fixture;
+mod garbage_collection;
 mod helm;
-mod insiders;
 mod kubectl;
-mod native;
 mod objects;
 mod oidc;
+mod oidc_browser;
+mod oidc_fixture;
 mod oidc_hostile;
 mod oidc_issuer;
 mod oidc_logout;
 mod oidc_objects;
 mod oidc_pages;
-mod oidc_world;
 mod openapi;
-mod oracle;
-mod oracle_audit;
-mod oracle_kinds;
-mod oracle_native;
-mod own_lists;
-mod people;
 mod projects;
-mod reference;
+mod proxy_streams;
+mod proxy_upgrades;
+mod proxy_vulnerabilities;
 mod reflectors;
 mod restore;
 mod roles;
 mod scoped_tokens;
 mod secrets;
 mod smuggling;
-mod streams;
-mod sweep;
+mod tenant_impersonation;
 mod throttle;
-mod upgrades;
 mod watches;
-mod world;
+mod webhook_receiver;

@@ -1,6 +1,6 @@
 //! Tests that the management API creates, reads, updates and deletes objects as Kubernetes does.
 
-use crate::world::{API, World, soon};
+use crate::fixture::{API, World, soon};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_state::objects::Objects;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Tests of logins through a real OIDC provider, driven by a scripted browser.
 
-use crate::oidc_world::{BoundGateway, Browser, Page, RealProvider, SECRET, authority, leaf, parameter, settings};
-use crate::world::{API, Client, World};
+use crate::fixture::{API, Client, World};
+use crate::oidc_fixture::{BoundGateway, Browser, Page, RealProvider, SECRET, authority, leaf, parameter, settings};
 use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, LOGIN_GRANTS, SPENT_LOGINS, TEAMS, USERS};
 use hanse_gateway::{Gateway, tls_config};
 use hanse_runtime::pki::{load_certs, load_key};
@@ -21,18 +21,17 @@ fn accounts() -> Value {
     })
 }
 
-/// Starts a gateway with a real provider, and a browser that trusts both. Returns `None` if the provider is not
-/// available.
-pub async fn start_with_provider(more: &Value, conform: bool) -> Option<(World, RealProvider, Browser, String)> {
+/// Starts a gateway with a real provider, and a browser that trusts both.
+pub async fn start_with_provider(more: &Value, conform: bool) -> (World, RealProvider, Browser, String) {
     let front = BoundGateway::bind().await;
     let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
-    let provider = RealProvider::start(&redirects, accounts(), conform).await?;
+    let provider = RealProvider::start(&redirects, accounts(), conform).await;
     let issuer = settings("corp", &provider.issuer, more);
     let (world, _) = front.serve(vec![(issuer, &provider.ca)]).await;
     let browser = Browser::default()
         .trust(&url, &world.ca_pem)
         .trust(&provider.issuer, &provider.ca);
-    Some((world, provider, browser, url))
+    (world, provider, browser, url)
 }
 
 pub async fn spec(world: &World, kind: &hanse_api::kinds::KindName, name: &str) -> Value {
@@ -67,9 +66,7 @@ pub fn assert_login_failed(page: &Page, code: u16, reason: &str) {
 #[tokio::test]
 async fn vcluster_browser_flow_issues_a_login_key() {
     let more = json!({ "display_name": "Corp & Co", "groups": ["devs", "ops"] });
-    let Some((world, _provider, mut browser, url)) = start_with_provider(&more, true).await else {
-        return;
-    };
+    let (world, _provider, mut browser, url) = start_with_provider(&more, true).await;
     world
         .put(&TEAMS, "", "builders", json!({ "groups": ["corp:devs"] }))
         .await;
@@ -113,9 +110,7 @@ async fn vcluster_browser_flow_issues_a_login_key() {
 
 #[tokio::test]
 async fn disabled_users_and_name_collisions_are_rejected() {
-    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
-        return;
-    };
+    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
     // The user `bob` exists, and Eve has that user name at the provider.
     let eve = Browser::default();
@@ -151,10 +146,7 @@ async fn disabled_users_and_name_collisions_are_rejected() {
 
 #[tokio::test]
 async fn admin_binds_identities_when_user_creation_is_off() {
-    let Some((world, provider, mut browser, url)) = start_with_provider(&json!({ "create_users": false }), true).await
-    else {
-        return;
-    };
+    let (world, provider, mut browser, url) = start_with_provider(&json!({ "create_users": false }), true).await;
     let login = format!("{url}/login?cli=true");
     let page = browser.log_in(&login, "corp", "ann-1").await;
     assert_login_failed(&page, 403, "must bind the identity id-");
@@ -176,9 +168,7 @@ async fn identities_of_two_issuers_are_kept_separate() {
     let front = BoundGateway::bind().await;
     let url = front.url.clone();
     let redirects = [front.callback("one"), front.callback("two")];
-    let Some(one) = RealProvider::start(&redirects, accounts(), true).await else {
-        return;
-    };
+    let one = RealProvider::start(&redirects, accounts(), true).await;
     let two = RealProvider::start(&redirects, accounts(), false).await.unwrap();
     let issuers = vec![
         (settings("one", &one.issuer, &json!({})), one.ca.as_str()),
@@ -225,9 +215,7 @@ async fn any_server_can_complete_a_login_but_only_once() {
     let front = BoundGateway::bind().await;
     let url = front.url.clone();
     let redirects = [front.callback("corp")];
-    let Some(provider) = RealProvider::start(&redirects, accounts(), true).await else {
-        return;
-    };
+    let provider = RealProvider::start(&redirects, accounts(), true).await;
     let issuer = settings("corp", &provider.issuer, &json!({}));
     let (world, parts) = front.serve(vec![(issuer, &provider.ca)]).await;
     // A second server of the installation, with the same store and keys.
@@ -274,9 +262,7 @@ async fn any_server_can_complete_a_login_but_only_once() {
 
 #[tokio::test]
 async fn concurrent_logins_in_one_browser_both_complete() {
-    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
-        return;
-    };
+    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let (_, challenge) = verifier();
     let mut locations = Vec::new();
     for query in ["cli=true".to_owned(), format!("challenge={challenge}")] {
@@ -294,9 +280,7 @@ async fn concurrent_logins_in_one_browser_both_complete() {
 
 #[tokio::test]
 async fn login_picks_up_changed_groups_and_rotated_keys() {
-    let Some((world, mut provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
-        return;
-    };
+    let (world, mut provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
     let (builders, testers) = (json!({ "groups": ["corp:devs"] }), json!({ "groups": ["corp:qa"] }));
     world.put(&TEAMS, "", "builders", builders).await;
@@ -338,9 +322,7 @@ async fn login_picks_up_changed_groups_and_rotated_keys() {
 
 #[tokio::test]
 async fn issuer_outage_does_not_end_sessions() {
-    let Some((world, mut provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
-        return;
-    };
+    let (world, mut provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
     let key = login_key(&browser.log_in(&login, "corp", "ann-1").await);
     provider.kill().await;
@@ -356,11 +338,8 @@ async fn issuer_outage_does_not_end_sessions() {
 
 #[tokio::test]
 async fn id_tokens_of_configured_audiences_are_credentials_and_keys_rotate() {
-    let Some((world, mut provider, mut browser, url)) =
-        start_with_provider(&json!({ "api_audiences": ["kubectl"] }), false).await
-    else {
-        return;
-    };
+    let (world, mut provider, mut browser, url) =
+        start_with_provider(&json!({ "api_audiences": ["kubectl"] }), false).await;
     let token = id_token(&mut browser, &provider, "ann-1").await;
     let projects = format!("{API}/projects");
     // The token is valid, but no user is linked to it yet.
@@ -423,9 +402,7 @@ pub fn verifier() -> (String, String) {
 
 #[tokio::test]
 async fn login_code_is_single_use_and_bound_to_its_verifier() {
-    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
-        return;
-    };
+    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let (verifier, challenge) = verifier();
     let anonymous = world.client(None);
     let exchange = async |code: &str, verifier: &str| {
@@ -464,9 +441,7 @@ async fn login_code_is_single_use_and_bound_to_its_verifier() {
 
 #[tokio::test]
 async fn device_flow_issues_a_key_after_approval() {
-    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
-        return;
-    };
+    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let anonymous = world.client(None);
     let started = anonymous.post("/auth/device/start", &json!({})).await.ok();
     let (code, device) = (
@@ -574,129 +549,9 @@ async fn only_login_routes_are_public() {
     );
 }
 
-/// Runs the unmodified `vcluster` CLI with a fake `xdg-open`, which records the URL for the test's browser.
-#[tokio::test]
-async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
-    let Some(program) = vcluster() else {
-        return;
-    };
-    let Some((world, _provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
-        return;
-    };
-    // The CLI's port is fixed, so a file lock serializes concurrent test runs.
-    let lock = std::fs::File::create(std::env::temp_dir().join("hanse-vcluster-login.lock")).unwrap();
-    let lock = tokio::task::spawn_blocking(move || lock.lock().map(|()| lock))
-        .await
-        .unwrap();
-    let home = tempfile::tempdir().unwrap();
-    let opened = home.path().join("opened");
-    let script = format!(
-        "#!/bin/sh\necho \"$1\" > '{0}.part' && mv '{0}.part' '{0}'\n",
-        opened.display()
-    );
-    let tool = home.path().join("xdg-open");
-    std::fs::write(&tool, script).unwrap();
-    std::fs::set_permissions(&tool, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let vcluster = |args: &[&str]| {
-        let mut command = tokio::process::Command::new(&program);
-        command.args(args).env_clear().kill_on_drop(true);
-        command
-            .env("HOME", home.path())
-            .env("PATH", format!("{}:/usr/bin:/bin", home.path().display()));
-        command
-    };
-    let login = ["platform", "login", &url, "--insecure", "--docker-login=false"];
-    let mut child = vcluster(&login).spawn().unwrap();
-    let page = with_long_timeout(async {
-        loop {
-            if let Ok(page) = std::fs::read_to_string(&opened) {
-                return page.trim().to_owned();
-            }
-            assert!(
-                child.try_wait().unwrap().is_none(),
-                "it ended before it opened a browser"
-            );
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    })
-    .await;
-    assert_eq!(page, format!("{url}/login?cli=true"));
-    let back = browser.log_in(&page, "corp", "ann-1").await;
-    assert!(back.url.starts_with(CLI_CALLBACK), "{back:?}");
-    let response = with_long_timeout(plain_get(back.url.trim_start_matches("http://"))).await;
-    assert!(response.contains(&format!("{url}/spaces")), "it leads on: {response}");
-    assert!(with_long_timeout(child.wait()).await.unwrap().success());
-    drop(lock);
-    let me = with_long_timeout(vcluster(&["platform", "get", "current-user"]).output())
-        .await
-        .unwrap();
-    let text = String::from_utf8_lossy(&me.stdout).into_owned();
-    assert!(me.status.success() && text.contains("ann@corp.example"), "{me:?}");
-    // The key is a login key, so logging out deletes it.
-    let keys = async || {
-        world
-            .objects
-            .list(&ACCESS_KEYS, None, Objects::default())
-            .await
-            .unwrap()
-            .items
-            .len()
-    };
-    assert_eq!(keys().await, 3);
-    assert!(
-        with_long_timeout(vcluster(&["platform", "logout"]).output())
-            .await
-            .unwrap()
-            .status
-            .success()
-    );
-    assert_eq!(keys().await, 2);
-}
-
-/// Returns the binary that `cargo xtask kube-tools --clients` builds. If it is missing, the test is skipped, except in
-/// CI.
-fn vcluster() -> Option<std::path::PathBuf> {
-    let variable = |name: &str| {
-        std::env::var_os(name)
-            .filter(|v| !v.is_empty())
-            .map(std::path::PathBuf::from)
-    };
-    let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-    let directories = [
-        variable("HANSE_KUBE_CLIENTS"),
-        cache.map(|c| c.join("hanse/kube-tools/clients")),
-    ];
-    let mut programs = directories.into_iter().flatten().map(|dir| dir.join("bin/vcluster"));
-    let found = programs.find(|p| p.is_file());
-    if found.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "there is no vcluster: `cargo xtask test` builds it"
-        );
-        eprintln!("left out: there is no vcluster; `cargo xtask kube-tools --clients` builds it");
-    }
-    found
-}
-
 /// Awaits `future` with a long timeout, because external programs are slow on a loaded machine.
 pub async fn with_long_timeout<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(std::time::Duration::from_secs(120), future)
         .await
         .expect("it happens in time")
-}
-
-/// Returns the response of a plain HTTP server, retrying until it is listening.
-async fn plain_get(address: &str) -> String {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let (host, path) = address.split_once('/').unwrap();
-    loop {
-        if let Ok(mut stream) = tokio::net::TcpStream::connect(host).await {
-            let request = format!("GET /{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
-            stream.write_all(request.as_bytes()).await.unwrap();
-            let mut response = String::new();
-            stream.read_to_string(&mut response).await.unwrap();
-            return response;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
 }

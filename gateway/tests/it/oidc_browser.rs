@@ -5,6 +5,7 @@ use bytes::Bytes;
 use hanse_api::intent::KeyPair;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs};
+use hanse_testkit::{oidc_provider_dir, tool};
 use http::response::Parts;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -13,7 +14,6 @@ use rustls::RootCertStore;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,26 +26,6 @@ use tokio_rustls::TlsConnector;
 pub const SECRET: &str = "canary-client-secret-0123456789abcdef";
 /// Timeout for the provider, which starts slowly on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Returns the directory in which `cargo xtask test` installed the provider. If it is missing, tests are skipped,
-/// except in CI.
-pub fn modules() -> Option<PathBuf> {
-    let given = std::env::var_os("HANSE_OIDC_PROVIDER").map(PathBuf::from);
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache")));
-    let cached = cache.map(|c| c.join("hanse/oidc-provider/current"));
-    let found = given
-        .or(cached)
-        .filter(|dir| dir.join("node_modules/oidc-provider").is_dir());
-    if found.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "there is no oidc-provider: `cargo xtask test` installs it"
-        );
-        eprintln!("left out: there is no oidc-provider; `cargo xtask test` installs it, where there is npm");
-    }
-    found
-}
 
 /// Generates a new certificate authority.
 pub fn authority() -> Ca {
@@ -77,8 +57,7 @@ pub struct RealProvider {
 impl RealProvider {
     /// Starts a provider with `accounts`. With `conform`, profile claims are returned only by the UserInfo endpoint, as
     /// the specification requires.
-    pub async fn start(redirects: &[String], accounts: Value, conform: bool) -> Option<Self> {
-        let modules = modules()?;
+    pub async fn start(redirects: &[String], accounts: Value, conform: bool) -> Self {
         let authority = authority();
         let leaf = leaf(&authority);
         let home = tempfile::tempdir().unwrap();
@@ -88,13 +67,13 @@ impl RealProvider {
         });
         let file = home.path().join("config.json");
         std::fs::write(&file, config.to_string()).unwrap();
-        let mut child = Command::new("node")
+        let mut child = Command::new(tool("node"))
             .arg(concat!(
                 env!("CARGO_MANIFEST_DIR"),
                 "/../gateway/tests/oidc-provider/provider.mjs"
             ))
             .arg(&file)
-            .env("HANSE_OIDC_PROVIDER", modules)
+            .env("HANSE_OIDC_PROVIDER", oidc_provider_dir())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -111,7 +90,7 @@ impl RealProvider {
         };
         let port = provider.expect_line("listening ").await;
         provider.issuer = format!("https://127.0.0.1:{port}");
-        Some(provider)
+        provider
     }
 
     async fn expect_line(&mut self, start: &str) -> String {

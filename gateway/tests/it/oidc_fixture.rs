@@ -1,11 +1,8 @@
 //! Test fixture: a gateway with identity providers.
 
-#[path = "../oidc-provider/browser.rs"]
-mod browser;
+pub use crate::oidc_browser::{Browser, Page, RealProvider, SECRET, authority, exchange, leaf, parameter};
 
-pub use browser::{Browser, Page, RealProvider, SECRET, authority, exchange, leaf, modules, parameter};
-
-use crate::world::World;
+use crate::fixture::World;
 use futures::future::BoxFuture;
 use hanse_api::Timestamp;
 use hanse_gateway::{GatewayDeps, Oidc, OidcFiles, OidcIssuer};

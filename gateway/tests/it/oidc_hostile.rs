@@ -1,8 +1,8 @@
 //! Tests with a malicious issuer that sends a wrong audience, issuer, signature, time or nonce. None of them may lead
 //! to a login.
 
-use crate::oidc_world::{BoundGateway, Browser, authority, leaf, parameter, settings};
-use crate::world::{API, World};
+use crate::fixture::{API, World};
+use crate::oidc_fixture::{BoundGateway, Browser, authority, leaf, parameter, settings};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use base64::Engine as _;

@@ -1,9 +1,9 @@
 //! Tests of Hanse as an OpenID provider, with a real relying party (the library that Hanse itself uses) and with
 //! hostile ones.
 
+use crate::fixture::{API, World};
 use crate::oidc::with_long_timeout;
-use crate::oidc_world::{BoundGateway, Browser, OffsetClock, Page, RealProvider, exchange, settings};
-use crate::world::{API, World};
+use crate::oidc_fixture::{BoundGateway, Browser, OffsetClock, Page, RealProvider, exchange, settings};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures::FutureExt as _;
@@ -67,14 +67,14 @@ struct Issuer {
 impl Issuer {
     /// Starts Hanse with the clients `grafana` and `other`, which share a secret. Returns `None` if the provider is not
     /// available.
-    async fn start() -> Option<Self> {
+    async fn start() -> Self {
         let (front, clock) = (BoundGateway::bind().await, OffsetClock::new());
         let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
         let accounts = json!({
             "ann-1": { "preferred_username": "ann", "name": "Ann Lee", "email": "ann@corp.example",
                        "email_verified": true, "groups": ["devs"] },
         });
-        let provider = RealProvider::start(&redirects, accounts, true).await?;
+        let provider = RealProvider::start(&redirects, accounts, true).await;
         let settings = settings("corp", &provider.issuer, &json!({}));
         let issuers = vec![(settings, provider.ca.as_str())];
         let (world, _) = front.serve_with_clock(issuers, clock.clone(), 90 * DAY).await;
@@ -94,13 +94,13 @@ impl Issuer {
             let hidden = created.ok()["spec"]["clientSecretSha256"].is_null() && !created.text.contains(RP_SECRET);
             assert!(hidden, "{}", created.text);
         }
-        Some(Self {
+        Self {
             world,
             clock,
             browser,
             url,
             provider,
-        })
+        }
     }
 
     /// Returns a valid authorization URL, with parameters overridden by `more`. An empty value removes the parameter.
@@ -205,9 +205,7 @@ fn assert_oauth_error((status, body): (u16, Value), code: u16, error: &str) {
 
 #[tokio::test]
 async fn real_relying_party_logs_in_and_refreshes() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     let teams = json!({ "groups": ["corp:devs"] });
     issuer.world.put(&TEAMS, "", "builders", teams).await;
     let http = Http {
@@ -280,9 +278,7 @@ async fn real_relying_party_logs_in_and_refreshes() {
 
 #[tokio::test]
 async fn only_valid_requests_redirect_and_only_to_registered_uris() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     for more in [
         ("client_id", "nobody"),
         ("client_id", "..%2Fgrafana"),
@@ -340,9 +336,7 @@ async fn only_valid_requests_redirect_and_only_to_registered_uris() {
 
 #[tokio::test]
 async fn authorization_code_is_single_use_client_bound_and_short_lived() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     let code = issuer.code().await;
     let good = code_form(&code);
     let grafana = format!("grafana:{RP_SECRET}");
@@ -466,9 +460,7 @@ async fn authorization_code_is_single_use_client_bound_and_short_lived() {
 
 #[tokio::test]
 async fn refresh_tolerates_a_lost_response_but_detects_theft() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     let first = issuer.tokens().await;
     let (status, lost) = issuer.refresh(&first).await;
     assert_eq!(status, 200, "{lost}");
@@ -489,9 +481,7 @@ async fn refresh_tolerates_a_lost_response_but_detects_theft() {
 
 #[tokio::test]
 async fn deleting_a_client_revokes_its_tokens_immediately() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     let (tokens, code) = (issuer.tokens().await, issuer.code().await);
     let clients = format!("{API}/oidcclients");
     let admin = issuer.world.admin();
@@ -522,9 +512,7 @@ async fn deleting_a_client_revokes_its_tokens_immediately() {
 
 #[tokio::test]
 async fn claims_reflect_the_providers_current_profile() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     let authorize_url = issuer.authorize_url(&[("scope", "openid%20profile%20email")]);
     let claims_after_login = async |issuer: &mut Issuer| {
         let code = issuer.log_in(&authorize_url).await.parameter("code").unwrap();
@@ -557,9 +545,7 @@ async fn claims_reflect_the_providers_current_profile() {
 
 #[tokio::test]
 async fn auth_time_comes_from_the_upstream_provider() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     let auth_time = async |issuer: &mut Issuer, more: (&str, &str)| {
         let page = issuer.log_in(&issuer.authorize_url(&[more])).await;
         let code = page.parameter("code").unwrap_or_else(|| panic!("{page:?}"));
@@ -580,9 +566,7 @@ async fn auth_time_comes_from_the_upstream_provider() {
 
 #[tokio::test]
 async fn grant_ends_on_token_reuse_revocation_or_disabled_user() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     // Reusing a refresh token revokes the grant for both parties, since either may be the thief.
     let first = issuer.tokens().await;
     let (status, second) = issuer.refresh(&first).await;
@@ -629,9 +613,7 @@ async fn grant_ends_on_token_reuse_revocation_or_disabled_user() {
 
 #[tokio::test]
 async fn signing_keys_rotate_and_are_published_before_use() {
-    let Some(mut issuer) = Issuer::start().await else {
-        return;
-    };
+    let mut issuer = Issuer::start().await;
     let kid = |tokens: &Value| text(&jwt_part(text(tokens, "id_token"), 0), "kid").to_owned();
     let before = issuer.keys().await;
     assert_eq!(issuer.keys().await, before);
@@ -671,7 +653,7 @@ async fn each_oidc_route_enforces_its_own_authentication() {
     let front = BoundGateway::bind().await;
     let url = front.url.clone();
     let settings = settings("corp", "https://127.0.0.1:1", &json!({}));
-    let ca = crate::oidc_world::authority();
+    let ca = crate::oidc_fixture::authority();
     let (world, _) = front.serve(vec![(settings, ca.cert_pem())]).await;
     let anonymous = world.client(None);
     for (path, codes) in [

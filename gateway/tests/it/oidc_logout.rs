@@ -1,9 +1,9 @@
 //! Tests of provider-initiated logout: it ends everything that derives from the login, and nothing else.
 
+use crate::fixture::{API, Client, TestResponse, World};
 use crate::oidc::{assert_login_failed, id_token, login_key, start_with_provider, verifier, whoami, with_long_timeout};
+use crate::oidc_fixture::Browser;
 use crate::oidc_hostile::{Issuer, begin_login, claims, start_with_hostile_issuer, valid_header};
-use crate::oidc_world::Browser;
-use crate::world::{API, Client, TestResponse, World};
 use hanse_api::kinds::{ACCESS_KEYS, LOGIN_SESSIONS};
 use hanse_runtime::clock::SystemClock;
 use hanse_state::objects::Page;
@@ -24,9 +24,7 @@ async fn count(world: &World, kind: &hanse_api::kinds::KindName) -> usize {
 
 #[tokio::test]
 async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
-    let Some((world, provider, mut browser, url)) = start_with_provider(&json!({}), true).await else {
-        return;
-    };
+    let (world, provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
     let mut elsewhere = Browser::default()
         .trust(&url, &world.ca_pem)
@@ -89,9 +87,7 @@ async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
 #[tokio::test]
 async fn logout_without_session_id_ends_all_logins_of_the_user() {
     let more = json!({ "api_audiences": ["kubectl"] });
-    let Some((world, mut provider, mut browser, url)) = start_with_provider(&more, false).await else {
-        return;
-    };
+    let (world, mut provider, mut browser, url) = start_with_provider(&more, false).await;
     provider.hide_sessions().await;
     let login = format!("{url}/login?cli=true");
     let other = || {

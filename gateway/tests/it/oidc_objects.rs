@@ -1,9 +1,9 @@
 //! Tests of identity providers that are configured through the API. They take effect on every server, without a file or
 //! a restart.
 
+use crate::fixture::{API, Client, World};
 use crate::oidc::{assert_login_failed, login_key, whoami, with_long_timeout};
-use crate::oidc_world::{BoundGateway, Browser, RealProvider, SECRET, authority, leaf};
-use crate::world::{API, Client, World};
+use crate::oidc_fixture::{BoundGateway, Browser, RealProvider, SECRET, authority, leaf};
 use hanse_api::kinds::{IDENTITIES, IDENTITY_PROVIDERS};
 use hanse_gateway::{Gateway, GatewayDeps, Oidc, tls_config};
 use hanse_runtime::clock::SystemClock;
@@ -20,16 +20,16 @@ use tokio::net::TcpListener;
 const PROVIDERS: &str = "/kubernetes/management/apis/hanse.dev/v1/identityproviders";
 
 /// Starts an installation without identity providers, and a provider that is not registered yet.
-async fn start_without_providers() -> Option<(World, GatewayDeps, RealProvider, Browser, String)> {
+async fn start_without_providers() -> (World, GatewayDeps, RealProvider, Browser, String) {
     let front = BoundGateway::bind().await;
     let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
     let accounts = json!({ "ann-1": { "preferred_username": "ann", "name": "Ann Lee", "groups": ["devs"] } });
-    let provider = RealProvider::start(&redirects, accounts, true).await?;
+    let provider = RealProvider::start(&redirects, accounts, true).await;
     let (world, parts) = front.serve(Vec::new()).await;
     let browser = Browser::default()
         .trust(&url, &world.ca_pem)
         .trust(&provider.issuer, &provider.ca);
-    Some((world, parts, provider, browser, url))
+    (world, parts, provider, browser, url)
 }
 
 fn object(provider: &RealProvider, more: &Value) -> Value {
@@ -80,9 +80,7 @@ async fn start_another_server(world: &World, mut parts: GatewayDeps) -> Client {
 
 #[tokio::test]
 async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
-    let Some((world, parts, provider, mut browser, url)) = start_without_providers().await else {
-        return;
-    };
+    let (world, parts, provider, mut browser, url) = start_without_providers().await;
     let (admin, anonymous) = (world.admin(), world.client(None));
     let other = start_another_server(&world, parts).await;
     anonymous.get("/login").await.fails(401);
@@ -144,7 +142,7 @@ async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
 #[tokio::test]
 async fn invalid_provider_is_rejected_and_names_the_field() {
     let front = BoundGateway::bind().await;
-    let from_file = crate::oidc_world::settings("file", "https://127.0.0.1:1", &json!({}));
+    let from_file = crate::oidc_fixture::settings("file", "https://127.0.0.1:1", &json!({}));
     let pki = authority();
     let (world, _) = front.serve(vec![(from_file, pki.cert_pem())]).await;
     let admin = world.admin();
@@ -168,9 +166,7 @@ async fn invalid_provider_is_rejected_and_names_the_field() {
 
 #[tokio::test]
 async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
-    let Some((world, _, provider, mut browser, _)) = start_without_providers().await else {
-        return;
-    };
+    let (world, _, provider, mut browser, _) = start_without_providers().await;
     let admin = world.admin();
     let path = format!("{PROVIDERS}/corp");
     admin

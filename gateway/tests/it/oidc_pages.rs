@@ -3,35 +3,14 @@
 use crate::oidc::{start_with_provider, whoami};
 use crate::oidc_hostile::start_with_hostile_issuer;
 use crate::oidc_logout::log_in_mallory;
-use crate::oidc_world::modules;
+use hanse_testkit::{oidc_provider_dir, tool};
 use serde_json::json;
-use std::path::PathBuf;
 use std::time::Duration;
-
-/// Returns the system's Chromium. Without it the test is skipped. `cargo xtask test` installs it where it is allowed
-/// to.
-fn chromium() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path)
-        .map(|dir| dir.join("chromium"))
-        .find(|file| file.is_file());
-    let driver = modules().is_some_and(|dir| dir.join("node_modules/playwright-core").is_dir());
-    if found.is_none() || !driver {
-        eprintln!("left out: there is no chromium, or no playwright-core; `cargo xtask test` installs both");
-        return None;
-    }
-    found
-}
 
 #[tokio::test]
 async fn login_pages_are_accessible_and_only_the_provider_can_frame_logout() {
-    let Some(browser) = chromium() else {
-        return;
-    };
-    let Some((world, provider, _, url)) = start_with_provider(&json!({ "display_name": "Corp & Co" }), true).await
-    else {
-        return;
-    };
+    let browser = tool("chromium");
+    let (world, provider, _, url) = start_with_provider(&json!({ "display_name": "Corp & Co" }), true).await;
     let begun = world.client(None).post("/auth/device/start", &json!({})).await.ok();
     // A second installation, whose provider lets the test choose session IDs.
     let (other, issuer, mut other_browser, front) = start_with_hostile_issuer().await;
@@ -53,10 +32,10 @@ async fn login_pages_are_accessible_and_only_the_provider_can_frame_logout() {
     let file = home.path().join("config.json");
     std::fs::write(&file, config.to_string()).unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/oidc-provider/pages.mjs");
-    let visit = tokio::process::Command::new("node")
+    let visit = tokio::process::Command::new(tool("node"))
         .arg(script)
         .arg(&file)
-        .env("HANSE_OIDC_PROVIDER", modules().unwrap())
+        .env("HANSE_OIDC_PROVIDER", oidc_provider_dir())
         .env("HOME", home.path())
         .kill_on_drop(true)
         .output();

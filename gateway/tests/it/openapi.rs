@@ -1,8 +1,8 @@
 //! Tests that the protobuf OpenAPI schemas, which client-go, Argo CD and Terraform request, match the JSON ones. The
 //! test's decoder is itself checked against kube-apiserver.
 
-use crate::oracle::{Oracle, PROJECT, definition};
-use crate::world::{Client, World};
+use crate::apiserver_diff::{Oracle, PROJECT, definition};
+use crate::fixture::{Client, World};
 use serde_json::{Map, Value, json};
 
 const ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";

@@ -1,6 +1,6 @@
 //! Tests that a terminating project waits for its contents to be deleted, like a Kubernetes namespace.
 
-use crate::world::{API, Client, World, until};
+use crate::fixture::{API, Client, World, until};
 use hanse_api::kinds::USERS;
 use serde_json::{Value, json};
 

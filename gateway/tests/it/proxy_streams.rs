@@ -1,6 +1,6 @@
 //! Tests of proxied bodies, tunnel failures and retries.
 
-use crate::world::{DEMO, World, plain, soon};
+use crate::fixture::{DEMO, World, plain, soon};
 use bytes::Bytes;
 use hanse_api::kinds::{PROJECTS, TENANT_STORES};
 use hanse_gateway::Limits;

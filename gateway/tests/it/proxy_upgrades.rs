@@ -1,6 +1,6 @@
 //! Tests of protocol upgrades through the proxy.
 
-use crate::world::{Client, DEMO, World, plain, soon, until};
+use crate::fixture::{Client, DEMO, World, plain, soon, until};
 use hanse_api::kinds::{ACCESS_KEYS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use hanse_tunnel::{TunnelIo, UpgradeOutcome};

@@ -1,7 +1,7 @@
 //! Regression tests for vulnerabilities of other proxies (table A9 of the notes on proxies), run against a real
 //! gateway.
 
-use crate::world::{API, CLUSTER, DEMO, TENANT, World, plain};
+use crate::fixture::{API, CLUSTER, DEMO, TENANT, World, plain};
 use hanse_api::access::GROUP_TENANT_ADMINS;
 use hanse_tunnel::{Target, empty_body, full_body};
 use http::Response;

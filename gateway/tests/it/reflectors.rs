@@ -1,6 +1,6 @@
 //! Tests of the management API with kube-rs: typed objects of Hanse's kinds and of built-in kinds, and reflectors.
 
-use crate::world::{World, soon};
+use crate::fixture::{World, soon};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
@@ -60,7 +60,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let in_time = tokio::time::timeout(crate::world::TIMEOUT, wait).await;
+    let in_time = tokio::time::timeout(crate::fixture::TIMEOUT, wait).await;
     assert!(in_time.is_ok(), "{what}");
 }
 

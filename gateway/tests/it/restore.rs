@@ -1,6 +1,6 @@
 //! Tests of restoring a tenant's key space: authorization, validation, and audit events.
 
-use crate::world::{TENANT, World, soon};
+use crate::fixture::{TENANT, World, soon};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore, ProgressFn};

@@ -1,7 +1,7 @@
 //! Tests of authorization: teams, project and management roles, access lists on objects, and key scopes. Lists and
 //! watches contain exactly what the caller may see, even while that changes.
 
-use crate::world::{API, Client, DEMO, World, soon, until};
+use crate::fixture::{API, Client, DEMO, World, soon, until};
 use hanse_api::access::{GROUP_ADMINS, GROUP_TENANT_ADMINS};
 use hanse_api::kinds::{PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;

@@ -1,6 +1,6 @@
 //! Tests of short-lived scoped tokens that are derived from access keys.
 
-use crate::world::{API, DEMO, World, until};
+use crate::fixture::{API, DEMO, World, until};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_gateway::access_key;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Tests of project secrets and shared secrets: they are sealed in the store and returned only to authorized users.
 
-use crate::world::{API, Client, World};
+use crate::fixture::{API, Client, World};
 use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 //! A request with ambiguous framing is either rejected and its connection closed, or reaches the agent as a single
 //! request with exactly the intended body.
 
-use crate::world::{DEMO, World, soon};
+use crate::fixture::{DEMO, World, soon};
 use hanse_gateway::access_key;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -1,6 +1,6 @@
 //! Tests of impersonation inside tenant clusters (`kubectl --as`) by their administrators.
 
-use crate::world::{API, Client, DEMO, World};
+use crate::fixture::{API, Client, DEMO, World};
 use hanse_api::kinds::{TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use serde_json::json;

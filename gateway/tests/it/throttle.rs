@@ -1,8 +1,8 @@
 //! Tests of throttling after failed authentications. Failures get a 429, are counted in metrics and aggregated in the
 //! audit log. Valid credentials are always accepted.
 
-use crate::oidc_world::{authority, settings};
-use crate::world::{API, Client, World, soon};
+use crate::fixture::{API, Client, World, soon};
+use crate::oidc_fixture::{authority, settings};
 use hanse_gateway::{LoginLimits, Oidc, OidcFiles, Rate, access_key};
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::rng::SystemRng;

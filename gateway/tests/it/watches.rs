@@ -1,6 +1,6 @@
 //! Watches of the management API.
 
-use crate::world::{World, soon};
+use crate::fixture::{World, soon};
 use hanse_runtime::shutdown::Phase;
 use serde_json::json;
 

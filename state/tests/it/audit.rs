@@ -1,8 +1,6 @@
 //! Tests of the audit hash chain in the state machine: it is atomic with transactions, identical on all members, and
 //! tamper-evident.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
 use bytes::Bytes;
 use hanse_meta::audit::{ChainError, HEAD, Head, Verifier, name};
 use hanse_meta::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, KindName, LOFT_GROUP};

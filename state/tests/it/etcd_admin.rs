@@ -1,10 +1,6 @@
 //! Tests of an admin listener: quota and alarms, HTTP/1.1 endpoints, snapshots, range streams, locks and elections.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod common;
-
-use common::Fixture;
+use crate::support::Fixture;
 use hanse_meta::StoreLimits;
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::etcd::{

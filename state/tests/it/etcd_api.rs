@@ -1,11 +1,7 @@
 //! Tests of the etcd API over a real connection that do not need a real etcd for comparison.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod common;
-
+use crate::support::Fixture;
 use bytes::Bytes;
-use common::Fixture;
 use hanse_runtime::clock::testing::ManualClock;
 use hanse_runtime::clock::{SystemClock, timeout};
 use hanse_state::pb::lock::LockRequest;

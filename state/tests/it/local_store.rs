@@ -1,10 +1,6 @@
 //! Runs the conformance suites against every engine, and tests restarts of a `LocalStore`.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod common;
-
-use common::{Fixture, put, range};
+use crate::support::{Fixture, put, range};
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::conformance::{registry_suite, store_suite};
 use hanse_state::engine::suite::engine_suite;
@@ -164,7 +160,7 @@ async fn watches_end_when_the_store_stops() {
     assert_eq!(watch.next().await, Some(WatchItem::Lagged));
     assert_eq!(watch.next().await, None);
     let txn = hanse_state::pb::TxnRequest {
-        success: vec![common::put_op("a", "1")],
+        success: vec![crate::support::put_op("a", "1")],
         ..Default::default()
     };
     assert_eq!(fixture.store.txn(&access, txn).await, Err(StoreError::Stopped));

@@ -1,10 +1,6 @@
 //! Tests of the log writer: ordering, group commit, and behaviour after a failed write.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod common;
-
-use common::{Fixture, put, put_op, range};
+use crate::support::{Fixture, put, put_op, range};
 use hanse_state::engine::{
     Cf, Cursor, Engine, EngineError, LogWriter, MemoryEngine, Reader, SharedEngine, WriteBatch, WriterOptions,
 };

@@ -1,10 +1,15 @@
-//! Tests of recovery from power failures and damaged files.
+//! Integration tests of the state machine, its engines and its etcd API.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../common/commands.rs"]
-mod commands;
-#[path = "../common/mod.rs"]
-mod common;
-mod damage;
-mod power;
+mod audit;
+mod corruption;
+mod etcd_admin;
+mod etcd_api;
+mod etcd_diff;
+mod local_store;
+mod log_writer;
+mod power_loss;
+mod restore;
+mod state_machine;
+mod support;

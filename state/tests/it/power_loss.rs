@@ -1,8 +1,8 @@
 //! Simulates a power failure at every write and sync. Acknowledged writes must survive, other writes must be atomic,
 //! and the applied state must match its marker.
 
-use crate::commands::{any_commands, hashes};
-use crate::common::{Fixture, put_op, range};
+use crate::support::commands::{any_commands, hashes};
+use crate::support::{Fixture, put_op, range};
 use hanse_state::engine::SharedEngine;
 use hanse_state::engine::crash::CrashEngine;
 use hanse_state::machine::Machine;

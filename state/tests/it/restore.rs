@@ -1,11 +1,7 @@
 //! Tests of restoring one key space while the store serves others: the restored contents, isolation during the restore,
 //! and validation before any data is deleted.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-mod common;
-
-use common::{Fixture, put, range};
+use crate::support::{Fixture, put, range};
 use hanse_meta::StoreLimits;
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::backup::{BackupError, Head, KeySpace, RestoredSpace, Scope, ValidatedBackup, extract, take};
@@ -275,7 +271,7 @@ async fn assert_closed(store: &Arc<impl Store>, access: &Access) {
     };
     assert_eq!(store.txn(access, read).await, Err(restoring.clone()));
     let write = pb::TxnRequest {
-        success: vec![common::put_op("a", "b")],
+        success: vec![crate::support::put_op("a", "b")],
         ..Default::default()
     };
     assert_eq!(store.txn(access, write).await, Err(restoring.clone()));

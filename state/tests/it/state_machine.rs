@@ -1,12 +1,7 @@
 //! Property tests of the state machine. It is compared with a naive model that stores a full map per revision. The same
 //! commands must also give the same outcomes and contents regardless of batching, restarts and pruning.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-#[path = "common/commands.rs"]
-mod commands;
-
-use commands::{any_commands, delete_op, hashes, key_name, put_op, space};
+use crate::support::commands::{any_commands, delete_op, hashes, key_name, put_op, space};
 use hanse_state::engine::{Cf, MemoryEngine, SharedEngine};
 use hanse_state::machine::Machine;
 use hanse_state::machine::level::MAX_LEVEL;

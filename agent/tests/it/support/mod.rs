@@ -1,5 +1,7 @@
 //! Test support: a real etcd behind the store socket, and a fake gateway that connects kubectl to the agent's proxy.
 
+pub(crate) mod keys;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::access::Principal;

@@ -1,5 +1,7 @@
 //! Test support: runs the binary with an isolated home directory, and provides a fake HTTPS server.
 
+pub(crate) mod processes;
+
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};

@@ -1,40 +1,8 @@
-//! Helpers for tests that start external processes: tool lookup, readiness and free ports.
+//! Helpers for tests that start external processes: readiness and free ports.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::process::Child;
-
-/// Returns the path of a pinned tool if it has been built. A missing tool skips the test locally, but fails it in CI.
-pub(crate) fn tool(name: &str) -> Option<PathBuf> {
-    let found = tool_dirs()
-        .into_iter()
-        .map(|dir| dir.join(name))
-        .find(|file| file.is_file());
-    let in_ci = std::env::var_os("CI").is_some();
-    assert!(found.is_some() || !in_ci, "no {name}: `cargo xtask test` builds it");
-    found
-}
-
-fn tool_dirs() -> Vec<PathBuf> {
-    let configured = std::env::var_os("HANSE_KUBE_TOOLS").filter(|configured| !configured.is_empty());
-    if configured.as_ref().is_some_and(|configured| configured == "PATH") {
-        return std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
-    }
-    let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
-    let tools = cache.map(|cache| cache.join("hanse/kube-tools"));
-    // Test-only tools are stored next to the tools that Hanse runs.
-    let cached = tools
-        .iter()
-        .flat_map(|tools| ["current", "etcd-suite"].map(|directory| tools.join(directory)));
-    configured
-        .map(PathBuf::from)
-        .into_iter()
-        .chain(cached)
-        .map(|dir| dir.join("bin"))
-        .collect()
-}
 
 /// Reads the standard error of `process` until it reports that it is serving.
 pub(crate) fn wait_until_ready(process: &mut Child) {

@@ -1,14 +1,10 @@
 //! Differential tests against a real etcd. Generated calls to the KV, Lease and Watch services must give the same
 //! responses, including revisions and error messages.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
-
-#[path = "../common/mod.rs"]
-mod common;
 mod sequences;
 
-use common::Fixture;
-use common::peer::{Etcd, wait_until_ready};
+use crate::support::Fixture;
+use crate::support::etcd::{Etcd, wait_until_ready};
 use hanse_runtime::clock::{Clock as _, SystemClock, timeout};
 use hanse_runtime::rng::{Rng, SeededRng};
 use hanse_state::pb::{self, compare, request_op::Request, response_op::Response};
@@ -506,11 +502,8 @@ fn format_response(response: &pb::WatchResponse, seen: &mut Vec<String>) {
     }
 }
 
-async fn start_backends() -> Option<(Etcd, Fixture, [Backend; 2])> {
-    let Some(etcd) = Etcd::start().await else {
-        println!("skipped: no etcd program; `cargo xtask kube-tools` builds it");
-        return None;
-    };
+async fn start_backends() -> (Etcd, Fixture, [Backend; 2]) {
+    let etcd = Etcd::start().await;
     let fixture = Fixture::memory();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -527,7 +520,7 @@ async fn start_backends() -> Option<(Etcd, Fixture, [Backend; 2])> {
         },
         Backend { channel },
     ];
-    Some((etcd, fixture, backends))
+    (etcd, fixture, backends)
 }
 
 fn create(random: &Random, now: i64) -> pb::WatchCreateRequest {
@@ -555,9 +548,7 @@ fn create(random: &Random, now: i64) -> pb::WatchCreateRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn generated_calls_match_etcd() {
-    let Some((_etcd, _fixture, [theirs, ours])) = start_backends().await else {
-        return;
-    };
+    let (_etcd, _fixture, [theirs, ours]) = start_backends().await;
     let random = Random(SeededRng::new(20_261_121));
     let req = pb::WatchCreateRequest {
         key: "\0".into(),
@@ -595,9 +586,7 @@ async fn generated_calls_match_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn generated_watches_match_etcd() {
-    let Some((_etcd, _fixture, [theirs, ours])) = start_backends().await else {
-        return;
-    };
+    let (_etcd, _fixture, [theirs, ours]) = start_backends().await;
     let random = Random(SeededRng::new(7));
     let mut now = 1;
     for _ in 0..600 {

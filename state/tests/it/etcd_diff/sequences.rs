@@ -284,14 +284,14 @@ async fn sequence([theirs, ours]: &[Backend; 2], seeds: &[u64]) -> Result<(), St
     }
 }
 
-/// Runs `cases` sequences against a dedicated etcd and store. Returns `None` if etcd is not available.
-fn run_worker(cases: u32) -> Option<Result<(), String>> {
+/// Runs `cases` sequences against a dedicated etcd and store.
+fn run_worker(cases: u32) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .unwrap();
-    let (_etcd, _fixture, backends) = runtime.block_on(start_backends())?;
+    let (_etcd, _fixture, backends) = runtime.block_on(start_backends());
     let mut runner = TestRunner::new(Config {
         cases,
         source_file: Some(file!()),
@@ -305,7 +305,7 @@ fn run_worker(cases: u32) -> Option<Result<(), String>> {
             .block_on(sequence(&backends, &seeds))
             .map_err(TestCaseError::fail)
     });
-    Some(outcome.map_err(|error| error.to_string()))
+    outcome.map_err(|error| error.to_string())
 }
 
 #[test]
@@ -321,6 +321,6 @@ fn short_sequences_match_etcd() {
             .collect();
         running.into_iter().map(|worker| worker.join().unwrap()).collect()
     });
-    let failed: Vec<String> = outcomes.into_iter().flatten().filter_map(Result::err).collect();
+    let failed: Vec<String> = outcomes.into_iter().filter_map(Result::err).collect();
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
 }

@@ -2,31 +2,11 @@
 
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_state::pb::{self, maintenance_client::MaintenanceClient};
+use hanse_testkit::tool;
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
-
-/// Returns the path of a pinned tool, if it is available on this machine.
-pub(crate) fn tool(name: &str) -> Option<PathBuf> {
-    let from_path = || {
-        let path = std::env::var_os("PATH")?;
-        std::env::split_paths(&path)
-            .map(|dir| dir.join(name))
-            .find(|file| file.is_file())
-    };
-    let found = match std::env::var("HANSE_KUBE_TOOLS") {
-        Ok(word) if word == "PATH" => return from_path(),
-        Ok(dir) => PathBuf::from(dir).join("bin").join(name),
-        Err(_) => {
-            let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
-            let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home)?;
-            cache.join("hanse/kube-tools/current/bin").join(name)
-        }
-    };
-    if found.is_file() { Some(found) } else { from_path() }
-}
 
 pub(crate) fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
@@ -39,9 +19,9 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// Starts an empty etcd. Returns `None` if the binary is not available.
-    pub(crate) async fn start() -> Option<Self> {
-        let program = tool("etcd")?;
+    /// Starts an empty etcd.
+    pub(crate) async fn start() -> Self {
+        let program = tool("etcd");
         let dir = tempfile::tempdir().unwrap();
         let (client, peer) = (free_port(), free_port());
         let urls = |port: u16| format!("http://127.0.0.1:{port}");
@@ -72,11 +52,11 @@ impl Etcd {
             .unwrap();
         let channel = Endpoint::from_shared(urls(client)).unwrap().connect_lazy();
         wait_until_ready(channel.clone()).await;
-        Some(Self {
+        Self {
             child,
             _dir: dir,
             channel,
-        })
+        }
     }
 }
 

@@ -1,8 +1,7 @@
 //! A fixture with a local store, and request helpers.
 
-#![allow(dead_code, reason = "each test program uses a part of it")]
-
-pub(crate) mod peer;
+pub(crate) mod commands;
+pub(crate) mod etcd;
 
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;

@@ -1,0 +1,12 @@
+//! Integration tests of the agent, with real and fake Kubernetes processes.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+
+mod api_proxy;
+mod processes;
+mod readiness_gate;
+mod store_socket;
+mod support;
+mod tenant_failures;
+mod tenant_lifecycle;
+mod tunnel;

@@ -1,0 +1,39 @@
+//! Tests that inject faults into complete installations and store clusters of real processes.
+//!
+//! Every test that starts an installation has its own loopback address block, 127.BLOCK.0.0/16.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    unreachable_pub,
+    reason = "these are tests"
+)]
+
+mod admin_tasks;
+mod agent_loss;
+mod api_bench;
+mod audit_sinks;
+mod backup;
+mod e2e_soak;
+mod e2e_vcluster;
+mod full_disk;
+mod interrupted_up;
+mod linearizability;
+mod read_your_writes;
+mod region_loss;
+mod restore_tenant;
+mod revocation;
+mod secret_leaks;
+mod server_discovery;
+mod server_membership;
+mod server_partition;
+mod server_readiness;
+mod server_rejoin;
+mod store_limits;
+mod store_rejoin;
+mod store_socket;
+mod store_watches;
+mod tenant_grants;
+mod total_outage;
+#[path = "../../../gateway/tests/it/webhook_receiver.rs"]
+mod webhook_receiver;

@@ -1,0 +1,17 @@
+//! Integration tests that run the `hanse` binary.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    unreachable_pub,
+    reason = "these are tests"
+)]
+
+mod command_line;
+mod login;
+#[path = "../../../gateway/tests/it/oidc_browser.rs"]
+mod oidc_browser;
+mod store;
+mod store_listeners;
+mod store_members;
+mod support;
