@@ -387,7 +387,7 @@ fn project(name: &str, spec: Value) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_side_apply_matches_kubernetes() {
     let world = World::start().await;
-    let Some(pair) = Pair::new(&world).await else { return };
+    let pair = Pair::new(&world).await;
     let clusters = json!([{ "name": "*" }]);
     let red = project("red", json!({ "displayName": "Red", "allowedClusters": clusters }));
     assert_eq!(pair.same("POST", "?fieldManager=maker", JSON, &red).await, 201);
@@ -465,7 +465,7 @@ async fn server_side_apply_matches_kubernetes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn field_validation_matches_kubernetes() {
     let world = World::start().await;
-    let Some(pair) = Pair::new(&world).await else { return };
+    let pair = Pair::new(&world).await;
     let odd = json!(
         r#"{"apiVersion":"management.loft.sh/v1","kind":"Project","metadata":{"name":"odd","nmae":"x"},
             "spec":{"displayName":"a","displayName":"b","descriptn":"x","allowedClusters":[{"name":"a","nme":"b"}]}}"#
@@ -491,7 +491,7 @@ fn owned(references: Value) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn owner_reference_validation_matches_kubernetes() {
     let world = World::start().await;
-    let Some(pair) = Pair::new(&world).await else { return };
+    let pair = Pair::new(&world).await;
     let good = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "name": "d", "uid": "d-uid" });
     let with = |key: &str, value: &str| {
         let mut bad = good.clone();
@@ -528,7 +528,7 @@ async fn owner_reference_validation_matches_kubernetes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn propagation_policies_become_finalizers_as_in_kubernetes() {
     let world = World::start().await;
-    let Some(pair) = Pair::new(&world).await else { return };
+    let pair = Pair::new(&world).await;
     let delete = |policy: Value| {
         let mut options = json!({ "kind": "DeleteOptions", "apiVersion": "v1" });
         for (key, value) in policy.as_object().unwrap() {
