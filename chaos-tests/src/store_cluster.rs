@@ -1,6 +1,6 @@
 //! A standalone store cluster, started as processes with the flags that etcd and `hanse store` share.
 
-use crate::gather;
+use crate::batching_channel;
 use crate::latency_proxy::{Links, SlowLink, relay};
 use crate::processes::stop;
 use anyhow::{Context as _, Result, ensure};

@@ -35,12 +35,9 @@ async fn large_responses_are_compressed_like_in_kubernetes() {
     let world = World::start().await;
     let ours = world.admin();
     let theirs = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
-    let sides = [
-        Some((&ours, "/kubernetes/management")),
-        theirs.as_ref().map(|o| (&o.client, "")),
-    ];
+    let sides = [(&ours, "/kubernetes/management"), (&theirs.client, "")];
     let path = PROJECT.path();
-    for (client, prefix) in sides.into_iter().flatten() {
+    for (client, prefix) in sides {
         for (name, size) in [("a", 60_000), ("b", 60_000), ("c", 140_000)] {
             let metadata = json!({ "name": name, "annotations": { "example.com/text": "text ".repeat(size / 5) } });
             let body = json!({ "apiVersion": PROJECT.api_version(), "kind": PROJECT.kind, "metadata": metadata });
@@ -59,7 +56,7 @@ async fn large_responses_are_compressed_like_in_kubernetes() {
         ("/c", "gzip", plain, true),
     ] {
         let mut bodies = Vec::new();
-        for (client, prefix) in sides.into_iter().flatten() {
+        for (client, prefix) in sides {
             let (response, body) = fetch(client, &format!("{prefix}{path}{rest}"), encodings, accept).await;
             let expected = is_compressed.then(|| ["gzip", "accept-encoding"].map(str::to_owned));
             let expected = expected.map_or([None, None], |values| values.map(Some));

@@ -2,7 +2,6 @@
 //! clusters), and of member lists.
 
 use crate::fixture::{API, CLUSTER, Client, DEMO, TIMEOUT, World, plain};
-use crate::kubectl::tool;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::{
@@ -10,6 +9,7 @@ use hanse_api::kinds::{
 };
 use hanse_gateway::access_key;
 use hanse_state::objects::{ObjectKey, Page};
+use hanse_testkit::tool;
 use serde_json::{Value, json};
 use std::process::Stdio;
 use tokio::process::Command;
@@ -101,28 +101,26 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
         assert!(events.iter().any(|e| e == wanted), "{wanted}: {events:?}");
     }
     assert!(!all.contains(secret(token)), "the audit log contains a secret");
-    if let Some(kubectl) = tool("kubectl") {
-        let home = tempfile::tempdir().unwrap();
-        let file = home.path().join("config");
-        std::fs::write(&file, &text).unwrap();
-        let mut command = Command::new(kubectl);
-        command
-            .args(["version", "--kubeconfig"])
-            .arg(&file)
-            .env_clear()
-            .env("HOME", home.path());
-        command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(TIMEOUT * 3, command.output())
-            .await
-            .unwrap()
-            .unwrap();
-        let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            stdout.contains("v1.36.0-canary"),
-            "{stdout}{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-    }
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("config");
+    std::fs::write(&file, &text).unwrap();
+    let mut command = Command::new(tool("kubectl"));
+    command
+        .args(["version", "--kubeconfig"])
+        .arg(&file)
+        .env_clear()
+        .env("HOME", home.path());
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(TIMEOUT * 3, command.output())
+        .await
+        .unwrap()
+        .unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        stdout.contains("v1.36.0-canary"),
+        "{stdout}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use crate::fixture::{World, soon};
 use crate::kubectl::Kubectl;
 use hanse_gateway::access_key;
 use hanse_testkit::tool;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::ChildStdout;
 

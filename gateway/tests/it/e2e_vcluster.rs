@@ -1,6 +1,6 @@
 //! Tests of logins with the unmodified `vcluster` CLI. `cargo xtask e2e vcluster` runs them.
 
-use crate::oidc::{start_with_provider, with_long_timeout};
+use crate::oidc::{CLI_CALLBACK, start_with_provider, with_long_timeout};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_state::objects::Page as Objects;
 use hanse_testkit::tool;

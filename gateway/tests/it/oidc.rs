@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 /// Local callback URL of the `vcluster` CLI.
-const CLI_CALLBACK: &str = "http://localhost:25843/login";
+pub const CLI_CALLBACK: &str = "http://localhost:25843/login";
 
 fn accounts() -> Value {
     json!({
@@ -169,7 +169,7 @@ async fn identities_of_two_issuers_are_kept_separate() {
     let url = front.url.clone();
     let redirects = [front.callback("one"), front.callback("two")];
     let one = RealProvider::start(&redirects, accounts(), true).await;
-    let two = RealProvider::start(&redirects, accounts(), false).await.unwrap();
+    let two = RealProvider::start(&redirects, accounts(), false).await;
     let issuers = vec![
         (settings("one", &one.issuer, &json!({})), one.ca.as_str()),
         (

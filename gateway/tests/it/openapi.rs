@@ -174,11 +174,10 @@ async fn compare_schemas(client: &Client, path: &str) -> usize {
 async fn protobuf_schemas_match_json_schemas() {
     let world = World::start().await;
     let ours = world.admin();
-    if let Some(theirs) = Oracle::start(vec![definition(&ours, &PROJECT).await]).await {
-        assert!(
-            compare_schemas(&theirs.client, "/openapi/v2").await > 500,
-            "schemas of Kubernetes"
-        );
-    }
+    let theirs = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
+    assert!(
+        compare_schemas(&theirs.client, "/openapi/v2").await > 500,
+        "schemas of Kubernetes"
+    );
     assert!(compare_schemas(&ours, "/kubernetes/management/openapi/v2").await > 20);
 }
