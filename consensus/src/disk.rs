@@ -9,7 +9,7 @@ use crate::status::fetch_all_statuses;
 use crate::transport::peers::Peers;
 use crate::types::{GroupId, Member, NodeId};
 use hanse_runtime::BoxError;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::{MetricFamily, gauge_value};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -130,20 +130,20 @@ impl DiskMonitor {
     }
 
     /// Returns the disk metrics.
-    pub(crate) fn families(&self) -> Vec<Family> {
+    pub(crate) fn families(&self) -> Vec<MetricFamily> {
         let local_free = self.local_free.load(Ordering::Relaxed);
         if local_free == UNKNOWN {
             return Vec::new();
         }
         let rejects_writes = u64::from(self.rejects_writes(GroupId::TENANTS));
         vec![
-            Family::gauge(
+            gauge_value(
                 "hanse_store_disk_free_bytes",
                 "Free bytes on the disk of this server's data directory.",
                 local_free,
             ),
-            Family::gauge(
-                "hanse_store_disk_refuses",
+            gauge_value(
+                "hanse_store_disk_rejecting_writes",
                 "Whether tenant writes are rejected because a server's disk is nearly full.",
                 rejects_writes,
             ),

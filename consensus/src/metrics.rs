@@ -4,8 +4,9 @@ use crate::group::Group;
 use crate::group::Leadership;
 use crate::types::NodeId;
 use hanse_runtime::BoxError;
-use hanse_runtime::meter::{Family, Histogram, Stopwatch};
-use hanse_state::meters::{Counter, InFlight};
+use hanse_runtime::metrics::{
+    Histogram, IntCounter, IntGauge, MetricFamily, collect, counter, disk_buckets, gauge, gauge_value, histogram,
+};
 use openraft::async_runtime::WatchReceiver;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,47 +14,124 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Snapshot and log size metrics of one group.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct SnapshotMetrics {
-    pub(crate) sending: InFlight,
-    pub(crate) sent_bytes: Counter,
-    pub(crate) receiving: InFlight,
-    pub(crate) received_bytes: Counter,
-    /// Bytes received so far of the most recent snapshot.
-    pub(crate) spooled_bytes: AtomicU64,
-    /// Number of outgoing transfers that were resumed after an interruption.
-    pub(crate) resumed: Counter,
-    pub(crate) installing: InFlight,
-    pub(crate) installed_bytes: Counter,
-    pub(crate) installed: Counter,
-    /// Size of the log in bytes.
+    pub(crate) sending: IntGauge,
+    pub(crate) sent_bytes: IntCounter,
+    pub(crate) receiving: IntGauge,
+    pub(crate) received_bytes: IntCounter,
+    pub(crate) spooled_bytes: IntGauge,
+    pub(crate) resumed: IntCounter,
+    pub(crate) installing: IntGauge,
+    pub(crate) installed_bytes: IntCounter,
+    pub(crate) installed: IntCounter,
+    /// Size of the log in bytes, as counted by the log store.
     pub(crate) log_bytes: OnceLock<Arc<AtomicU64>>,
 }
 
+impl Default for SnapshotMetrics {
+    fn default() -> Self {
+        Self {
+            sending: gauge("hanse_store_snapshots_sending", "Number of snapshots being sent."),
+            sent_bytes: counter(
+                "hanse_store_snapshot_sent_bytes_total",
+                "Snapshot bytes read for sending.",
+            ),
+            receiving: gauge("hanse_store_snapshots_receiving", "Number of snapshots being received."),
+            received_bytes: counter("hanse_store_snapshot_received_bytes_total", "Snapshot bytes received."),
+            spooled_bytes: gauge(
+                "hanse_store_snapshot_spooled_bytes",
+                "Bytes received so far of the most recent snapshot.",
+            ),
+            resumed: counter(
+                "hanse_store_snapshots_resumed_total",
+                "Number of outgoing snapshot transfers that were resumed after an interruption.",
+            ),
+            installing: gauge(
+                "etcd_server_snapshot_apply_in_progress_total",
+                "Number of snapshots being installed.",
+            ),
+            installed_bytes: counter(
+                "hanse_store_snapshot_installed_bytes_total",
+                "Snapshot bytes installed.",
+            ),
+            installed: counter(
+                "hanse_store_snapshots_installed_total",
+                "Number of snapshots installed.",
+            ),
+            log_bytes: OnceLock::new(),
+        }
+    }
+}
+
+impl SnapshotMetrics {
+    fn metric_families(&self) -> Vec<MetricFamily> {
+        let mut families = collect(&[
+            &self.sending,
+            &self.sent_bytes,
+            &self.receiving,
+            &self.received_bytes,
+            &self.spooled_bytes,
+            &self.resumed,
+            &self.installing,
+            &self.installed_bytes,
+            &self.installed,
+        ]);
+        families.push(gauge_value(
+            "hanse_store_log_bytes",
+            "Size of the Raft log on this member in bytes.",
+            self.log_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Relaxed)),
+        ));
+        families
+    }
+}
+
 /// Linearizable read metrics of one group.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ReadMetrics {
-    pub(crate) reads: Counter,
-    pub(crate) rounds: Counter,
+    pub(crate) reads: IntCounter,
+    pub(crate) read_index_requests: IntCounter,
+}
+
+impl Default for ReadMetrics {
+    fn default() -> Self {
+        Self {
+            reads: counter(
+                "hanse_store_linearizable_reads_total",
+                "Number of linearizable reads on this member.",
+            ),
+            read_index_requests: counter(
+                "hanse_store_read_index_requests_total",
+                "Number of ReadIndex requests. Concurrent linearizable reads share one.",
+            ),
+        }
+    }
 }
 
 /// Proposal and leadership metrics of one group.
 #[derive(Debug)]
 pub struct GroupMetrics {
-    pub(crate) stopwatch: Stopwatch,
-    /// Time from proposing a write on this member until its outcome is known here.
     pub(crate) commit: Histogram,
-    pub(crate) failed: Counter,
-    leader_changes: Counter,
+    pub(crate) failed: IntCounter,
+    leader_changes: IntCounter,
 }
 
 impl Default for GroupMetrics {
     fn default() -> Self {
         Self {
-            stopwatch: Stopwatch::default(),
-            commit: Histogram::of_disk(),
-            failed: Counter::default(),
-            leader_changes: Counter::default(),
+            commit: histogram(
+                "hanse_store_commit_duration_seconds",
+                "Time from proposing a write on this member until its outcome is known.",
+                disk_buckets(),
+            ),
+            failed: counter(
+                "etcd_server_proposals_failed_total",
+                "Number of writes from this member that failed without an outcome.",
+            ),
+            leader_changes: counter(
+                "etcd_server_leader_changes_seen_total",
+                "Number of leader changes seen by this member.",
+            ),
         }
     }
 }
@@ -76,7 +154,7 @@ impl GroupMetrics {
                 && last != Some((leader, term))
             {
                 last = Some((leader, term));
-                self.leader_changes.add(1);
+                self.leader_changes.inc();
             }
             tokio::select! {
                 biased;
@@ -88,7 +166,7 @@ impl GroupMetrics {
 }
 
 /// Returns all metrics of a group on this member.
-pub(crate) fn families(group: &Group, metrics: &GroupMetrics) -> Vec<Family> {
+pub(crate) fn families(group: &Group, metrics: &GroupMetrics) -> Vec<MetricFamily> {
     let committed = group
         .raft
         .metrics()
@@ -99,111 +177,35 @@ pub(crate) fn families(group: &Group, metrics: &GroupMetrics) -> Vec<Family> {
     let snapshots = group.snapshot_receiver.spool().metrics();
     let mut families = group.machine.metric_families();
     families.extend([
-        Family::gauge(
+        gauge_value(
             "etcd_server_proposals_committed_total",
             "Highest log index that this member knows to be committed.",
             committed,
         ),
-        Family::gauge(
+        gauge_value(
             "etcd_server_proposals_pending",
             "Number of writes from this member that await their outcome.",
             group.pending.len() as u64,
         ),
-        Family::counter(
-            "etcd_server_proposals_failed_total",
-            "Number of writes from this member that failed without an outcome.",
-            metrics.failed.get(),
-        ),
-        Family::counter(
-            "etcd_server_leader_changes_seen_total",
-            "Number of leader changes seen by this member.",
-            metrics.leader_changes.get(),
-        ),
-        Family::gauge(
+        gauge_value(
             "hanse_store_feature_level",
             "Feature level in use. It rises once all members support a higher one.",
             u64::from(group.machine.level()),
         ),
-        Family::counter(
-            "hanse_store_linearizable_reads_total",
-            "Number of linearizable reads on this member.",
-            group.read_metrics.reads.get(),
-        ),
-        Family::counter(
-            "hanse_store_read_rounds_total",
-            "Number of ReadIndex requests. Concurrent linearizable reads share one.",
-            group.read_metrics.rounds.get(),
-        ),
-        Family::histogram(
-            "hanse_store_commit_duration_seconds",
-            "Time from proposing a write on this member until its outcome is known.",
-            Vec::new(),
-            &metrics.commit,
-        ),
     ]);
-    families.extend(snapshot_families(snapshots));
+    families.extend(collect(&[&metrics.commit, &metrics.failed, &metrics.leader_changes]));
+    families.extend(collect(&[
+        &group.read_metrics.reads,
+        &group.read_metrics.read_index_requests,
+    ]));
+    families.extend(snapshots.metric_families());
     families
-}
-
-fn snapshot_families(metrics: &SnapshotMetrics) -> [Family; 10] {
-    [
-        Family::gauge(
-            "hanse_store_log_bytes",
-            "Size of the Raft log on this member in bytes.",
-            metrics.log_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Relaxed)),
-        ),
-        Family::gauge(
-            "etcd_server_snapshot_apply_in_progress_total",
-            "Number of snapshots being installed.",
-            metrics.installing.get(),
-        ),
-        Family::gauge(
-            "hanse_store_snapshots_sending",
-            "Number of snapshots being sent.",
-            metrics.sending.get(),
-        ),
-        Family::gauge(
-            "hanse_store_snapshots_receiving",
-            "Number of snapshots being received.",
-            metrics.receiving.get(),
-        ),
-        Family::counter(
-            "hanse_store_snapshot_sent_bytes_total",
-            "Snapshot bytes read for sending.",
-            metrics.sent_bytes.get(),
-        ),
-        Family::counter(
-            "hanse_store_snapshot_received_bytes_total",
-            "Snapshot bytes received.",
-            metrics.received_bytes.get(),
-        ),
-        Family::gauge(
-            "hanse_store_snapshot_held_bytes",
-            "Bytes received so far of the most recent snapshot.",
-            metrics.spooled_bytes.load(Ordering::Relaxed),
-        ),
-        Family::counter(
-            "hanse_store_snapshots_resumed_total",
-            "Number of outgoing snapshot transfers that were resumed after an interruption.",
-            metrics.resumed.get(),
-        ),
-        Family::counter(
-            "hanse_store_snapshot_installed_bytes_total",
-            "Snapshot bytes installed.",
-            metrics.installed_bytes.get(),
-        ),
-        Family::counter(
-            "hanse_store_snapshots_installed_total",
-            "Number of snapshots installed.",
-            metrics.installed.get(),
-        ),
-    ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::meter;
+    use hanse_runtime::metrics::{GaugeGuard, encode};
 
     #[tokio::test]
     async fn each_new_leader_or_term_is_counted_once() {
@@ -239,8 +241,8 @@ mod tests {
     #[test]
     fn snapshot_installation_in_progress_is_exported() {
         let metrics = SnapshotMetrics::default();
-        let _in_flight = metrics.installing.begin();
-        let text = meter::text(&snapshot_families(&metrics));
+        let _in_flight = GaugeGuard::new(&metrics.installing);
+        let text = encode(&metrics.metric_families());
         assert!(
             text.contains("etcd_server_snapshot_apply_in_progress_total 1\n"),
             "{text}"

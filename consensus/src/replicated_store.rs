@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_meta::StoreLimits;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::MetricFamily;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::engine::LogWriter;
@@ -149,7 +149,7 @@ impl ReplicatedStore {
     }
 
     /// Returns the metrics of this group, without those of components that all groups share.
-    pub(crate) fn group_families(&self) -> Vec<Family> {
+    pub(crate) fn group_families(&self) -> Vec<MetricFamily> {
         let mut families = metrics::families(&self.group, &self.metrics);
         families.extend(self.group.flow_control.families());
         families
@@ -188,14 +188,10 @@ impl ReplicatedStore {
         } else {
             None
         };
-        let GroupMetrics {
-            stopwatch,
-            commit,
-            failed,
-            ..
-        } = self.metrics.as_ref();
-        let proposed = stopwatch.time_async(commit, self.propose(command.into(), permit));
-        let Outcome { answer: response } = proposed.await.inspect_err(|_| failed.add(1))?;
+        let timer = self.metrics.commit.start_timer();
+        let outcome = self.propose(command.into(), permit).await;
+        timer.observe_duration();
+        let Outcome { answer: response } = outcome.inspect_err(|_| self.metrics.failed.inc())?;
         match response {
             Some(Answer::Refusal(rejection)) => Err(StoreError::from_refusal(rejection)),
             Some(response) => Ok(response),
@@ -409,7 +405,7 @@ impl Store for ReplicatedStore {
         self.group.status(self.writer.engine().size())
     }
 
-    fn metric_families(&self) -> Vec<Family> {
+    fn metric_families(&self) -> Vec<MetricFamily> {
         let mut families = self.group_families();
         families.extend(self.writer.metrics().metric_families());
         families

@@ -3,7 +3,6 @@
 
 use crate::body::{Body, Response};
 use crate::error::GatewayError;
-use crate::meters::GaugeGuard;
 use crate::{Inner, middleware};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -11,6 +10,7 @@ use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cork::Cork;
 use hanse_runtime::cpu_isolation::ConnectionAccount;
+use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
 use http_body_util::BodyExt;

@@ -17,7 +17,6 @@ use crate::apiserver::{self, ApiRequest, WatchTerminator};
 use crate::audit::{self, AuditContext};
 use crate::authn::{Authenticator, Identity, impersonate};
 use crate::body::{self, Body, Response};
-use crate::meters::GaugeGuard;
 use crate::oidc::{self, LoginRoute, Oidc};
 use crate::proxy::path::RequestInfo;
 use crate::proxy::{self, ProxyContext, Upstream};
@@ -31,6 +30,7 @@ use hanse_api::access::{Principal, Target};
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cpu_isolation::ConnectionAccount;
+use hanse_runtime::metrics::GaugeGuard;
 use http::header::{CONNECTION, HeaderValue};
 use http::{HeaderMap, Method, Request, Version};
 use std::net::IpAddr;
@@ -134,7 +134,7 @@ fn count_failure(inner: &Inner, audit_context: &AuditContext, account: Option<&s
 fn throttled_error(inner: &Inner, exceeded: Throttled) -> Box<Status> {
     inner.metrics.login_throttled(exceeded.limit);
     let message = match exceeded.limit {
-        "steps" => "too many login requests from this address; try again later",
+        "requests" => "too many login requests from this address; try again later",
         _ => "too many failed logins; check the credentials and try again later",
     };
     exceeded.into_status(message)

@@ -9,10 +9,9 @@ use hanse_api::access::{ObjectAccess, Principal, Subject};
 use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::telemetry::Metrics;
+use hanse_runtime::metrics::{IntCounter, Registry, counter_vec, register};
 use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Objects, StoredObject};
 use parking_lot::Mutex;
-use prometheus_client::metrics::counter::Counter;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -236,29 +235,27 @@ pub(crate) struct SubjectIndex {
     /// Index of users by email address.
     emails: Arc<KindIndex>,
     /// Number of filtered lists served from the index, and by a full scan.
-    pub(crate) indexed_lists: Counter,
-    pub(crate) scanned_lists: Counter,
+    pub(crate) indexed_lists: IntCounter,
+    pub(crate) scanned_lists: IntCounter,
 }
 
 impl SubjectIndex {
-    pub(crate) fn new(metrics: &Metrics) -> Self {
+    pub(crate) fn new(metrics: &Registry) -> Self {
         let kinds = Arc::new([
             KindIndex::new(PROJECTS, project_subjects),
             KindIndex::new(VIRTUAL_CLUSTER_INSTANCES, object_subjects),
             KindIndex::new(PROJECT_SECRETS, object_subjects),
         ]);
-        let (indexed_lists, scanned_lists) = (Counter::default(), Counter::default());
-        metrics.register("gateway", |registry| {
-            let help = "Filtered lists served from the subject index";
-            registry.register("own_lists_by_names", help, indexed_lists.clone());
-            let help = "Filtered lists served by a full scan";
-            registry.register("own_lists_by_reading", help, scanned_lists.clone());
-        });
+        let help = "Number of filtered lists, by whether they were served from the subject index or by a full scan.";
+        let lists = register(
+            metrics,
+            counter_vec("hanse_gateway_filtered_lists_total", help, &["source"]),
+        );
         Self {
             kinds,
             emails: Arc::new(KindIndex::new(USERS, user_subjects)),
-            indexed_lists,
-            scanned_lists,
+            indexed_lists: lists.with_label_values(&["index"]),
+            scanned_lists: lists.with_label_values(&["scan"]),
         }
     }
 

@@ -5,7 +5,7 @@ use crate::apiserver::backend::Backend;
 use crate::body::Response;
 use crate::query::Query;
 use crate::router::Probe;
-use hanse_runtime::telemetry::Metrics;
+use hanse_runtime::metrics::{self, Registry};
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -110,18 +110,11 @@ pub(crate) fn version() -> Value {
     })
 }
 
-/// Returns all metrics of the process in the OpenMetrics format.
-pub(crate) fn metrics(metrics: &Metrics) -> Response {
-    match metrics.encode() {
-        Ok(text) => answer::text_response(
-            StatusCode::OK,
-            "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            text,
-        ),
-        Err(error) => {
-            tracing::error!(%error, "metrics cannot be encoded");
-            let status = hanse_api::Status::new(hanse_api::Reason::InternalError, "metrics cannot be encoded");
-            answer::failure(&status)
-        }
-    }
+/// Returns all metrics of the process in the Prometheus text format.
+pub(crate) fn metrics(registry: &Registry) -> Response {
+    answer::text_response(
+        StatusCode::OK,
+        metrics::CONTENT_TYPE,
+        metrics::encode(&registry.gather()),
+    )
 }

@@ -12,10 +12,10 @@ use hanse_api::resources::Server;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::cpu_isolation::CpuIsolation;
+use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
-use hanse_runtime::telemetry::Metrics;
 use hanse_state::StoreError;
 use hanse_state::backup::{BackupError, RestoredSpace};
 use hanse_state::objects::Objects;
@@ -164,7 +164,7 @@ pub struct GatewayDeps {
     /// Creates and restores backups.
     pub backups: Arc<dyn Backups>,
     /// Metrics registry.
-    pub metrics: Metrics,
+    pub metrics: Registry,
     /// Runs connections and background tasks.
     pub supervisor: Supervisor,
     /// Lower-priority threads for heavy clients.

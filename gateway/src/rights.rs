@@ -3,11 +3,11 @@
 
 use crate::authn::{Identity, activity, impersonate};
 use crate::authz::RoleCache;
-use crate::meters::GaugeGuard;
 use crate::{Inner, insider};
 use futures::future::{BoxFuture, FutureExt};
 use hanse_api::access::{Principal, Role, Target};
 use hanse_api::status::{Reason, Status};
+use hanse_runtime::metrics::GaugeGuard;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 

@@ -148,7 +148,7 @@ impl LoginThrottle {
     pub(crate) fn record_request(&mut self, address: IpAddr, now: Duration) -> Result<(), Throttled> {
         let taken = self.requests.take(network(address), self.limits.requests, now);
         taken.map_err(|retry_after| Throttled {
-            limit: "steps",
+            limit: "requests",
             retry_after,
         })
     }
@@ -447,7 +447,7 @@ mod tests {
         assert_eq!(throttle.record_request(client, SECOND), Ok(()));
         assert_eq!(
             throttle.record_request(client, SECOND).map(|()| 0),
-            throttled("steps", 1)
+            throttled("requests", 1)
         );
         assert_eq!(throttle.record_failure(client, None, SECOND), Ok(1));
     }

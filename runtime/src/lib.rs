@@ -6,7 +6,7 @@
 //!
 //! - [`clock`], [`rng`]: injectable time and randomness.
 //! - [`supervisor`], [`shutdown`], [`cpu_isolation`]: tasks, graceful shutdown, and threads for noisy neighbours.
-//! - [`config`], [`telemetry`]: configuration files, logging and metrics.
+//! - [`config`], [`telemetry`], [`metrics`]: configuration files, logging and Prometheus metrics.
 //! - [`pki`], [`revocation`], [`seal`]: certificates, revocation lists and encryption of secrets.
 //! - [`http_client`]: the HTTPS client for the CLI and for external services.
 //! - [`backoff`], [`cache`], [`work_queue`], [`cork`]: retries, a bounded cache, a work queue and write coalescing.
@@ -18,7 +18,7 @@ pub mod config;
 pub mod cork;
 pub mod cpu_isolation;
 pub mod http_client;
-pub mod meter;
+pub mod metrics;
 pub mod pki;
 pub mod revocation;
 pub mod rng;

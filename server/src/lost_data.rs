@@ -12,7 +12,7 @@ use hanse_consensus::identity::stored_id;
 use hanse_consensus::log::watermark::sync_dir;
 use hanse_consensus::{ConsensusError, JoinInfo, Member, NodeId, Rejoin};
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::{MetricFamily, counter_value, gauge_value};
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::EngineError;
@@ -368,17 +368,17 @@ pub(crate) async fn recover(
 }
 
 /// Returns metrics for the number of rejoins and the presence of quarantined data.
-pub(crate) fn families(data_dir: &Path) -> Vec<Family> {
+pub(crate) fn families(data_dir: &Path) -> Vec<MetricFamily> {
     let times = read_record(data_dir).ok().flatten().map_or(0, |record| record.times);
     let quarantine_dir = data_dir.join(QUARANTINE_DIR).exists();
     vec![
-        Family::counter(
+        counter_value(
             "hanse_server_rejoins_total",
             "Number of times that this member lost data and rejoined under a new ID.",
             times,
         ),
-        Family::gauge(
-            "hanse_server_lost_data_kept",
+        gauge_value(
+            "hanse_server_data_quarantined",
             "1 while damaged data from before a rejoin is kept in the data directory.",
             u64::from(quarantine_dir),
         ),

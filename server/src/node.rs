@@ -24,13 +24,13 @@ use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
 use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
-use hanse_runtime::meter;
+use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::pki::{Ca, cert_key_sha256, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
-use hanse_runtime::telemetry::{self, Metrics};
+use hanse_runtime::telemetry;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::etcd::ListenerTls;
 use hanse_state::objects::Objects;
@@ -60,7 +60,7 @@ struct ProcessContext {
     clock: SharedClock,
     rng: SharedRng,
     supervisor: Supervisor,
-    metrics: Metrics,
+    metrics: Registry,
     /// Lower-priority threads for CPU-heavy clients and tenants.
     cpu_isolation: CpuIsolation,
 }
@@ -88,7 +88,7 @@ pub async fn run(path: &Path) -> Result<(), ServerError> {
         clock,
         rng: SystemRng::shared(),
         supervisor: Supervisor::new(Shutdown::new()),
-        metrics: Metrics::default(),
+        metrics: Registry::new(),
     };
     let _lock = files::lock_data_dir(&file_config.data_dir)?;
     files::check_free_space(&file_config.data_dir)?;
@@ -389,12 +389,12 @@ fn backups(
 fn instrumented_etcd(config: &ServerConfig, context: &ProcessContext, node: &Node) -> hanse_state::etcd::Services {
     let (services, calls) = hanse_state::etcd::services_with_metrics(node.tenants());
     let (metrics_node, data_dir) = (node.clone(), config.data_dir.clone());
-    context.metrics.gather(move || {
+    metrics::register_callback(&context.metrics, "store", move || {
         let own = lost_data::families(&data_dir);
         [
             metrics_node.families(),
-            calls.metric_families().into(),
-            meter::process(),
+            calls.metric_families(),
+            metrics::process_families(),
             own,
         ]
         .concat()

@@ -8,7 +8,7 @@ use hanse_consensus::{
     NodeConfig, NodeId, Rejoin, identity,
 };
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::MetricFamily;
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Shutdown;
@@ -279,7 +279,7 @@ impl ClusterAdmin for EtcdMemberAdmin {
         }
     }
 
-    fn metric_families(&self) -> Vec<Family> {
+    fn metric_families(&self) -> Vec<MetricFamily> {
         lost_data::families(&self.data_dir)
     }
 }

@@ -18,7 +18,7 @@ use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use hanse_meta::StoreLimits;
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::{MetricFamily, gauge_value};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::{Phase, Shutdown};
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -484,13 +484,13 @@ impl Store for LocalStore {
         }
     }
 
-    fn metric_families(&self) -> Vec<Family> {
+    fn metric_families(&self) -> Vec<MetricFamily> {
         let mut families = self.machine.metric_families();
         families.extend(self.deps.writer.metrics().metric_families());
         // Without replication, every proposal is committed immediately.
         let help = "Number of committed proposals. This store has no Raft log, so it equals the revision.";
         let revision = self.machine.revision().unsigned_abs();
-        families.push(Family::gauge("etcd_server_proposals_committed_total", help, revision));
+        families.push(gauge_value("etcd_server_proposals_committed_total", help, revision));
         families
     }
 

@@ -10,7 +10,7 @@ use crate::pb;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::MetricFamily;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -265,7 +265,7 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the status of this member.
     fn status(&self) -> StoreStatus;
     /// Returns this member's metrics.
-    fn metric_families(&self) -> Vec<Family>;
+    fn metric_families(&self) -> Vec<MetricFamily>;
 
     /// Returns the header for etcd API responses. It is called for every response, so implementations should override
     /// the default, which calls [`Store::status`] and may query the engine.

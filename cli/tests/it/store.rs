@@ -548,5 +548,5 @@ fn etcd_dashboard_metrics_match_etcd() {
     }
     assert!(sample_value(&ours, "etcd_disk_wal_fsync_duration_seconds_count ") >= 4.0);
     assert!(sample_value(&ours, "hanse_store_commit_duration_seconds_count ") >= 4.0);
-    assert!(sample_value(&ours, "hanse_store_space_bytes{space=\"registry\"} ") > 0.0);
+    assert!(sample_value(&ours, "hanse_store_keyspace_bytes{keyspace=\"registry\"} ") > 0.0);
 }

@@ -17,9 +17,10 @@ pub use fair_queue::Limits;
 
 use fair_queue::{Dispatch, FairQueue};
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::meter::{Family, Histogram, Stopwatch};
+use hanse_runtime::metrics::{
+    Histogram, IntCounter, MetricFamily, collect, counter, gauge_value, histogram, request_buckets,
+};
 use hanse_state::StoreError;
-use hanse_state::meters::Counter;
 use parking_lot::Mutex;
 use rate_limit::RateLimited;
 use std::collections::VecDeque;
@@ -63,9 +64,8 @@ struct Inner<K: Clone + Eq + Hash> {
     /// Maximum time that a write waits in its queue.
     max_wait: Duration,
     clock: SharedClock,
-    stopwatch: Stopwatch,
     wait_duration: Histogram,
-    rejected: Counter,
+    rejected: IntCounter,
 }
 
 /// Flow controller of one group on this member. Cheap to clone.
@@ -134,9 +134,15 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
                 queue: Mutex::new(FairQueue::new(limits)),
                 max_wait,
                 clock,
-                stopwatch: Stopwatch::default(),
-                wait_duration: Histogram::of_requests(),
-                rejected: Counter::default(),
+                wait_duration: histogram(
+                    "hanse_store_write_queue_wait_seconds",
+                    "Time that a write waited for a permit.",
+                    request_buckets(),
+                ),
+                rejected: counter(
+                    "hanse_store_writes_rejected_total",
+                    "Number of writes rejected by flow control.",
+                ),
             }),
         }
     }
@@ -147,16 +153,9 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
     ///
     /// Returns `Overloaded` if the queue is full, a rate limit is exceeded, or the wait times out.
     pub async fn acquire(&self, key: &K, bytes: usize, class: WriteClass) -> Result<Permit<K>, StoreError> {
-        let Inner {
-            stopwatch,
-            wait_duration,
-            rejected,
-            ..
-        } = self.inner.as_ref();
-        let result = stopwatch
-            .time_async(wait_duration, self.wait_for_permit(key, bytes, class))
-            .await;
-        result.inspect_err(|_| rejected.add(1))
+        let _timer = self.inner.wait_duration.start_timer();
+        let result = self.wait_for_permit(key, bytes, class).await;
+        result.inspect_err(|_| self.inner.rejected.inc())
     }
 
     /// Records the sizes of committed writes that other members proposed.
@@ -218,46 +217,37 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
     }
 
     /// Returns the flow control metrics.
-    pub(crate) fn families(&self) -> [Family; 7] {
+    pub(crate) fn families(&self) -> Vec<MetricFamily> {
         let stats = self.inner.queue.lock().stats(self.inner.clock.mono());
-        [
-            Family::gauge(
-                "hanse_store_writes_under_way",
+        let mut families = vec![
+            gauge_value(
+                "hanse_store_writes_in_flight",
                 "Number of writes from this member that are in flight.",
                 stats.in_flight as u64,
             ),
-            Family::gauge(
+            gauge_value(
                 "hanse_store_writes_waiting",
                 "Number of writes from this member that are queued for a permit.",
                 stats.waiting as u64,
             ),
-            Family::gauge(
-                "hanse_store_writes_share",
+            gauge_value(
+                "hanse_store_write_concurrency_limit",
                 "Concurrency limit for the writes of one key space while others are writing.",
                 stats.concurrency_limit as u64,
             ),
-            Family::gauge(
-                "hanse_store_loud_spaces",
+            gauge_value(
+                "hanse_store_throttled_keyspaces",
                 "Number of throttled key spaces. They share one concurrency limit and one rate limit.",
                 stats.throttled as u64,
             ),
-            Family::gauge(
-                "hanse_store_loud_bytes_per_second",
+            gauge_value(
+                "hanse_store_throttle_limit_bytes_per_second",
                 "Combined rate limit of the throttled key spaces, in bytes per second.",
                 stats.budget,
             ),
-            Family::counter(
-                "hanse_store_writes_refused_total",
-                "Number of writes rejected by flow control.",
-                self.inner.rejected.get(),
-            ),
-            Family::histogram(
-                "hanse_store_turn_duration_seconds",
-                "Time that a write waited for a permit.",
-                Vec::new(),
-                &self.inner.wait_duration,
-            ),
-        ]
+        ];
+        families.extend(collect(&[&self.inner.rejected, &self.inner.wait_duration]));
+        families
     }
 }
 

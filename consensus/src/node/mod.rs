@@ -39,7 +39,7 @@ use crate::transport::tls::Tls;
 use crate::types::{GROUPS, GroupId, Member, MemberInfo, NodeId, group_name};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::meter::{self, Family};
+use hanse_runtime::metrics::{MetricFamily, with_label};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -371,10 +371,12 @@ impl Node {
     }
 
     /// Returns the metrics of all groups, labelled by group name, and those of the shared components.
-    pub fn families(&self) -> Vec<Family> {
-        let stores = self.inner.stores.iter();
-        let mut families =
-            meter::labelled(stores.map(|(id, store)| (("group", group_name(*id)), store.group_families())));
+    pub fn families(&self) -> Vec<MetricFamily> {
+        let mut families = Vec::new();
+        for (id, store) in &self.inner.stores {
+            let (group, unlabelled) = (group_name(*id), store.group_families().into_iter());
+            families.extend(unlabelled.map(|family| with_label(family, "group", &group)));
+        }
         families.extend(self.inner.writer.metrics().metric_families());
         families.extend(self.inner.local_status.disk_monitor.families());
         families

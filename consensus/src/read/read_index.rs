@@ -109,7 +109,7 @@ impl Group {
     /// Returns an error if too many reads are waiting, there is no leader, the request times out, or Raft has stopped.
     pub async fn linearize(&self) -> Result<(), StoreError> {
         if self.try_single_voter_read().await {
-            self.read_metrics.reads.add(1);
+            self.read_metrics.reads.inc();
             return Ok(());
         }
         let (sender, receiver) = oneshot::channel();
@@ -177,8 +177,8 @@ impl Group {
             };
             let Some(first) = first else { return Ok(()) };
             let waiting = collect_batch(first, &mut queue).await;
-            self.read_metrics.rounds.add(1);
-            self.read_metrics.reads.add(waiting.len() as u64);
+            self.read_metrics.read_index_requests.inc();
+            self.read_metrics.reads.inc_by(waiting.len() as u64);
             let response = tokio::select! {
                 biased;
                 response = self.fetch_read_index(&mut stream) => response,

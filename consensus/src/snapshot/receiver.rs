@@ -11,6 +11,7 @@ use crate::snapshot::view::{SnapshotData, read_head};
 use crate::types::{SnapshotMeta, Vote};
 use futures::{Stream, TryStreamExt};
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use openraft::Snapshot;
 use pb::snapshot_frame::Frame;
@@ -98,7 +99,7 @@ impl SnapshotReceiver {
     {
         let (vote, meta) = read_head(head.clone())?;
         let mut state = Arc::clone(&self.state).lock_owned().await;
-        let _in_flight = self.spool.metrics().receiving.begin();
+        let _in_flight = GaugeGuard::new(&self.spool.metrics().receiving);
         tracing::info!(group = %group.id, last = ?meta.last_log_id, from = head.from, "receiving snapshot");
         // The partial transfer stays in the shared state, because this future is dropped if the connection breaks.
         let incoming =

@@ -81,7 +81,7 @@ impl SnapshotSender {
             let (group, target) = self.target;
             tracing::info!(%group, target, received_chunks, error = %broken, "snapshot transfer was interrupted; resuming");
             if received_chunks > 0 {
-                self.context.metrics.resumed.add(1);
+                self.context.metrics.resumed.inc();
             }
             from = received_chunks;
         }

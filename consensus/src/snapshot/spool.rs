@@ -14,6 +14,7 @@ use crate::snapshot::format::{SnapshotChecksum, chunk_checksum, family, ranges};
 use crate::types::{GroupId, group_name};
 use bytes::Bytes;
 use hanse_meta::Timestamp;
+use hanse_runtime::metrics::GaugeGuard;
 use hanse_state::StoreError;
 use hanse_state::engine::{SharedEngine, WriteBatch};
 use std::fs::{self, File, OpenOptions};
@@ -21,7 +22,6 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Maximum size of a chunk. It fits a full chunk plus one row of the largest request.
@@ -127,7 +127,7 @@ impl Spool {
     /// Returns an error if a file cannot be removed.
     pub fn remove_partial(&self) -> Result<(), ConsensusError> {
         self.remove_files("part")?;
-        self.metrics.spooled_bytes.store(0, Ordering::Relaxed);
+        self.metrics.spooled_bytes.set(0);
         Ok(())
     }
 
@@ -185,7 +185,7 @@ impl Spool {
     ///
     /// Returns an error if the file is unreadable or corrupt, or the engine cannot be written.
     pub fn install(&self, spooled: SpooledSnapshot, engine: &SharedEngine) -> Result<(), ConsensusError> {
-        let _in_flight = self.metrics.installing.begin();
+        let _in_flight = GaugeGuard::new(&self.metrics.installing);
         let spooled = self.mark_installing(spooled)?;
         let mut batch = WriteBatch::new();
         for (cf, from, to) in ranges(self.group) {
@@ -193,7 +193,7 @@ impl Spool {
         }
         engine.write(batch, false).map_err(StoreError::from)?;
         spooled.for_each(|chunk| {
-            self.metrics.installed_bytes.add(chunk.len() as u64);
+            self.metrics.installed_bytes.inc_by(chunk.len() as u64);
             let mut batch = WriteBatch::new();
             for row in codec::decode::<pb::SnapshotChunk>("snapshot chunk", chunk)?.rows {
                 batch.put(family(row.family)?, row.key, row.value);
@@ -202,7 +202,7 @@ impl Spool {
             Ok(())
         })?;
         engine.sync().map_err(StoreError::from)?;
-        self.metrics.installed.add(1);
+        self.metrics.installed.inc();
         fs::remove_file(&spooled.path).map_err(file_error("remove", &spooled.path))?;
         sync_dir(&spooled.path).map_err(file_error("sync", &spooled.path))
     }
@@ -311,14 +311,14 @@ impl SnapshotWriter {
         self.broken |= written.is_err();
         written.map_err(file_error("write", &self.path))?;
         self.record_chunk(chunk);
-        self.metrics.received_bytes.add(chunk.len() as u64);
+        self.metrics.received_bytes.inc_by(chunk.len() as u64);
         Ok(())
     }
 
     fn record_chunk(&mut self, chunk: &[u8]) {
         self.checksum.add(chunk);
         self.bytes += chunk.len() as u64;
-        self.metrics.spooled_bytes.store(self.bytes, Ordering::Relaxed);
+        self.metrics.spooled_bytes.set(self.bytes as i64);
     }
 
     /// Verifies the overall checksum and makes the file durable.
@@ -467,7 +467,7 @@ mod tests {
         let mut incoming = partial.into_incoming();
         incoming.add(CHUNKS[2], chunk_checksum(CHUNKS[2])).unwrap();
         assert_eq!(spool.metrics().received_bytes.get(), 5, "only the third came in again");
-        assert_eq!(spool.metrics().spooled_bytes.load(Ordering::Relaxed), 16);
+        assert_eq!(spool.metrics().spooled_bytes.get(), 16);
         let spooled = incoming.finish(&tail()).unwrap();
         let mut read = Vec::new();
         let each = |chunk: Bytes| {

@@ -14,10 +14,10 @@ use crate::types::{GroupId, SnapshotMeta, Vote, group_name};
 use bytes::Bytes;
 use futures::Stream;
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{GaugeGuard, IntCounter};
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, Reader, SharedEngine};
 use hanse_state::keys::meta_key;
-use hanse_state::meters::Counter;
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +78,7 @@ impl SnapshotView {
         std::thread::Builder::new()
             .name(name.clone())
             .spawn(move || {
-                let _in_flight = metrics.sending.begin();
+                let _in_flight = GaugeGuard::new(&metrics.sending);
                 read_view(&engine, group, applied, &queue, &metrics.sent_bytes);
             })
             .map_err(|source| ConsensusError::File {
@@ -121,7 +121,7 @@ fn read_view(
     group: GroupId,
     applied: oneshot::Sender<Result<AppliedState, ConsensusError>>,
     requests: &std::sync::mpsc::Receiver<ReadRequest>,
-    sent: &Counter,
+    sent: &IntCounter,
 ) {
     let view = engine.snapshot();
     let marker = view
@@ -167,7 +167,7 @@ struct ViewReader<'a> {
 }
 
 impl ViewReader<'_> {
-    fn send(&mut self, from: u64, items: &Items, sent: &Counter) -> Result<(), StoreError> {
+    fn send(&mut self, from: u64, items: &Items, sent: &IntCounter) -> Result<(), StoreError> {
         let unknown = || StoreError::Corrupt(format!("chunk {from} of a snapshot was never read"));
         let mut number = usize::try_from(from).map_err(|_| unknown())?;
         let mut at = self.starts.get(number).cloned().ok_or_else(unknown)?;
@@ -179,7 +179,7 @@ impl ViewReader<'_> {
                 if bytes >= CHUNK_BYTES {
                     at.key = Bytes::copy_from_slice(key);
                     let full = std::mem::take(&mut chunk);
-                    sent.add(std::mem::take(&mut bytes) as u64);
+                    sent.inc_by(std::mem::take(&mut bytes) as u64);
                     if !send_chunk(&mut self.checksum, &mut self.starts, &full, &mut number, &at, items) {
                         return Ok(());
                     }
@@ -197,7 +197,7 @@ impl ViewReader<'_> {
                 key: Bytes::new(),
             };
         }
-        sent.add(bytes as u64);
+        sent.inc_by(bytes as u64);
         if chunk.rows.is_empty() || send_chunk(&mut self.checksum, &mut self.starts, &chunk, &mut number, &at, items) {
             // The receiver may have been dropped.
             items.blocking_send(Ok(SnapshotItem::Tail(self.checksum.tail()))).ok();

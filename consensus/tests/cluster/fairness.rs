@@ -16,7 +16,7 @@ const BACKLOG: usize = 3_000;
 
 /// Returns the value of one of the store's metrics.
 fn metric(store: &ReplicatedStore, name: &str) -> f64 {
-    let text = hanse_runtime::meter::text(&store.metric_families());
+    let text = hanse_runtime::metrics::encode(&store.metric_families());
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap().trim().parse().unwrap()
 }
@@ -123,7 +123,7 @@ async fn space_is_throttled_when_another_writes_through_a_different_member() {
     let throttled_after_a_write = async || {
         cluster.store(2, TENANTS).txn(&tenant, put("k", &value)).await.unwrap();
         cluster.get(3, "k").await.unwrap();
-        [2, 3].map(|id| metric(&cluster.store(id, TENANTS), "hanse_store_loud_spaces") > 0.0)
+        [2, 3].map(|id| metric(&cluster.store(id, TENANTS), "hanse_store_throttled_keyspaces") > 0.0)
     };
     assert_eq!(throttled_after_a_write().await, [false; 2], "it is alone");
     cluster.put(1, "k", "v").await.unwrap();
@@ -155,14 +155,14 @@ async fn cancelled_writes_keep_their_permits() {
     });
     tokio::task::unconstrained(once).await;
     let window = flow_control::Limits::default().max_in_flight as f64;
-    assert!(metric(&store, "hanse_store_writes_under_way") >= window);
+    assert!(metric(&store, "hanse_store_writes_in_flight") >= window);
     drop(writes);
     assert!(
-        metric(&store, "hanse_store_writes_under_way") >= window,
+        metric(&store, "hanse_store_writes_in_flight") >= window,
         "they are given up, not gone"
     );
     wait_for("the end of the abandoned writes", || {
-        let remaining = metric(&store, "hanse_store_writes_under_way") + metric(&store, "hanse_store_writes_waiting");
+        let remaining = metric(&store, "hanse_store_writes_in_flight") + metric(&store, "hanse_store_writes_waiting");
         (remaining < 1.0).then_some(())
     })
     .await;

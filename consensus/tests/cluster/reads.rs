@@ -23,8 +23,10 @@ async fn single_server_reads_without_a_read_index_round() {
     let cluster = Cluster::start(1, false, Settings::default()).await;
     let rounds = || {
         let families = cluster.store(1, TENANTS).metric_families();
-        let rounds = families.iter().find(|one| one.name == "hanse_store_read_rounds_total");
-        format!("{:?}", rounds.unwrap().samples)
+        let rounds = families
+            .iter()
+            .find(|one| one.name() == "hanse_store_read_index_requests_total");
+        format!("{:?}", rounds.unwrap().get_metric())
     };
     cluster.put(1, "k0", "v").await.unwrap();
     let before = rounds();

@@ -21,7 +21,7 @@ const MUTED_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_ATTEMPTS: usize = 8;
 
 const LOG: &str = "hanse_store_log_bytes ";
-const SPOOLED: &str = "hanse_store_snapshot_held_bytes ";
+const SPOOLED: &str = "hanse_store_snapshot_spooled_bytes ";
 const RECEIVED: &str = "hanse_store_snapshot_received_bytes_total ";
 const INSTALLED: &str = "hanse_store_snapshot_installed_bytes_total ";
 const RESUMED: &str = "hanse_store_snapshots_resumed_total ";
@@ -74,7 +74,7 @@ impl Scenario {
     }
 
     fn metric(&self, id: NodeId, name: &str) -> u64 {
-        let text = hanse_runtime::meter::text(&self.cluster.store(id, TENANTS).metric_families());
+        let text = hanse_runtime::metrics::encode(&self.cluster.store(id, TENANTS).metric_families());
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.unwrap().trim().parse().unwrap()
     }

@@ -12,11 +12,10 @@ use super::folded::{Denial, DenialAggregator};
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::telemetry::Metrics;
+use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
 use hanse_state::machine::MAX_EVENTS;
 use hanse_state::objects::Objects;
 use parking_lot::Mutex;
-use prometheus_client::metrics::counter::Counter;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -36,18 +35,40 @@ struct QueuedEvent {
     written: oneshot::Sender<()>,
 }
 
-#[derive(Default)]
 struct RecorderMetrics {
-    /// Events written.
-    written: Counter,
-    /// Denials counted in an overflow bucket.
-    merged: Counter,
-    /// Requests that proceeded before their event was stored.
-    admitted_unrecorded: Counter,
-    /// Requests rejected because the queue was full.
-    rejected: Counter,
-    /// Events written only to the process log.
-    unwritten: Counter,
+    written: IntCounter,
+    merged: IntCounter,
+    admitted_unrecorded: IntCounter,
+    rejected: IntCounter,
+    unwritten: IntCounter,
+}
+
+impl RecorderMetrics {
+    fn new(registry: &Registry) -> Self {
+        let counter = |name, help| register(registry, counter(name, help));
+        Self {
+            written: counter(
+                "hanse_audit_events_total",
+                "Number of audit events written for requests that change nothing.",
+            ),
+            merged: counter(
+                "hanse_audit_denials_merged_total",
+                "Number of denials counted in an overflow bucket because there were too many distinct ones.",
+            ),
+            admitted_unrecorded: counter(
+                "hanse_audit_requests_admitted_unrecorded_total",
+                "Number of sessions and reads that were admitted before their audit event was stored.",
+            ),
+            rejected: counter(
+                "hanse_audit_requests_rejected_total",
+                "Number of sessions and reads that were rejected because the audit queue was full.",
+            ),
+            unwritten: counter(
+                "hanse_audit_events_unwritten_total",
+                "Number of audit events that could not be stored and were written to the process log.",
+            ),
+        }
+    }
 }
 
 /// Handle for recording audit events. Cheap to clone.
@@ -72,36 +93,9 @@ pub(crate) struct RecorderTask {
 }
 
 impl Recorder {
-    pub(crate) fn new(objects: Objects, clock: SharedClock, metrics: &Metrics) -> (Self, RecorderTask) {
+    pub(crate) fn new(objects: Objects, clock: SharedClock, metrics: &Registry) -> (Self, RecorderTask) {
         let (sender, queue) = mpsc::channel(MAX_QUEUED_EVENTS);
-        let counters = RecorderMetrics::default();
-        metrics.register("audit", |r| {
-            r.register(
-                "events",
-                "Audit events written for requests that change nothing",
-                counters.written.clone(),
-            );
-            r.register(
-                "denials_merged",
-                "Denials counted in an overflow bucket because there were too many distinct ones",
-                counters.merged.clone(),
-            );
-            r.register(
-                "requests_ahead",
-                "Sessions and reads that were admitted before their audit event was stored",
-                counters.admitted_unrecorded.clone(),
-            );
-            r.register(
-                "requests_refused",
-                "Sessions and reads that were rejected because the audit queue was full",
-                counters.rejected.clone(),
-            );
-            r.register(
-                "events_unwritten",
-                "Audit events that could not be stored and were written to the process log",
-                counters.unwritten.clone(),
-            );
-        });
+        let counters = RecorderMetrics::new(metrics);
         let shared = Arc::new(Shared {
             objects,
             clock,
@@ -276,7 +270,7 @@ mod tests {
     #[tokio::test]
     async fn stalled_writer_admits_requests_up_to_queue_limit_without_losing_events() {
         let objects = testing::objects();
-        let (recorder, task) = Recorder::new(objects.clone(), SystemClock::shared(), &Metrics::default());
+        let (recorder, task) = Recorder::new(objects.clone(), SystemClock::shared(), &Registry::new());
         let all = (0..MAX_QUEUED_EVENTS).map(|n| recorder.record(format!(r#"{{"auditID":"{n}"}}"#)));
         for result in futures::future::join_all(all).await {
             result.unwrap();

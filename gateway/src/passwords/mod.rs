@@ -11,7 +11,7 @@ pub(crate) mod reset;
 
 use crate::apiserver::backend::{Backend, registry_error};
 use crate::apiserver::keys::{new_meta, stored_json};
-use crate::meters::GatewayMetrics;
+use crate::metrics::GatewayMetrics;
 use crate::throttle::{LoginLimits, PasswordThrottle, Throttled};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -6,9 +6,9 @@ use crate::webhook_receiver::{Receiver, TOKEN};
 use hanse_api::audit::{Verifier, import};
 use hanse_gateway::{AuditSink, AuditSinkFiles, AuditSinks, Gateway, GatewayDeps};
 use hanse_runtime::clock::{Clock as _, SystemClock};
+use hanse_runtime::metrics::Registry;
 use hanse_runtime::pki::{load_certs, load_key, sha256_hex};
 use hanse_runtime::supervisor::Supervisor;
-use hanse_runtime::telemetry::Metrics;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -139,7 +139,7 @@ async fn new_leader_resumes_and_concurrent_leaders_only_cause_duplicates() {
     let other = |supervisor: &Supervisor| {
         Gateway::new(GatewayDeps {
             supervisor: supervisor.clone(),
-            metrics: Metrics::default(),
+            metrics: Registry::new(),
             ..saved_deps.clone().unwrap()
         })
     };

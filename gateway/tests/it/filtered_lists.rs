@@ -154,8 +154,8 @@ async fn list_contains_exactly_the_objects_the_caller_may_get() {
         .await;
     }
     let (names, reading) = (
-        counter(&world, "hanse_gateway_own_lists_by_names_total").await,
-        counter(&world, "hanse_gateway_own_lists_by_reading_total").await,
+        counter(&world, "hanse_gateway_filtered_lists_total{source=\"index\"}").await,
+        counter(&world, "hanse_gateway_filtered_lists_total{source=\"scan\"}").await,
     );
     assert!(
         names > reading,

@@ -10,11 +10,11 @@ use hanse_gateway::{
 };
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
+use hanse_runtime::metrics::Registry;
 use hanse_runtime::pki::{LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_runtime::telemetry::Metrics;
 use hanse_state::backup::BackupError;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op};
@@ -255,7 +255,7 @@ impl World {
             sealer: Sealer::from_key(&seal_key).unwrap(),
             cluster_status: Arc::new(NoServers::default()),
             backups: Arc::new(NoBackups),
-            metrics: Metrics::default(),
+            metrics: Registry::new(),
             supervisor: supervisor.clone(),
             ca_sha256: "c".repeat(64),
             ca_pem: ca_pem.clone(),

@@ -67,7 +67,7 @@ async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
     }
     let metrics = admin.get("/metrics").await.text;
     assert!(
-        metrics.contains("hanse_gateway_logins_throttled_total{of=\"address\"}"),
+        metrics.contains("hanse_gateway_logins_throttled_total{limit=\"address\"}"),
         "{metrics}"
     );
     // After a while a failure gets a 401 again, and its event counts all earlier ones.

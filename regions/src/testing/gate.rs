@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use hanse_api::resources::StoreLimits;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::MetricFamily;
 use hanse_state::machine::Machine;
 use hanse_state::pb;
 use hanse_state::store::{SpaceHash, Watch};
@@ -205,7 +205,7 @@ impl Store for Gate {
         *self.link.borrow() != LinkState::Partitioned
     }
 
-    fn metric_families(&self) -> Vec<Family> {
+    fn metric_families(&self) -> Vec<MetricFamily> {
         self.inner.metric_families()
     }
 

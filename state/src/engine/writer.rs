@@ -226,7 +226,7 @@ impl Worker {
                     Err(_) => break,
                 }
             }
-            self.metrics.requests.add(callbacks.len() as u64);
+            self.metrics.requests.inc_by(callbacks.len() as u64);
             let result = self.write(batch);
             for done in callbacks {
                 done(result.clone());
@@ -239,8 +239,7 @@ impl Worker {
         if let Some(error) = &*self.failure.lock() {
             return Err(error.clone());
         }
-        let WriterMetrics { stopwatch, sync, .. } = self.metrics.as_ref();
-        let result = stopwatch.time(sync, || {
+        let result = self.metrics.sync.observe_closure_duration(|| {
             if batch.is_empty() {
                 self.engine.sync()
             } else {

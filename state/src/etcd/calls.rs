@@ -9,11 +9,10 @@ use super::portions::{ChunkedBody, ResponseBuffer};
 use super::wording::to_etcd_status;
 use crate::store::Access;
 use bytes::Bytes;
-use hanse_runtime::meter::{Family, Kind};
+use hanse_runtime::metrics::{IntCounter, IntCounterVec, MetricFamily, collect, counter_vec};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use tonic::body::Body;
 use tonic::server::NamedService;
@@ -82,62 +81,58 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+/// The series of one method. Each is created on first use, so methods and codes that never occur are not exported.
 #[derive(Debug, Default)]
 struct MethodCounters {
-    started: AtomicU64,
-    handled: [AtomicU64; CODES.len()],
+    started: OnceLock<IntCounter>,
+    handled: [OnceLock<IntCounter>; CODES.len()],
 }
 
 /// Counters of gRPC calls. Several listeners can share one instance.
 #[derive(Debug)]
 pub struct GrpcMetrics {
+    started: IntCounterVec,
+    handled: IntCounterVec,
+    /// Indexed like [`METHODS`].
     methods: Vec<MethodCounters>,
 }
 
 impl Default for GrpcMetrics {
     fn default() -> Self {
         Self {
+            started: counter_vec(
+                "grpc_server_started_total",
+                "Number of RPCs started on the server.",
+                &["grpc_service", "grpc_method", "grpc_type"],
+            ),
+            handled: counter_vec(
+                "grpc_server_handled_total",
+                "Number of RPCs completed on the server, by status code. Streams are counted when they end.",
+                &["grpc_service", "grpc_method", "grpc_type", "grpc_code"],
+            ),
             methods: METHODS.iter().map(|_| MethodCounters::default()).collect(),
         }
     }
 }
 
 impl GrpcMetrics {
+    fn record_started(&self, method: usize) {
+        let (service, name, kind) = METHODS[method];
+        let series = || self.started.with_label_values(&[service, name, kind]);
+        self.methods[method].started.get_or_init(series).inc();
+    }
+
     fn record_handled(&self, method: usize, code: Code) {
-        let handled = self.methods.get(method).map(|method| &method.handled);
-        if let Some(count) = handled.and_then(|handled| handled.get(code as usize)) {
-            count.fetch_add(1, Ordering::Relaxed);
+        let ((service, name, kind), code) = (METHODS[method], code as usize);
+        if let Some(counter) = self.methods[method].handled.get(code) {
+            let series = || self.handled.with_label_values(&[service, name, kind, CODES[code]]);
+            counter.get_or_init(series).inc();
         }
     }
 
-    /// Returns the metric families to export. Methods and codes that have not occurred are omitted.
-    pub fn metric_families(&self) -> [Family; 2] {
-        let help = "Number of RPCs started on the server.";
-        let mut started = Family::new("grpc_server_started_total", help, Kind::Counter);
-        let help = "Number of RPCs completed on the server, by status code. Streams are counted when they end.";
-        let mut handled = Family::new("grpc_server_handled_total", help, Kind::Counter);
-        for ((service, method, kind), counts) in METHODS.iter().zip(&self.methods) {
-            let labels = || {
-                vec![
-                    ("grpc_method", (*method).to_owned()),
-                    ("grpc_service", (*service).to_owned()),
-                    ("grpc_type", (*kind).to_owned()),
-                ]
-            };
-            let count = counts.started.load(Ordering::Relaxed);
-            if count == 0 {
-                continue;
-            }
-            started = started.and(labels(), count);
-            for (code, count) in CODES.iter().zip(&counts.handled) {
-                let count = count.load(Ordering::Relaxed);
-                if count > 0 {
-                    let code = vec![("grpc_code", (*code).to_owned())];
-                    handled = handled.and([code, labels()].concat(), count);
-                }
-            }
-        }
-        [started, handled]
+    /// Returns the metric families to export.
+    pub fn metric_families(&self) -> Vec<MetricFamily> {
+        collect(&[&self.started, &self.handled])
     }
 }
 
@@ -198,9 +193,7 @@ where
             return Box::pin(result);
         };
         let metrics = &self.service.grpc_metrics;
-        if let Some(counts) = metrics.methods.get(method) {
-            counts.started.fetch_add(1, Ordering::Relaxed);
-        }
+        metrics.record_started(method);
         let mut call = CallGuard {
             metrics: Some(Arc::clone(metrics)),
             method,

@@ -4,7 +4,7 @@
 use crate::StoreError;
 use crate::pb;
 use async_trait::async_trait;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::MetricFamily;
 use std::fmt;
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -186,7 +186,7 @@ pub trait ClusterAdmin: fmt::Debug + Send + Sync + 'static {
     /// Returns an error if this member is not the leader, the target is not a voter, or the transfer times out.
     async fn move_leader(&self, to: u64) -> Result<(), MoveLeaderError>;
     /// Returns additional metrics of the member, beyond those of the store.
-    fn metric_families(&self) -> Vec<Family> {
+    fn metric_families(&self) -> Vec<MetricFamily> {
         Vec::new()
     }
 }

@@ -19,7 +19,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(7);
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-const METRICS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+const METRICS: HeaderValue = HeaderValue::from_static(hanse_runtime::metrics::CONTENT_TYPE);
 
 type Response = http::Response<Body>;
 

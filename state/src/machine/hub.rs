@@ -20,7 +20,7 @@ use crate::pb;
 use crate::store::{WatchItem, WatchRequest};
 use crate::watch::WatchSource;
 use futures::Stream;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::{MetricFamily, counter_value, gauge_value};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -207,24 +207,24 @@ impl std::iter::Sum for WatcherStats {
 }
 
 /// Returns the metric families to export.
-pub(crate) fn metric_families(stats: WatcherStats) -> [Family; 4] {
+pub(crate) fn metric_families(stats: WatcherStats) -> [MetricFamily; 4] {
     [
-        Family::gauge(
+        gauge_value(
             "etcd_debugging_mvcc_watcher_total",
             "Number of watchers.",
             stats.watches,
         ),
-        Family::gauge(
+        gauge_value(
             "etcd_debugging_mvcc_slow_watcher_total",
             "Number of unsynced watchers, which replay events from the engine.",
             stats.unsynced,
         ),
-        Family::gauge(
+        gauge_value(
             "etcd_debugging_mvcc_pending_events_total",
             "Number of revisions queued for watchers.",
             stats.pending,
         ),
-        Family::counter(
+        counter_value(
             "etcd_debugging_mvcc_events_total",
             "Number of events sent to watchers.",
             stats.events,

@@ -47,7 +47,7 @@ use crate::pb::command::outcome::Answer;
 use crate::pb::{Command, Outcome, command};
 use crate::store::WatchItem;
 use bytes::Bytes;
-use hanse_runtime::meter::Family;
+use hanse_runtime::metrics::MetricFamily;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -188,16 +188,11 @@ impl Machine {
     ///
     /// Any error is fatal, and this member must stop. Rejected commands are reported in their outcomes instead.
     pub fn apply(&self, commands: Vec<Command>, marker: Option<Bytes>) -> Result<Vec<Outcome>, StoreError> {
-        let MachineMetrics {
-            stopwatch,
-            commit,
-            apply,
-            ..
-        } = &self.shared.metrics;
-        stopwatch.time(apply, || {
+        let MachineMetrics { commit, apply, .. } = &self.shared.metrics;
+        apply.observe_closure_duration(|| {
             let mut staged = self.stage(commands, marker)?;
             let batch = std::mem::take(&mut staged.batch);
-            if let Err(error) = stopwatch.time(commit, || self.shared.engine.write(batch, false)) {
+            if let Err(error) = commit.observe_closure_duration(|| self.shared.engine.write(batch, false)) {
                 self.fail(error.clone().into());
                 return Err(error.into());
             }
@@ -354,7 +349,7 @@ impl Machine {
     }
 
     /// Returns the metrics of the state machine, its key spaces and its watchers.
-    pub fn metric_families(&self) -> Vec<Family> {
+    pub fn metric_families(&self) -> Vec<MetricFamily> {
         let spaces = self.shared.all_spaces();
         let usages = spaces
             .iter()

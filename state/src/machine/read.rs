@@ -206,7 +206,7 @@ fn try_range(
     req: &pb::RangeRequest,
     max_values: usize,
 ) -> Result<ReadAttempt, StoreError> {
-    shared.metrics.ranges.add(1);
+    shared.metrics.ranges.inc();
     let _guard = shared.install_lock.read();
     let generation = space.begin_read()?;
     let view = published_view(shared, space);

@@ -12,14 +12,12 @@ use hanse_api::kinds::{AUDIT_EVENTS, AUDIT_SINKS};
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::metrics::{
+    IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, counter_vec, gauge_vec, register,
+};
 use hanse_runtime::rng::SharedRng;
-use hanse_runtime::telemetry::Metrics;
 use hanse_state::Role;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, StoredObject};
-use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -36,58 +34,59 @@ const MAX_BATCH_BYTES: usize = 512 * 1024;
 /// Timeout of one store request.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct SinkLabels {
-    sink: String,
-}
-
 /// Metrics of all sinks.
-#[derive(Default)]
 pub(super) struct SinkMetricFamilies {
-    delivered: Family<SinkLabels, Counter>,
-    failures: Family<SinkLabels, Counter>,
-    lost: Family<SinkLabels, Counter>,
-    lag_events: Family<SinkLabels, Gauge>,
-    lag_seconds: Family<SinkLabels, Gauge>,
+    delivered: IntCounterVec,
+    failures: IntCounterVec,
+    lost: IntCounterVec,
+    lag_events: IntGaugeVec,
+    lag_seconds: IntGaugeVec,
 }
 
 /// Metrics of one sink.
 pub(super) struct SinkMetrics {
-    delivered: Counter,
-    failures: Counter,
-    lost: Counter,
-    lag_events: Gauge,
-    lag_seconds: Gauge,
+    delivered: IntCounter,
+    failures: IntCounter,
+    lost: IntCounter,
+    lag_events: IntGauge,
+    lag_seconds: IntGauge,
 }
 
 impl SinkMetricFamilies {
-    pub(super) fn new(metrics: &Metrics) -> Self {
-        let families = Self::default();
-        metrics.register("audit_sink", |r| {
-            r.register("events", "Events delivered to the sink", families.delivered.clone());
-            r.register(
-                "failures",
-                "Deliveries that failed and will be retried",
-                families.failures.clone(),
-            );
-            let lost = "Events that were trimmed from the audit log before they were delivered";
-            r.register("lost", lost, families.lost.clone());
-            let lag = "Events not yet delivered to the sink; 0 on servers other than the leader";
-            r.register("lag_events", lag, families.lag_events.clone());
-            let lag = "Age of the oldest event not yet delivered to the sink; 0 on servers other than the leader";
-            r.register("lag_seconds", lag, families.lag_seconds.clone());
-        });
-        families
+    pub(super) fn new(registry: &Registry) -> Self {
+        let counter = |name, help| register(registry, counter_vec(name, help, &["sink"]));
+        let gauge = |name, help| register(registry, gauge_vec(name, help, &["sink"]));
+        Self {
+            delivered: counter(
+                "hanse_audit_sink_events_total",
+                "Number of events delivered to the sink.",
+            ),
+            failures: counter(
+                "hanse_audit_sink_failures_total",
+                "Number of deliveries that failed and will be retried.",
+            ),
+            lost: counter(
+                "hanse_audit_sink_lost_total",
+                "Number of events that were trimmed from the audit log before they were delivered.",
+            ),
+            lag_events: gauge(
+                "hanse_audit_sink_lag_events",
+                "Number of events not yet delivered to the sink; 0 on servers other than the leader.",
+            ),
+            lag_seconds: gauge(
+                "hanse_audit_sink_lag_seconds",
+                "Age of the oldest event not yet delivered to the sink; 0 on servers other than the leader.",
+            ),
+        }
     }
 
     pub(super) fn for_sink(&self, sink: &str) -> SinkMetrics {
-        let labels = SinkLabels { sink: sink.to_owned() };
         SinkMetrics {
-            delivered: self.delivered.get_or_create(&labels).clone(),
-            failures: self.failures.get_or_create(&labels).clone(),
-            lost: self.lost.get_or_create(&labels).clone(),
-            lag_events: self.lag_events.get_or_create(&labels).clone(),
-            lag_seconds: self.lag_seconds.get_or_create(&labels).clone(),
+            delivered: self.delivered.with_label_values(&[sink]),
+            failures: self.failures.with_label_values(&[sink]),
+            lost: self.lost.with_label_values(&[sink]),
+            lag_events: self.lag_events.with_label_values(&[sink]),
+            lag_seconds: self.lag_seconds.with_label_values(&[sink]),
         }
     }
 }

@@ -14,10 +14,10 @@ use super::settings::AuditSink;
 use crate::error::GatewayError;
 use async_trait::async_trait;
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::{Phase, Shutdown};
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_runtime::telemetry::Metrics;
 use hanse_state::objects::Objects;
 use serde_json::Value;
 use std::fmt;
@@ -133,7 +133,7 @@ pub(crate) fn start(
     sinks: &AuditSinks,
     objects: &Objects,
     (clock, rng): (&SharedClock, &SharedRng),
-    metrics: &Metrics,
+    metrics: &Registry,
     supervisor: &Supervisor,
     stop: &Shutdown,
 ) {

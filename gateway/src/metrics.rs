@@ -1,0 +1,104 @@
+//! Metrics of the gateway.
+
+use hanse_runtime::metrics::{
+    HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry, counter, counter_vec, gauge, histogram_vec, register,
+};
+use std::time::Duration;
+
+/// Upper bounds of the duration buckets, in seconds.
+const BUCKETS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 15.0, 60.0];
+
+/// Counters, gauges and histograms. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct GatewayMetrics {
+    requests: IntCounterVec,
+    duration: HistogramVec,
+    pub(crate) in_flight: IntGauge,
+    pub(crate) streams: IntGauge,
+    pub(crate) connections: IntGauge,
+    pub(crate) panics: IntCounter,
+    pub(crate) rejected: IntCounter,
+    logins_failed: IntCounter,
+    logins_throttled: IntCounterVec,
+}
+
+impl GatewayMetrics {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        let counter = |name, help| register(registry, counter(name, help));
+        let counter_vec = |name, help, labels: &[&'static str]| register(registry, counter_vec(name, help, labels));
+        let gauge = |name, help| register(registry, gauge(name, help));
+        let duration = histogram_vec(
+            "hanse_gateway_request_duration_seconds",
+            "Time until the response headers are ready.",
+            &["route"],
+            BUCKETS.to_vec(),
+        );
+        Self {
+            requests: counter_vec(
+                "hanse_gateway_requests_total",
+                "Number of requests handled.",
+                &["route", "method", "code"],
+            ),
+            duration: register(registry, duration),
+            in_flight: gauge(
+                "hanse_gateway_requests_in_flight",
+                "Number of requests whose response headers are not ready yet.",
+            ),
+            streams: gauge(
+                "hanse_gateway_streams",
+                "Number of open watches, log streams and upgraded connections.",
+            ),
+            connections: gauge("hanse_gateway_connections", "Number of open connections."),
+            panics: counter(
+                "hanse_gateway_panics_total",
+                "Number of requests whose handler panicked.",
+            ),
+            rejected: counter(
+                "hanse_gateway_requests_rejected_total",
+                "Number of requests rejected because of a concurrency limit.",
+            ),
+            logins_failed: counter(
+                "hanse_gateway_logins_failed_total",
+                "Number of invalid credentials and rejected logins.",
+            ),
+            logins_throttled: counter_vec(
+                "hanse_gateway_logins_throttled_total",
+                "Number of failed logins and login requests that were throttled, by the limit exceeded.",
+                &["limit"],
+            ),
+        }
+    }
+
+    /// Counts a failed login.
+    pub(crate) fn login_failed(&self) {
+        self.logins_failed.inc();
+    }
+
+    /// Counts a throttled login. `limit` names the limit that was exceeded: `address`, `account` or `requests`.
+    pub(crate) fn login_throttled(&self, limit: &'static str) {
+        self.logins_throttled.with_label_values(&[limit]).inc();
+    }
+
+    /// Records a response and its latency.
+    pub(crate) fn record_response(&self, route: &'static str, method: &http::Method, code: u16, elapsed: Duration) {
+        let status = http::StatusCode::from_u16(code);
+        let code = status.as_ref().map_or("other", http::StatusCode::as_str);
+        self.requests
+            .with_label_values(&[route, method_label(method), code])
+            .inc();
+        self.duration.with_label_values(&[route]).observe(elapsed.as_secs_f64());
+    }
+}
+
+/// Maps a method to its label. Clients choose the method, so unknown ones share a label to bound cardinality.
+fn method_label(method: &http::Method) -> &'static str {
+    match method.as_str() {
+        "GET" => "GET",
+        "HEAD" => "HEAD",
+        "POST" => "POST",
+        "PUT" => "PUT",
+        "PATCH" => "PATCH",
+        "DELETE" => "DELETE",
+        _ => "other",
+    }
+}
