@@ -3,9 +3,9 @@
 //! openraft does not guarantee that its serde format is stable, so that format is never used.
 
 use crate::error::CodecError;
-use crate::membership::validation::{MembershipChange, MembershipRejection};
 use crate::types::{
-    Entry, LogId, Member, MemberInfo, Membership, NodeId, Proposal, ProposalId, StoredMembership, TypeConfig, Vote,
+    Entry, LogId, Member, MemberInfo, Membership, MembershipChange, MembershipRejection, NodeId, Proposal, ProposalId,
+    StoredMembership, TypeConfig, Vote,
 };
 use bytes::Bytes;
 use openraft::EntryPayload;

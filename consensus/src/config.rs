@@ -2,14 +2,17 @@
 
 use crate::error::ConsensusError;
 use crate::flow_control;
-use crate::log::purge;
-use crate::transport::tls::{TlsPem, Trust};
 use crate::types::{Member, NodeId};
 use hanse_runtime::revocation::RevocationList;
 use openraft::SnapshotPolicy;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// Maximum entries retained for a lagging member, as a multiple of `keep_entries`. openraft itself purges only beyond
+/// that.
+pub(crate) const LAGGING_RETENTION_FACTOR: u64 = 4;
 
 /// Timeouts and size limits. The defaults suit round-trip times of up to 50 ms between servers.
 ///
@@ -103,8 +106,8 @@ impl Settings {
             // openraft passes three quarters of this value to the network layer as its timeout.
             install_snapshot_timeout: millis(self.snapshot_timeout).saturating_mul(4) / 3,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
-            // This is only an upper bound. `purge` removes more, because it knows which members are lagging.
-            max_in_snapshot_log_to_keep: self.keep_entries.saturating_mul(purge::LAGGING_RETENTION_FACTOR),
+            // This is only an upper bound. `log::purge` removes more, because it knows which members are lagging.
+            max_in_snapshot_log_to_keep: self.keep_entries.saturating_mul(LAGGING_RETENTION_FACTOR),
             purge_batch_size: self.purge_stride,
             // A follower replays the log however far behind it is, because a snapshot is much more expensive.
             replication_lag_threshold: u64::MAX / 2,
@@ -120,6 +123,37 @@ impl Settings {
             reason: error.to_string(),
         })
     }
+}
+
+/// A server's certificates and key, in PEM format.
+#[derive(Clone)]
+pub struct TlsPem {
+    /// The CA that signs all servers.
+    pub ca: String,
+    /// This server's certificate chain.
+    pub cert: String,
+    /// This server's private key.
+    pub key: String,
+}
+
+impl fmt::Debug for TlsPem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TlsPem(..)")
+    }
+}
+
+/// Peer authentication mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Trust {
+    /// Peers present a certificate that names `hanse://server/<name>`.
+    #[default]
+    Names,
+    /// Peers present any certificate from the CA. A server's certificate must match the host of its address. This is
+    /// etcd's rule.
+    Hosts,
+    /// No authentication or encryption, like etcd peers with `http` URLs. Any client that reaches the port has full
+    /// control.
+    Open,
 }
 
 /// Identity of a node, and the addresses of its peers.

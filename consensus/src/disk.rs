@@ -5,17 +5,16 @@
 //! Tenant writes are rejected first. Management writes are accepted down to half the threshold, because freeing space
 //! depends on the control plane's leases.
 
-use crate::status::fetch_all_statuses;
 use crate::transport::peers::Peers;
+use crate::transport::status::fetch_all_statuses;
 use crate::types::{GroupId, Member, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::metrics::{MetricFamily, gauge_value};
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 use tokio_util::sync::CancellationToken;
 
 /// Interval between free space checks.
@@ -34,7 +33,7 @@ pub trait Disk: Send + Sync + 'static {
 }
 
 /// Free space of this server's disk and of its peers' disks.
-pub struct DiskMonitor {
+pub(crate) struct DiskMonitor {
     /// The monitored disk, and the minimum free bytes required on every disk.
     watched: OnceLock<(Box<dyn Disk>, u64)>,
     local_free: AtomicU64,

@@ -1,7 +1,6 @@
 //! Error types of the consensus layer.
 
-use crate::membership::validation::MembershipRejection;
-use crate::types::{GroupId, NodeId};
+use crate::types::{GroupId, MembershipRejection, NodeId};
 use hanse_state::StoreError;
 use std::path::Path;
 

@@ -1,88 +1,53 @@
-//! One Raft group on this server: its shared state, leadership and status.
+//! The handle to one Raft group on this server: its openraft instance, applied state, leadership and membership.
+//!
+//! The write path, the read path and the background tasks are built on this handle. `replica` combines them.
 
-use crate::codec::{self, pb};
 use crate::config::Settings;
-use crate::election::pre_vote::PreVoteTracker;
-use crate::election::progress_hints::ProgressHints;
 use crate::flow_control::FlowController;
-use crate::log::watermark::LogWatermark;
-use crate::metrics::ReadMetrics;
-use crate::propose::forward::Forwarder;
-use crate::read::confirm_leadership::ConfirmationRequest;
-use crate::read::read_index::ReadWaiter;
-use crate::recovery::peer_progress::PeerProgress;
 use crate::snapshot::receiver::SnapshotReceiver;
 use crate::state_machine::pending::PendingWrites;
 use crate::state_machine::{AppliedMembership, StateMachine};
 use crate::transport::peers::Peers;
-use crate::types::{GroupId, Member, NodeId, StoredMembership, TypeConfig, Vote};
-use hanse_runtime::clock::SharedClock;
+use crate::types::{ClusterMembership, GroupId, Leadership, LogId, NodeId, StoredMembership, TypeConfig, Vote};
+use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::machine::Machine;
 use hanse_state::{KeySpace, Role, StoreStatus};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::{Instant as _, Raft, RaftState, ServerState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 /// The openraft instance of one group.
-pub type GroupRaft = Raft<TypeConfig, StateMachine>;
-
-/// This server's view of a group's leadership.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
-    /// The leader, if one is known.
-    pub leader: Option<NodeId>,
-    /// Name and address of the leader.
-    pub member: Option<Arc<Member>>,
-    /// Another server that this one has voted for, and that is not yet known to have won.
-    pub candidate: Option<(NodeId, Arc<Member>)>,
-    /// The leader's term, or the latest term seen.
-    pub term: u64,
-    /// True if this server is the leader.
-    pub is_local: bool,
-}
+pub(crate) type GroupRaft = Raft<TypeConfig, StateMachine>;
 
 /// A Raft group on this server.
-pub struct Group {
+pub(crate) struct Group {
     /// ID of the group.
-    pub id: GroupId,
+    pub(crate) id: GroupId,
     /// This server's member ID.
-    pub me: NodeId,
+    pub(crate) me: NodeId,
     /// The Raft instance.
-    pub raft: GroupRaft,
+    pub(crate) raft: GroupRaft,
     /// The replicated state.
-    pub machine: Arc<Machine>,
+    pub(crate) machine: Arc<Machine>,
     /// Writes from this server that await their outcome.
-    pub pending: Arc<PendingWrites>,
+    pub(crate) pending: Arc<PendingWrites>,
     /// Flow control for writes.
-    pub flow_control: FlowController<KeySpace>,
+    pub(crate) flow_control: FlowController<KeySpace>,
     /// Receiver for snapshots.
-    pub snapshot_receiver: SnapshotReceiver,
+    pub(crate) snapshot_receiver: SnapshotReceiver,
     /// Connections to the other servers.
-    pub peers: Peers,
-    /// Forwards writes to the leader.
-    pub(crate) forwarder: Forwarder,
+    pub(crate) peers: Peers,
     /// The membership as applied on this server.
-    pub applied_membership: watch::Receiver<Arc<AppliedMembership>>,
+    pub(crate) applied_membership: watch::Receiver<Arc<AppliedMembership>>,
     pub(crate) leadership: watch::Sender<Leadership>,
-    pub(crate) reads: mpsc::Sender<ReadWaiter>,
-    pub(crate) confirmations: mpsc::Sender<ConfirmationRequest>,
-    pub(crate) read_metrics: ReadMetrics,
-    /// Durable position of this server's log.
-    pub(crate) watermark: Arc<LogWatermark>,
-    /// Log positions that voters reported when they elected this server.
-    pub(crate) progress_hints: Arc<ProgressHints>,
-    /// Durable log positions that leaders have reported to this server.
-    pub(crate) peer_progress: PeerProgress,
     /// Monotonic time of the last contact with the leader, in milliseconds.
     pub(crate) last_contact_millis: AtomicU64,
-    /// The last pre-vote granted to another server.
-    pub(crate) pre_votes: PreVoteTracker,
 }
 
 impl fmt::Debug for Group {
@@ -97,29 +62,29 @@ fn millis(duration: Duration) -> u64 {
 
 impl Group {
     /// Returns the cluster ID for the etcd API. It is the same on all members and never changes.
-    pub fn cluster_id(&self) -> u64 {
+    pub(crate) fn cluster_id(&self) -> u64 {
         u64::from(self.id.0) + 1
     }
 
     /// Returns this server's clock.
-    pub fn clock(&self) -> &SharedClock {
+    pub(crate) fn clock(&self) -> &SharedClock {
         self.peers.clock()
     }
 
     /// Returns this server's consensus settings.
-    pub fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &Settings {
         self.peers.settings()
     }
 
     /// Records a contact with the leader.
-    pub fn record_contact(&self) {
+    pub(crate) fn record_contact(&self) {
         self.last_contact_millis
             .store(millis(self.clock().mono()), Ordering::Relaxed);
     }
 
     /// Returns the time since the last contact with a leader. On the leader, returns the time since a quorum last
     /// responded.
-    pub fn time_since_contact(&self) -> Duration {
+    pub(crate) fn time_since_contact(&self) -> Duration {
         if !self.leadership.borrow().is_local {
             let now = millis(self.clock().mono());
             return Duration::from_millis(now.saturating_sub(self.last_contact_millis.load(Ordering::Relaxed)));
@@ -133,7 +98,7 @@ impl Group {
     }
 
     /// Returns true if a leader is known and has been in contact recently. The leader may be this server.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         let known = Some(self.leadership.borrow()).is_some_and(|now| now.is_local || now.leader.is_some());
         known && self.time_since_contact() <= self.settings().election_max * 2
     }
@@ -143,7 +108,7 @@ impl Group {
     /// # Errors
     ///
     /// Returns an error if Raft has failed. The server must then shut down.
-    pub async fn track_leadership(&self) -> Result<(), hanse_runtime::BoxError> {
+    pub(crate) async fn track_leadership(&self) -> Result<(), hanse_runtime::BoxError> {
         // Server metrics change only with the vote, role and membership. The full metrics would wake this task for
         // every entry.
         let mut changes = self.raft.server_metrics();
@@ -199,8 +164,83 @@ impl Group {
         });
     }
 
+    /// Returns the latest membership in the local log, and the ID of its entry.
+    pub(crate) fn membership(&self) -> (ClusterMembership, Option<LogId>) {
+        let metrics = self.raft.metrics();
+        let observed = metrics.borrow_watched();
+        let stored = &observed.membership_config;
+        (ClusterMembership::from_raft(stored.membership()), *stored.log_id())
+    }
+
+    /// Returns true if the latest membership entry is not committed yet.
+    pub(crate) fn is_changing(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let observed = metrics.borrow_watched();
+        observed.membership_config.log_id() != observed.committed_membership_config.log_id()
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.leadership.borrow().is_local
+    }
+
+    /// Returns the matched index of every other voter. The map is empty unless this server is the leader.
+    pub(crate) fn follower_progress(&self) -> BTreeMap<NodeId, Option<u64>> {
+        let metrics = self.raft.metrics();
+        let observed = metrics.borrow_watched();
+        if observed.state != ServerState::Leader {
+            return BTreeMap::new();
+        }
+        let voters: BTreeSet<NodeId> = observed
+            .membership_config
+            .voter_ids()
+            .filter(|id| *id != self.me)
+            .collect();
+        let matched = observed
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(id, _)| voters.contains(id));
+        matched
+            .map(|(id, matched)| (*id, matched.as_ref().map(|id| id.index)))
+            .collect()
+    }
+
+    /// Returns this leader and the members that have acknowledged entries to it.
+    pub(crate) fn acknowledging_members(&self) -> BTreeSet<NodeId> {
+        let metrics = self.raft.metrics();
+        let observed = metrics.borrow_watched();
+        let acknowledging_members = observed
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(_, matched)| matched.is_some());
+        acknowledging_members.map(|(id, _)| *id).chain([self.me]).collect()
+    }
+
+    /// Returns true if the group has at most one voter.
+    pub(crate) fn is_single_voter(&self) -> bool {
+        self.applied_membership.borrow().membership.voter_ids().nth(1).is_none()
+    }
+
+    /// Waits for a leadership change or for the retry delay. Returns false if the deadline has passed.
+    pub(crate) async fn wait_before_retry(
+        &self,
+        leadership: &mut watch::Receiver<Leadership>,
+        deadline: Duration,
+    ) -> bool {
+        let clock = self.clock();
+        let remaining = deadline.saturating_sub(clock.mono());
+        if remaining.is_zero() {
+            return false;
+        }
+        // In both cases the next attempt reads the leadership again.
+        let pause = remaining.min(self.settings().retry_pause);
+        let _changed = timeout(clock.as_ref(), pause, leadership.changed()).await.is_ok();
+        true
+    }
+
     /// Returns this member's status.
-    pub fn status(&self, db_size: u64) -> StoreStatus {
+    pub(crate) fn status(&self, db_size: u64) -> StoreStatus {
         let metrics = self.raft.metrics();
         let observed = metrics.borrow_watched();
         StoreStatus {
@@ -215,36 +255,10 @@ impl Group {
             db_size,
         }
     }
-
-    /// Returns this member's status as a message for peers. A leader includes its followers' progress.
-    pub fn status_message(&self) -> pb::GroupStatus {
-        let metrics = self.raft.metrics();
-        let observed = metrics.borrow_watched();
-        let matched: BTreeMap<u64, u64> = observed
-            .replication
-            .iter()
-            .flatten()
-            .filter_map(|(id, matched)| matched.as_ref().map(|matched| (*id, matched.index)))
-            .collect();
-        let leader = self.leadership.borrow().leader;
-        pb::GroupStatus {
-            group: self.id.0,
-            role: role_name(role(observed.state)).to_owned(),
-            term: observed.current_term,
-            leader: leader.unwrap_or(0),
-            has_leader: leader.is_some(),
-            applied_index: observed.last_applied.as_ref().map_or(0, |id| id.index),
-            revision: self.machine.revision(),
-            last_index: observed.last_log_index.unwrap_or(0),
-            initialized: observed.last_log_index.is_some() || observed.last_applied.is_some(),
-            stored: self.peer_progress.report(observed.current_term, &matched),
-            matched: matched.into_iter().collect(),
-            membership: Some(codec::membership_to_pb(observed.membership_config.membership())),
-        }
-    }
 }
 
-fn role(state: ServerState) -> Role {
+/// Converts openraft's server state to a role.
+pub(crate) fn role(state: ServerState) -> Role {
     match state {
         ServerState::Leader => Role::Leader,
         ServerState::Candidate => Role::Candidate,
@@ -254,7 +268,7 @@ fn role(state: ServerState) -> Role {
 }
 
 /// Returns the display name of a role.
-pub fn role_name(role: Role) -> &'static str {
+pub(crate) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Leader => "Leader",
         Role::Follower => "Follower",

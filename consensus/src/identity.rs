@@ -1,22 +1,20 @@
 //! Server identity: the ID stored in the data directory, and discovery of the ID that a running cluster has assigned.
 
 use crate::codec::{self, AppliedState};
-use crate::config::{NodeConfig, Settings};
+use crate::config::{NodeConfig, Settings, TlsPem};
 use crate::error::ConsensusError;
-use crate::membership::validation::ClusterMembership;
 use crate::transport::peers::{Peers, TrafficClass};
-use crate::transport::tls::{Tls, TlsPem};
-use crate::types::{GROUPS, GroupId, Member, NodeId};
+use crate::transport::tls::Tls;
+use crate::types::{ClusterMembership, GROUPS, GroupId, Member, NodeId};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, SharedEngine, small_file};
 use hanse_state::keys::{META_MARKER, meta_key, prefix_end};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 /// Name of the ID file in the consensus data directory.
 const ID_FILE: &str = "server-id";

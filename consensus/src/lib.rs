@@ -8,7 +8,9 @@
 //!
 //! - `node` starts and stops the groups, and bootstraps the cluster. `rpc` connects them to their peers.
 //! - [`membership`] validates and executes membership changes. `status` reports the state of the members.
+//! - `metrics` exports the metrics of a group.
 //! - `maintenance` expires leases, prunes compacted versions and raises the feature level.
+//! - `replica` combines a group with the components below.
 //! - `propose` is the write path, and `read` makes reads linearizable.
 //! - [`recovery`] detects data loss and recovers from it. [`identity`] stores and discovers the server's ID.
 //! - `election` shortens failovers.
@@ -18,7 +20,7 @@
 //! - [`flow_control`] shares the log fairly between tenants. `disk` rejects writes when a disk is nearly full.
 //! - [`transport`] provides authenticated connections between servers.
 //! - [`codec`] defines the versioned record formats. openraft's serde formats are never stored or sent.
-//! - `config`, `error`, [`metrics`] and [`types`] contain shared definitions.
+//! - `config`, `error` and [`types`] contain shared definitions.
 
 pub mod codec;
 mod config;
@@ -31,11 +33,12 @@ pub mod identity;
 pub mod log;
 mod maintenance;
 pub mod membership;
-pub mod metrics;
+mod metrics;
 mod node;
 mod propose;
 mod read;
 pub mod recovery;
+mod replica;
 mod replicated_store;
 mod rpc;
 pub mod snapshot;
@@ -44,15 +47,14 @@ mod status;
 pub mod transport;
 pub mod types;
 
-pub use config::{NodeConfig, Settings};
+pub use config::{NodeConfig, Settings, TlsPem, Trust};
 pub use disk::Disk;
 pub use error::{CodecError, ConsensusError};
-pub use group::Leadership;
 pub use identity::{Discovery, JoinInfo};
-pub use membership::validation::{ClusterMembership, MembershipChange, MembershipRejection};
 pub use node::{Node, NodeDeps};
 pub use recovery::rejoin::Rejoin;
 pub use replicated_store::ReplicatedStore;
 pub use status::MemberStatus;
-pub use transport::tls::{TlsPem, Trust};
-pub use types::{GROUPS, GroupId, Member, MemberInfo, NodeId};
+pub use types::{
+    ClusterMembership, GROUPS, GroupId, Leadership, Member, MemberInfo, MembershipChange, MembershipRejection, NodeId,
+};

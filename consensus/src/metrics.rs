@@ -1,116 +1,19 @@
 //! Metrics of a Raft group on this member. They use etcd's metric names where etcd has an equivalent.
 
-use crate::group::Group;
-use crate::group::Leadership;
-use crate::types::NodeId;
+use crate::replica::Replica;
+use crate::types::{Leadership, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::metrics::{
-    Histogram, IntCounter, IntGauge, MetricFamily, collect, counter, disk_buckets, gauge, gauge_value, histogram,
+    Histogram, IntCounter, MetricFamily, collect, counter, disk_buckets, gauge_value, histogram,
 };
 use openraft::async_runtime::WatchReceiver;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Snapshot and log size metrics of one group.
-#[derive(Debug)]
-pub struct SnapshotMetrics {
-    pub(crate) sending: IntGauge,
-    pub(crate) sent_bytes: IntCounter,
-    pub(crate) receiving: IntGauge,
-    pub(crate) received_bytes: IntCounter,
-    pub(crate) spooled_bytes: IntGauge,
-    pub(crate) resumed: IntCounter,
-    pub(crate) installing: IntGauge,
-    pub(crate) installed_bytes: IntCounter,
-    pub(crate) installed: IntCounter,
-    /// Size of the log in bytes, as counted by the log store.
-    pub(crate) log_bytes: OnceLock<Arc<AtomicU64>>,
-}
-
-impl Default for SnapshotMetrics {
-    fn default() -> Self {
-        Self {
-            sending: gauge("hanse_store_snapshots_sending", "Number of snapshots being sent."),
-            sent_bytes: counter(
-                "hanse_store_snapshot_sent_bytes_total",
-                "Snapshot bytes read for sending.",
-            ),
-            receiving: gauge("hanse_store_snapshots_receiving", "Number of snapshots being received."),
-            received_bytes: counter("hanse_store_snapshot_received_bytes_total", "Snapshot bytes received."),
-            spooled_bytes: gauge(
-                "hanse_store_snapshot_spooled_bytes",
-                "Bytes received so far of the most recent snapshot.",
-            ),
-            resumed: counter(
-                "hanse_store_snapshots_resumed_total",
-                "Number of outgoing snapshot transfers that were resumed after an interruption.",
-            ),
-            installing: gauge(
-                "etcd_server_snapshot_apply_in_progress_total",
-                "Number of snapshots being installed.",
-            ),
-            installed_bytes: counter(
-                "hanse_store_snapshot_installed_bytes_total",
-                "Snapshot bytes installed.",
-            ),
-            installed: counter(
-                "hanse_store_snapshots_installed_total",
-                "Number of snapshots installed.",
-            ),
-            log_bytes: OnceLock::new(),
-        }
-    }
-}
-
-impl SnapshotMetrics {
-    fn metric_families(&self) -> Vec<MetricFamily> {
-        let mut families = collect(&[
-            &self.sending,
-            &self.sent_bytes,
-            &self.receiving,
-            &self.received_bytes,
-            &self.spooled_bytes,
-            &self.resumed,
-            &self.installing,
-            &self.installed_bytes,
-            &self.installed,
-        ]);
-        families.push(gauge_value(
-            "hanse_store_log_bytes",
-            "Size of the Raft log on this member in bytes.",
-            self.log_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Relaxed)),
-        ));
-        families
-    }
-}
-
-/// Linearizable read metrics of one group.
-#[derive(Debug)]
-pub struct ReadMetrics {
-    pub(crate) reads: IntCounter,
-    pub(crate) read_index_requests: IntCounter,
-}
-
-impl Default for ReadMetrics {
-    fn default() -> Self {
-        Self {
-            reads: counter(
-                "hanse_store_linearizable_reads_total",
-                "Number of linearizable reads on this member.",
-            ),
-            read_index_requests: counter(
-                "hanse_store_read_index_requests_total",
-                "Number of ReadIndex requests. Concurrent linearizable reads share one.",
-            ),
-        }
-    }
-}
-
 /// Proposal and leadership metrics of one group.
 #[derive(Debug)]
-pub struct GroupMetrics {
+pub(crate) struct GroupMetrics {
     pub(crate) commit: Histogram,
     pub(crate) failed: IntCounter,
     leader_changes: IntCounter,
@@ -166,7 +69,8 @@ impl GroupMetrics {
 }
 
 /// Returns all metrics of a group on this member.
-pub(crate) fn families(group: &Group, metrics: &GroupMetrics) -> Vec<MetricFamily> {
+pub(crate) fn families(replica: &Replica, metrics: &GroupMetrics) -> Vec<MetricFamily> {
+    let group = &replica.group;
     let committed = group
         .raft
         .metrics()
@@ -195,8 +99,8 @@ pub(crate) fn families(group: &Group, metrics: &GroupMetrics) -> Vec<MetricFamil
     ]);
     families.extend(collect(&[&metrics.commit, &metrics.failed, &metrics.leader_changes]));
     families.extend(collect(&[
-        &group.read_metrics.reads,
-        &group.read_metrics.read_index_requests,
+        &replica.reader.metrics.reads,
+        &replica.reader.metrics.read_index_requests,
     ]));
     families.extend(snapshots.metric_families());
     families
@@ -205,7 +109,6 @@ pub(crate) fn families(group: &Group, metrics: &GroupMetrics) -> Vec<MetricFamil
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::metrics::{GaugeGuard, encode};
 
     #[tokio::test]
     async fn each_new_leader_or_term_is_counted_once() {
@@ -236,16 +139,5 @@ mod tests {
         let (done, ()) = tokio::join!(counting, publish);
         done.unwrap();
         assert_eq!(metrics.leader_changes.get(), 3);
-    }
-
-    #[test]
-    fn snapshot_installation_in_progress_is_exported() {
-        let metrics = SnapshotMetrics::default();
-        let _in_flight = GaugeGuard::new(&metrics.installing);
-        let text = encode(&metrics.metric_families());
-        assert!(
-            text.contains("etcd_server_snapshot_apply_in_progress_total 1\n"),
-            "{text}"
-        );
     }
 }

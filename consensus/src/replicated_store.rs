@@ -5,8 +5,8 @@
 
 use crate::disk::DiskMonitor;
 use crate::flow_control::{Permit, WriteClass};
-use crate::group::Group;
 use crate::metrics::{self, GroupMetrics};
+use crate::replica::Replica;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -34,7 +34,7 @@ use tokio::runtime::Handle;
 
 /// The store of one group on this member.
 pub struct ReplicatedStore {
-    group: Arc<Group>,
+    replica: Arc<Replica>,
     writer: LogWriter,
     rng: SharedRng,
     metrics: Arc<GroupMetrics>,
@@ -45,7 +45,7 @@ pub struct ReplicatedStore {
 impl fmt::Debug for ReplicatedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ReplicatedStore")
-            .field("group", &self.group.id)
+            .field("group", &self.replica.group.id)
             .finish_non_exhaustive()
     }
 }
@@ -127,7 +127,7 @@ impl Drop for InFlightProposal {
 
 impl ReplicatedStore {
     pub(crate) fn new(
-        group: Arc<Group>,
+        replica: Arc<Replica>,
         writer: LogWriter,
         rng: SharedRng,
         disk_monitor: Arc<DiskMonitor>,
@@ -135,7 +135,7 @@ impl ReplicatedStore {
     ) -> Arc<Self> {
         let metrics = Arc::default();
         Arc::new(Self {
-            group,
+            replica,
             writer,
             rng,
             metrics,
@@ -150,20 +150,20 @@ impl ReplicatedStore {
 
     /// Returns the metrics of this group, without those of components that all groups share.
     pub(crate) fn group_families(&self) -> Vec<MetricFamily> {
-        let mut families = metrics::families(&self.group, &self.metrics);
-        families.extend(self.group.flow_control.families());
+        let mut families = metrics::families(&self.replica, &self.metrics);
+        families.extend(self.replica.group.flow_control.families());
         families
     }
 
     fn check_space(&self, space: &KeySpace) -> Result<(), StoreError> {
         space.check()?;
         let requested = space.group();
-        if requested == self.group.id {
+        if requested == self.replica.group.id {
             Ok(())
         } else {
             Err(StoreError::WrongGroup {
                 requested,
-                actual: self.group.id,
+                actual: self.replica.group.id,
             })
         }
     }
@@ -171,7 +171,7 @@ impl ReplicatedStore {
     /// Replicates a command through the log and returns its result.
     async fn write(&self, space: &KeySpace, epoch: Option<u64>, op: Op) -> Result<Answer, StoreError> {
         self.check_space(space)?;
-        if self.disk_monitor.rejects_writes(self.group.id) && may_grow(&op) {
+        if self.disk_monitor.rejects_writes(self.replica.group.id) && may_grow(&op) {
             return Err(StoreError::NoSpace);
         }
         // The timestamp is left at 0, because the leader sets it.
@@ -184,7 +184,13 @@ impl ReplicatedStore {
         };
         let command = Machine::command(0, space, epoch, op).encode_to_vec();
         let permit = if flow_controlled {
-            Some(self.group.flow_control.acquire(space, command.len(), class).await?)
+            Some(
+                self.replica
+                    .group
+                    .flow_control
+                    .acquire(space, command.len(), class)
+                    .await?,
+            )
         } else {
             None
         };
@@ -212,10 +218,10 @@ impl ReplicatedStore {
     }
 
     fn propose(&self, command: Bytes, permit: Option<Permit<KeySpace>>) -> InFlightProposal {
-        let group = Arc::clone(&self.group);
+        let proposer = Arc::clone(&self.replica.proposer);
         let outcome = async move {
             let _permit = permit;
-            group.propose(command).await
+            proposer.propose(command).await
         };
         InFlightProposal {
             outcome: Some(outcome.boxed()),
@@ -241,7 +247,7 @@ impl Store for ReplicatedStore {
         self.check_space(&access.space)?;
         check_range(&req)?;
         if !req.serializable {
-            self.group.linearize().await?;
+            self.replica.reader.linearize().await?;
         }
         self.machine().range(access, req).await
     }
@@ -251,7 +257,7 @@ impl Store for ReplicatedStore {
         check_txn(&req)?;
         if is_read_only(&req) {
             if !is_serializable(&req) {
-                self.group.linearize().await?;
+                self.replica.reader.linearize().await?;
             }
             return self.machine().read_txn(access, &req);
         }
@@ -318,14 +324,14 @@ impl Store for ReplicatedStore {
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, StoreError> {
         self.check_space(&access.space)?;
-        self.group.linearize().await?;
-        let now = self.group.clock().wall().as_millis();
+        self.replica.reader.linearize().await?;
+        let now = self.replica.group.clock().wall().as_millis();
         self.machine().lease_time_to_live(access, id, keys, now)
     }
 
     async fn leases(&self, access: &Access) -> Result<Vec<i64>, StoreError> {
         self.check_space(&access.space)?;
-        self.group.linearize().await?;
+        self.replica.reader.linearize().await?;
         self.machine().leases(access)
     }
 
@@ -368,12 +374,12 @@ impl Store for ReplicatedStore {
     }
 
     fn machine(&self) -> &Arc<Machine> {
-        &self.group.machine
+        &self.replica.group.machine
     }
 
     async fn hash(&self, access: &Access) -> Result<SpaceHash, StoreError> {
         self.check_space(&access.space)?;
-        let (group, access) = (Arc::clone(&self.group), access.clone());
+        let (group, access) = (Arc::clone(&self.replica.group), access.clone());
         let work = move || group.machine.hash(&access);
         tokio::task::spawn_blocking(work)
             .await
@@ -385,24 +391,24 @@ impl Store for ReplicatedStore {
     }
 
     fn has_leader(&self) -> bool {
-        self.group.has_leader()
+        self.replica.group.has_leader()
     }
 
     fn staleness(&self) -> Duration {
-        self.group.time_since_contact()
+        self.replica.group.time_since_contact()
     }
 
     fn header(&self) -> pb::ResponseHeader {
         pb::ResponseHeader {
-            cluster_id: self.group.cluster_id(),
-            member_id: self.group.me,
+            cluster_id: self.replica.group.cluster_id(),
+            member_id: self.replica.group.me,
             revision: self.revision(),
-            raft_term: self.group.leadership.borrow().term,
+            raft_term: self.replica.group.leadership.borrow().term,
         }
     }
 
     fn status(&self) -> StoreStatus {
-        self.group.status(self.writer.engine().size())
+        self.replica.group.status(self.writer.engine().size())
     }
 
     fn metric_families(&self) -> Vec<MetricFamily> {

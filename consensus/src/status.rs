@@ -1,29 +1,27 @@
 //! Member status. Each server reports its own over the Raft port, and the caller combines the responses.
 
-use crate::codec::pb;
+use crate::codec::{self, pb};
 use crate::config::NodeConfig;
 use crate::disk::DiskMonitor;
-use crate::group::Group;
+use crate::group::{role, role_name};
 use crate::recovery::startup_check::StartupGate;
-use crate::transport::peers::{Peers, TrafficClass};
+use crate::replica::Replica;
 use crate::types::{GroupId, Member, NodeId};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use hanse_meta::GroupProgress;
-use hanse_runtime::clock::timeout;
 use hanse_state::machine::level::MAX_LEVEL;
+use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::{fmt, io};
 
 type ExtraStatusFn = Box<dyn Fn() -> Vec<u8> + Send + Sync>;
 
 /// Produces this server's status responses.
-pub struct LocalStatus {
+pub(crate) struct LocalStatus {
     id: NodeId,
     name: String,
     version: String,
-    pub(crate) groups: Arc<BTreeMap<GroupId, Arc<Group>>>,
+    pub(crate) replicas: Arc<BTreeMap<GroupId, Arc<Replica>>>,
     /// Open once this server participates in Raft.
     pub(crate) gate: StartupGate,
     extra: OnceLock<ExtraStatusFn>,
@@ -41,7 +39,7 @@ impl fmt::Debug for LocalStatus {
 impl LocalStatus {
     pub(crate) fn new(
         config: &NodeConfig,
-        groups: Arc<BTreeMap<GroupId, Arc<Group>>>,
+        replicas: Arc<BTreeMap<GroupId, Arc<Replica>>>,
         gate: StartupGate,
         disk_monitor: Arc<DiskMonitor>,
     ) -> Self {
@@ -49,7 +47,7 @@ impl LocalStatus {
             id: config.id,
             name: config.name.clone(),
             version: config.version.clone(),
-            groups,
+            replicas,
             gate,
             extra: OnceLock::new(),
             disk_monitor,
@@ -67,19 +65,19 @@ impl LocalStatus {
 
     /// Returns the IDs removed from the management group, as applied on this server.
     pub(crate) fn removed(&self) -> BTreeSet<NodeId> {
-        let management = self.groups.get(&GroupId::MANAGEMENT);
+        let management = self.replicas.get(&GroupId::MANAGEMENT);
         management
-            .map(|group| group.applied_membership.borrow().removed.clone())
+            .map(|replica| replica.group.applied_membership.borrow().removed.clone())
             .unwrap_or_default()
     }
 
     /// Returns this server's current status.
-    pub fn reply(&self) -> pb::StatusReply {
+    pub(crate) fn reply(&self) -> pb::StatusReply {
         pb::StatusReply {
             id: self.id,
             name: self.name.clone(),
             version: self.version.clone(),
-            groups: self.groups.values().map(|group| group.status_message()).collect(),
+            groups: self.replicas.values().map(|replica| group_status(replica)).collect(),
             extra: self.extra.get().map(|extra| extra().into()).unwrap_or_default(),
             removed: self.removed().into_iter().collect(),
             level: MAX_LEVEL,
@@ -105,63 +103,6 @@ pub struct MemberStatus {
     pub groups: Vec<GroupProgress>,
     /// Opaque status of the server's other components. See [`crate::Node::set_status_extra`].
     pub extra: Vec<u8>,
-}
-
-/// Error from a status request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StatusError {
-    /// The connection was refused: nothing is listening at the address.
-    ConnectionRefused,
-    /// The connection failed or closed before a response. A load balancer without a backend also behaves this way.
-    ConnectionClosed,
-    /// The request timed out, or there was no usable response from this member.
-    NoResponse,
-}
-
-/// Requests the status of one member.
-pub(crate) async fn fetch_status(
-    peers: &Peers,
-    id: NodeId,
-    member: &Member,
-    class: TrafficClass,
-) -> Result<pb::StatusReply, StatusError> {
-    let mut client = peers.client(id, member, class).map_err(|_| StatusError::NoResponse)?;
-    let call = client.status(pb::StatusRequest {});
-    match timeout(peers.clock().as_ref(), peers.settings().status_timeout, call).await {
-        Ok(Ok(reply)) if reply.get_ref().id == id => Ok(reply.into_inner()),
-        Ok(Err(status)) => {
-            tracing::debug!(id, %status, "status request failed");
-            Err(classify_error(&status))
-        }
-        Ok(Ok(_)) | Err(_) => Err(StatusError::NoResponse),
-    }
-}
-
-fn classify_error(status: &tonic::Status) -> StatusError {
-    // An error that the peer itself returned has no source.
-    let Some(first) = std::error::Error::source(status) else {
-        return StatusError::NoResponse;
-    };
-    let mut causes = std::iter::successors(Some(first), |error| error.source());
-    let classified = causes.find_map(|error| match error.downcast_ref::<io::Error>()?.kind() {
-        io::ErrorKind::ConnectionRefused => Some(StatusError::ConnectionRefused),
-        io::ErrorKind::TimedOut => Some(StatusError::NoResponse),
-        _ => None,
-    });
-    classified.unwrap_or(StatusError::ConnectionClosed)
-}
-
-/// Requests the status of all `members` except this server, concurrently.
-pub(crate) async fn fetch_all_statuses(
-    peers: &Peers,
-    members: &BTreeMap<NodeId, Member>,
-) -> Vec<(NodeId, Option<pb::StatusReply>)> {
-    let calls: FuturesUnordered<_> = members
-        .iter()
-        .filter(|(id, _)| **id != peers.me())
-        .map(|(id, member)| async move { (*id, fetch_status(peers, *id, member, TrafficClass::Control).await.ok()) })
-        .collect();
-    calls.collect().await
 }
 
 /// Combines the responses into one status per member. Lag is measured from the leader's last applied entry.
@@ -209,6 +150,34 @@ pub(crate) fn member_statuses(
         }
     };
     members.iter().map(status).collect()
+}
+
+/// Returns this member's status as a message for peers. A leader includes its followers' progress.
+fn group_status(replica: &Replica) -> pb::GroupStatus {
+    let group = &replica.group;
+    let metrics = group.raft.metrics();
+    let observed = metrics.borrow_watched();
+    let matched: BTreeMap<u64, u64> = observed
+        .replication
+        .iter()
+        .flatten()
+        .filter_map(|(id, matched)| matched.as_ref().map(|matched| (*id, matched.index)))
+        .collect();
+    let leader = group.leadership.borrow().leader;
+    pb::GroupStatus {
+        group: group.id.0,
+        role: role_name(role(observed.state)).to_owned(),
+        term: observed.current_term,
+        leader: leader.unwrap_or(0),
+        has_leader: leader.is_some(),
+        applied_index: observed.last_applied.as_ref().map_or(0, |id| id.index),
+        revision: group.machine.revision(),
+        last_index: observed.last_log_index.unwrap_or(0),
+        initialized: observed.last_log_index.is_some() || observed.last_applied.is_some(),
+        stored: replica.peer_progress.report(observed.current_term, &matched),
+        matched: matched.into_iter().collect(),
+        membership: Some(codec::membership_to_pb(observed.membership_config.membership())),
+    }
 }
 
 #[cfg(test)]

@@ -13,10 +13,11 @@
 //! the old one (pre-vote, section 9.6). The normal timeout still applies to a silent machine or network, and to a
 //! leader that has not connected to this server since it started.
 
-use crate::group::{Group, Leadership, role_name};
-use crate::status::{StatusError, fetch_status};
+use crate::election::pre_vote::PreVoteTracker;
+use crate::group::{Group, role_name};
 use crate::transport::peers::TrafficClass;
-use crate::types::{Member, NodeId};
+use crate::transport::status::{StatusError, fetch_status};
+use crate::types::{Leadership, Member, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::rng::SharedRng;
@@ -47,6 +48,7 @@ enum ProbeResult {
 /// Probes the leader whenever a peer connection closes, until `stop` is cancelled.
 pub(crate) async fn run_failure_detector(
     group: Arc<Group>,
+    pre_votes: Arc<PreVoteTracker>,
     rng: SharedRng,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
@@ -54,7 +56,7 @@ pub(crate) async fn run_failure_detector(
     loop {
         let noticed = async {
             disconnects.changed().await?;
-            replace_dead_leader(&group, &rng).await
+            replace_dead_leader(&group, &pre_votes, &rng).await
         };
         tokio::select! {
             biased;
@@ -65,7 +67,7 @@ pub(crate) async fn run_failure_detector(
 }
 
 /// Starts an election if the known leader has died.
-async fn replace_dead_leader(group: &Group, rng: &SharedRng) -> Result<(), BoxError> {
+async fn replace_dead_leader(group: &Group, pre_votes: &PreVoteTracker, rng: &SharedRng) -> Result<(), BoxError> {
     let previous = group.leadership.borrow().clone();
     let (Some(leader), Some(member), false) = (previous.leader, &previous.member, previous.is_local) else {
         return Ok(());
@@ -92,7 +94,7 @@ async fn replace_dead_leader(group: &Group, rng: &SharedRng) -> Result<(), BoxEr
         }
         // That candidate's vote request follows one round trip later. A pre-vote from this server that crossed it would
         // depose the winner.
-        let pre_vote_wait = group.pre_votes.remaining(previous.term, group.clock().mono(), round);
+        let pre_vote_wait = pre_votes.remaining(previous.term, group.clock().mono(), round);
         if !pre_vote_wait.is_zero() && wait_for_new_leader(group, &previous, pre_vote_wait).await {
             return Ok(());
         }

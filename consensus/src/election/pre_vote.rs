@@ -1,5 +1,5 @@
 //! Tracks the last pre-vote that this server granted, so that it does not campaign against that candidate (see
-//! `vacancy`).
+//! [`super::failure_detector`]).
 
 use parking_lot::Mutex;
 use std::time::Duration;

@@ -4,8 +4,8 @@
 //! round trips before its vote request, and two more before its first append, while all writes wait.
 
 use crate::group::Group;
-use crate::status::fetch_status;
 use crate::transport::peers::TrafficClass;
+use crate::transport::status::fetch_status;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use openraft::async_runtime::WatchReceiver;

@@ -4,7 +4,7 @@
 //! retains more while a follower or learner lags, because a snapshot is much more expensive. That is bounded too, so
 //! that a member that never returns cannot fill the other members' disks. Each member checks once per second.
 
-use crate::config::Settings;
+use crate::config::{LAGGING_RETENTION_FACTOR, Settings};
 use crate::error::ConsensusError;
 use crate::group::Group;
 use crate::log::size::LogSize;
@@ -18,9 +18,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between retention checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum entries retained for a lagging member, as a multiple of `keep_entries`. openraft itself purges only beyond
-/// that.
-pub(crate) const LAGGING_RETENTION_FACTOR: u64 = 4;
 
 /// The log indexes that determine how much can be purged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

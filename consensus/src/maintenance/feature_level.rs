@@ -6,7 +6,8 @@
 
 use crate::codec::pb;
 use crate::group::Group;
-use crate::status::fetch_all_statuses;
+use crate::propose::Proposer;
+use crate::transport::status::fetch_all_statuses;
 use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::BoxError;
 use hanse_state::KeySpace;
@@ -33,25 +34,23 @@ fn common_level<'a>(replies: impl IntoIterator<Item = Option<&'a pb::StatusReply
         .min(MAX_LEVEL)
 }
 
-impl Group {
-    fn resolved_members(&self) -> BTreeMap<NodeId, Member> {
-        let metrics = self.raft.metrics();
-        let observed = metrics.borrow_watched();
-        let located = |(id, info): (&NodeId, &MemberInfo)| (*id, self.peers.resolve(*id, &info.member));
-        observed.membership_config.nodes().map(located).collect()
-    }
+fn resolved_members(group: &Group) -> BTreeMap<NodeId, Member> {
+    let metrics = group.raft.metrics();
+    let observed = metrics.borrow_watched();
+    let located = |(id, info): (&NodeId, &MemberInfo)| (*id, group.peers.resolve(*id, &info.member));
+    observed.membership_config.nodes().map(located).collect()
+}
 
-    async fn raise_level(&self) -> Result<(), BoxError> {
-        let members = self.resolved_members();
-        let replies = fetch_all_statuses(&self.peers, &members).await;
-        if common_level(replies.iter().map(|(_, reply)| reply.as_ref())) < MAX_LEVEL {
-            return Ok(());
-        }
-        let command = Machine::command(0, &KeySpace::Registry, None, level::raise());
-        self.propose(command.encode_to_vec().into()).await?;
-        tracing::info!(group = %self.id, level = MAX_LEVEL, "raised the feature level");
-        Ok(())
+async fn raise_level(group: &Group, proposer: &Proposer) -> Result<(), BoxError> {
+    let members = resolved_members(group);
+    let replies = fetch_all_statuses(&group.peers, &members).await;
+    if common_level(replies.iter().map(|(_, reply)| reply.as_ref())) < MAX_LEVEL {
+        return Ok(());
     }
+    let command = Machine::command(0, &KeySpace::Registry, None, level::raise());
+    proposer.propose(command.encode_to_vec().into()).await?;
+    tracing::info!(group = %group.id, level = MAX_LEVEL, "raised the feature level");
+    Ok(())
 }
 
 /// Tries to raise the level whenever this server is the leader, until that succeeds or `stop` is cancelled.
@@ -59,13 +58,17 @@ impl Group {
 /// # Errors
 ///
 /// Never fails. The result type is that of a supervised task.
-pub async fn run_level_upgrade(group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
+pub(crate) async fn run_level_upgrade(
+    group: Arc<Group>,
+    proposer: Arc<Proposer>,
+    stop: CancellationToken,
+) -> Result<(), BoxError> {
     let mut leadership = group.leadership.subscribe();
     while group.machine.level() < MAX_LEVEL {
         let attempt = async {
             let is_leader = leadership.wait_for(|now| now.is_local).await.is_ok();
             if is_leader {
-                if let Err(error) = group.raise_level().await {
+                if let Err(error) = raise_level(&group, &proposer).await {
                     tracing::debug!(group = %group.id, %error, "cannot raise the feature level; will retry");
                 }
                 group.clock().sleep(RETRY_INTERVAL).await;

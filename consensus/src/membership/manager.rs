@@ -7,23 +7,27 @@
 //! could cost a lagging group its quorum.
 
 use crate::codec::{self, pb};
+use crate::election::transfer::transfer_leadership_to;
 use crate::error::ConsensusError;
-use crate::group::{Group, role_name};
+use crate::group::Group;
+use crate::membership::cluster_view::{ClusterView, build_view};
 use crate::membership::replace::{RejoinCandidate, replace, successor};
-use crate::membership::validation::{
-    ClusterMembership, MAX_PROMOTION_LAG, MembershipChange, MembershipRejection, MembershipStep, ObservedState,
-    next_step, reconcile, validate_change,
-};
-use crate::status::{LocalStatus, fetch_all_statuses};
+use crate::membership::steps::{MembershipStep, next_step};
+use crate::membership::validation::{MAX_PROMOTION_LAG, ObservedState, reconcile, validate_change};
+use crate::read::read_index::Reader;
+use crate::replica::Replica;
+use crate::status::LocalStatus;
 use crate::transport::peers::{Peers, TrafficClass, failed_before_send};
-use crate::types::{GroupId, LogId, Member, NodeId, TypeConfig};
+use crate::transport::status::fetch_all_statuses;
+use crate::types::{
+    ClusterMembership, GroupId, LogId, Member, MembershipChange, MembershipRejection, NodeId, TypeConfig,
+};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
-use hanse_state::Role;
+use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
-use openraft::{ChangeMembers, ServerState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +44,6 @@ const STATUS_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const CHANGE_TIMEOUT_FACTOR: u32 = 4;
 /// Interval at which a leader reconciles the membership.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout for a leadership transfer.
-pub(crate) const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Error from a membership change on one server.
 #[derive(Debug)]
@@ -98,48 +100,6 @@ impl MembershipRequest<'_> {
     }
 }
 
-/// The state of the cluster, assembled from status responses.
-#[derive(Debug, Default)]
-struct ClusterView {
-    observed: ObservedState,
-    /// The name that each member reports.
-    names: BTreeMap<NodeId, String>,
-    /// Status of each group, as reported by its leader.
-    groups: BTreeMap<GroupId, pb::GroupStatus>,
-}
-
-/// Combines status responses. A member's lag is its maximum over all groups, as measured by each group's leader.
-fn build_view(replies: &[pb::StatusReply]) -> ClusterView {
-    let mut view = ClusterView::default();
-    for reply in replies {
-        view.observed.live.insert(reply.id);
-        view.observed.removed.extend(&reply.removed);
-        view.names.insert(reply.id, reply.name.clone());
-    }
-    let statuses = replies
-        .iter()
-        .flat_map(|reply| reply.groups.iter().map(|status| (reply.id, status)));
-    let groups: BTreeSet<GroupId> = statuses.clone().map(|(_, status)| GroupId(status.group)).collect();
-    let mut behind: BTreeMap<NodeId, Option<u64>> = view.observed.live.iter().map(|id| (*id, Some(0))).collect();
-    for group in groups {
-        let leaders = statuses.clone().filter(|(_, status)| GroupId(status.group) == group);
-        let leaders = leaders.filter(|(_, status)| status.role == role_name(Role::Leader));
-        let leader = leaders.max_by_key(|(_, status)| status.term);
-        for (id, worst) in &mut behind {
-            let lag = leader.and_then(|(leader_id, status)| match status.matched.get(id) {
-                _ if leader_id == *id => Some(0),
-                matched => matched.map(|matched| status.last_index.saturating_sub(*matched)),
-            });
-            *worst = worst.zip(lag).map(|(worst, lag)| worst.max(lag));
-        }
-        if let Some((_, status)) = leader {
-            view.groups.insert(group, status.clone());
-        }
-    }
-    view.observed.behind = behind.into_iter().filter_map(|(id, n)| Some((id, n?))).collect();
-    view
-}
-
 type RaftChangeError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 /// Returns true if the step can be retried shortly: the previous step is uncommitted, or a concurrent change won.
@@ -155,161 +115,74 @@ fn is_transient(rejection: &RaftChangeError) -> bool {
     }
 }
 
-impl Group {
-    /// Returns the latest membership in the local log, and the ID of its entry.
-    pub(crate) fn membership(&self) -> (ClusterMembership, Option<LogId>) {
-        let metrics = self.raft.metrics();
-        let observed = metrics.borrow_watched();
-        let stored = &observed.membership_config;
-        (ClusterMembership::from_raft(stored.membership()), *stored.log_id())
-    }
-
-    /// Returns true if the latest membership entry is not committed yet.
-    fn is_changing(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let observed = metrics.borrow_watched();
-        observed.membership_config.log_id() != observed.committed_membership_config.log_id()
-    }
-
-    fn is_leader(&self) -> bool {
-        self.leadership.borrow().is_local
-    }
-
-    /// Applies `step`, provided that the latest membership entry is still `at`.
-    async fn apply_step(&self, step: MembershipStep, at: Option<LogId>) -> Result<(), RaftChangeError> {
-        tracing::info!(group = %self.id, ?step, "applying a membership change step");
-        // Removed voters are not retained as learners.
-        let change = match step {
-            MembershipStep::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
-            MembershipStep::SetMembers(infos) => ChangeMembers::SetNodes(infos),
-            MembershipStep::Replace {
-                id,
-                info,
-                old,
-                was_voter: voted,
-            } => {
-                let (new, old) = (BTreeMap::from([(id, info)]), BTreeSet::from([old]));
-                let removal = if voted {
-                    ChangeMembers::RemoveVoters(old)
-                } else {
-                    ChangeMembers::RemoveNodes(old)
-                };
-                ChangeMembers::Batch(vec![ChangeMembers::SetNodes(new), removal])
-            }
-            MembershipStep::AddVoters(ids) => ChangeMembers::AddVoterIds(ids),
-            MembershipStep::RemoveVoters(ids) => ChangeMembers::RemoveVoters(ids),
-            MembershipStep::RemoveLearners(ids) => ChangeMembers::RemoveNodes(ids),
-            MembershipStep::TransferLeadership | MembershipStep::AwaitCatchUp(_) => return Ok(()),
-        };
-        let unchanged = Precondition::LastMembershipLogId {
-            last_membership_log_id: at,
-        };
-        self.raft
-            .change_membership_if(change, false, [unchanged])
-            .await
-            .map(|_| ())
-    }
-
-    /// Returns the matched index of every other voter. The map is empty unless this server is the leader.
-    pub(crate) fn follower_progress(&self) -> BTreeMap<NodeId, Option<u64>> {
-        let metrics = self.raft.metrics();
-        let observed = metrics.borrow_watched();
-        if observed.state != ServerState::Leader {
-            return BTreeMap::new();
+/// Applies `step`, provided that the latest membership entry is still `at`.
+async fn apply_step(group: &Group, step: MembershipStep, at: Option<LogId>) -> Result<(), RaftChangeError> {
+    tracing::info!(group = %group.id, ?step, "applying a membership change step");
+    // Removed voters are not retained as learners.
+    let change = match step {
+        MembershipStep::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
+        MembershipStep::SetMembers(infos) => ChangeMembers::SetNodes(infos),
+        MembershipStep::Replace {
+            id,
+            info,
+            old,
+            was_voter,
+        } => {
+            let (new, old) = (BTreeMap::from([(id, info)]), BTreeSet::from([old]));
+            let removal = if was_voter {
+                ChangeMembers::RemoveVoters(old)
+            } else {
+                ChangeMembers::RemoveNodes(old)
+            };
+            ChangeMembers::Batch(vec![ChangeMembers::SetNodes(new), removal])
         }
-        let voters: BTreeSet<NodeId> = observed
-            .membership_config
-            .voter_ids()
-            .filter(|id| *id != self.me)
-            .collect();
-        let matched = observed
-            .replication
-            .iter()
-            .flatten()
-            .filter(|(id, _)| voters.contains(id));
-        matched
-            .map(|(id, matched)| (*id, matched.as_ref().map(|id| id.index)))
-            .collect()
-    }
-
-    /// Returns this leader and the members that have acknowledged entries to it.
-    fn acknowledging_members(&self) -> BTreeSet<NodeId> {
-        let metrics = self.raft.metrics();
-        let observed = metrics.borrow_watched();
-        let acknowledging_members = observed
-            .replication
-            .iter()
-            .flatten()
-            .filter(|(_, matched)| matched.is_some());
-        acknowledging_members.map(|(id, _)| *id).chain([self.me]).collect()
-    }
-
-    /// Returns this leader and the members that lag at most [`MAX_PROMOTION_LAG`] entries behind it.
-    fn caught_up_members(&self) -> BTreeSet<NodeId> {
-        let metrics = self.raft.metrics();
-        let observed = metrics.borrow_watched();
-        let last = observed.last_log_index.unwrap_or(0);
-        let near =
-            |matched: &Option<LogId>| matched.is_some_and(|id| last.saturating_sub(id.index) <= MAX_PROMOTION_LAG);
-        let ready = observed
-            .replication
-            .iter()
-            .flatten()
-            .filter(|(_, matched)| near(matched));
-        ready.map(|(id, _)| *id).chain([self.me]).collect()
-    }
-
-    /// Transfers leadership to the most up-to-date voter in `candidates`. Returns true if another server is now the
-    /// leader.
-    pub(crate) async fn transfer_leadership_to(&self, candidates: &BTreeSet<NodeId>) -> bool {
-        let Some(to) = most_up_to_date(&self.follower_progress(), candidates.iter().copied()) else {
-            tracing::warn!(group = %self.id, "cannot transfer leadership: no other voter is available");
-            return false;
-        };
-        if let Err(error) = self.raft.trigger().transfer_leader(to).await {
-            tracing::warn!(group = %self.id, %error, "cannot transfer leadership");
-            return false;
-        }
-        let mut leadership = self.leadership.subscribe();
-        let transferred = leadership.wait_for(|current| !current.is_local && current.leader.is_some());
-        let succeeded = timeout(self.clock().as_ref(), LEADERSHIP_TRANSFER_TIMEOUT, transferred)
-            .await
-            .is_ok();
-        if !succeeded {
-            tracing::warn!(group = %self.id, to, "leadership transfer timed out");
-        }
-        succeeded
-    }
+        MembershipStep::AddVoters(ids) => ChangeMembers::AddVoterIds(ids),
+        MembershipStep::RemoveVoters(ids) => ChangeMembers::RemoveVoters(ids),
+        MembershipStep::RemoveLearners(ids) => ChangeMembers::RemoveNodes(ids),
+        MembershipStep::TransferLeadership | MembershipStep::AwaitCatchUp(_) => return Ok(()),
+    };
+    let unchanged = Precondition::LastMembershipLogId {
+        last_membership_log_id: at,
+    };
+    group
+        .raft
+        .change_membership_if(change, false, [unchanged])
+        .await
+        .map(|_| ())
 }
 
-/// Returns the live voter with the longest log.
-pub(crate) fn most_up_to_date(
-    matched: &BTreeMap<NodeId, Option<u64>>,
-    alive: impl Iterator<Item = NodeId>,
-) -> Option<NodeId> {
-    alive
-        .filter_map(|id| matched.get(&id).map(|index| (*index, id)))
-        .max()
-        .map(|(_, id)| id)
+/// Returns this leader and the members that lag at most [`MAX_PROMOTION_LAG`] entries behind it.
+fn caught_up_members(group: &Group) -> BTreeSet<NodeId> {
+    let metrics = group.raft.metrics();
+    let observed = metrics.borrow_watched();
+    let last = observed.last_log_index.unwrap_or(0);
+    let near = |matched: &Option<LogId>| matched.is_some_and(|id| last.saturating_sub(id.index) <= MAX_PROMOTION_LAG);
+    let ready = observed
+        .replication
+        .iter()
+        .flatten()
+        .filter(|(_, matched)| near(matched));
+    ready.map(|(id, _)| *id).chain([group.me]).collect()
 }
 
 /// Coordinates membership changes on this server.
-#[derive(Debug)]
-pub struct MembershipManager {
+pub(crate) struct MembershipManager {
     local_status: Arc<LocalStatus>,
     peers: Peers,
     management: Arc<Group>,
+    management_reader: Arc<Reader>,
     /// Serializes changes.
     change_lock: tokio::sync::Mutex<()>,
 }
 
 impl MembershipManager {
-    pub(crate) fn new(local_status: Arc<LocalStatus>, peers: Peers, management: Arc<Group>) -> Self {
+    pub(crate) fn new(local_status: Arc<LocalStatus>, peers: Peers, management: &Replica) -> Self {
         let change_lock = tokio::sync::Mutex::new(());
         Self {
             local_status,
             peers,
-            management,
+            management: Arc::clone(&management.group),
+            management_reader: Arc::clone(&management.reader),
             change_lock,
         }
     }
@@ -467,7 +340,7 @@ impl MembershipManager {
         let is_leader = timeout(
             management.clock().as_ref(),
             remaining,
-            management.confirm_leader_and_catch_up(),
+            self.management_reader.confirm_leader_and_catch_up(),
         )
         .await;
         if !management.is_leader() || !is_leader.unwrap_or(false) {
@@ -527,7 +400,7 @@ impl MembershipManager {
             };
             if step == MembershipStep::TransferLeadership {
                 let candidates = desired.voters.intersection(live).copied().collect();
-                management.transfer_leadership_to(&candidates).await;
+                transfer_leadership_to(management, &candidates).await;
                 return Err(retryable("the leader is being removed and is transferring leadership"));
             }
             self.try_step(management, step, at, deadline).await?;
@@ -549,7 +422,7 @@ impl MembershipManager {
             group.clock().sleep(RETRY_INTERVAL).await;
             return Ok(());
         }
-        match timeout(group.clock().as_ref(), remaining, group.apply_step(step, at)).await {
+        match timeout(group.clock().as_ref(), remaining, apply_step(group, step, at)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(rejection)) if is_transient(&rejection) && !remaining.is_zero() => {
                 group.clock().sleep(RETRY_INTERVAL).await;
@@ -587,7 +460,11 @@ impl MembershipManager {
     /// Returns a group that has no leader or whose members differ from `desired`.
     async fn lagging_group(&self, desired: &ClusterMembership) -> Option<GroupId> {
         let view = self.fetch_view().await;
-        let others = self.local_status.groups.keys().filter(|id| **id != self.management.id);
+        let others = self
+            .local_status
+            .replicas
+            .keys()
+            .filter(|id| **id != self.management.id);
         let has = |id: &GroupId| {
             let membership = view.groups.get(id).and_then(|status| status.membership.clone());
             let membership = membership.and_then(|record| codec::membership_from_pb(record).ok());
@@ -675,91 +552,24 @@ impl MembershipManager {
         if !self.management.has_leader() {
             let observed = self.fetch_view().await.observed;
             // This server may have been removed from the management group, which then no longer replicates to it.
-            return Ok(observed.removed.contains(&group.me) && group.transfer_leadership_to(&observed.live).await);
+            return Ok(observed.removed.contains(&group.me) && transfer_leadership_to(group, &observed.live).await);
         }
         let (current, at) = group.membership();
         if !current.joint && desired().is_none_or(|desired| current == desired) {
             return Ok(false);
         }
         // This member may lag in the management group, and must not restore an outdated membership.
-        let linearized = self.management.linearize().await;
+        let linearized = self.management_reader.linearize().await;
         linearized.map_err(|error| retryable(error.to_string()))?;
         let Some(desired) = desired() else { return Ok(false) };
         let deadline = group.clock().mono() + group.settings().request_timeout;
-        match next_step(&current, &desired, group.me, &group.caught_up_members()) {
+        match next_step(&current, &desired, group.me, &caught_up_members(group)) {
             None | Some(MembershipStep::AwaitCatchUp(_)) => Ok(false),
             Some(MembershipStep::TransferLeadership) => {
                 let live = self.fetch_view().await.observed.live;
-                Ok(group
-                    .transfer_leadership_to(&desired.voters.intersection(&live).copied().collect())
-                    .await)
+                Ok(transfer_leadership_to(group, &desired.voters.intersection(&live).copied().collect()).await)
             }
             Some(step) => self.try_step(group, step, at, deadline).await.map(|()| true),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn leadership_goes_to_the_most_up_to_date_live_voter() {
-        let matched = BTreeMap::from([(2, Some(9)), (3, Some(7)), (4, None)]);
-        assert_eq!(most_up_to_date(&matched, [2, 3, 4].into_iter()), Some(2));
-        assert_eq!(most_up_to_date(&matched, [3, 4].into_iter()), Some(3));
-        assert_eq!(most_up_to_date(&matched, [4].into_iter()), Some(4));
-        // Server 5 is reachable but is not a voter.
-        assert_eq!(most_up_to_date(&matched, [5].into_iter()), None);
-        assert_eq!(most_up_to_date(&matched, std::iter::empty()), None);
-    }
-
-    /// Group, role, term, last index, and the followers' matched indexes.
-    type GroupFixture<'a> = (u32, Role, u64, u64, &'a [(NodeId, u64)]);
-
-    fn reply(id: NodeId, groups: &[GroupFixture<'_>]) -> pb::StatusReply {
-        let status = |(group, role, term, last_index, matched): &GroupFixture<'_>| pb::GroupStatus {
-            group: *group,
-            role: role_name(*role).to_owned(),
-            term: *term,
-            last_index: *last_index,
-            matched: matched.iter().copied().collect(),
-            ..pb::GroupStatus::default()
-        };
-        pb::StatusReply {
-            id,
-            name: format!("s{id}"),
-            groups: groups.iter().map(status).collect(),
-            ..pb::StatusReply::default()
-        }
-    }
-
-    #[test]
-    fn member_lag_is_the_maximum_over_all_groups() {
-        let replies = [
-            // Leads the management group, and is a stale leader of the other group.
-            reply(
-                1,
-                &[
-                    (0, Role::Leader, 5, 100, &[(2, 90), (3, 99)]),
-                    (1, Role::Leader, 2, 9, &[(2, 9), (3, 9)]),
-                ],
-            ),
-            reply(
-                2,
-                &[
-                    (0, Role::Follower, 5, 90, &[]),
-                    (1, Role::Leader, 3, 500, &[(1, 499), (3, 450)]),
-                ],
-            ),
-            reply(3, &[]),
-            // Has acknowledged nothing yet.
-            reply(4, &[(0, Role::Learner, 0, 0, &[])]),
-        ];
-        let view = build_view(&replies);
-        assert_eq!(view.observed.live, BTreeSet::from([1, 2, 3, 4]));
-        assert_eq!(view.observed.behind, BTreeMap::from([(1, 1), (2, 10), (3, 50)]));
-        assert_eq!(view.groups[&GroupId(1)].term, 3);
-        assert_eq!(view.names[&4], "s4");
     }
 }

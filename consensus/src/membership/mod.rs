@@ -4,9 +4,16 @@
 //!
 //! - `validation` checks a requested change and computes the desired membership.
 //! - [`replace`] does the same for a member that rejoins under a new ID.
+//! - `steps` breaks the way to the desired membership into single Raft membership changes.
 //!
-//! `manager` executes the changes on the group leaders.
+//! The other parts run on a live cluster:
+//!
+//! - `manager` executes the changes on the group leaders. `cluster_view` combines the members' statuses for it.
+//! - `removal` stops a server once it has been removed.
 
+mod cluster_view;
 pub(crate) mod manager;
+pub(crate) mod removal;
 pub mod replace;
-pub(crate) mod validation;
+mod steps;
+mod validation;

@@ -4,8 +4,8 @@
 //! transition removes it and adds it under a new ID, as a learner without data. It is promoted once it has caught up
 //! ([`crate::membership::validation::reconcile`]). To Raft, one server has died and another was added.
 
-use crate::membership::validation::{ClusterMembership, MembershipRejection, ObservedState, count_reachable, quorum};
-use crate::types::{MemberInfo, NodeId};
+use crate::membership::validation::{ObservedState, count_reachable};
+use crate::types::{ClusterMembership, MemberInfo, MembershipRejection, NodeId, quorum};
 
 /// A member's request to rejoin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

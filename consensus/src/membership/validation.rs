@@ -1,96 +1,16 @@
-//! Membership rules: validates changes and plans the steps that apply them. This module does no I/O.
+//! Validates membership changes and computes the desired membership. This module does no I/O.
 //!
 //! [`validate_change`] follows etcd's rules where etcd has one. A member that is added as a voter starts as a learner
 //! until it has caught up ([`MemberInfo::promoting`]), so adding it never costs the quorum. For validation it counts as
 //! a voter from the start.
 
-use crate::types::{Member, MemberInfo, Membership, NodeId};
+use crate::types::{ClusterMembership, Member, MemberInfo, MembershipChange, MembershipRejection, NodeId, quorum};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of learners that are not being promoted. This is etcd's default.
-pub const MAX_LEARNERS: usize = 1;
+pub(crate) const MAX_LEARNERS: usize = 1;
 /// Maximum lag, in entries, at which a learner may be promoted. It can catch up that much while the change replicates.
-pub const MAX_PROMOTION_LAG: u64 = 1000;
-
-/// The members of a group and their voting rights.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterMembership {
-    /// All voters and learners.
-    pub members: BTreeMap<NodeId, MemberInfo>,
-    /// The voters. During joint consensus, the voters of the new configuration.
-    pub voters: BTreeSet<NodeId>,
-    /// True during joint consensus.
-    pub joint: bool,
-}
-
-impl ClusterMembership {
-    /// Converts from openraft's membership.
-    pub fn from_raft(membership: &Membership) -> Self {
-        let configs = membership.get_joint_config();
-        Self {
-            members: membership.nodes().map(|(id, info)| (*id, info.clone())).collect(),
-            voters: configs.last().cloned().unwrap_or_default(),
-            joint: configs.len() > 1,
-        }
-    }
-
-    /// Returns the voters and the learners that are being promoted.
-    pub fn voters_and_promoting(&self) -> BTreeSet<NodeId> {
-        let promoting = self.members.iter().filter(|(_, info)| info.promoting);
-        let promoting = promoting.map(|(id, _)| *id);
-        self.voters.iter().copied().chain(promoting).collect()
-    }
-
-    /// Clears the flags that only the management group tracks. The result is the membership of the other groups.
-    pub fn without_management_flags(mut self) -> Self {
-        for info in self.members.values_mut() {
-            info.has_acknowledged = false;
-            info.promoting = false;
-        }
-        self
-    }
-
-    /// Compares memberships, ignoring the management flags and `replaces`. Older binaries drop that field, so their
-    /// copy would never be equal.
-    pub fn has_same_members(&self, other: &Self) -> bool {
-        let bare = |membership: &Self| {
-            let mut bare = membership.clone().without_management_flags();
-            bare.members.values_mut().for_each(|info| info.replaces = 0);
-            bare
-        };
-        bare(self) == bare(other)
-    }
-
-    fn address_taken(&self, except: NodeId, address: &str) -> bool {
-        let mut others = self.members.iter().filter(|(id, _)| **id != except);
-        others.any(|(_, info)| info.member.address == address)
-    }
-}
-
-/// A requested membership change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MembershipChange {
-    /// Adds a server under an ID that has never been used.
-    Add {
-        /// ID of the new member.
-        id: NodeId,
-        /// Name and address of the new member.
-        member: Member,
-        /// True if the member should remain a learner.
-        learner: bool,
-    },
-    /// Promotes a learner to voter.
-    Promote(NodeId),
-    /// Removes a member permanently.
-    Remove(NodeId),
-    /// Updates a member's address.
-    Update {
-        /// ID of the member.
-        id: NodeId,
-        /// The new address.
-        address: String,
-    },
-}
+pub(crate) const MAX_PROMOTION_LAG: u64 = 1000;
 
 /// The leader's observations of the members, used to validate a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,113 +23,13 @@ pub struct ObservedState {
     pub removed: BTreeSet<NodeId>,
 }
 
-/// Reason why a membership change is rejected.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MembershipRejection {
-    /// There is no such member.
-    #[error("no member has the id {id:x}")]
-    NoSuchMember {
-        /// The requested ID.
-        id: NodeId,
-    },
-    /// The ID is in use or has been used before.
-    #[error("the id {id:x} is or has been in use: a new server needs an id that was never used")]
-    IdUsed {
-        /// The requested ID.
-        id: NodeId,
-    },
-    /// Another member has this address.
-    #[error("another member has the address {address}")]
-    AddressTaken {
-        /// The requested address.
-        address: String,
-    },
-    /// Only a learner can be promoted.
-    #[error("member {id:x} is not a learner")]
-    NotLearner {
-        /// ID of the member.
-        id: NodeId,
-    },
-    /// The learner has not caught up yet.
-    #[error("member {id:x} does not have the data yet ({}): wait until it has caught up", describe_lag(*behind))]
-    NotCaughtUp {
-        /// ID of the learner.
-        id: NodeId,
-        /// Its lag in entries, or `None` if it is unreachable or has acknowledged none.
-        behind: Option<u64>,
-    },
-    /// The maximum number of learners is reached.
-    #[error("there is a learner already: promote or remove it first")]
-    TooManyLearners,
-    /// The member was removed, or has already rejoined under another ID.
-    #[error("{id:x} is no longer a member: it was removed, or has already rejoined under another id")]
-    Gone {
-        /// The old ID.
-        id: NodeId,
-    },
-    /// A server is still running under this ID.
-    #[error(
-        "a server with the id {id:x} is still running: stop it first, because two servers must not run under one name"
-    )]
-    StillRunning {
-        /// The ID in use.
-        id: NodeId,
-    },
-    /// The caller's certificate belongs to another member.
-    #[error("the certificate does not belong to member {id:x}: a server can only rejoin as itself")]
-    WrongIdentity {
-        /// ID of the member that the request was for.
-        id: NodeId,
-    },
-    /// Too many voters have never been started.
-    #[error(
-        "a quorum needs {needed} of the {voters} voters after the change, but only {present} were ever started: {} \
-         too few",
-        needed.saturating_sub(*present)
-    )]
-    TooFewStarted {
-        /// Number of voters after the change.
-        voters: usize,
-        /// Number of these voters that have been started.
-        present: usize,
-        /// The quorum size.
-        needed: usize,
-    },
-    /// Too many voters are unreachable.
-    #[error(
-        "a quorum needs {needed} of the {voters} voters after the change, but only {present} are reachable: {} too \
-         few",
-        needed.saturating_sub(*present)
-    )]
-    TooFewReachable {
-        /// Number of voters after the change.
-        voters: usize,
-        /// Number of these voters that are reachable.
-        present: usize,
-        /// The quorum size.
-        needed: usize,
-    },
-}
-
-fn describe_lag(behind: Option<u64>) -> String {
-    behind.map_or_else(
-        || "it is unreachable".to_owned(),
-        |n| format!("it is {n} entries behind"),
-    )
-}
-
-/// Returns the quorum size for this number of voters.
-pub fn quorum(voters: usize) -> usize {
-    voters / 2 + 1
-}
-
 /// Validates `change` on the leader `me` and returns the resulting membership. If `is_retry` is set, an earlier attempt
 /// may have taken effect, so a change that is already in place succeeds.
 ///
 /// # Errors
 ///
 /// Returns the rule that the change would violate.
-pub fn validate_change(
+pub(crate) fn validate_change(
     current: &ClusterMembership,
     observed: &ObservedState,
     me: NodeId,
@@ -400,7 +220,7 @@ fn caught_up(observed: &ObservedState, id: NodeId) -> bool {
 
 /// Returns the membership with the leader's automatic updates. It marks the members in `acked` as having data, fills in
 /// missing names, and promotes one learner that has caught up.
-pub fn reconcile(
+pub(crate) fn reconcile(
     current: &ClusterMembership,
     observed: &ObservedState,
     acked: &BTreeSet<NodeId>,
@@ -424,95 +244,11 @@ pub fn reconcile(
     desired
 }
 
-/// One step toward a desired membership. Each step is at most one Raft membership change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MembershipStep {
-    /// Leaves joint consensus.
-    LeaveJoint,
-    /// Adds members as learners, or updates their information.
-    SetMembers(BTreeMap<NodeId, MemberInfo>),
-    /// Replaces a member with its successor in one transition.
-    Replace {
-        /// ID of the successor.
-        id: NodeId,
-        /// Information about the successor.
-        info: MemberInfo,
-        /// ID of the replaced member.
-        old: NodeId,
-        /// True if the replaced member is a voter.
-        was_voter: bool,
-    },
-    /// Promotes learners to voters.
-    AddVoters(BTreeSet<NodeId>),
-    /// Transfers leadership, because the leader itself is being removed.
-    TransferLeadership,
-    /// Removes voters.
-    RemoveVoters(BTreeSet<NodeId>),
-    /// Removes learners.
-    RemoveLearners(BTreeSet<NodeId>),
-    /// Waits for a learner to catch up before its promotion.
-    AwaitCatchUp(NodeId),
-}
-
-/// Returns the next step from `current` to `desired` on the leader `me`, or `None` if they are equal. Only members in
-/// `ready` are promoted.
-pub fn next_step(
-    current: &ClusterMembership,
-    desired: &ClusterMembership,
-    me: NodeId,
-    ready: &BTreeSet<NodeId>,
-) -> Option<MembershipStep> {
-    if current.joint {
-        return Some(MembershipStep::LeaveJoint);
-    }
-    let changed = desired
-        .members
-        .iter()
-        .filter(|(id, info)| current.members.get(id) != Some(info));
-    let changed: BTreeMap<NodeId, MemberInfo> = changed.map(|(id, info)| (*id, info.clone())).collect();
-    let successor = changed.iter().find(|(id, info)| {
-        let old = &info.replaces;
-        !current.members.contains_key(id)
-            && current.members.contains_key(old)
-            && !desired.members.contains_key(old)
-            && *old != me
-    });
-    if let Some((id, info)) = successor {
-        return Some(MembershipStep::Replace {
-            id: *id,
-            info: info.clone(),
-            old: info.replaces,
-            was_voter: current.voters.contains(&info.replaces),
-        });
-    }
-    if !changed.is_empty() {
-        return Some(MembershipStep::SetMembers(changed));
-    }
-    let new_voters: BTreeSet<NodeId> = desired.voters.difference(&current.voters).copied().collect();
-    if let Some(id) = new_voters.iter().find(|id| !ready.contains(id)) {
-        return Some(MembershipStep::AwaitCatchUp(*id));
-    }
-    if !new_voters.is_empty() {
-        return Some(MembershipStep::AddVoters(new_voters));
-    }
-    let mut removed_voters: BTreeSet<NodeId> = current.voters.difference(&desired.voters).copied().collect();
-    if removed_voters.contains(&me) && !desired.voters.is_empty() {
-        return Some(MembershipStep::TransferLeadership);
-    }
-    removed_voters.remove(&me);
-    if !removed_voters.is_empty() {
-        return Some(MembershipStep::RemoveVoters(removed_voters));
-    }
-    let gone = current.members.keys().filter(|id| !desired.members.contains_key(id));
-    let gone: BTreeSet<NodeId> = gone.copied().collect();
-    (!gone.is_empty()).then_some(MembershipStep::RemoveLearners(gone))
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn member(id: NodeId) -> Member {
+    pub(in crate::membership) fn member(id: NodeId) -> Member {
         Member {
             name: format!("s{id}"),
             address: format!("10.0.0.{id}:1"),
@@ -527,7 +263,11 @@ mod tests {
     }
 
     /// Builds a membership of started voters and learners, plus promoting members that were never started.
-    fn membership(voters: &[NodeId], learners: &[NodeId], promoting: &[NodeId]) -> ClusterMembership {
+    pub(in crate::membership) fn membership(
+        voters: &[NodeId],
+        learners: &[NodeId],
+        promoting: &[NodeId],
+    ) -> ClusterMembership {
         let mut members: BTreeMap<_, _> = voters
             .iter()
             .chain(learners)
@@ -868,84 +608,5 @@ mod tests {
             &none,
         );
         assert!(!learner.voters.contains(&2), "a learner waits to be promoted");
-    }
-
-    #[test]
-    fn any_membership_is_reached_in_a_few_steps() {
-        let ready = BTreeSet::from([4]);
-        let all: Vec<ClusterMembership> = vec![
-            membership(&[1], &[], &[]),
-            membership(&[1, 2], &[4], &[]),
-            membership(&[1, 2, 4], &[], &[]),
-            membership(&[2, 4], &[], &[]),
-            membership(&[1, 4], &[], &[3]),
-        ];
-        for from in &all {
-            for to in &all {
-                let leader = from.voters.intersection(&to.voters).next();
-                let Some(me) = leader else { continue };
-                let ready: BTreeSet<NodeId> = ready.iter().chain(&to.voters).copied().collect();
-                let (mut current, mut steps) = (from.clone(), 0);
-                while let Some(step) = next_step(&current, to, *me, &ready) {
-                    steps += 1;
-                    assert!(steps < 6, "{from:?} to {to:?}: {step:?}");
-                    match step {
-                        MembershipStep::SetMembers(members) => current.members.extend(members),
-                        MembershipStep::AddVoters(ids) => current.voters.extend(ids),
-                        MembershipStep::RemoveVoters(ids) => {
-                            current.voters.retain(|id| !ids.contains(id));
-                            current.members.retain(|id, _| !ids.contains(id));
-                        }
-                        MembershipStep::RemoveLearners(ids) => current.members.retain(|id, _| !ids.contains(id)),
-                        other => panic!("{other:?}"),
-                    }
-                    assert!(current.voters.iter().all(|id| current.members.contains_key(id)));
-                }
-                // A demoted voter is removed and then added again as a learner.
-                assert_eq!(&current, to);
-            }
-        }
-    }
-
-    #[test]
-    fn steps_cover_leadership_transfer_catch_up_and_rejoin() {
-        let (current, without) = (membership(&[1, 2], &[], &[]), membership(&[2], &[], &[]));
-        let none = BTreeSet::new();
-        assert_eq!(
-            next_step(&current, &without, 1, &none),
-            Some(MembershipStep::TransferLeadership)
-        );
-        assert_eq!(
-            next_step(&current, &without, 2, &none),
-            Some(MembershipStep::RemoveVoters(BTreeSet::from([1])))
-        );
-        let (learner, voter) = (membership(&[1], &[2], &[]), membership(&[1, 2], &[], &[]));
-        assert_eq!(
-            next_step(&learner, &voter, 1, &none),
-            Some(MembershipStep::AwaitCatchUp(2))
-        );
-        // A rejoining member is replaced in one step, and its successor is not a voter.
-        let mut successor = without;
-        let info = MemberInfo {
-            replaces: 1,
-            ..MemberInfo::new(member(1))
-        };
-        successor.members.insert(9, info.clone());
-        let (id, old, was_voter) = (9, 1, true);
-        let step = next_step(&current, &successor, 2, &none);
-        assert_eq!(
-            step,
-            Some(MembershipStep::Replace {
-                id,
-                info,
-                old,
-                was_voter
-            })
-        );
-        let joint = ClusterMembership { joint: true, ..current };
-        assert_eq!(
-            next_step(&joint, &successor, 1, &none),
-            Some(MembershipStep::LeaveJoint)
-        );
     }
 }

@@ -1,60 +1,38 @@
 //! The consensus node of a server. It runs all Raft groups on one engine, one log writer and one port.
 
+mod startup;
+
 use crate::config::NodeConfig;
 use crate::disk::Disk;
-use crate::election::failure_detector;
-use crate::election::pre_vote::PreVoteTracker;
-use crate::election::preconnect;
+use crate::election::transfer::transfer_leadership_to;
 use crate::error::ConsensusError;
-use crate::flow_control::FlowController;
-use crate::group::{Group, GroupRaft, Leadership};
+use crate::group::Group;
 use crate::identity;
-use crate::log::purge;
-use crate::log::store::LogStore;
-use crate::log::watermark::flusher;
-use crate::maintenance;
-use crate::maintenance::feature_level;
 use crate::membership::manager::MembershipManager;
-use crate::membership::validation::{ClusterMembership, MembershipChange};
-use crate::metrics::ReadMetrics;
-use crate::propose::forward::Forwarder;
-use crate::read::confirm_leadership::MAX_QUEUED_CONFIRMATIONS;
-use crate::read::read_index::MAX_WAITING_READS;
-use crate::recovery::peer_progress::PeerProgress;
-use crate::recovery::startup_check::{
-    StartupCheck, StartupDecision, StartupGate, fetch_statuses, is_fully_removed, reject_connections,
-    verify_logs_with_peers, watch_removal,
-};
+use crate::recovery::startup_check::{StartupCheck, StartupDecision, is_fully_removed};
+use crate::replica::Replica;
 use crate::replicated_store::ReplicatedStore;
-use crate::rpc::client::NetworkFactory;
-use crate::rpc::server::{Server, Service};
-use crate::snapshot::receiver::SnapshotReceiver;
-use crate::snapshot::sender::SnapshotContext;
-use crate::snapshot::spool::Spool;
-use crate::state_machine::StateMachine;
-use crate::state_machine::pending::PendingWrites;
-use crate::status::{LocalStatus, MemberStatus, fetch_all_statuses, member_statuses};
+use crate::rpc::server::Service;
+use crate::status::{LocalStatus, MemberStatus, member_statuses};
 use crate::transport::peers::Peers;
+use crate::transport::status::{fetch_all_statuses, fetch_statuses};
 use crate::transport::tls::Tls;
-use crate::types::{GROUPS, GroupId, Member, MemberInfo, NodeId, group_name};
-use hanse_runtime::BoxError;
+use crate::types::{ClusterMembership, GroupId, Leadership, Member, MemberInfo, MembershipChange, NodeId, group_name};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{MetricFamily, with_label};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::engine::{LogWriter, WriteBatch};
-use hanse_state::machine::Machine;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
+use startup::{StartupContext, open_logs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
 
 /// Polling interval while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -89,7 +67,7 @@ pub struct Node {
 
 struct Inner {
     config: NodeConfig,
-    groups: Arc<BTreeMap<GroupId, Arc<Group>>>,
+    replicas: Arc<BTreeMap<GroupId, Arc<Replica>>>,
     local_status: Arc<LocalStatus>,
     stores: BTreeMap<GroupId, Arc<ReplicatedStore>>,
     membership_manager: Arc<MembershipManager>,
@@ -160,37 +138,27 @@ impl Node {
         };
         context.verify_with_peers(&logs, &listener).await?;
         let startup_check = context.startup_check().await?;
-        let groups = Arc::new(context.groups(logs).await?);
+        let replicas = Arc::new(context.replicas(logs).await?);
         let local_status = Arc::new(LocalStatus::new(
             &config,
-            Arc::clone(&groups),
+            Arc::clone(&replicas),
             startup_check.gate.clone(),
             Arc::default(),
         ));
         let membership_manager = context.membership_manager(&local_status)?;
         let service = Service::new(Arc::clone(&local_status), Arc::clone(&membership_manager));
-        let shutdown = supervisor.shutdown_token();
-        let server = Server {
-            listener,
-            tls: tls.clone(),
-            peers: peers.clone(),
-            clock: Arc::clone(&clock),
-            supervisor: supervisor.clone(),
-            stop: shutdown.phase(Phase::Flush),
-        };
-        // The port must stay open for the leadership transfer, so it closes in the apply phase, after the other
-        // listeners.
-        supervisor.spawn(TaskKind::Apply, "raft port", server.run(service));
+        context.spawn_server(listener, tls, service);
         let stores = context.stores(&local_status);
         let stopped = tokio::sync::Mutex::new(false);
         if !startup_check.gate.is_open() {
-            let task = Arc::clone(&startup_check).wait_until_member(shutdown.phase(Phase::Consensus));
+            let task =
+                Arc::clone(&startup_check).wait_until_member(supervisor.shutdown_token().phase(Phase::Consensus));
             supervisor.spawn(TaskKind::Consensus, "startup check", task);
         }
         let node = Self {
             inner: Arc::new(Inner {
                 config,
-                groups,
+                replicas,
                 local_status,
                 stores,
                 membership_manager,
@@ -211,8 +179,8 @@ impl Node {
         let (watched, drain) = (self.clone(), shutdown.phase(Phase::Drain));
         supervisor.spawn(TaskKind::Request, "close watches", async move {
             drain.cancelled().await;
-            for group in watched.inner.groups.values() {
-                group.machine.close_watches();
+            for replica in watched.inner.replicas.values() {
+                replica.group.machine.close_watches();
             }
             Ok(())
         });
@@ -251,7 +219,10 @@ impl Node {
 
     /// Subscribes to the leadership of a group.
     pub fn leadership(&self, group: GroupId) -> Option<watch::Receiver<Leadership>> {
-        self.inner.groups.get(&group).map(|group| group.leadership.subscribe())
+        self.inner
+            .replicas
+            .get(&group)
+            .map(|replica| replica.group.leadership.subscribe())
     }
 
     /// Bootstraps a cluster of the configured members, or joins it if they already have. Returns when this server is
@@ -278,7 +249,8 @@ impl Node {
 
     async fn bootstrap_or_join(&self, limit: Duration, may_bootstrap: bool) -> Result<(), ConsensusError> {
         let deadline = self.inner.clock.mono() + limit;
-        for (id, group) in self.inner.groups.iter() {
+        for (id, replica) in self.inner.replicas.iter() {
+            let group = &replica.group;
             while !group
                 .raft
                 .is_initialized()
@@ -334,7 +306,8 @@ impl Node {
     /// Returns an error if `limit` elapses.
     pub async fn wait_for_leaders(&self, limit: Duration) -> Result<(), ConsensusError> {
         let deadline = self.inner.clock.mono() + limit;
-        for (id, group) in self.inner.groups.iter() {
+        for (id, replica) in self.inner.replicas.iter() {
+            let group = &replica.group;
             while !group.has_leader() {
                 if self.inner.clock.mono() >= deadline {
                     let operation = "the election of a leader";
@@ -397,10 +370,10 @@ impl Node {
     pub fn members(&self) -> BTreeMap<NodeId, Member> {
         let found: BTreeMap<NodeId, Member> =
             self.inner
-                .groups
+                .replicas
                 .get(&GroupId::MANAGEMENT)
-                .map_or_else(BTreeMap::new, |group| {
-                    let metrics = group.raft.metrics();
+                .map_or_else(BTreeMap::new, |replica| {
+                    let metrics = replica.group.raft.metrics();
                     let observed = metrics.borrow_watched();
                     let located =
                         |(id, info): (&NodeId, &MemberInfo)| (*id, self.inner.peers.resolve(*id, &info.member));
@@ -416,9 +389,9 @@ impl Node {
     /// Returns the latest membership of the management group in the local log.
     pub fn membership(&self) -> ClusterMembership {
         self.inner
-            .groups
+            .replicas
             .get(&GroupId::MANAGEMENT)
-            .map_or_else(ClusterMembership::default, |group| group.membership().0)
+            .map_or_else(ClusterMembership::default, |replica| replica.group.membership().0)
     }
 
     /// Returns the IDs of removed members, as applied on this server. These IDs are never reused.
@@ -430,7 +403,7 @@ impl Node {
     pub async fn is_fully_removed(&self, id: NodeId) -> bool {
         let mut replies = fetch_statuses(&self.inner.peers, &self.members()).await;
         replies.push(self.inner.local_status.reply());
-        is_fully_removed(id, self.inner.groups.keys().copied(), &replies)
+        is_fully_removed(id, self.inner.replicas.keys().copied(), &replies)
     }
 
     /// Replaces the set of revoked keys ([`hanse_runtime::pki::cert_key_sha256`]). Peers with one of these keys are
@@ -455,7 +428,7 @@ impl Node {
     ///
     /// Returns an error if no leader confirms the read index in time, or if Raft has stopped.
     pub async fn catch_up(&self) -> Result<(), ConsensusError> {
-        Ok(self.group(GroupId::MANAGEMENT)?.linearize().await?)
+        Ok(self.replica(GroupId::MANAGEMENT)?.reader.linearize().await?)
     }
 
     /// Like [`Node::catch_up`], but for every group.
@@ -464,14 +437,14 @@ impl Node {
     ///
     /// Returns an error if no leader confirms the read index in time, or if Raft has stopped.
     pub async fn catch_up_all(&self) -> Result<(), ConsensusError> {
-        for group in self.inner.groups.values() {
-            group.linearize().await?;
+        for replica in self.inner.replicas.values() {
+            replica.reader.linearize().await?;
         }
         Ok(())
     }
 
-    fn group(&self, group: GroupId) -> Result<&Group, ConsensusError> {
-        let found = self.inner.groups.get(&group).map(Arc::as_ref);
+    fn replica(&self, group: GroupId) -> Result<&Replica, ConsensusError> {
+        let found = self.inner.replicas.get(&group).map(Arc::as_ref);
         found.ok_or_else(|| raft_error(group, "find the group")("this version has no such group"))
     }
 
@@ -481,7 +454,8 @@ impl Node {
     ///
     /// Returns an error if the group does not exist or Raft has stopped.
     pub async fn transfer_leadership(&self, group: GroupId, to: NodeId) -> Result<(), ConsensusError> {
-        self.group(group)?
+        self.replica(group)?
+            .group
             .raft
             .trigger()
             .transfer_leader(to)
@@ -502,12 +476,13 @@ impl Node {
         }
         futures::future::join_all(
             self.inner
-                .groups
+                .replicas
                 .values()
-                .map(|group| self.transfer_before_shutdown(group)),
+                .map(|replica| self.transfer_before_shutdown(&replica.group)),
         )
         .await;
-        for (id, group) in self.inner.groups.iter() {
+        for (id, replica) in self.inner.replicas.iter() {
+            let group = &replica.group;
             group.raft.shutdown().await.map_err(raft_error(*id, "stop"))?;
         }
         // The empty write is a barrier: when it completes, all earlier Raft writes are durable.
@@ -524,208 +499,6 @@ impl Node {
         // stopped in turn.
         let responses = fetch_all_statuses(&self.inner.peers, &self.members()).await;
         let alive = responses.iter().filter_map(|(id, reply)| reply.as_ref().map(|_| *id));
-        group.transfer_leadership_to(&alive.collect()).await;
-    }
-}
-
-/// Opens the logs of all groups. Fails if any of them has lost entries.
-fn open_logs(config: &NodeConfig, writer: &LogWriter) -> Result<BTreeMap<GroupId, LogStore>, ConsensusError> {
-    let open = |id: GroupId| Ok((id, LogStore::open(id, writer.clone(), Some(&config.data_dir))?));
-    GROUPS.into_iter().map(open).collect()
-}
-
-/// Shared context for the steps of [`Node::start`].
-struct StartupContext<'a> {
-    config: &'a NodeConfig,
-    peers: &'a Peers,
-    writer: &'a LogWriter,
-    rng: &'a SharedRng,
-    supervisor: &'a Supervisor,
-}
-
-impl StartupContext<'_> {
-    async fn groups(&self, logs: BTreeMap<GroupId, LogStore>) -> Result<BTreeMap<GroupId, Arc<Group>>, ConsensusError> {
-        let mut groups = BTreeMap::new();
-        for (id, log) in logs {
-            groups.insert(id, self.group(id, log).await?);
-        }
-        Ok(groups)
-    }
-
-    /// Fails if a peer remembers a longer log than this server has. Rejects incoming connections meanwhile, so that
-    /// peers do not wait.
-    async fn verify_with_peers(
-        &self,
-        logs: &BTreeMap<GroupId, LogStore>,
-        listener: &TcpListener,
-    ) -> Result<(), ConsensusError> {
-        tokio::select! {
-            checked = verify_logs_with_peers(self.peers, self.config, (self.writer.engine(), logs)) => checked,
-            () = reject_connections(listener, self.peers.clock()) => Ok(()),
-        }
-    }
-
-    /// Creates the store of each group.
-    fn stores(&self, local_status: &LocalStatus) -> BTreeMap<GroupId, Arc<ReplicatedStore>> {
-        let store = |group: &Arc<Group>| {
-            ReplicatedStore::new(
-                Arc::clone(group),
-                self.writer.clone(),
-                Arc::clone(self.rng),
-                Arc::clone(&local_status.disk_monitor),
-                self.supervisor.clone(),
-            )
-        };
-        let stores = local_status
-            .groups
-            .iter()
-            .map(|(id, group)| (*id, store(group)))
-            .collect();
-        self.spawn_leader_counters(&local_status.groups, &stores);
-        stores
-    }
-
-    fn spawn_leader_counters(
-        &self,
-        groups: &BTreeMap<GroupId, Arc<Group>>,
-        stores: &BTreeMap<GroupId, Arc<ReplicatedStore>>,
-    ) {
-        let stop = self.supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
-        for (group, store) in groups.values().zip(stores.values()) {
-            let count = Arc::clone(store.metrics()).count_leader_changes(group.leadership.subscribe(), stop.clone());
-            let name = format!("leader change counter of {}", group_name(group.id));
-            self.supervisor.spawn(TaskKind::BestEffort, name, count);
-        }
-    }
-
-    /// Creates the startup check. Fails if the peers already know that this server must not participate.
-    async fn startup_check(&self) -> Result<Arc<StartupCheck>, ConsensusError> {
-        let empty = identity::empty_groups(self.writer.engine())?;
-        let startup_check = StartupCheck {
-            peers: self.peers.clone(),
-            members: self.config.members.clone(),
-            gate: StartupGate::new(!empty.contains(&GroupId::MANAGEMENT)),
-            empty,
-            started: AtomicBool::new(false),
-        };
-        if !startup_check.empty.is_empty() {
-            startup_check.evaluate().await?;
-        }
-        startup_check.started.store(true, Ordering::Relaxed);
-        Ok(Arc::new(startup_check))
-    }
-
-    /// Creates the membership manager and starts its background tasks.
-    fn membership_manager(&self, local_status: &Arc<LocalStatus>) -> Result<Arc<MembershipManager>, ConsensusError> {
-        let management = local_status.groups.get(&GroupId::MANAGEMENT);
-        let management = management
-            .ok_or_else(|| raft_error(GroupId::MANAGEMENT, "find the group")("this version has no such group"))?;
-        let membership_manager = Arc::new(MembershipManager::new(
-            Arc::clone(local_status),
-            self.peers.clone(),
-            Arc::clone(management),
-        ));
-        let stop = self.supervisor.shutdown_token().phase(Phase::Consensus);
-        for (id, group) in local_status.groups.iter() {
-            let task = Arc::clone(&membership_manager).run_reconciler(Arc::clone(group), stop.clone());
-            let name = format!("membership reconciler of {}", group_name(*id));
-            self.supervisor.spawn(TaskKind::Consensus, name, task);
-        }
-        let task = watch_removal(Arc::clone(local_status), Arc::clone(management), stop);
-        self.supervisor.spawn(TaskKind::Consensus, "removal check", task);
-        Ok(membership_manager)
-    }
-
-    async fn group(&self, id: GroupId, log: LogStore) -> Result<Arc<Group>, ConsensusError> {
-        let engine = Arc::clone(self.writer.engine());
-        let pending = PendingWrites::new(self.rng.as_ref());
-        let spool = Spool::new(&self.config.data_dir, id);
-        let machine = Arc::new(Machine::open(id, Arc::clone(&engine))?);
-        let state_machine = StateMachine::open(id, Arc::clone(&machine), engine, Arc::clone(&pending), spool.clone())?;
-        let settings = &self.config.settings;
-        let flow_control = FlowController::new(
-            settings.flow_control,
-            settings.request_timeout,
-            Arc::clone(self.peers.clock()),
-        );
-        let state_machine = state_machine.with_flow_control(flow_control.clone());
-        let config = Arc::new(settings.to_raft_config(format!("hanse-{}", group_name(id)))?);
-        let mut seed = [0; 8];
-        self.rng.fill(&mut seed);
-        let snapshots = SnapshotContext::new(u64::from_le_bytes(seed), Arc::clone(spool.metrics()));
-        let (log_reader, watermark) = (log.clone(), log.watermark());
-        let network = NetworkFactory::new(self.peers.clone(), id, log.watermark(), snapshots);
-        spool.metrics().log_bytes.get_or_init(|| log.bytes());
-        let (applied_membership, progress_hints) = (state_machine.applied_membership(), network.progress_hints());
-        let raft = GroupRaft::new(self.config.id, config, network, log, state_machine).await;
-        let raft = raft.map_err(raft_error(id, "start"))?;
-        let (reads, queue) = mpsc::channel(MAX_WAITING_READS);
-        let (confirmations, requests) = mpsc::channel(MAX_QUEUED_CONFIRMATIONS);
-        let (name, stop) = (group_name(id), self.supervisor.shutdown_token().phase(Phase::Consensus));
-        let forwarder = Forwarder::new(id, self.peers.clone(), self.supervisor.clone(), stop.clone());
-        let group = Arc::new(Group {
-            id,
-            me: self.config.id,
-            raft,
-            machine,
-            pending,
-            flow_control,
-            snapshot_receiver: SnapshotReceiver::new(spool, self.supervisor.clone()),
-            peers: self.peers.clone(),
-            forwarder,
-            applied_membership,
-            leadership: watch::Sender::new(Leadership::default()),
-            reads,
-            confirmations,
-            read_metrics: ReadMetrics::default(),
-            watermark,
-            progress_hints,
-            peer_progress: PeerProgress::default(),
-            last_contact_millis: AtomicU64::new(0),
-            pre_votes: PreVoteTracker::default(),
-        });
-        let tracked = Arc::clone(&group);
-        let task = async move { tracked.track_leadership().await };
-        self.supervisor.spawn(TaskKind::Apply, format!("raft {name}"), task);
-        self.start_task("reads", id, Arc::clone(&group).run_reads(queue, stop.clone()));
-        self.start_task(
-            "leadership confirmation",
-            id,
-            Arc::clone(&group).run_confirmations(requests, stop.clone()),
-        );
-        self.spawn_background_tasks(&group, log_reader, &stop);
-        Ok(group)
-    }
-
-    /// Starts the background tasks of a group.
-    fn spawn_background_tasks(&self, group: &Arc<Group>, log: LogStore, stop: &CancellationToken) {
-        let (id, group, stop) = (group.id, || Arc::clone(group), || stop.clone());
-        self.start_task(
-            "leader failure detector",
-            id,
-            failure_detector::run_failure_detector(group(), Arc::clone(self.rng), stop()),
-        );
-        self.start_task("leases", id, maintenance::expire_leases(group(), stop()));
-        self.start_task(
-            "watermark sync",
-            id,
-            flusher::run_watermark_sync(group(), log.clone(), stop()),
-        );
-        self.start_task("purge", id, purge::run_log_purge(group(), log, stop()));
-        self.start_task("feature level", id, feature_level::run_level_upgrade(group(), stop()));
-        self.start_task("maintenance", id, maintenance::run_maintenance(group(), stop()));
-        if id == GroupId::MANAGEMENT {
-            self.start_task("connections", id, preconnect::keep_connected(group(), stop()));
-        }
-    }
-
-    fn start_task(
-        &self,
-        task_name: &str,
-        group: GroupId,
-        task: impl Future<Output = Result<(), BoxError>> + Send + 'static,
-    ) {
-        let name = format!("{task_name} of {}", group_name(group));
-        self.supervisor.spawn(TaskKind::Consensus, name, task);
+        transfer_leadership_to(group, &alive.collect()).await;
     }
 }

@@ -48,7 +48,7 @@ pub(crate) enum ForwardFailure {
 }
 
 /// Forwards the writes of one group to its current leader.
-pub struct Forwarder {
+pub(crate) struct Forwarder {
     group: GroupId,
     peers: Peers,
     supervisor: Supervisor,
@@ -192,7 +192,7 @@ impl LeaderStream {
 
 impl Forwarder {
     /// Creates the forwarder for `group`. The first write opens the stream.
-    pub fn new(group: GroupId, peers: Peers, supervisor: Supervisor, stop: CancellationToken) -> Self {
+    pub(crate) fn new(group: GroupId, peers: Peers, supervisor: Supervisor, stop: CancellationToken) -> Self {
         Self {
             group,
             peers,

@@ -7,14 +7,19 @@
 //!
 //! During an election, writes are sent to the candidate that this member voted for. The candidate buffers them until it
 //! has won. That saves the round trip in which this member would learn the result and then forward them.
+//!
+//! - [`Proposer`] selects the target and retries. On the leader, it also proposes the writes of other members.
+//! - [`forward`] sends writes to the leader in batches.
+//!
+//! The state machine delivers the outcomes ([`crate::state_machine::pending`]).
 
 pub(crate) mod forward;
 
 use crate::codec::{self, pb};
-use crate::group::{Group, Leadership};
-use crate::propose::forward::{EnqueueError, ForwardFailure, ForwardHandle};
+use crate::group::Group;
+use crate::propose::forward::{EnqueueError, ForwardFailure, ForwardHandle, Forwarder};
 use crate::state_machine::pending::{ProposalOutcome, Waiter};
-use crate::types::{Member, NodeId, Proposal, TypeConfig};
+use crate::types::{Leadership, Member, NodeId, Proposal, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use hanse_runtime::clock::timeout;
@@ -29,8 +34,6 @@ use openraft::type_config::alias::CommittedLeaderIdOf;
 use pb::verdict::{Refused, Unknown, Verdict as Word};
 use prost::Message;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::watch;
 
 /// Maximum number of in-flight forwarded writes per member. At the limit, its stream is not read until some complete.
 const MAX_FORWARDED_IN_FLIGHT: usize = 16_384;
@@ -93,24 +96,34 @@ enum AttemptResult {
     Stopped,
 }
 
-impl Group {
+/// The write path of one group on this member.
+pub(crate) struct Proposer {
+    group: Arc<Group>,
+    forwarder: Forwarder,
+}
+
+impl Proposer {
+    pub(crate) fn new(group: Arc<Group>, forwarder: Forwarder) -> Self {
+        Self { group, forwarder }
+    }
+
     /// Replicates a command through the log and returns its outcome.
     ///
     /// # Errors
     ///
     /// Returns `NoLeader` or `Overloaded` if the command was not proposed. After `Timeout`, `LeaderChanged` or
     /// `Stopped`, it may still be applied.
-    pub async fn propose(&self, command: Bytes) -> Result<Outcome, StoreError> {
-        let clock = self.clock();
-        let deadline = clock.mono() + self.settings().request_timeout;
+    pub(crate) async fn propose(&self, command: Bytes) -> Result<Outcome, StoreError> {
+        let clock = self.group.clock();
+        let deadline = clock.mono() + self.group.settings().request_timeout;
         let remaining = || deadline.saturating_sub(clock.mono());
-        let mut waiter = self.pending.register();
-        let mut leadership = self.leadership.subscribe();
+        let mut waiter = self.group.pending.register();
+        let mut leadership = self.group.leadership.subscribe();
         let proposal = waiter.proposal(command);
         // Try at most one candidate, so that during repeated elections the caller learns that nothing was proposed.
         let mut may_try_candidate = true;
         loop {
-            let snapshots_installed = self.pending.progress().borrow().snapshots_installed;
+            let snapshots_installed = self.group.pending.progress().borrow().snapshots_installed;
             let target = ProposalTarget::select(&leadership.borrow_and_update(), &mut may_try_candidate);
             let attempt = timeout(
                 clock.as_ref(),
@@ -131,17 +144,21 @@ impl Group {
                     }
                 }
                 AttemptResult::Rejected(reason) => {
-                    tracing::debug!(group = %self.id, term = target.term, reason, "write rejected; waiting for a leader");
-                    if !self.wait_before_retry(&mut leadership, deadline).await {
+                    let (group, term) = (self.group.id, target.term);
+                    tracing::debug!(%group, term, reason, "write rejected; waiting for a leader");
+                    if !self.group.wait_before_retry(&mut leadership, deadline).await {
                         return Err(StoreError::NoLeader);
                     }
                 }
                 AttemptResult::OutcomeUnknown(reason) => {
-                    tracing::debug!(group = %self.id, term = target.term, reason, "write was lost in transit; waiting for its outcome");
+                    let (group, term) = (self.group.id, target.term);
+                    tracing::debug!(%group, term, reason, "write was lost in transit; waiting for its outcome");
                     let final_outcome = async {
                         tokio::select! {
-                            final_outcome = waiter.final_outcome(target.term, snapshots_installed) => final_outcome,
-                            Ok(_) = leadership.wait_for(|current| target.has_lost_election(current)) => ProposalOutcome::Discarded,
+                            outcome = waiter.final_outcome(target.term, snapshots_installed) => outcome,
+                            Ok(_) = leadership.wait_for(|current| target.has_lost_election(current)) => {
+                                ProposalOutcome::Discarded
+                            }
                         }
                     };
                     match timeout(clock.as_ref(), remaining(), final_outcome).await {
@@ -153,23 +170,6 @@ impl Group {
                 }
             }
         }
-    }
-
-    /// Waits for a leadership change or for the retry delay. Returns false if the deadline has passed.
-    pub(crate) async fn wait_before_retry(
-        &self,
-        leadership: &mut watch::Receiver<Leadership>,
-        deadline: Duration,
-    ) -> bool {
-        let clock = self.clock();
-        let remaining = deadline.saturating_sub(clock.mono());
-        if remaining.is_zero() {
-            return false;
-        }
-        // In both cases the next attempt reads the leadership again.
-        let pause = remaining.min(self.settings().retry_pause);
-        let _changed = timeout(clock.as_ref(), pause, leadership.changed()).await.is_ok();
-        true
     }
 
     async fn attempt(&self, waiter: &mut Waiter, target: &ProposalTarget, proposal: &Proposal) -> AttemptResult {
@@ -211,12 +211,13 @@ impl Group {
     ) -> AttemptResult {
         // A dead leader sends no response. A live one responds before entries of the next term are applied here.
         let term_ended = async {
-            let mut leadership = self.leadership.subscribe();
+            let mut leadership = self.group.leadership.subscribe();
             let decided =
                 leadership.wait_for(|current| current.term > target.term || target.has_lost_election(current));
             // Subscribe to progress only now, because it wakes this task for every entry.
             if decided.await.is_ok_and(|current| current.term > target.term) {
-                self.pending
+                self.group
+                    .pending
                     .progress()
                     .wait_for(|current| current.term > target.term)
                     .await
@@ -237,10 +238,10 @@ impl Group {
 
     /// Proposes on this server if it leads `term` or is about to. The leader sets the timestamp, because members'
     /// clocks differ.
-    pub(crate) async fn propose_as_leader(&self, term: u64, proposal: Proposal) -> ProposeResult {
+    async fn propose_as_leader(&self, term: u64, proposal: Proposal) -> ProposeResult {
         let stamped = || Proposal {
             id: proposal.id,
-            command: with_timestamp(&proposal.command, self.clock().wall().as_millis()),
+            command: with_timestamp(&proposal.command, self.group.clock().wall().as_millis()),
         };
         let mut result = self.propose_once(term, stamped()).await;
         if result.is_err() && self.wait_for_term_start(term).await {
@@ -252,15 +253,15 @@ impl Group {
     /// Waits until the election of `term` is decided and, if this server won, until Raft accepts writes. Buffering
     /// early writes is faster than rejecting them. Returns false if the term is not new or the wait times out.
     async fn wait_for_term_start(&self, term: u64) -> bool {
-        let mut progress = self.pending.progress();
+        let mut progress = self.group.pending.progress();
         if progress.borrow().term >= term {
             return false;
         }
         let is_decided = |observed: &RaftMetrics<TypeConfig>| {
-            let followed = observed.vote.leader_id.voted_for != self.me || observed.last_quorum_acked.is_some();
+            let followed = observed.vote.leader_id.voted_for != self.group.me || observed.last_quorum_acked.is_some();
             observed.current_term > term || (observed.current_term == term && observed.vote.committed && followed)
         };
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.group.raft.metrics();
         let decided = async { while !is_decided(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {} };
         let started = async {
             tokio::select! {
@@ -268,7 +269,7 @@ impl Group {
                 _ = progress.wait_for(|current| current.term >= term) => {}
             }
         };
-        timeout(self.clock().as_ref(), self.settings().election_min, started)
+        timeout(self.group.clock().as_ref(), self.group.settings().election_min, started)
             .await
             .is_ok()
     }
@@ -277,6 +278,7 @@ impl Group {
         type Responder = ProgressResponder<TypeConfig, ClientWriteResult<TypeConfig>>;
         let (responder, result) = Responder::complete_only();
         let write = self
+            .group
             .raft
             .write(proposal)
             .with_leader(CommittedLeaderIdOf::<TypeConfig>::new(term))
@@ -304,8 +306,8 @@ impl Group {
         requests
             .flat_map(|request| futures::stream::iter(request.writes))
             .map(move |write| {
-                let group = Arc::clone(&self);
-                async move { group.handle_forwarded_write(write).await }
+                let proposer = Arc::clone(&self);
+                async move { proposer.handle_forwarded_write(write).await }
             })
             .buffer_unordered(MAX_FORWARDED_IN_FLIGHT)
             .filter_map(futures::future::ready)
@@ -344,7 +346,7 @@ impl Group {
 
 /// Result of proposing a write on this server.
 #[derive(Debug)]
-pub(crate) enum ProposeResult {
+enum ProposeResult {
     /// The write was applied.
     Applied,
     /// The write was not proposed.

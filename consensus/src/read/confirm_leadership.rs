@@ -5,6 +5,7 @@
 //! next round starts when the previous one ends. On a slow network rounds overlap, so a request waits at most
 //! [`ROUND_INTERVAL`] for its round to start.
 
+use crate::election::progress_hints::ProgressHints;
 use crate::group::Group;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -20,7 +21,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum number of rounds in flight. At this point peers are so slow or unreachable that more would not help.
 const MAX_ROUNDS: usize = 256;
 /// Maximum number of queued requests. Each member has one in flight, plus any that it abandoned and retried.
-pub(crate) const MAX_QUEUED_CONFIRMATIONS: usize = 1024;
+const MAX_QUEUED_CONFIRMATIONS: usize = 1024;
 
 /// Channel that delivers the read index, or `None` if leadership could not be confirmed.
 pub(crate) type ConfirmationRequest = oneshot::Sender<Option<u64>>;
@@ -45,10 +46,34 @@ async fn collect_batch(
     }
 }
 
-impl Group {
+/// Confirms that this server leads a group.
+pub(crate) struct LeadershipConfirmer {
+    group: Arc<Group>,
+    confirmations: mpsc::Sender<ConfirmationRequest>,
+    /// Log positions that voters reported when they elected this server.
+    progress_hints: Arc<ProgressHints>,
+}
+
+impl LeadershipConfirmer {
+    /// Creates the confirmer, and the queue that the caller passes to [`Self::run_confirmations`].
+    pub(crate) fn new(
+        group: Arc<Group>,
+        progress_hints: Arc<ProgressHints>,
+    ) -> (Arc<Self>, mpsc::Receiver<ConfirmationRequest>) {
+        let (confirmations, queue) = mpsc::channel(MAX_QUEUED_CONFIRMATIONS);
+        (
+            Arc::new(Self {
+                group,
+                confirmations,
+                progress_hints,
+            }),
+            queue,
+        )
+    }
+
     /// Returns the read index if a quorum confirms this server's leadership during the call.
     pub(crate) async fn read_index_as_leader(&self) -> Option<u64> {
-        if self.is_single_voter() {
+        if self.group.is_single_voter() {
             return self.confirm_leadership().await;
         }
         let (sender, receiver) = oneshot::channel();
@@ -56,17 +81,12 @@ impl Group {
         receiver.await.ok().flatten()
     }
 
-    /// Returns true if the group has at most one voter.
-    pub(crate) fn is_single_voter(&self) -> bool {
-        self.applied_membership.borrow().membership.voter_ids().nth(1).is_none()
-    }
-
     async fn confirm_leadership(&self) -> Option<u64> {
-        let read_index = || self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        let read_index = || self.group.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         match self.progress_hints.without_hints(read_index).await {
             Ok(linearizer) => Some(linearizer.read_log_id().index()),
             Err(error) => {
-                tracing::debug!(group = %self.id, %error, "cannot confirm leadership for a read");
+                tracing::debug!(group = %self.group.id, %error, "cannot confirm leadership for a read");
                 None
             }
         }
@@ -81,24 +101,29 @@ impl Group {
         let mut in_flight = FuturesUnordered::new();
         let mut next = Duration::ZERO;
         loop {
-            let now = self.clock().mono();
+            let now = self.group.clock().mono();
             let may_start = in_flight.is_empty() || (now >= next && in_flight.len() < MAX_ROUNDS);
             let first = tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
                 Some(()) = in_flight.next() => continue,
-                () = self.clock().sleep(next.saturating_sub(now)), if !may_start && now < next => continue,
+                () = self.group.clock().sleep(next.saturating_sub(now)), if !may_start && now < next => continue,
                 first = queue.recv(), if may_start => first,
             };
             let Some(first) = first else { return Ok(()) };
             let waiting = collect_batch(first, &mut queue).await;
-            next = self.clock().mono() + ROUND_INTERVAL;
+            next = self.group.clock().mono() + ROUND_INTERVAL;
             in_flight.push(self.run_round(waiting));
         }
     }
 
     async fn run_round(&self, waiting: Vec<ConfirmationRequest>) {
-        let response = timeout(self.clock().as_ref(), self.read_timeout(), self.confirm_leadership()).await;
+        let response = timeout(
+            self.group.clock().as_ref(),
+            self.group.settings().request_timeout,
+            self.confirm_leadership(),
+        )
+        .await;
         let index = response.ok().flatten();
         for request in waiting {
             // The requester may have stopped waiting.

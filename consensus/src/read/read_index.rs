@@ -7,28 +7,30 @@
 //! The leader must confirm its leadership with a majority after the read has arrived (Raft dissertation, section 6.4).
 //! The requesting member counts toward that majority, because its request carries its term, like a heartbeat response.
 //! With three voters the leader therefore responds immediately. It needs a heartbeat round only for its own reads and
-//! in larger clusters (`rounds`).
+//! in larger clusters ([`super::confirm_leadership`]).
 
 use crate::codec::pb;
-use crate::group::{Group, Leadership};
+use crate::group::Group;
+use crate::log::watermark::LogWatermark;
+use crate::read::confirm_leadership::LeadershipConfirmer;
+use crate::read::metrics::ReadMetrics;
 use crate::transport::peers::TrafficClass;
 use crate::transport::streams::ReusableStream;
-use crate::types::{Member, NodeId, TypeConfig};
+use crate::types::{Leadership, Member, NodeId, TypeConfig};
 use hanse_runtime::clock::timeout;
 use hanse_state::StoreError;
 use openraft::{RaftState, ServerState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 /// Maximum number of reads that wait for a read index. Further reads are rejected.
-pub const MAX_WAITING_READS: usize = 16_384;
+const MAX_WAITING_READS: usize = 16_384;
 
 /// Channel that delivers the index that must be applied before a read.
-pub type ReadWaiter = oneshot::Sender<Result<u64, StoreError>>;
+pub(crate) type ReadWaiter = oneshot::Sender<Result<u64, StoreError>>;
 
 /// The stream of ReadIndex requests to one leader.
 struct LeaderStream {
@@ -75,30 +77,57 @@ fn read_index_from_pair(state: &RaftState<TypeConfig>, me: NodeId, member: NodeI
     (is_leader && is_majority(voters, [me, member])).then_some(committed.index)
 }
 
-impl Group {
+/// The read path of one group on this member.
+pub(crate) struct Reader {
+    group: Arc<Group>,
+    confirmer: Arc<LeadershipConfirmer>,
+    reads: mpsc::Sender<ReadWaiter>,
+    /// Durable position of this server's log.
+    watermark: Arc<LogWatermark>,
+    pub(crate) metrics: ReadMetrics,
+}
+
+impl Reader {
+    /// Creates the reader, and the queue that the caller passes to [`Self::run_reads`].
+    pub(crate) fn new(
+        group: Arc<Group>,
+        confirmer: Arc<LeadershipConfirmer>,
+        watermark: Arc<LogWatermark>,
+    ) -> (Arc<Self>, mpsc::Receiver<ReadWaiter>) {
+        let (reads, queue) = mpsc::channel(MAX_WAITING_READS);
+        let reader = Self {
+            group,
+            confirmer,
+            reads,
+            watermark,
+            metrics: ReadMetrics::default(),
+        };
+        (Arc::new(reader), queue)
+    }
+
     /// Handles a ReadIndex request from another member.
     pub(crate) async fn handle_read_index(&self, request: pb::ReadIndexRequest) -> Option<u64> {
         let pb::ReadIndexRequest { member, term, .. } = request;
         if term > 0 {
-            let me = self.me;
+            let me = self.group.me;
             let read_state = move |state: &RaftState<TypeConfig>| read_index_from_pair(state, me, member, term);
-            if let Ok(Some(index)) = self.raft.with_raft_state(read_state).await {
+            if let Ok(Some(index)) = self.group.raft.with_raft_state(read_state).await {
                 return Some(index);
             }
         }
-        self.read_index_as_leader().await
+        self.confirmer.read_index_as_leader().await
     }
 
     /// Returns the term to send in a ReadIndex request, or 0 if it would not complete a majority. The term is read from
     /// Raft itself, because a cached value could miss a vote that was just granted.
     async fn term_for_request(&self, leader: NodeId) -> u64 {
         if !is_majority(
-            self.applied_membership.borrow().membership.get_joint_config(),
-            [self.me, leader],
+            self.group.applied_membership.borrow().membership.get_joint_config(),
+            [self.group.me, leader],
         ) {
             return 0;
         }
-        let term = self.raft.with_raft_state(|state| state.vote_ref().leader_id.term);
+        let term = self.group.raft.with_raft_state(|state| state.vote_ref().leader_id.term);
         term.await.unwrap_or(0)
     }
 
@@ -107,9 +136,9 @@ impl Group {
     /// # Errors
     ///
     /// Returns an error if too many reads are waiting, there is no leader, the request times out, or Raft has stopped.
-    pub async fn linearize(&self) -> Result<(), StoreError> {
+    pub(crate) async fn linearize(&self) -> Result<(), StoreError> {
         if self.try_single_voter_read().await {
-            self.read_metrics.reads.inc();
+            self.metrics.reads.inc();
             return Ok(());
         }
         let (sender, receiver) = oneshot::channel();
@@ -128,21 +157,21 @@ impl Group {
     /// call is applied, and there is still no other voter, all acknowledged writes are visible. A change of voters
     /// needs a majority of the old voters for its first phase, so it would be among the applied entries.
     async fn try_single_voter_read(&self) -> bool {
-        let term = Some(self.leadership.borrow())
+        let term = Some(self.group.leadership.borrow())
             .filter(|now| now.is_local)
             .map(|now| now.term);
         let durable_end = self.watermark.position().next_index;
         // Once an entry of the current term is applied, so are all entries of earlier terms.
-        let term_started = term.is_some_and(|term| self.pending.progress().borrow().term == term);
+        let term_started = term.is_some_and(|term| self.group.pending.progress().borrow().term == term);
         term_started
-            && self.is_single_voter()
+            && self.group.is_single_voter()
             && self.wait_applied(durable_end.saturating_sub(1)).await.is_ok()
-            && self.is_single_voter()
+            && self.group.is_single_voter()
     }
 
     /// Confirms leadership with a quorum and waits until all committed entries are applied. Returns false on failure.
     pub(crate) async fn confirm_leader_and_catch_up(&self) -> bool {
-        match self.read_index_as_leader().await {
+        match self.confirmer.read_index_as_leader().await {
             Some(index) => self.wait_applied(index).await.is_ok(),
             None => false,
         }
@@ -150,12 +179,18 @@ impl Group {
 
     /// Waits until the entry at `index` is applied on this member.
     async fn wait_applied(&self, index: u64) -> Result<(), StoreError> {
-        let mut progress = self.pending.progress();
+        let mut progress = self.group.pending.progress();
         if progress.borrow().next_index > index {
             return Ok(());
         }
         let applied = progress.wait_for(|now| now.next_index > index);
-        match timeout(self.clock().as_ref(), self.settings().request_timeout, applied).await {
+        match timeout(
+            self.group.clock().as_ref(),
+            self.group.settings().request_timeout,
+            applied,
+        )
+        .await
+        {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(StoreError::Stopped),
             Err(_) => Err(StoreError::Timeout),
@@ -177,8 +212,8 @@ impl Group {
             };
             let Some(first) = first else { return Ok(()) };
             let waiting = collect_batch(first, &mut queue).await;
-            self.read_metrics.read_index_requests.inc();
-            self.read_metrics.reads.inc_by(waiting.len() as u64);
+            self.metrics.read_index_requests.inc();
+            self.metrics.reads.inc_by(waiting.len() as u64);
             let response = tokio::select! {
                 biased;
                 response = self.fetch_read_index(&mut stream) => response,
@@ -193,19 +228,23 @@ impl Group {
 
     /// Requests the read index, retrying until a leader responds or the request times out.
     async fn fetch_read_index(&self, stream: &mut Option<LeaderStream>) -> Result<u64, StoreError> {
-        let deadline = self.clock().mono() + self.settings().request_timeout;
-        let mut leadership = self.leadership.subscribe();
+        let deadline = self.group.clock().mono() + self.group.settings().request_timeout;
+        let mut leadership = self.group.leadership.subscribe();
         loop {
             let leader = leadership.borrow_and_update().clone();
-            let remaining = deadline.saturating_sub(self.clock().mono());
+            let remaining = deadline.saturating_sub(self.group.clock().mono());
             // The request is idempotent, so an unresponsive leader is given no longer than an election takes.
-            let limit = remaining.min(self.settings().election_max * 2);
-            if let Ok(Some(index)) =
-                timeout(self.clock().as_ref(), limit, self.request_read_index(&leader, stream)).await
+            let limit = remaining.min(self.group.settings().election_max * 2);
+            if let Ok(Some(index)) = timeout(
+                self.group.clock().as_ref(),
+                limit,
+                self.request_read_index(&leader, stream),
+            )
+            .await
             {
                 return Ok(index);
             }
-            if !self.wait_before_retry(&mut leadership, deadline).await {
+            if !self.group.wait_before_retry(&mut leadership, deadline).await {
                 return Err(if leader.leader.is_some() {
                     StoreError::Timeout
                 } else {
@@ -217,7 +256,7 @@ impl Group {
 
     async fn request_read_index(&self, leadership: &Leadership, stream: &mut Option<LeaderStream>) -> Option<u64> {
         if leadership.is_local {
-            return self.read_index_as_leader().await;
+            return self.confirmer.read_index_as_leader().await;
         }
         let (leader, member) = (leadership.leader?, leadership.member.as_ref()?);
         if !stream
@@ -232,11 +271,11 @@ impl Group {
             requests: ReusableStream::default(),
         });
         let request = pb::ReadIndexRequest {
-            group: self.id.0,
-            member: self.me,
+            group: self.group.id.0,
+            member: self.group.me,
             term: self.term_for_request(leader).await,
         };
-        let mut client = self.peers.client(leader, member, TrafficClass::Control).ok()?;
+        let mut client = self.group.peers.client(leader, member, TrafficClass::Control).ok()?;
         let mut unary_client = client.clone();
         let open = |requests| async move { client.read_indexes(requests).await };
         let reply = match stream.requests.send_request(request, open).await {
@@ -246,11 +285,6 @@ impl Group {
             response => response.ok()?,
         };
         reply.leader.then_some(reply.index)
-    }
-
-    /// Returns the timeout for handling a ReadIndex request.
-    pub(crate) fn read_timeout(&self) -> Duration {
-        self.settings().request_timeout
     }
 }
 

@@ -1,9 +1,9 @@
 //! Remembers how far the peers' logs were durable.
 //!
-//! Each server records its own position in a watermark ([`crate::log::watermark`]). A power loss can erase the last seconds
-//! of that record, and a damaged disk can lose both the log and the watermark. Peers also know the position: a leader
-//! tracks its followers' acknowledgements, and every append tells the followers the leader's position. A server that
-//! starts with data therefore checks with its peers first ([`crate::recovery::startup_check`]).
+//! Each server records its own position in a watermark ([`crate::log::watermark`]). A power loss can erase the last
+//! seconds of that record, and a damaged disk can lose both the log and the watermark. Peers also know the position: a
+//! leader tracks its followers' acknowledgements, and every append tells the followers the leader's position. A server
+//! that starts with data therefore checks with its peers first ([`crate::recovery::startup_check`]).
 
 use crate::codec::pb;
 use crate::log::watermark::DurablePosition;

@@ -1,17 +1,16 @@
 //! Client side of a rejoin: a server that has lost log entries requests a new ID from the cluster.
 //!
-//! The leader of the management group decides ([`crate::membership::replace`]). If certificates carry server names, the server is
-//! identified by its own. It does not participate in Raft until it has the new ID.
+//! The leader of the management group decides ([`crate::membership::replace`]). If certificates carry server names, the
+//! server is identified by its own. It does not participate in Raft until it has the new ID.
 
 use crate::codec::{self, pb};
-use crate::config::{NodeConfig, Settings};
+use crate::config::{NodeConfig, Settings, TlsPem};
 use crate::error::ConsensusError;
 use crate::group::role_name;
 use crate::identity::JoinInfo;
-use crate::membership::validation::{ClusterMembership, quorum};
 use crate::transport::peers::{Peers, TrafficClass};
-use crate::transport::tls::{Tls, TlsPem};
-use crate::types::{GroupId, Member, NodeId};
+use crate::transport::tls::Tls;
+use crate::types::{ClusterMembership, GroupId, Member, NodeId, quorum};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::Role;

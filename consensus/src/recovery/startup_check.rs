@@ -12,16 +12,16 @@
 use crate::codec::{AppliedState, pb};
 use crate::config::NodeConfig;
 use crate::error::ConsensusError;
-use crate::group::{Group, role_name};
+use crate::group::role_name;
 use crate::identity::has_data;
 use crate::log::store::LogStore;
 use crate::recovery::peer_progress;
 use crate::snapshot::spool::Spool;
-use crate::status::{LocalStatus, fetch_all_statuses};
 use crate::transport::peers::Peers;
+use crate::transport::status::fetch_statuses;
 use crate::types::{GroupId, Member, NodeId};
 use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::clock::SharedClock;
 use hanse_state::engine::{Cf, SharedEngine};
 use hanse_state::keys::{META_MARKER, meta_key};
 use hanse_state::{Role, StoreError};
@@ -35,12 +35,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval at which an empty server polls its peers.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval at which a server without a leader checks whether it has been removed.
-const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Result of the startup check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartupDecision {
+pub(crate) enum StartupDecision {
     /// The responses are inconclusive so far.
     Wait,
     /// A majority of the initial members is up, and none of them has any data.
@@ -68,7 +66,7 @@ fn has_no_writes(reply: &pb::StatusReply) -> bool {
 
 /// Decides from the peers' `replies` whether the server `me` may participate. `empty` lists the groups for which it has
 /// no data.
-pub fn decide_startup(
+pub(crate) fn decide_startup(
     me: NodeId,
     initial_members: usize,
     empty: &BTreeSet<GroupId>,
@@ -102,7 +100,11 @@ pub fn decide_startup(
 ///
 /// A group without a known leader may still need its vote. `replies` must include the server's own status, because it
 /// may be a leader itself.
-pub fn is_fully_removed(me: NodeId, groups: impl IntoIterator<Item = GroupId>, replies: &[pb::StatusReply]) -> bool {
+pub(crate) fn is_fully_removed(
+    me: NodeId,
+    groups: impl IntoIterator<Item = GroupId>,
+    replies: &[pb::StatusReply],
+) -> bool {
     let removed = replies.iter().any(|reply| reply.removed.contains(&me));
     let leader = |group: GroupId| {
         let statuses = replies.iter().flat_map(|reply| &reply.groups);
@@ -115,26 +117,26 @@ pub fn is_fully_removed(me: NodeId, groups: impl IntoIterator<Item = GroupId>, r
 
 /// One-way latch that opens when this server may participate in Raft.
 #[derive(Clone, Debug)]
-pub struct StartupGate(Arc<watch::Sender<bool>>);
+pub(crate) struct StartupGate(Arc<watch::Sender<bool>>);
 
 impl StartupGate {
     /// Creates the gate. For a server with data it is open from the start.
-    pub fn new(open: bool) -> Self {
+    pub(crate) fn new(open: bool) -> Self {
         Self(Arc::new(watch::Sender::new(open)))
     }
 
     /// Allows this server to participate.
-    pub fn open(&self) {
+    pub(crate) fn open(&self) {
         self.0.send_replace(true);
     }
 
     /// Returns true if this server may participate.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         *self.0.borrow()
     }
 
     /// Waits until the gate is open.
-    pub async fn opened(&self) {
+    pub(crate) async fn opened(&self) {
         // The sender lives as long as this gate.
         let mut observed = self.0.subscribe();
         let _open = observed.wait_for(|open| *open).await.is_ok();
@@ -197,11 +199,6 @@ pub(crate) struct StartupCheck {
     pub(crate) started: AtomicBool,
 }
 
-pub(crate) async fn fetch_statuses(peers: &Peers, members: &BTreeMap<NodeId, Member>) -> Vec<pb::StatusReply> {
-    let responses = fetch_all_statuses(peers, members).await;
-    responses.into_iter().filter_map(|(_, reply)| reply).collect()
-}
-
 impl StartupCheck {
     /// Runs the check once. Returns its result and the groups that may be bootstrapped, or an error if this server must
     /// not run.
@@ -238,32 +235,6 @@ impl StartupCheck {
             }
         }
         Ok(())
-    }
-}
-
-/// Fails once this server has been removed. A removed server receives no more entries, so it has to poll its peers.
-pub(crate) async fn watch_removal(
-    local_status: Arc<LocalStatus>,
-    group: Arc<Group>,
-    stop: CancellationToken,
-) -> Result<(), BoxError> {
-    loop {
-        let infos = group.applied_membership.borrow().membership.clone();
-        let members = infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect();
-        if !group.has_leader() {
-            let mut replies = fetch_statuses(&group.peers, &members).await;
-            replies.push(local_status.reply());
-            if is_fully_removed(group.me, local_status.groups.keys().copied(), &replies) {
-                return Err(Box::new(ConsensusError::Removed { id: group.me }));
-            }
-        }
-        let clock = group.clock();
-        if timeout(clock.as_ref(), REMOVAL_CHECK_INTERVAL, stop.cancelled())
-            .await
-            .is_ok()
-        {
-            return Ok(());
-        }
     }
 }
 

@@ -32,7 +32,7 @@ use tonic::{Code, Status};
 
 /// Creates the Raft clients of one group.
 #[derive(Clone, Debug)]
-pub struct NetworkFactory {
+pub(crate) struct NetworkFactory {
     peers: Peers,
     group: GroupId,
     watermark: Arc<LogWatermark>,
@@ -42,7 +42,12 @@ pub struct NetworkFactory {
 
 impl NetworkFactory {
     /// Creates the factory for `group` on the shared connections. `watermark` is the durable position of the local log.
-    pub fn new(peers: Peers, group: GroupId, watermark: Arc<LogWatermark>, snapshot_context: SnapshotContext) -> Self {
+    pub(crate) fn new(
+        peers: Peers,
+        group: GroupId,
+        watermark: Arc<LogWatermark>,
+        snapshot_context: SnapshotContext,
+    ) -> Self {
         Self {
             peers,
             group,
@@ -86,7 +91,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
 /// Raft client for one peer in one group.
 #[derive(Clone, Debug)]
-pub struct PeerNetwork {
+pub(crate) struct PeerNetwork {
     peers: Peers,
     group: GroupId,
     target: NodeId,
@@ -381,8 +386,8 @@ fn append_result(reply: pb::AppendReply) -> Result<StreamAppendResult<TypeConfig
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{NodeConfig, Settings};
-    use crate::transport::tls::{Tls, TlsPem, Trust};
+    use crate::config::{NodeConfig, Settings, TlsPem, Trust};
+    use crate::transport::tls::Tls;
     use hanse_runtime::clock::SystemClock;
     use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 
 use crate::codec::{self, pb};
 use crate::error::CodecError;
-use crate::group::Group;
 use crate::membership::manager::MembershipManager;
+use crate::replica::Replica;
 use crate::status::LocalStatus;
 use crate::transport::incoming::PeerStream;
 use crate::transport::peers::{
@@ -39,7 +39,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The gRPC service for all groups of this server.
 #[derive(Clone)]
-pub struct Service {
+pub(crate) struct Service {
     local_status: Arc<LocalStatus>,
     membership_manager: Arc<MembershipManager>,
 }
@@ -75,7 +75,7 @@ type ReadIndexResponses = BoxStream<'static, Result<pb::ReadIndexReply, Status>>
 
 impl Service {
     /// Creates the service.
-    pub fn new(local_status: Arc<LocalStatus>, membership_manager: Arc<MembershipManager>) -> Self {
+    pub(crate) fn new(local_status: Arc<LocalStatus>, membership_manager: Arc<MembershipManager>) -> Self {
         Self {
             local_status,
             membership_manager,
@@ -103,9 +103,10 @@ impl Service {
         }
     }
 
-    /// Returns a group once the startup check allows this server to participate.
-    async fn participating_group(&self, id: u32) -> Result<Arc<Group>, Status> {
-        let group = self.group(id)?;
+    /// Returns a group's replica once the startup check allows this server to participate.
+    async fn participating_replica(&self, id: u32) -> Result<Arc<Replica>, Status> {
+        let replica = self.replica(id)?;
+        let group = &replica.group;
         let opened = self.local_status.gate.opened();
         // This is shorter than the caller's timeout, and a new server normally passes the check quickly.
         if timeout(group.clock().as_ref(), group.settings().election_min, opened)
@@ -116,12 +117,12 @@ impl Service {
                 "this server has no data, and no leader has confirmed yet that it is a new member",
             ));
         }
-        Ok(group)
+        Ok(replica)
     }
 
-    fn group(&self, id: u32) -> Result<Arc<Group>, Status> {
-        let group = self.local_status.groups.get(&GroupId(id));
-        group
+    fn replica(&self, id: u32) -> Result<Arc<Replica>, Status> {
+        let replica = self.local_status.replicas.get(&GroupId(id));
+        replica
             .cloned()
             .ok_or_else(|| Status::not_found(format!("Raft group {id} is not on this server")))
     }
@@ -136,9 +137,9 @@ impl Service {
             return Ok(futures::stream::empty().boxed());
         };
         let first = first?;
-        let group = self.participating_group(first.group).await?;
+        let replica = self.participating_replica(first.group).await?;
         let group_id = first.group;
-        let follower = Arc::clone(&group);
+        let follower = Arc::clone(&replica);
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
         // End the stream if it breaks, changes its group, or its caller is revoked. The leader opens a new one.
         let requests = requests.take_while(move |request| {
@@ -146,7 +147,7 @@ impl Service {
             futures::future::ready(is_valid)
         });
         let requests = requests.filter_map(move |request| {
-            follower.record_contact();
+            follower.group.record_contact();
             let request = request.map_err(|status| status.to_string());
             let request = request.inspect(|request| follower.peer_progress.record_append(request));
             let request = request.and_then(|r| codec::append_from_pb(r).map_err(|error| error_chain(&error)));
@@ -155,7 +156,7 @@ impl Service {
                 .ok();
             futures::future::ready(request)
         });
-        let results = group.raft.stream_append(requests);
+        let results = replica.group.raft.stream_append(requests);
         Ok(results
             .map(|result| result.map(append_reply).map_err(raft_stopped))
             .boxed())
@@ -172,22 +173,23 @@ impl Service {
         };
         let first = first?;
         let group_id = first.group;
-        let group = self.group(group_id)?;
+        let proposer = Arc::clone(&self.replica(group_id)?.proposer);
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
         // End the stream if it breaks or changes its group. The sender opens a new one.
         let requests = requests.scan((), move |(), request: Result<pb::ForwardRequest, Status>| {
             let request = request.ok().filter(|request| request.group == group_id);
             futures::future::ready(request.filter(|_| caller.is_authorized()))
         });
-        Ok(group.handle_forwarded(requests).map(Ok).boxed())
+        Ok(proposer.handle_forwarded(requests).map(Ok).boxed())
     }
 
     async fn serve_read_index(&self, request: pb::ReadIndexRequest) -> Result<pb::ReadIndexReply, Status> {
-        let group = self.group(request.group)?;
+        let replica = self.replica(request.group)?;
+        let group = &replica.group;
         let index = timeout(
             group.clock().as_ref(),
-            group.read_timeout(),
-            group.handle_read_index(request),
+            group.settings().request_timeout,
+            replica.reader.handle_read_index(request),
         )
         .await
         .ok()
@@ -203,8 +205,12 @@ impl Service {
         let Some(Frame::Head(head)) = frames.message().await?.and_then(|frame| frame.frame) else {
             return Err(Status::invalid_argument("a snapshot must begin with a head frame"));
         };
-        let group = self.participating_group(head.group).await?;
-        group.snapshot_receiver.receive(&group, head, frames).await
+        let replica = self.participating_replica(head.group).await?;
+        let group = &replica.group;
+        group
+            .snapshot_receiver
+            .receive(&group.raft, || group.record_contact(), head, frames)
+            .await
     }
 }
 
@@ -230,8 +236,9 @@ impl Consensus for Service {
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.check_target(&request)?;
         let request = request.into_inner();
-        let group = self.participating_group(request.group).await?;
-        let reply = group
+        let replica = self.participating_replica(request.group).await?;
+        let reply = replica
+            .group
             .raft
             .vote(codec::vote_request_from_pb(request)?)
             .await
@@ -242,12 +249,12 @@ impl Consensus for Service {
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.check_target(&request)?;
         let request = request.into_inner();
-        let group = self.participating_group(request.group).await?;
+        let replica = self.participating_replica(request.group).await?;
         let request = codec::vote_request_from_pb(request)?;
         let term = request.vote.leader_id.term;
-        let reply = group.raft.pre_vote(request).await.map_err(raft_stopped)?;
+        let reply = replica.group.raft.pre_vote(request).await.map_err(raft_stopped)?;
         if reply.vote_granted {
-            group.pre_votes.grant(term, group.clock().mono());
+            replica.pre_votes.grant(term, replica.group.clock().mono());
         }
         Ok(Response::new(codec::vote_reply_to_pb(&reply)))
     }
@@ -266,8 +273,10 @@ impl Consensus for Service {
     ) -> Result<Response<pb::SnapshotHeldReply>, Status> {
         self.check_target(&request)?;
         let request = request.into_inner();
-        let group = self.participating_group(request.group).await?;
-        Ok(Response::new(group.snapshot_receiver.progress(request.transfer).await?))
+        let replica = self.participating_replica(request.group).await?;
+        Ok(Response::new(
+            replica.group.snapshot_receiver.progress(request.transfer).await?,
+        ))
     }
 
     async fn transfer_leader(
@@ -276,8 +285,9 @@ impl Consensus for Service {
     ) -> Result<Response<pb::TransferReply>, Status> {
         self.check_target(&request)?;
         let request = request.into_inner();
-        let group = self.participating_group(request.group).await?;
-        let response = group
+        let replica = self.participating_replica(request.group).await?;
+        let response = replica
+            .group
             .raft
             .handle_transfer_leader(codec::transfer_from_pb(request)?)
             .await
@@ -347,19 +357,19 @@ impl Consensus for Service {
 }
 
 /// The gRPC server on the Raft port.
-pub struct Server {
+pub(crate) struct Server {
     /// Accepts connections.
-    pub listener: TcpListener,
+    pub(crate) listener: TcpListener,
     /// TLS configuration.
-    pub tls: Tls,
+    pub(crate) tls: Tls,
     /// Notified when a connection closes.
-    pub peers: Peers,
+    pub(crate) peers: Peers,
     /// Clock for timeouts.
-    pub clock: SharedClock,
+    pub(crate) clock: SharedClock,
     /// Supervisor for the handshake tasks.
-    pub supervisor: Supervisor,
+    pub(crate) supervisor: Supervisor,
     /// Stops the server when cancelled.
-    pub stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
 }
 
 impl Server {
@@ -368,7 +378,7 @@ impl Server {
     /// # Errors
     ///
     /// Returns an error if the gRPC transport fails.
-    pub async fn run(self, service: Service) -> Result<(), BoxError> {
+    pub(crate) async fn run(self, service: Service) -> Result<(), BoxError> {
         let (sender, connections) = mpsc::channel(MAX_HANDSHAKES);
         let stop = self.stop.clone();
         let service = ConsensusServer::new(service)

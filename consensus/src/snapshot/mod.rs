@@ -6,8 +6,10 @@
 //! - `format` defines the rows, chunks and checksums.
 //! - [`view`] reads a consistent view of the state in chunks, and `sender` sends them.
 //! - `receiver` receives the chunks. [`spool`] stores them in a file until the snapshot is verified and installed.
+//! - [`metrics`] counts the transfers.
 
 mod format;
+pub mod metrics;
 pub(crate) mod receiver;
 pub(crate) mod sender;
 pub mod spool;

@@ -5,15 +5,15 @@
 
 use crate::codec::{self, pb};
 use crate::error::ConsensusError;
-use crate::group::{Group, GroupRaft};
 use crate::snapshot::spool::{PartialTransfer, SnapshotWriter, Spool};
 use crate::snapshot::view::{SnapshotData, read_head};
-use crate::types::{SnapshotMeta, Vote};
+use crate::types::{GroupId, SnapshotMeta, TypeConfig, Vote};
 use futures::{Stream, TryStreamExt};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
-use openraft::Snapshot;
+use openraft::storage::RaftStateMachine;
+use openraft::{Raft, Snapshot};
 use pb::snapshot_frame::Frame;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tonic::Status;
 
 /// Receiver for the snapshots of one group.
-pub struct SnapshotReceiver {
+pub(crate) struct SnapshotReceiver {
     spool: Spool,
     supervisor: Supervisor,
     state: Arc<Mutex<ReceiverState>>,
@@ -69,7 +69,7 @@ fn cannot_resume() -> Status {
 
 impl SnapshotReceiver {
     /// Creates a receiver that stores snapshots in `spool`.
-    pub fn new(spool: Spool, supervisor: Supervisor) -> Self {
+    pub(crate) fn new(spool: Spool, supervisor: Supervisor) -> Self {
         Self {
             spool,
             supervisor,
@@ -78,35 +78,39 @@ impl SnapshotReceiver {
     }
 
     /// Returns the spool that stores received snapshots.
-    pub fn spool(&self) -> &Spool {
+    pub(crate) fn spool(&self) -> &Spool {
         &self.spool
     }
 
     /// Receives the frames that follow `head` on one connection, and installs the snapshot once it is complete.
+    /// Calls `record_contact` before it waits for each frame.
     ///
     /// # Errors
     ///
     /// Returns an error if the stream ends early, the data is corrupt, the transfer cannot be resumed or stored, or
     /// Raft has stopped.
-    pub async fn receive<S>(
+    pub(crate) async fn receive<SM, S>(
         &self,
-        group: &Group,
+        raft: &Raft<TypeConfig, SM>,
+        record_contact: impl Fn(),
         head: pb::SnapshotHead,
         mut frames: S,
     ) -> Result<pb::SnapshotReply, Status>
     where
+        SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>,
         S: Stream<Item = Result<pb::SnapshotFrame, Status>> + Unpin,
     {
         let (vote, meta) = read_head(head.clone())?;
         let mut state = Arc::clone(&self.state).lock_owned().await;
         let _in_flight = GaugeGuard::new(&self.spool.metrics().receiving);
-        tracing::info!(group = %group.id, last = ?meta.last_log_id, from = head.from, "receiving snapshot");
+        let group = GroupId(head.group);
+        tracing::info!(%group, last = ?meta.last_log_id, from = head.from, "receiving snapshot");
         // The partial transfer stays in the shared state, because this future is dropped if the connection breaks.
         let incoming =
             PartialTransfer::start_or_resume(&self.spool, &head, &mut state.partial).map_err(receive_error)?;
         let incoming = incoming.ok_or_else(cannot_resume)?;
         let tail = loop {
-            group.record_contact();
+            record_contact();
             let frame = frames.try_next().await?;
             let checksum = frame.as_ref().map_or(0, |frame| frame.sum);
             match frame.and_then(|frame| frame.frame) {
@@ -126,16 +130,19 @@ impl SnapshotReceiver {
             incoming: state.partial.take().ok_or_else(cannot_resume)?.into_incoming(),
             tail,
         };
-        self.install_in_task(group.raft.clone(), state, received).await
+        self.install_in_task(raft.clone(), state, received).await
     }
 
     /// Installs the snapshot in a separate task. The task keeps the lock, so progress requests wait for the result.
-    async fn install_in_task(
+    async fn install_in_task<SM>(
         &self,
-        raft: GroupRaft,
+        raft: Raft<TypeConfig, SM>,
         mut state: OwnedMutexGuard<ReceiverState>,
         received: ReceivedSnapshot,
-    ) -> Result<pb::SnapshotReply, Status> {
+    ) -> Result<pb::SnapshotReply, Status>
+    where
+        SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>,
+    {
         let (sender, receiver) = oneshot::channel();
         let transfer = received.transfer;
         let task = async move {
@@ -160,7 +167,7 @@ impl SnapshotReceiver {
     /// # Errors
     ///
     /// Returns an error if the partial file cannot be read.
-    pub async fn progress(&self, transfer: u64) -> Result<pb::SnapshotHeldReply, Status> {
+    pub(crate) async fn progress(&self, transfer: u64) -> Result<pb::SnapshotHeldReply, Status> {
         // A call that is still reading from a dead connection releases the lock once it notices the failure.
         let mut state = Arc::clone(&self.state).lock_owned().await;
         let installed = state
@@ -191,12 +198,10 @@ impl SnapshotReceiver {
         let found = tokio::task::spawn_blocking(search).await.map_err(raft_stopped)?;
         Ok(progress(found.map_err(receive_error)?))
     }
-}
 
-impl SnapshotReceiver {
-    /// Deletes an interrupted transfer that has been idle for `after`. Otherwise it would occupy disk space until the
-    /// next transfer.
-    pub async fn drop_abandoned(&self, clock: &SharedClock, idle_timeout: Duration) {
+    /// Deletes an interrupted transfer that has been idle for `idle_timeout`. Otherwise it would occupy disk space
+    /// until the next transfer.
+    pub(crate) async fn drop_abandoned(&self, clock: &SharedClock, idle_timeout: Duration) {
         // The lock is held while a snapshot is being received or installed.
         let Ok(mut state) = Arc::clone(&self.state).try_lock_owned() else {
             return;
@@ -233,7 +238,10 @@ impl InstalledSnapshot {
 }
 
 impl ReceivedSnapshot {
-    async fn install(self, raft: &GroupRaft) -> Result<pb::SnapshotReply, Status> {
+    async fn install<SM>(self, raft: &Raft<TypeConfig, SM>) -> Result<pb::SnapshotReply, Status>
+    where
+        SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>,
+    {
         let Self {
             vote,
             meta,
@@ -258,7 +266,7 @@ impl ReceivedSnapshot {
 mod tests {
     use super::*;
     use crate::snapshot::format::chunk_checksum;
-    use crate::types::GroupId;
+
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::clock::{Clock as _, SystemClock};
 

@@ -1,7 +1,7 @@
 //! Sends a snapshot to one member, and resumes the transfer after a broken connection.
 
 use crate::codec::pb;
-use crate::metrics::SnapshotMetrics;
+use crate::snapshot::metrics::SnapshotMetrics;
 use crate::snapshot::view::{Pacer, SnapshotTransfer};
 use crate::transport::peers::{Peers, RECONNECT_BACKOFF, RaftClient};
 use crate::types::{GroupId, NodeId};
@@ -17,7 +17,7 @@ const MAX_ATTEMPTS_WITHOUT_PROGRESS: u32 = 5;
 
 /// State shared by all outgoing snapshot transfers of a group.
 #[derive(Clone, Debug)]
-pub struct SnapshotContext {
+pub(crate) struct SnapshotContext {
     /// ID of the next transfer.
     next: Arc<AtomicU64>,
     metrics: Arc<SnapshotMetrics>,
@@ -25,7 +25,7 @@ pub struct SnapshotContext {
 
 impl SnapshotContext {
     /// Creates the context. `first` must be random, so that transfer IDs differ between servers and across restarts.
-    pub fn new(first: u64, metrics: Arc<SnapshotMetrics>) -> Self {
+    pub(crate) fn new(first: u64, metrics: Arc<SnapshotMetrics>) -> Self {
         let next = Arc::new(AtomicU64::new(first));
         Self { next, metrics }
     }

@@ -8,14 +8,14 @@
 
 use crate::codec::{self, pb};
 use crate::error::{CodecError, ConsensusError};
-use crate::log::watermark::sync_dir;
-use crate::metrics::SnapshotMetrics;
 use crate::snapshot::format::{SnapshotChecksum, chunk_checksum, family, ranges};
+use crate::snapshot::metrics::SnapshotMetrics;
 use crate::types::{GroupId, group_name};
 use bytes::Bytes;
 use hanse_meta::Timestamp;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_state::StoreError;
+use hanse_state::engine::small_file::sync_dir;
 use hanse_state::engine::{SharedEngine, WriteBatch};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};

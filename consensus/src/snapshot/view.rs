@@ -1,14 +1,14 @@
 //! Streams the applied state of a group to a member that needs log entries that have been purged.
 //!
 //! A snapshot is never held in memory as a whole. The sender reads a consistent view of the engine on a dedicated
-//! thread, as fast as the connection accepts chunks. The receiver spools them to a file ([`crate::snapshot::spool`]). An
-//! interrupted transfer resumes after the last complete chunk as long as the sender's view exists, even if the receiver
-//! restarts.
+//! thread, as fast as the connection accepts chunks. The receiver spools them to a file ([`crate::snapshot::spool`]).
+//! An interrupted transfer resumes after the last complete chunk as long as the sender's view exists, even if the
+//! receiver restarts.
 
 use crate::codec::{self, AppliedState, pb};
 use crate::error::{CodecError, ConsensusError};
-use crate::metrics::SnapshotMetrics;
 use crate::snapshot::format::{SnapshotChecksum, chunk_checksum, family_number, ranges};
+use crate::snapshot::metrics::SnapshotMetrics;
 use crate::snapshot::spool::{Spool, SpooledSnapshot};
 use crate::types::{GroupId, SnapshotMeta, Vote, group_name};
 use bytes::Bytes;

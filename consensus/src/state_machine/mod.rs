@@ -9,7 +9,7 @@ pub mod pending;
 use crate::codec::{AppliedState, decode};
 use crate::error::ConsensusError;
 use crate::flow_control::FlowController;
-use crate::metrics::SnapshotMetrics;
+use crate::snapshot::metrics::SnapshotMetrics;
 use crate::snapshot::spool::{Spool, SpooledSnapshot};
 use crate::snapshot::view::{SnapshotData, SnapshotView};
 use crate::state_machine::pending::PendingWrites;

@@ -1,8 +1,9 @@
 //! An incoming connection on the Raft port, with TLS or, if so configured, in plaintext.
 
+use crate::config::Trust;
 use crate::transport::peers::Peers;
 use crate::transport::revocation::Caller;
-use crate::transport::tls::{self, Trust};
+use crate::transport::tls;
 use hanse_runtime::BoxError;
 use std::io;
 use std::pin::Pin;
@@ -14,7 +15,7 @@ use tonic::transport::server::Connected;
 
 /// A connection from a peer. Dropping it notifies the subscribers of [`Peers::disconnects`].
 #[derive(Debug)]
-pub struct PeerStream {
+pub(crate) struct PeerStream {
     transport: Transport,
     caller: Caller,
     peers: Peers,
@@ -36,7 +37,7 @@ impl PeerStream {
     ///
     /// Returns an error if the client's certificate is missing, revoked, or does not name a server when `trust`
     /// requires it.
-    pub fn from_tls(stream: TlsStream<TcpStream>, trust: Trust, peers: Peers) -> Result<Self, BoxError> {
+    pub(crate) fn from_tls(stream: TlsStream<TcpStream>, trust: Trust, peers: Peers) -> Result<Self, BoxError> {
         let certs = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let server_name = certs
             .first()
@@ -63,7 +64,7 @@ impl PeerStream {
     }
 
     /// Wraps a plaintext connection.
-    pub fn from_plaintext(stream: TcpStream, peers: Peers) -> Self {
+    pub(crate) fn from_plaintext(stream: TcpStream, peers: Peers) -> Self {
         let (transport, caller) = (Transport::Plaintext(stream), Caller::anonymous());
         Self {
             transport,

@@ -2,6 +2,7 @@
 //!
 //! - `peers` is the pool of outgoing connections, and `incoming` wraps an accepted one.
 //! - [`tls`] authenticates both ends, and `revocation` rejects the keys of removed servers.
+//! - `status` requests the status of other servers.
 //! - `streams` has helpers for long-lived request/response streams.
 //!
 //! The Raft RPCs that use these connections are in `rpc`.
@@ -9,5 +10,6 @@
 pub(crate) mod incoming;
 pub(crate) mod peers;
 pub(crate) mod revocation;
+pub(crate) mod status;
 pub(crate) mod streams;
 pub mod tls;

@@ -23,21 +23,21 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 /// Maximum size of a message between servers. It fits [`crate::log::store::MAX_READ_BYTES`] of entries plus one more.
-pub const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
+pub(crate) const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 /// HTTP/2 window of a stream: at least bandwidth x round trip (1 Gbit/s x 80 ms = 10 MB).
-pub const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
+pub(crate) const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 /// HTTP/2 window of a connection.
-pub const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+pub(crate) const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 /// Interval between pings on an idle connection, to detect a dead path.
-pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Time without a ping response after which the connection is closed.
-pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Initial and maximum backoff between attempts to reach a peer that is down.
 pub(crate) const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 
 /// Kind of traffic, which selects the connection to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum TrafficClass {
+pub(crate) enum TrafficClass {
     /// Small, latency-sensitive requests.
     Control,
     /// Large transfers.
@@ -56,7 +56,7 @@ struct Peer {
 
 /// Connections to the other servers. Cheap to clone.
 #[derive(Clone)]
-pub struct Peers {
+pub(crate) struct Peers {
     inner: Arc<Inner>,
 }
 
@@ -85,7 +85,7 @@ impl fmt::Debug for Peers {
 }
 
 /// A client on one connection.
-pub type Client = ConsensusClient<Channel>;
+pub(crate) type Client = ConsensusClient<Channel>;
 /// A client for Raft RPCs, which carry the ID of the target member.
 pub(crate) type RaftClient = ConsensusClient<InterceptedService<Channel, TargetIdInterceptor>>;
 
@@ -106,7 +106,7 @@ impl Interceptor for TargetIdInterceptor {
 
 impl Peers {
     /// Creates the connection pool. Connections are opened on first use.
-    pub fn new(config: &NodeConfig, tls: Tls, clock: SharedClock) -> Self {
+    pub(crate) fn new(config: &NodeConfig, tls: Tls, clock: SharedClock) -> Self {
         Self {
             inner: Arc::new(Inner {
                 me: config.id,
@@ -123,7 +123,7 @@ impl Peers {
     }
 
     /// Updates the address overrides from the membership in the log, and drops connections to former members.
-    pub fn update_members<'a>(&self, infos: impl Iterator<Item = (&'a NodeId, &'a MemberInfo)>) {
+    pub(crate) fn update_members<'a>(&self, infos: impl Iterator<Item = (&'a NodeId, &'a MemberInfo)>) {
         let infos: BTreeMap<&NodeId, &MemberInfo> = infos.collect();
         let updated = infos.iter().filter(|(_, info)| info.address_updated);
         *self.inner.updated.lock() = updated.map(|(id, info)| (**id, info.member.clone())).collect();
@@ -136,7 +136,7 @@ impl Peers {
 
     /// Resolves the address of `member`. An address that was updated by a membership change takes precedence. Otherwise
     /// this server's configuration applies, if it names the same server.
-    pub fn resolve(&self, id: NodeId, member: &Member) -> Member {
+    pub(crate) fn resolve(&self, id: NodeId, member: &Member) -> Member {
         if let Some(updated) = self.inner.updated.lock().get(&id) {
             return updated.clone();
         }
@@ -183,17 +183,17 @@ impl Peers {
     }
 
     /// Returns this server's member ID.
-    pub fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         self.inner.me
     }
 
     /// Returns the clock used for timeouts.
-    pub fn clock(&self) -> &SharedClock {
+    pub(crate) fn clock(&self) -> &SharedClock {
         &self.inner.clock
     }
 
     /// Returns this server's consensus settings.
-    pub fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &Settings {
         &self.inner.settings
     }
 
@@ -202,7 +202,7 @@ impl Peers {
     /// # Errors
     ///
     /// Returns an error if the member's address or the TLS configuration is invalid.
-    pub fn client(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Client, ConsensusError> {
+    pub(crate) fn client(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Client, ConsensusError> {
         let client = ConsensusClient::new(self.channel(id, member, class)?);
         Ok(client
             .max_decoding_message_size(MAX_MESSAGE_BYTES)

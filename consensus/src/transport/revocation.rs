@@ -51,7 +51,7 @@ impl Revocations {
 
 /// Identity of the peer on a connection.
 #[derive(Clone, Debug)]
-pub struct Caller {
+pub(crate) struct Caller {
     /// Hash of the peer's key, or `None` if the port is unauthenticated.
     key: Option<Arc<str>>,
     /// Server name from the certificate, if certificates carry names.

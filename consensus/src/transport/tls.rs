@@ -4,7 +4,7 @@
 //!
 //! When the store replaces etcd ([`Trust::Hosts`], [`Trust::Open`]), it follows etcd's rules instead.
 
-use crate::config::Settings;
+use crate::config::{Settings, TlsPem, Trust};
 use crate::error::ConsensusError;
 use crate::transport::revocation::Revocations;
 use hanse_runtime::revocation::RevocationList;
@@ -23,37 +23,6 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 const SERVER_URI_PREFIX: &str = "hanse://server/";
 /// SNI value that clients send. The server ignores it.
 const SNI: &str = "hanse-server";
-
-/// A server's certificates and key, in PEM format.
-#[derive(Clone)]
-pub struct TlsPem {
-    /// The CA that signs all servers.
-    pub ca: String,
-    /// This server's certificate chain.
-    pub cert: String,
-    /// This server's private key.
-    pub key: String,
-}
-
-impl fmt::Debug for TlsPem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TlsPem(..)")
-    }
-}
-
-/// Peer authentication mode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Trust {
-    /// Peers present a certificate that names `hanse://server/<name>`.
-    #[default]
-    Names,
-    /// Peers present any certificate from the CA. A server's certificate must match the host of its address. This is
-    /// etcd's rule.
-    Hosts,
-    /// No authentication or encryption, like etcd peers with `http` URLs. Any client that reaches the port has full
-    /// control.
-    Open,
-}
 
 /// Parsed TLS configuration for incoming and outgoing connections.
 #[derive(Clone)]

@@ -1,10 +1,15 @@
-//! The openraft type configuration: entry payloads, members and groups.
+//! Types that all modules share: groups, members, entry payloads and the openraft type configuration.
+
+mod membership;
 
 use bytes::Bytes;
 use hanse_state::pb::Outcome;
 use std::fmt;
+use std::sync::Arc;
 
 pub use hanse_state::keys::GroupId;
+pub(crate) use membership::quorum;
+pub use membership::{ClusterMembership, MembershipChange, MembershipRejection};
 
 /// All Raft groups of this version. Every server runs all of them.
 pub const GROUPS: [GroupId; 2] = [GroupId::MANAGEMENT, GroupId::TENANTS];
@@ -12,7 +17,7 @@ pub const GROUPS: [GroupId; 2] = [GroupId::MANAGEMENT, GroupId::TENANTS];
 /// Returns the name of a group in logs, thread names, metric labels and file names.
 pub fn group_name(group: GroupId) -> String {
     match group {
-        GroupId::MANAGEMENT => "council".to_owned(),
+        GroupId::MANAGEMENT => "management".to_owned(),
         GroupId::TENANTS => "tenants".to_owned(),
         GroupId(other) => format!("group-{other}"),
     }
@@ -53,6 +58,21 @@ impl MemberInfo {
             ..Self::default()
         }
     }
+}
+
+/// This server's view of a group's leadership.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// The leader, if one is known.
+    pub leader: Option<NodeId>,
+    /// Name and address of the leader.
+    pub member: Option<Arc<Member>>,
+    /// Another server that this one has voted for, and that is not yet known to have won.
+    pub candidate: Option<(NodeId, Arc<Member>)>,
+    /// The leader's term, or the latest term seen.
+    pub term: u64,
+    /// True if this server is the leader.
+    pub is_local: bool,
 }
 
 /// Identifies a proposal within a group, so that the proposer recognizes it when it is applied.

@@ -1,5 +1,5 @@
-//! Schedules the fsync of the log watermark ([`crate::log::watermark`]). It runs in the background shortly after the log is
-//! synced, so writes never wait for it.
+//! Schedules the fsync of the log watermark ([`crate::log::watermark`]). It runs in the background shortly after the
+//! log is synced, so writes never wait for it.
 //!
 //! After a power loss, corruption of entries beyond the watermark is indistinguishable from a torn write. Closing that
 //! window would make every write wait for a second sync (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
@@ -27,13 +27,14 @@ pub(crate) async fn run_watermark_sync(
     log: LogStore,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
+    let watermark = log.watermark();
     let mut failed = false;
     for tick in 1_u64.. {
         let stopped = stop
             .run_until_cancelled(group.clock().sleep(SYNC_INTERVAL))
             .await
             .is_none();
-        let every = if group.watermark.is_checkpoint_due() {
+        let every = if watermark.is_checkpoint_due() {
             BUSY_TICKS_PER_CHECKPOINT
         } else {
             TICKS_PER_CHECKPOINT
@@ -41,7 +42,7 @@ pub(crate) async fn run_watermark_sync(
         let synced = if stopped || tick.is_multiple_of(every) {
             let log = log.clone();
             spawn_blocking(move || log.checkpoint()).await?
-        } else if let Some(live_file) = group.watermark.take_unsynced_file() {
+        } else if let Some(live_file) = watermark.take_unsynced_file() {
             spawn_blocking(move || live_file.sync_data()).await?
         } else {
             continue;

@@ -4,7 +4,8 @@
 //! ahead, because it is written after the log's sync. If it is corrupt, the checkpoint file applies
 //! ([`crate::log::watermark`]).
 
-use crate::log::watermark::{DurablePosition, sync_dir};
+use crate::log::watermark::DurablePosition;
+use hanse_state::engine::small_file::sync_dir;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;

@@ -25,8 +25,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use hanse_state::engine::small_file::sync_dir;
-
 /// Number of new entries after which a checkpoint is due.
 pub const CHECKPOINT_ENTRIES: u64 = 4096;
 

@@ -1,0 +1,41 @@
+//! Stops a server that has been removed from the cluster.
+
+use crate::error::ConsensusError;
+use crate::group::Group;
+use crate::recovery::startup_check::is_fully_removed;
+use crate::status::LocalStatus;
+use crate::transport::status::fetch_statuses;
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::timeout;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Interval at which a server without a leader checks whether it has been removed.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Fails once this server has been removed. A removed server receives no more entries, so it has to poll its peers.
+pub(crate) async fn watch_removal(
+    local_status: Arc<LocalStatus>,
+    group: Arc<Group>,
+    stop: CancellationToken,
+) -> Result<(), BoxError> {
+    loop {
+        let infos = group.applied_membership.borrow().membership.clone();
+        let members = infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect();
+        if !group.has_leader() {
+            let mut replies = fetch_statuses(&group.peers, &members).await;
+            replies.push(local_status.reply());
+            if is_fully_removed(group.me, local_status.replicas.keys().copied(), &replies) {
+                return Err(Box::new(ConsensusError::Removed { id: group.me }));
+            }
+        }
+        let clock = group.clock();
+        if timeout(clock.as_ref(), REMOVAL_CHECK_INTERVAL, stop.cancelled())
+            .await
+            .is_ok()
+        {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Status requests to other servers.
+
+use crate::codec::pb;
+use crate::transport::peers::{Peers, TrafficClass};
+use crate::types::{Member, NodeId};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use hanse_runtime::clock::timeout;
+use std::collections::BTreeMap;
+use std::io;
+
+/// Error from a status request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StatusError {
+    /// The connection was refused: nothing is listening at the address.
+    ConnectionRefused,
+    /// The connection failed or closed before a response. A load balancer without a backend also behaves this way.
+    ConnectionClosed,
+    /// The request timed out, or there was no usable response from this member.
+    NoResponse,
+}
+
+/// Requests the status of one member.
+pub(crate) async fn fetch_status(
+    peers: &Peers,
+    id: NodeId,
+    member: &Member,
+    class: TrafficClass,
+) -> Result<pb::StatusReply, StatusError> {
+    let mut client = peers.client(id, member, class).map_err(|_| StatusError::NoResponse)?;
+    let call = client.status(pb::StatusRequest {});
+    match timeout(peers.clock().as_ref(), peers.settings().status_timeout, call).await {
+        Ok(Ok(reply)) if reply.get_ref().id == id => Ok(reply.into_inner()),
+        Ok(Err(status)) => {
+            tracing::debug!(id, %status, "status request failed");
+            Err(classify_error(&status))
+        }
+        Ok(Ok(_)) | Err(_) => Err(StatusError::NoResponse),
+    }
+}
+
+fn classify_error(status: &tonic::Status) -> StatusError {
+    // An error that the peer itself returned has no source.
+    let Some(first) = std::error::Error::source(status) else {
+        return StatusError::NoResponse;
+    };
+    let mut causes = std::iter::successors(Some(first), |error| error.source());
+    let classified = causes.find_map(|error| match error.downcast_ref::<io::Error>()?.kind() {
+        io::ErrorKind::ConnectionRefused => Some(StatusError::ConnectionRefused),
+        io::ErrorKind::TimedOut => Some(StatusError::NoResponse),
+        _ => None,
+    });
+    classified.unwrap_or(StatusError::ConnectionClosed)
+}
+
+/// Requests the status of all `members` except this server, concurrently.
+pub(crate) async fn fetch_all_statuses(
+    peers: &Peers,
+    members: &BTreeMap<NodeId, Member>,
+) -> Vec<(NodeId, Option<pb::StatusReply>)> {
+    let calls: FuturesUnordered<_> = members
+        .iter()
+        .filter(|(id, _)| **id != peers.me())
+        .map(|(id, member)| async move { (*id, fetch_status(peers, *id, member, TrafficClass::Control).await.ok()) })
+        .collect();
+    calls.collect().await
+}
+
+/// Like [`fetch_all_statuses`], but returns only the responses that arrived.
+pub(crate) async fn fetch_statuses(peers: &Peers, members: &BTreeMap<NodeId, Member>) -> Vec<pb::StatusReply> {
+    let responses = fetch_all_statuses(peers, members).await;
+    responses.into_iter().filter_map(|(_, reply)| reply).collect()
+}
