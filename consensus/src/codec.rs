@@ -90,9 +90,9 @@ pub fn member_info_to_pb(info: &MemberInfo) -> pb::Member {
     pb::Member {
         name: info.member.name.clone(),
         address: info.member.address.clone(),
-        held: info.has_acknowledged,
-        moved: info.address_updated,
-        awaits_vote: info.promoting,
+        has_acknowledged: info.has_acknowledged,
+        address_updated: info.address_updated,
+        promoting: info.promoting,
         replaces: info.replaces,
     }
 }
@@ -104,9 +104,9 @@ pub fn member_info_from_pb(record: pb::Member) -> MemberInfo {
             name: record.name,
             address: record.address,
         },
-        has_acknowledged: record.held,
-        address_updated: record.moved,
-        promoting: record.awaits_vote,
+        has_acknowledged: record.has_acknowledged,
+        address_updated: record.address_updated,
+        promoting: record.promoting,
         replaces: record.replaces,
     }
 }
@@ -335,15 +335,19 @@ pub fn decode_purged(bytes: Bytes) -> Result<LogId, CodecError> {
         .ok_or_else(|| missing("purged log id"))
 }
 
-/// Converts an append request to protobuf. `stored` is the index after the leader's last durable entry.
-pub fn append_to_pb(group: u32, request: &AppendEntriesRequest<TypeConfig>, stored: u64) -> pb::AppendRequest {
+/// Converts an append request to protobuf. `durable_next_index` follows the leader's last durable entry.
+pub fn append_to_pb(
+    group: u32,
+    request: &AppendEntriesRequest<TypeConfig>,
+    durable_next_index: u64,
+) -> pb::AppendRequest {
     pb::AppendRequest {
         group,
         vote: Some(vote_to_pb(&request.vote)),
         previous: request.prev_log_id.as_ref().map(log_id_to_pb),
         entries: request.entries.iter().map(entry_to_pb).collect(),
         committed: request.leader_commit.as_ref().map(log_id_to_pb),
-        stored,
+        durable_next_index,
     }
 }
 
@@ -446,7 +450,7 @@ pub fn change_to_pb(change: &MembershipChange, is_retry: bool) -> pb::ChangeRequ
     };
     pb::ChangeRequest {
         change: Some(change),
-        again: is_retry,
+        is_retry,
     }
 }
 
@@ -467,7 +471,7 @@ pub fn change_from_pb(message: pb::ChangeRequest) -> Result<(MembershipChange, b
         C::Remove(id) => MembershipChange::Remove(id),
         C::Update(Update { id, address }) => MembershipChange::Update { id, address },
     };
-    Ok((change, message.again))
+    Ok((change, message.is_retry))
 }
 
 fn to_u64(n: usize) -> u64 {
@@ -475,76 +479,76 @@ fn to_u64(n: usize) -> u64 {
 }
 
 /// Converts a rejection to protobuf.
-pub fn rejection_to_pb(rejection: &MembershipRejection) -> pb::change_reply::Refused {
-    use pb::change_reply::{Refused, refused::Why};
-    let with_id = |reason: Why, id: NodeId| Refused {
-        why: reason.into(),
+pub fn rejection_to_pb(rejection: &MembershipRejection) -> pb::change_reply::Rejected {
+    use pb::change_reply::{Rejected, rejected::Reason};
+    let with_id = |reason: Reason, id: NodeId| Rejected {
+        reason: reason.into(),
         id,
-        ..Refused::default()
+        ..Rejected::default()
     };
-    let with_counts = |reason: Why, voters: usize, present: usize, needed: usize| Refused {
+    let with_counts = |reason: Reason, voters: usize, present: usize, needed: usize| Rejected {
         voters: to_u64(voters),
         present: to_u64(present),
         needed: to_u64(needed),
         ..with_id(reason, 0)
     };
     match rejection {
-        MembershipRejection::NoSuchMember { id } => with_id(Why::NoSuchMember, *id),
-        MembershipRejection::IdUsed { id } => with_id(Why::IdUsed, *id),
-        MembershipRejection::NotLearner { id } => with_id(Why::NotLearner, *id),
-        MembershipRejection::TooManyLearners => with_id(Why::TooManyLearners, 0),
-        MembershipRejection::Gone { id } => with_id(Why::Gone, *id),
-        MembershipRejection::StillRunning { id } => with_id(Why::Alive, *id),
-        MembershipRejection::WrongIdentity { id } => with_id(Why::Foreign, *id),
-        MembershipRejection::AddressTaken { address } => Refused {
+        MembershipRejection::NoSuchMember { id } => with_id(Reason::NoSuchMember, *id),
+        MembershipRejection::IdUsed { id } => with_id(Reason::IdUsed, *id),
+        MembershipRejection::NotLearner { id } => with_id(Reason::NotLearner, *id),
+        MembershipRejection::TooManyLearners => with_id(Reason::TooManyLearners, 0),
+        MembershipRejection::Gone { id } => with_id(Reason::Gone, *id),
+        MembershipRejection::StillRunning { id } => with_id(Reason::StillRunning, *id),
+        MembershipRejection::WrongIdentity { id } => with_id(Reason::WrongIdentity, *id),
+        MembershipRejection::AddressTaken { address } => Rejected {
             address: address.clone(),
-            ..with_id(Why::AddressTaken, 0)
+            ..with_id(Reason::AddressTaken, 0)
         },
-        MembershipRejection::NotCaughtUp { id, behind } => Refused {
+        MembershipRejection::NotCaughtUp { id, behind } => Rejected {
             behind: *behind,
-            ..with_id(Why::Behind, *id)
+            ..with_id(Reason::NotCaughtUp, *id)
         },
         MembershipRejection::TooFewStarted {
             voters,
             present,
             needed,
-        } => with_counts(Why::Unstarted, *voters, *present, *needed),
+        } => with_counts(Reason::TooFewStarted, *voters, *present, *needed),
         MembershipRejection::TooFewReachable {
             voters,
             present,
             needed,
-        } => with_counts(Why::Unreachable, *voters, *present, *needed),
+        } => with_counts(Reason::TooFewReachable, *voters, *present, *needed),
     }
 }
 
 /// Converts a rejection from protobuf. An unknown reason from a newer version becomes `TooFewReachable`, which is
 /// retryable.
-pub fn rejection_from_pb(message: pb::change_reply::Refused) -> MembershipRejection {
-    use pb::change_reply::refused::Why;
+pub fn rejection_from_pb(message: pb::change_reply::Rejected) -> MembershipRejection {
+    use pb::change_reply::rejected::Reason;
     let count = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
-    let (id, reason) = (message.id, message.why());
+    let (id, reason) = (message.id, message.reason());
     let (voters, present, needed) = (count(message.voters), count(message.present), count(message.needed));
     match reason {
-        Why::NoSuchMember => MembershipRejection::NoSuchMember { id },
-        Why::IdUsed => MembershipRejection::IdUsed { id },
-        Why::NotLearner => MembershipRejection::NotLearner { id },
-        Why::TooManyLearners => MembershipRejection::TooManyLearners,
-        Why::Gone => MembershipRejection::Gone { id },
-        Why::Alive => MembershipRejection::StillRunning { id },
-        Why::Foreign => MembershipRejection::WrongIdentity { id },
-        Why::AddressTaken => MembershipRejection::AddressTaken {
+        Reason::NoSuchMember => MembershipRejection::NoSuchMember { id },
+        Reason::IdUsed => MembershipRejection::IdUsed { id },
+        Reason::NotLearner => MembershipRejection::NotLearner { id },
+        Reason::TooManyLearners => MembershipRejection::TooManyLearners,
+        Reason::Gone => MembershipRejection::Gone { id },
+        Reason::StillRunning => MembershipRejection::StillRunning { id },
+        Reason::WrongIdentity => MembershipRejection::WrongIdentity { id },
+        Reason::AddressTaken => MembershipRejection::AddressTaken {
             address: message.address,
         },
-        Why::Behind => MembershipRejection::NotCaughtUp {
+        Reason::NotCaughtUp => MembershipRejection::NotCaughtUp {
             id,
             behind: message.behind,
         },
-        Why::Unstarted => MembershipRejection::TooFewStarted {
+        Reason::TooFewStarted => MembershipRejection::TooFewStarted {
             voters,
             present,
             needed,
         },
-        Why::Unreachable | Why::Unknown => MembershipRejection::TooFewReachable {
+        Reason::TooFewReachable | Reason::Unknown => MembershipRejection::TooFewReachable {
             voters,
             present,
             needed,

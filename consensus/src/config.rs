@@ -53,9 +53,9 @@ pub struct Settings {
     pub keep_bytes: u64,
     /// Maximum log size in bytes that a leader retains for a lagging member. The entry limit is four times
     /// `keep_entries`.
-    pub hold_bytes: u64,
+    pub max_retained_bytes: u64,
     /// Minimum number of entries to purge at once.
-    pub purge_stride: u64,
+    pub purge_batch_size: u64,
     /// Limits for flow control between key spaces.
     pub flow_control: flow_control::Limits,
     /// Peer authentication mode. `hanse server` always uses [`Trust::Names`].
@@ -81,8 +81,8 @@ impl Default for Settings {
             snapshot_every: 50_000,
             keep_entries: 50_000,
             keep_bytes: 128 << 20,
-            hold_bytes: 1 << 30,
-            purge_stride: 10_000,
+            max_retained_bytes: 1 << 30,
+            purge_batch_size: 10_000,
             flow_control: flow_control::Limits::default(),
             trust: Trust::Names,
             revoked: None,
@@ -108,7 +108,7 @@ impl Settings {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             // This is only an upper bound. `log::purge` removes more, because it knows which members are lagging.
             max_in_snapshot_log_to_keep: self.keep_entries.saturating_mul(LAGGING_RETENTION_FACTOR),
-            purge_batch_size: self.purge_stride,
+            purge_batch_size: self.purge_batch_size,
             // A follower replays the log however far behind it is, because a snapshot is much more expensive.
             replication_lag_threshold: u64::MAX / 2,
             enable_pre_vote: Some(true),

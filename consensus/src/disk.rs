@@ -113,17 +113,17 @@ impl DiskMonitor {
             .filter(|reported_free| *reported_free > 0)
             .fold(local_free, u64::min);
         let previous = self.threshold.load(Ordering::Relaxed);
-        let now = threshold(*limit, previous, min_free);
+        let current = threshold(*limit, previous, min_free);
         self.min_free.store(min_free, Ordering::Relaxed);
-        self.threshold.store(now, Ordering::Relaxed);
-        if now > previous {
-            let (free_mib, own_mib) = (min_free >> 20, local_free >> 20);
+        self.threshold.store(current, Ordering::Relaxed);
+        if current > previous {
+            let (free_mib, local_free_mib) = (min_free >> 20, local_free >> 20);
             tracing::error!(
                 free_mib,
-                own_mib,
+                local_free_mib,
                 "a server's disk is nearly full: rejecting writes that add data until space is freed"
             );
-        } else if now < previous {
+        } else if current < previous {
             tracing::info!(free_mib = min_free >> 20, "all disks have enough free space again");
         }
     }

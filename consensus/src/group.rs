@@ -99,7 +99,7 @@ impl Group {
 
     /// Returns true if a leader is known and has been in contact recently. The leader may be this server.
     pub(crate) fn has_leader(&self) -> bool {
-        let known = Some(self.leadership.borrow()).is_some_and(|now| now.is_local || now.leader.is_some());
+        let known = Some(self.leadership.borrow()).is_some_and(|current| current.is_local || current.leader.is_some());
         known && self.time_since_contact() <= self.settings().election_max * 2
     }
 
@@ -157,7 +157,8 @@ impl Group {
         self.leadership.send_if_modified(|published| {
             let changed = *published != latest;
             if changed {
-                tracing::info!(group = %self.id, term = latest.term, leader = ?latest.leader, is_local, "leadership changed");
+                let (term, leader) = (latest.term, latest.leader);
+                tracing::info!(group = %self.id, term, ?leader, is_local, "leadership changed");
                 *published = latest;
             }
             changed

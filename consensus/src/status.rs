@@ -80,7 +80,7 @@ impl LocalStatus {
             groups: self.replicas.values().map(|replica| group_status(replica)).collect(),
             extra: self.extra.get().map(|extra| extra().into()).unwrap_or_default(),
             removed: self.removed().into_iter().collect(),
-            level: MAX_LEVEL,
+            feature_level: MAX_LEVEL,
             free_bytes: self.disk_monitor.reported_free(),
         }
     }
@@ -174,7 +174,7 @@ fn group_status(replica: &Replica) -> pb::GroupStatus {
         revision: group.machine.revision(),
         last_index: observed.last_log_index.unwrap_or(0),
         initialized: observed.last_log_index.is_some() || observed.last_applied.is_some(),
-        stored: replica.peer_progress.report(observed.current_term, &matched),
+        peer_positions: replica.peer_progress.report(observed.current_term, &matched),
         matched: matched.into_iter().collect(),
         membership: Some(codec::membership_to_pb(observed.membership_config.membership())),
     }

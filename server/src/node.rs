@@ -218,7 +218,7 @@ fn tls_pem(secrets: &Secrets) -> TlsPem {
 fn settings(config: &ServerConfig) -> Settings {
     let mut limits = flow_control::Limits::default();
     if config.raft.throttled_tenants_min_kib_per_second > 0 {
-        limits.budget = u64::from(config.raft.throttled_tenants_min_kib_per_second) << 10;
+        limits.min_throttled_rate = u64::from(config.raft.throttled_tenants_min_kib_per_second) << 10;
     }
     Settings {
         flow_control: limits,

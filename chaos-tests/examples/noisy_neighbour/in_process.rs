@@ -106,7 +106,7 @@ pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Te
         max_in_flight: options.window.unwrap_or(defaults.max_in_flight),
         concurrency_limit: options.share.unwrap_or(defaults.concurrency_limit),
         adaptive: options.share.is_none(),
-        budget: options.budget.map_or(defaults.budget, |kib| kib << 10),
+        min_throttled_rate: options.budget.map_or(defaults.min_throttled_rate, |kib| kib << 10),
         ..defaults
     };
     let settings = Settings {

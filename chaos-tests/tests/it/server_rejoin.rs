@@ -68,7 +68,7 @@ fn start(installation: &Installation, region: &str) -> Result<()> {
 
 /// Raises the log watermark, so that the log appears to have lost acknowledged entries.
 fn lose_entries(data: &Path) -> Result<()> {
-    fs::write(data.join("raft/log-council.mark"), "hanse log mark 1\n1000000\n").context("damage the log")
+    fs::write(data.join("raft/log-management.mark"), "hanse log mark 1\n1000000\n").context("damage the log")
 }
 
 /// Starts the server of a region directly, waits for it to exit by itself, and returns its log.
@@ -111,7 +111,7 @@ fn run_once(installation: &Installation, region: &str) -> Result<String> {
 /// Checks that a second loss stops the server with an explanation and leaves its data untouched.
 fn check_second_loss_stops(installation: &Installation, region: &str, data: &Path) -> Result<()> {
     installation.process("server", region)?.kill()?;
-    let mark = data.join("raft/log-council.mark");
+    let mark = data.join("raft/log-management.mark");
     let good = fs::read(&mark).ok();
     lose_entries(data)?;
     let log = run_until_exit(installation, region)?;
@@ -136,7 +136,7 @@ fn check_old_id_rejected(installation: &Installation, region: &str, data: &Path)
     fs::remove_dir(&lost_data)?;
     let log = run_until_exit(installation, region)?;
     ensure!(log.contains("has already rejoined under another id"), "{log}");
-    fs::rename(data.join("raft/log-council.mark"), new.join("mark"))?;
+    fs::rename(data.join("raft/log-management.mark"), new.join("mark"))?;
     let log = run_until_exit(installation, region)?;
     ensure!(log.contains("was removed from the cluster permanently"), "{log}");
     for part in ["store", "raft"] {

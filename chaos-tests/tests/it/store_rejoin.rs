@@ -58,7 +58,7 @@ fn lose_entries(data: &Path) -> Result<()> {
     batch.delete_range(Cf::Log, first, end);
     engine.write(batch, true)?;
     let mark = format!("hanse log mark 1\n{}\n", index + 1);
-    fs::write(data.join("raft/log-council.mark"), mark).context("write the mark")
+    fs::write(data.join("raft/log-management.mark"), mark).context("write the mark")
 }
 
 /// Returns the member called `name`, as member `via` lists it.

@@ -153,7 +153,7 @@ async fn release_leader_lease(group: &Group, leader: NodeId) -> Result<(), BoxEr
 /// Waits up to `limit` for a leader of a later term than `previous`. Returns true if there is one.
 async fn wait_for_new_leader(group: &Group, previous: &Leadership, limit: Duration) -> bool {
     let mut leadership = group.leadership.subscribe();
-    let newer = leadership.wait_for(|now| now.leader.is_some() && now.term > previous.term);
+    let newer = leadership.wait_for(|current| current.leader.is_some() && current.term > previous.term);
     matches!(timeout(group.clock().as_ref(), limit, newer).await, Ok(Ok(_)))
 }
 

@@ -39,7 +39,11 @@ mod tests {
         let remaining = |now| tracker.remaining(4, ms(now), ms(175));
         assert_eq!(remaining(0), Duration::ZERO, "no pre-vote was granted");
         tracker.grant(4, ms(900));
-        assert_eq!(remaining(900), Duration::ZERO, "that was for the leader who is gone");
+        assert_eq!(
+            remaining(900),
+            Duration::ZERO,
+            "that pre-vote was for the failed leader"
+        );
         tracker.grant(5, ms(1000));
         assert_eq!([1000, 1100, 1175, 9000].map(remaining), [175, 75, 0, 0].map(ms));
         tracker.grant(5, ms(9000));

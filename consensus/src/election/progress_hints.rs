@@ -166,7 +166,7 @@ mod tests {
     fn probes_not_covered_by_the_vote_are_sent() {
         for (case, end, granted, follower, probe) in [
             ("not granted", id(4, 90), false, 2, probe(5, 50)),
-            ("the logs may have parted", id(3, 90), true, 2, probe(5, 50)),
+            ("the logs may have diverged", id(3, 90), true, 2, probe(5, 50)),
             ("another server", id(4, 90), true, 3, probe(5, 50)),
             ("another term", id(4, 90), true, 2, probe(7, 50)),
             ("a commit after its end", id(4, 90), true, 2, commit(91)),

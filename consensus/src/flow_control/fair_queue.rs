@@ -35,13 +35,13 @@ pub struct Limits {
     /// True if the concurrency limit adapts to write latency.
     pub adaptive: bool,
     /// Maximum number of queued writes per key space.
-    pub queue: usize,
+    pub max_queue_len: usize,
     /// Maximum queued bytes per key space. An empty queue accepts one larger write.
     pub max_queue_bytes: usize,
     /// Maximum queued bytes in total. Beyond it, each key space may queue only one write.
-    pub bytes: usize,
+    pub max_total_bytes: usize,
     /// Minimum combined bytes per second of the throttled key spaces, however much the log stalls.
-    pub budget: u64,
+    pub min_throttled_rate: u64,
 }
 
 impl Default for Limits {
@@ -50,10 +50,10 @@ impl Default for Limits {
             max_in_flight: 1024,
             concurrency_limit: 64,
             adaptive: true,
-            queue: 8192,
+            max_queue_len: 8192,
             max_queue_bytes: 16 << 20,
-            bytes: 256 << 20,
-            budget: 512 << 10,
+            max_total_bytes: 256 << 20,
+            min_throttled_rate: 512 << 10,
         }
     }
 }
@@ -100,7 +100,7 @@ pub(crate) struct FairQueue<K, T> {
     /// The two most recently active key spaces, newest first.
     recent: [Option<(K, Duration)>; 2],
     concurrency_limit: AimdLimit,
-    budget: RateLimiter<K>,
+    rate_limiter: RateLimiter<K>,
 }
 
 /// Time at which a write was dispatched, and the number of writes in flight then, including itself.
@@ -118,14 +118,14 @@ pub(crate) struct FlowStats {
     pub(crate) concurrency_limit: usize,
     pub(crate) throttled: usize,
     /// Combined rate limit of the throttled key spaces, in bytes per second.
-    pub(crate) budget: u64,
+    pub(crate) rate_limit: u64,
 }
 
 impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             concurrency_limit: AimdLimit::new(limits.concurrency_limit, limits.max_in_flight),
-            budget: RateLimiter::new(limits.budget),
+            rate_limiter: RateLimiter::new(limits.min_throttled_rate),
             limits,
             flows: HashMap::new(),
             round: VecDeque::new(),
@@ -190,19 +190,19 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
             (max_wait, self.limits.max_queue_bytes),
         );
         self.is_contended(now, key)
-            .then(|| self.budget.charge(now, key, cost, bounds))
+            .then(|| self.rate_limiter.charge(now, key, cost, bounds))
     }
 
     /// Refunds a write that was charged but not proposed.
     pub(crate) fn refund(&mut self, key: &K, bytes: usize) {
-        self.budget.refund(key, bytes.saturating_add(ENTRY_OVERHEAD));
+        self.rate_limiter.refund(key, bytes.saturating_add(ENTRY_OVERHEAD));
     }
 
     /// Records a committed write that another member proposed.
     pub(crate) fn record_remote_write(&mut self, now: Duration, key: &K, bytes: usize) {
         self.mark_active(now, key);
         if self.is_contended(now, key) {
-            self.budget
+            self.rate_limiter
                 .record_remote_write(now, key, bytes.saturating_add(ENTRY_OVERHEAD));
         }
     }
@@ -211,11 +211,14 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
     /// full.
     pub(crate) fn enqueue(&mut self, now: Duration, key: &K, bytes: usize, ticket: T) -> Result<Vec<(K, T)>, T> {
         let (limits, total_bytes) = (self.limits, self.bytes);
-        let (cost, over_threshold) = (bytes.saturating_add(ENTRY_OVERHEAD), self.budget.is_throttled(key));
+        let (cost, over_threshold) = (
+            bytes.saturating_add(ENTRY_OVERHEAD),
+            self.rate_limiter.is_throttled(key),
+        );
         let flow = self.touch_flow(now, key);
-        let full = flow.queue.len() >= limits.queue
+        let full = flow.queue.len() >= limits.max_queue_len
             || flow.bytes.saturating_add(cost) > limits.max_queue_bytes
-            || total_bytes.saturating_add(cost) > limits.bytes;
+            || total_bytes.saturating_add(cost) > limits.max_total_bytes;
         if full && !flow.queue.is_empty() {
             return Err(ticket);
         }
@@ -249,7 +252,7 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
                     .map_or(1, |flow| flow.counted_in_flight(self.throttled_in_flight));
                 self.concurrency_limit.record(latency, concurrency, own);
                 if let Some(baseline) = self.concurrency_limit.baseline() {
-                    self.budget.record_latency(now, latency, baseline);
+                    self.rate_limiter.record_latency(now, latency, baseline);
                 }
             } else {
                 self.concurrency_limit.record_single_space(latency, concurrency);
@@ -336,13 +339,13 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
     }
 
     pub(crate) fn stats(&mut self, now: Duration) -> FlowStats {
-        let (throttled, rate_limit) = self.budget.stats(now);
+        let (throttled, rate_limit) = self.rate_limiter.stats(now);
         FlowStats {
             in_flight: self.in_flight,
             waiting: self.waiting(),
             concurrency_limit: self.concurrency_limit.limit(),
             throttled,
-            budget: rate_limit,
+            rate_limit,
         }
     }
 
@@ -366,7 +369,7 @@ pub(super) mod tests {
         Limits {
             max_in_flight,
             concurrency_limit: initial_concurrency_limit,
-            queue: max_queue_len,
+            max_queue_len,
             ..Limits::default()
         }
     }
@@ -491,7 +494,7 @@ pub(super) mod tests {
     fn queues_are_bounded_in_bytes_but_an_empty_one_accepts_a_write() {
         let mut queues = FairQueue::new(Limits {
             max_queue_bytes: 3000,
-            bytes: 4000,
+            max_total_bytes: 4000,
             ..limits(1, 1, 100)
         });
         let mut enqueue = |key: char, bytes: usize| queues.enqueue(NOW, &key, bytes, ()).map(|admitted| admitted.len());
@@ -533,7 +536,7 @@ pub(super) mod tests {
         assert_eq!(
             waits.iter().filter(|wait| wait.is_zero()).count(),
             11,
-            "a second's worth and the first"
+            "a burst of one second, plus the first write"
         );
         assert_eq!(waits.len(), 21);
         assert_eq!(waits.last(), Some(&Duration::from_secs(1)));
@@ -595,7 +598,7 @@ pub(super) mod tests {
                             }
                             Err(ticket) => {
                                 prop_assert_eq!(ticket, number);
-                                prop_assert_eq!(waiting[usize::from(key)].len(), bounds.queue);
+                                prop_assert_eq!(waiting[usize::from(key)].len(), bounds.max_queue_len);
                                 Vec::new()
                             }
                         }

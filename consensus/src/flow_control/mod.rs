@@ -243,7 +243,7 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
             gauge_value(
                 "hanse_store_throttle_limit_bytes_per_second",
                 "Combined rate limit of the throttled key spaces, in bytes per second.",
-                stats.budget,
+                stats.rate_limit,
             ),
         ];
         families.extend(collect(&[&self.inner.rejected, &self.inner.wait_duration]));

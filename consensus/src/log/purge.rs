@@ -44,11 +44,12 @@ fn purge_index(settings: &Settings, log: &LogSize, position: LogPosition) -> Opt
     let for_slowest = slowest.map_or(normal, |slowest| normal.min(slowest));
     let hard_limit = applied
         .saturating_sub(settings.keep_entries.saturating_mul(LAGGING_RETENTION_FACTOR))
-        .max(by_bytes(settings.hold_bytes));
+        .max(by_bytes(settings.max_retained_bytes));
     let purge_index = for_slowest.max(hard_limit).min(applied);
     // A few entries can be large, so a purge that enforces the size limit is never too small.
-    let worth_it = purge_index >= purged.saturating_add(settings.purge_stride) || log.bytes() > settings.keep_bytes;
-    (purge_index > purged && worth_it).then_some(purge_index)
+    let is_large_enough =
+        purge_index >= purged.saturating_add(settings.purge_batch_size) || log.bytes() > settings.keep_bytes;
+    (purge_index > purged && is_large_enough).then_some(purge_index)
 }
 
 async fn purge_if_needed(group: &Group, log: &LogStore) -> Result<(), ConsensusError> {
@@ -114,8 +115,8 @@ mod tests {
         Settings {
             keep_entries,
             keep_bytes: keep_mib * MIB,
-            hold_bytes: hold_mib * MIB,
-            purge_stride: 10,
+            max_retained_bytes: hold_mib * MIB,
+            purge_batch_size: 10,
             ..Settings::default()
         }
     }
@@ -142,17 +143,17 @@ mod tests {
         assert_eq!(
             purge(settings(1000, 20, 2000), at(100, Some(40))),
             Some(40),
-            "held by one"
+            "retained for a lagging member"
         );
         assert_eq!(
             purge(settings(1000, 20, 50), at(100, Some(40))),
             Some(50),
-            "not for ever: bytes"
+            "retention is bounded in bytes"
         );
         assert_eq!(
             purge(settings(15, 1000, 2000), at(100, Some(0))),
             Some(40),
-            "not for ever: entries"
+            "retention is bounded in entries"
         );
         assert_eq!(
             purge(settings(1000, 20, 2000), at(100, Some(0))),
@@ -162,7 +163,7 @@ mod tests {
         assert_eq!(
             purge(settings(1000, 20, 2000), at(60, None)),
             Some(60),
-            "never what is not applied"
+            "unapplied entries are never purged"
         );
         assert_eq!(purge(settings(1000, 1000, 2000), at(100, None)), None, "short enough");
     }

@@ -25,7 +25,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the highest level that all members support. A member without a response counts as supporting only the first.
 fn common_level<'a>(replies: impl IntoIterator<Item = Option<&'a pb::StatusReply>>) -> u32 {
-    let supported = |reply: Option<&pb::StatusReply>| reply.map_or(FIRST_LEVEL, |reply| reply.level.max(FIRST_LEVEL));
+    let supported =
+        |reply: Option<&pb::StatusReply>| reply.map_or(FIRST_LEVEL, |reply| reply.feature_level.max(FIRST_LEVEL));
     replies
         .into_iter()
         .map(supported)
@@ -66,7 +67,7 @@ pub(crate) async fn run_level_upgrade(
     let mut leadership = group.leadership.subscribe();
     while group.machine.level() < MAX_LEVEL {
         let attempt = async {
-            let is_leader = leadership.wait_for(|now| now.is_local).await.is_ok();
+            let is_leader = leadership.wait_for(|current| current.is_local).await.is_ok();
             if is_leader {
                 if let Err(error) = raise_level(&group, &proposer).await {
                     tracing::debug!(group = %group.id, %error, "cannot raise the feature level; will retry");
@@ -91,7 +92,7 @@ mod tests {
     #[test]
     fn level_rises_only_when_all_members_support_it() {
         let at = |level| pb::StatusReply {
-            level,
+            feature_level: level,
             ..pb::StatusReply::default()
         };
         let (new, newer, old) = (at(MAX_LEVEL), at(MAX_LEVEL + 5), at(0));

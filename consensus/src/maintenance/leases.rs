@@ -65,7 +65,7 @@ pub(crate) async fn expire_leases(
     let mut leadership = group.leadership.subscribe();
     loop {
         let attempt = async {
-            if leadership.wait_for(|now| now.is_local).await.is_err() {
+            if leadership.wait_for(|current| current.is_local).await.is_err() {
                 return false;
             }
             if let Err(error) = expire_leases_as_leader(&group, &proposer).await {

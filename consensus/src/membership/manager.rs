@@ -69,7 +69,7 @@ impl MembershipError {
                 reason,
                 maybe_applied: true,
             },
-            refused @ Self::Rejected(_) => refused,
+            rejected @ Self::Rejected(_) => rejected,
         }
     }
 }
@@ -250,10 +250,10 @@ impl MembershipManager {
             Ok(Err(status)) => Err(retryable(status.message()).mark_maybe_applied()),
             Ok(Ok(reply)) => match reply.into_inner().result {
                 Some(R::Done(_)) => Ok(()),
-                Some(R::Refused(refused)) => Err(MembershipError::Rejected(codec::rejection_from_pb(refused))),
-                Some(R::Elsewhere(retry)) => Err(MembershipError::Retryable {
+                Some(R::Rejected(rejected)) => Err(MembershipError::Rejected(codec::rejection_from_pb(rejected))),
+                Some(R::Retryable(retry)) => Err(MembershipError::Retryable {
                     reason: retry.reason,
-                    maybe_applied: retry.begun,
+                    maybe_applied: retry.maybe_applied,
                 }),
                 None => Err(retryable("empty response").mark_maybe_applied()),
             },
@@ -262,7 +262,7 @@ impl MembershipManager {
 
     /// Handles a change that another member has forwarded.
     pub(crate) async fn handle_change(&self, request: pb::ChangeRequest) -> Result<pb::ChangeReply, tonic::Status> {
-        use pb::change_reply::{Done, Elsewhere, Result as R};
+        use pb::change_reply::{Done, Result as R, Retryable};
         let (change, is_retry) = codec::change_from_pb(request)?;
         let deadline =
             self.management.clock().mono() + self.management.settings().request_timeout * (CHANGE_TIMEOUT_FACTOR - 1);
@@ -272,11 +272,10 @@ impl MembershipManager {
         };
         let result = match self.change_as_leader(membership_request, deadline).await {
             Ok(()) => R::Done(Done {}),
-            Err(MembershipError::Rejected(rejection)) => R::Refused(codec::rejection_to_pb(&rejection)),
-            Err(MembershipError::Retryable { reason, maybe_applied }) => R::Elsewhere(Elsewhere {
-                reason,
-                begun: maybe_applied,
-            }),
+            Err(MembershipError::Rejected(rejection)) => R::Rejected(codec::rejection_to_pb(&rejection)),
+            Err(MembershipError::Retryable { reason, maybe_applied }) => {
+                R::Retryable(Retryable { reason, maybe_applied })
+            }
         };
         Ok(pb::ChangeReply { result: Some(result) })
     }
@@ -286,7 +285,7 @@ impl MembershipManager {
     /// The response is sent after all groups have converged. The member can then start under its new ID, and its first
     /// vote cannot be mistaken for one from the old ID.
     pub(crate) async fn handle_rejoin(&self, name: &str, old: NodeId) -> pb::RejoinReply {
-        use pb::change_reply::Elsewhere;
+        use pb::change_reply::Retryable;
         use pb::rejoin_reply::{Done, Result as R};
         let deadline =
             self.management.clock().mono() + self.management.settings().request_timeout * (CHANGE_TIMEOUT_FACTOR - 1);
@@ -309,16 +308,15 @@ impl MembershipManager {
                     tracing::warn!(name, old, id, "a member that lost log entries rejoins under a new ID");
                     R::Done(Done { id })
                 }
-                None => R::Refused(codec::rejection_to_pb(&MembershipRejection::Gone { id: old })),
+                None => R::Rejected(codec::rejection_to_pb(&MembershipRejection::Gone { id: old })),
             },
             Err(MembershipError::Rejected(rejection)) => {
                 tracing::warn!(name, old, %rejection, "rejected the rejoin request of a member that lost log entries");
-                R::Refused(codec::rejection_to_pb(&rejection))
+                R::Rejected(codec::rejection_to_pb(&rejection))
             }
-            Err(MembershipError::Retryable { reason, maybe_applied }) => R::Elsewhere(Elsewhere {
-                reason,
-                begun: maybe_applied,
-            }),
+            Err(MembershipError::Retryable { reason, maybe_applied }) => {
+                R::Retryable(Retryable { reason, maybe_applied })
+            }
         };
         pb::RejoinReply { result: Some(result) }
     }

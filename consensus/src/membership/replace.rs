@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(
             desired.voters,
             BTreeSet::from([1, 2]),
-            "the lost vote is out, and no new one in"
+            "the old voter is removed, and its successor is not a voter yet"
         );
         assert_eq!(desired.members.keys().copied().collect::<Vec<_>>(), [1, 2, 10]);
         let info = &desired.members[&10];
@@ -194,7 +194,7 @@ mod tests {
                 needed,
             };
             let expected = if needed == 0 { None } else { Some(rejected) };
-            assert_eq!(outcome.err(), expected, "{others:?}, of whom {live:?} answer");
+            assert_eq!(outcome.err(), expected, "{others:?}, of which {live:?} respond");
         }
     }
 

@@ -397,7 +397,7 @@ pub(super) mod tests {
                 "never used",
             ),
             (
-                "an id of old",
+                "a removed id",
                 &alone,
                 observed_state(&[1], &[]),
                 add_change(66, false),
@@ -443,21 +443,21 @@ pub(super) mod tests {
                 "",
             ),
             (
-                "a living one beside a dead one",
+                "a live member while another is down",
                 membership(&[1, 2, 3], &[], &[]),
                 &[1, 2],
                 2,
                 "a quorum needs 2 of the 2 voters after the change, but only 1 are reachable: 1 too few",
             ),
             (
-                "the leader beside a dead one",
+                "the leader while another member is down",
                 membership(&[1, 2, 3], &[], &[]),
                 &[1, 2],
                 1,
                 "only 1 are reachable",
             ),
             (
-                "one that is slow to answer beside a dead one",
+                "an unresponsive member while another is down",
                 membership(&[1, 2, 3], &[], &[]),
                 &[1],
                 2,

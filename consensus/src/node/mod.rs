@@ -176,18 +176,18 @@ impl Node {
     /// Ties the node to the supervisor's shutdown, which first closes watches and then stops Raft.
     fn register_shutdown(&self, supervisor: &Supervisor) {
         let shutdown = supervisor.shutdown_token();
-        let (watched, drain) = (self.clone(), shutdown.phase(Phase::Drain));
+        let (node, drain) = (self.clone(), shutdown.phase(Phase::Drain));
         supervisor.spawn(TaskKind::Request, "close watches", async move {
             drain.cancelled().await;
-            for replica in watched.inner.replicas.values() {
+            for replica in node.inner.replicas.values() {
                 replica.group.machine.close_watches();
             }
             Ok(())
         });
-        let (leaving, stop) = (self.clone(), shutdown.phase(Phase::Consensus));
+        let (node, stop) = (self.clone(), shutdown.phase(Phase::Consensus));
         supervisor.spawn(TaskKind::Consensus, "raft", async move {
             stop.cancelled().await;
-            Ok(leaving.shutdown().await?)
+            Ok(node.shutdown().await?)
         });
     }
 
@@ -257,13 +257,13 @@ impl Node {
                 .await
                 .map_err(raft_error(*id, "check whether it is initialized"))?
             {
-                let (decision, unformed) = self.inner.startup_check.evaluate().await?;
+                let (decision, uninitialized) = self.inner.startup_check.evaluate().await?;
                 if may_bootstrap && decision == StartupDecision::NewCluster {
                     self.inner.startup_check.gate.open();
                 }
                 if may_bootstrap
                     && self.inner.startup_check.gate.is_open()
-                    && unformed.contains(id)
+                    && uninitialized.contains(id)
                     && self.majority_is_up().await
                 {
                     self.bootstrap(group).await?;

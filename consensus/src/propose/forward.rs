@@ -11,7 +11,7 @@ use futures::Stream;
 use hanse_runtime::BoxError;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use parking_lot::Mutex;
-use pb::verdict::Verdict as Word;
+use pb::forward_failure::Kind;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub(crate) struct Forwarder {
 struct LeaderStream {
     leader: NodeId,
     member: Member,
-    queue: mpsc::Sender<pb::Forwarded>,
+    queue: mpsc::Sender<pb::ForwardedWrite>,
     in_flight: Arc<InFlightWrites>,
 }
 
@@ -109,7 +109,7 @@ impl InFlightWrites {
         }
     }
 
-    fn mark_sent(&self, writes: &[pb::Forwarded]) {
+    fn mark_sent(&self, writes: &[pb::ForwardedWrite]) {
         if let Some(open) = self.0.lock().as_mut() {
             for write in writes {
                 if let Some(open) = write.proposal.as_ref().and_then(|p| open.get_mut(&p.sequence)) {
@@ -119,17 +119,14 @@ impl InFlightWrites {
         }
     }
 
-    fn handle_failures(&self, failures: Vec<pb::Verdict>) {
-        for pb::Verdict {
-            sequence,
-            verdict: failure,
-            term,
-        } in failures
-        {
-            let failure = match failure {
-                Some(Word::Refused(refused)) if refused.resigned => ForwardFailure::TransferringLeadership,
-                Some(Word::Refused(refused)) => ForwardFailure::Rejected(refused.reason),
-                Some(Word::Unknown(unknown)) => ForwardFailure::OutcomeUnknown(unknown.reason),
+    fn handle_failures(&self, failures: Vec<pb::ForwardFailure>) {
+        for pb::ForwardFailure { sequence, kind, term } in failures {
+            let failure = match kind {
+                Some(Kind::Rejected(rejected)) if rejected.transferring_leadership => {
+                    ForwardFailure::TransferringLeadership
+                }
+                Some(Kind::Rejected(rejected)) => ForwardFailure::Rejected(rejected.reason),
+                Some(Kind::OutcomeUnknown(unknown)) => ForwardFailure::OutcomeUnknown(unknown.reason),
                 None => ForwardFailure::OutcomeUnknown("the leader sent an empty result".to_owned()),
             };
             // Ignore the rejection of an earlier attempt. Mistaking it for this attempt's would apply the write twice.
@@ -178,7 +175,7 @@ impl LeaderStream {
     fn send(&self, term: u64, proposal: &Proposal) -> Result<ForwardHandle, EnqueueError> {
         let closed = || EnqueueError::Rejected("the stream to the leader has ended".to_owned());
         let handle = self.in_flight.register(term, proposal.id.sequence).ok_or_else(closed)?;
-        let write = pb::Forwarded {
+        let write = pb::ForwardedWrite {
             term,
             proposal: Some(codec::proposal_to_pb(proposal)),
         };
@@ -242,10 +239,10 @@ impl Forwarder {
 /// Batches writes into messages. Each message takes the writes that are queued when the connection is ready to send.
 fn requests(
     group: GroupId,
-    writes: mpsc::Receiver<pb::Forwarded>,
+    writes: mpsc::Receiver<pb::ForwardedWrite>,
     in_flight: Arc<InFlightWrites>,
 ) -> impl Stream<Item = pb::ForwardRequest> + Send + 'static {
-    let size = |write: &pb::Forwarded| write.proposal.as_ref().map_or(0, |proposal| proposal.command.len());
+    let size = |write: &pb::ForwardedWrite| write.proposal.as_ref().map_or(0, |proposal| proposal.command.len());
     futures::stream::unfold((writes, in_flight), move |(mut queue, in_flight)| async move {
         let first = queue.recv().await?;
         let mut bytes = size(&first);
@@ -288,7 +285,7 @@ async fn receive_responses(
     };
     loop {
         match replies.message().await {
-            Ok(Some(reply)) => in_flight.handle_failures(reply.verdicts),
+            Ok(Some(reply)) => in_flight.handle_failures(reply.failures),
             Ok(None) => return "the leader has ended the stream".to_owned(),
             Err(status) => return status.to_string(),
         }
@@ -301,7 +298,7 @@ mod tests {
     use crate::types::ProposalId;
     use bytes::Bytes;
     use futures::{FutureExt, StreamExt};
-    use pb::verdict::Refused;
+    use pb::forward_failure::Rejected;
 
     fn proposal(sequence: u64, bytes: usize) -> Proposal {
         Proposal {
@@ -359,23 +356,23 @@ mod tests {
     #[tokio::test]
     async fn failures_reach_their_writes_and_dropped_handles_are_unregistered() {
         let (link, _requests) = link(2);
-        let mut refused = link.send(3, &proposal(1, 1)).unwrap();
+        let mut rejected = link.send(3, &proposal(1, 1)).unwrap();
         drop(link.send(3, &proposal(2, 1)).unwrap());
         assert!(matches!(link.send(3, &proposal(3, 1)), Err(EnqueueError::QueueFull)));
         assert_eq!(link.in_flight.0.lock().as_ref().unwrap().len(), 1);
         link.in_flight.handle_failures(vec![rejection(3, 1), rejection(3, 2)]);
-        assert_eq!(refused.failure().await, ForwardFailure::Rejected("no".into()));
+        assert_eq!(rejected.failure().await, ForwardFailure::Rejected("no".into()));
     }
 
-    fn rejection(term: u64, sequence: u64) -> pb::Verdict {
-        let refused = Refused {
+    fn rejection(term: u64, sequence: u64) -> pb::ForwardFailure {
+        let rejected = Rejected {
             reason: "no".into(),
-            resigned: false,
+            transferring_leadership: false,
         };
-        pb::Verdict {
+        pb::ForwardFailure {
             sequence,
             term,
-            verdict: Some(Word::Refused(refused)),
+            kind: Some(Kind::Rejected(rejected)),
         }
     }
 

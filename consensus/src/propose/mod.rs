@@ -31,7 +31,7 @@ use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::CommittedLeaderIdOf;
-use pb::verdict::{Refused, Unknown, Verdict as Word};
+use pb::forward_failure::{Kind, OutcomeUnknown, Rejected};
 use prost::Message;
 use std::sync::Arc;
 
@@ -312,33 +312,33 @@ impl Proposer {
             .buffer_unordered(MAX_FORWARDED_IN_FLIGHT)
             .filter_map(futures::future::ready)
             .ready_chunks(MAX_FAILURES_PER_RESPONSE)
-            .map(|failures| pb::ForwardReply { verdicts: failures })
+            .map(|failures| pb::ForwardReply { failures })
     }
 
-    async fn handle_forwarded_write(&self, write: pb::Forwarded) -> Option<pb::Verdict> {
-        let pb::Forwarded { term, proposal } = write;
+    async fn handle_forwarded_write(&self, write: pb::ForwardedWrite) -> Option<pb::ForwardFailure> {
+        let pb::ForwardedWrite { term, proposal } = write;
         // A write without a proposal has no ID, so no caller can be waiting for it.
         let proposal = codec::proposal_from_pb(proposal?);
         let sequence = proposal.id.sequence;
-        let failure = match self.propose_as_leader(term, proposal).await {
+        let kind = match self.propose_as_leader(term, proposal).await {
             ProposeResult::Applied => return None,
-            ProposeResult::Rejected(reason) => Word::Refused(Refused {
+            ProposeResult::Rejected(reason) => Kind::Rejected(Rejected {
                 reason,
-                resigned: false,
+                transferring_leadership: false,
             }),
-            ProposeResult::TransferringLeadership => Word::Refused(Refused {
+            ProposeResult::TransferringLeadership => Kind::Rejected(Rejected {
                 reason: "the leader is transferring leadership".to_owned(),
-                resigned: true,
+                transferring_leadership: true,
             }),
-            ProposeResult::OutcomeUnknown(reason) => Word::Unknown(Unknown { reason }),
-            ProposeResult::Stopped => Word::Unknown(Unknown {
+            ProposeResult::OutcomeUnknown(reason) => Kind::OutcomeUnknown(OutcomeUnknown { reason }),
+            ProposeResult::Stopped => Kind::OutcomeUnknown(OutcomeUnknown {
                 reason: "the leader is stopping".to_owned(),
             }),
         };
-        let failure = Some(failure);
-        Some(pb::Verdict {
+
+        Some(pb::ForwardFailure {
             sequence,
-            verdict: failure,
+            kind: Some(kind),
             term,
         })
     }

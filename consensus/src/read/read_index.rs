@@ -158,8 +158,8 @@ impl Reader {
     /// needs a majority of the old voters for its first phase, so it would be among the applied entries.
     async fn try_single_voter_read(&self) -> bool {
         let term = Some(self.group.leadership.borrow())
-            .filter(|now| now.is_local)
-            .map(|now| now.term);
+            .filter(|current| current.is_local)
+            .map(|current| current.term);
         let durable_end = self.watermark.position().next_index;
         // Once an entry of the current term is applied, so are all entries of earlier terms.
         let term_started = term.is_some_and(|term| self.group.pending.progress().borrow().term == term);
@@ -183,7 +183,7 @@ impl Reader {
         if progress.borrow().next_index > index {
             return Ok(());
         }
-        let applied = progress.wait_for(|now| now.next_index > index);
+        let applied = progress.wait_for(|current| current.next_index > index);
         match timeout(
             self.group.clock().as_ref(),
             self.group.settings().request_timeout,
@@ -284,7 +284,7 @@ impl Reader {
             }
             response => response.ok()?,
         };
-        reply.leader.then_some(reply.index)
+        reply.is_leader.then_some(reply.index)
     }
 }
 
@@ -312,6 +312,6 @@ mod tests {
         for (voters, expected) in cases {
             assert_eq!(is_majority(&sets(voters), [1, 2]), expected, "{voters:?}");
         }
-        assert!(!is_majority(&sets(&[&[1, 2, 3]]), [1, 1]), "one is not two");
+        assert!(!is_majority(&sets(&[&[1, 2, 3]]), [1, 1]), "a member counts only once");
     }
 }

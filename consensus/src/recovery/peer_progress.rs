@@ -21,7 +21,7 @@ pub(crate) struct PeerProgress(Mutex<BTreeMap<NodeId, DurablePosition>>);
 impl PeerProgress {
     /// Records the leader's position from an append request.
     pub(crate) fn record_append(&self, request: &pb::AppendRequest) {
-        let Some(vote) = request.vote.filter(|_| request.stored > 0) else {
+        let Some(vote) = request.vote.filter(|_| request.durable_next_index > 0) else {
             return;
         };
         let mut leaders = self.0.lock();
@@ -34,16 +34,16 @@ impl PeerProgress {
         }
         let recorded = leaders.entry(vote.node).or_default();
         // Requests arrive on two connections, so they may be out of order.
-        if (recorded.term, recorded.next_index) < (vote.term, request.stored) {
+        if (recorded.term, recorded.next_index) < (vote.term, request.durable_next_index) {
             *recorded = DurablePosition {
-                next_index: request.stored,
+                next_index: request.durable_next_index,
                 term: vote.term,
             };
         }
     }
 
     /// Returns the positions of former leaders, and of the followers that have acknowledged `matched` in `term`.
-    pub(crate) fn report(&self, term: u64, matched: &BTreeMap<NodeId, u64>) -> Vec<pb::Stored> {
+    pub(crate) fn report(&self, term: u64, matched: &BTreeMap<NodeId, u64>) -> Vec<pb::DurablePosition> {
         let leaders = self.0.lock();
         let leaders = leaders.iter().map(|(id, position)| (*id, *position));
         let follower = |(id, index): (&NodeId, &u64)| {
@@ -56,28 +56,34 @@ impl PeerProgress {
             )
         };
         let all = leaders.chain(matched.iter().map(follower));
-        let stored = |(member, DurablePosition { next_index: next, term })| pb::Stored { member, term, next };
-        all.map(stored).collect()
+        let to_pb = |(member, DurablePosition { next_index, term })| pb::DurablePosition {
+            member,
+            term,
+            next_index,
+        };
+        all.map(to_pb).collect()
     }
 }
 
 /// Returns the durable positions of `me` in `group` that the peers remember.
 pub(crate) fn reported_positions(me: NodeId, group: GroupId, replies: &[pb::StatusReply]) -> Vec<DurablePosition> {
     let groups = replies.iter().flat_map(|reply| &reply.groups);
-    let stored = groups.filter(|status| status.group == group.0).flat_map(|s| &s.stored);
-    let mine = stored.filter(|stored| stored.member == me);
-    let position = |stored: &pb::Stored| DurablePosition {
-        next_index: stored.next,
-        term: stored.term,
+    let reported = groups
+        .filter(|status| status.group == group.0)
+        .flat_map(|status| &status.peer_positions);
+    let own = reported.filter(|record| record.member == me);
+    let position = |record: &pb::DurablePosition| DurablePosition {
+        next_index: record.next_index,
+        term: record.term,
     };
-    mine.map(position).collect()
+    own.map(position).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn append(node: NodeId, term: u64, stored: u64) -> pb::AppendRequest {
+    fn append(node: NodeId, term: u64, durable_next_index: u64) -> pb::AppendRequest {
         let vote = pb::Vote {
             term,
             node,
@@ -85,15 +91,15 @@ mod tests {
         };
         pb::AppendRequest {
             vote: Some(vote),
-            stored,
+            durable_next_index,
             ..pb::AppendRequest::default()
         }
     }
 
-    fn reply(stored: Vec<pb::Stored>) -> pb::StatusReply {
+    fn reply(peer_positions: Vec<pb::DurablePosition>) -> pb::StatusReply {
         let status = pb::GroupStatus {
             group: GroupId::TENANTS.0,
-            stored,
+            peer_positions,
             ..pb::GroupStatus::default()
         };
         pb::StatusReply {
@@ -105,8 +111,8 @@ mod tests {
     #[test]
     fn latest_leader_positions_and_follower_acknowledgements_are_reported() {
         let progress = PeerProgress::default();
-        for (node, term, stored) in [(1, 3, 10), (1, 3, 9), (1, 2, 50), (1, 4, 0), (2, 5, 12)] {
-            progress.record_append(&append(node, term, stored));
+        for (node, term, durable_next_index) in [(1, 3, 10), (1, 3, 9), (1, 2, 50), (1, 4, 0), (2, 5, 12)] {
+            progress.record_append(&append(node, term, durable_next_index));
         }
         let replies = [reply(progress.report(6, &BTreeMap::from([(3, 7), (1, 20)])))];
         let recorded = |id| reported_positions(id, GroupId::TENANTS, &replies);

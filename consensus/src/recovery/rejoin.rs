@@ -174,7 +174,7 @@ impl Rejoin {
         };
         let mut client = peers.client(temporary_id(n), member, TrafficClass::Control)?;
         let call = client.rejoin(pb::RejoinRequest {
-            old: self.old,
+            old_id: self.old,
             name: self.name.clone(),
         });
         let limit = self.settings.request_timeout * REJOIN_TIMEOUT_FACTOR;
@@ -193,15 +193,15 @@ impl Rejoin {
         };
         match reply.result {
             Some(R::Done(done)) => Ok(Ok(done.id)),
-            Some(R::Refused(refused)) => {
-                let refused = ConsensusError::ChangeRejected(codec::rejection_from_pb(refused));
-                let reason = error_chain(&refused);
-                if refused.retryable() {
+            Some(R::Rejected(rejected)) => {
+                let error = ConsensusError::ChangeRejected(codec::rejection_from_pb(rejected));
+                let reason = error_chain(&error);
+                if error.retryable() {
                     return Ok(Err(reason));
                 }
                 Err(ConsensusError::RejoinFailed { id: self.old, reason })
             }
-            Some(R::Elsewhere(retry)) => Ok(Err(format!("{}: {}", member.name, retry.reason))),
+            Some(R::Retryable(retry)) => Ok(Err(format!("{}: {}", member.name, retry.reason))),
             None => Ok(Err(format!("{} sent an empty response", member.name))),
         }
     }

@@ -82,7 +82,7 @@ pub(crate) fn decide_startup(
     }
     let management_statuses = || replies.iter().filter_map(management_status);
     if empty.contains(&GroupId::MANAGEMENT)
-        && management_statuses().any(|status| find_member(status, me).is_some_and(|info| info.held))
+        && management_statuses().any(|status| find_member(status, me).is_some_and(|info| info.has_acknowledged))
     {
         return StartupDecision::DataLost(GroupId::MANAGEMENT);
     }
@@ -205,18 +205,18 @@ impl StartupCheck {
     pub(crate) async fn evaluate(&self) -> Result<(StartupDecision, BTreeSet<GroupId>), ConsensusError> {
         let id = self.peers.me();
         let replies = fetch_statuses(&self.peers, &self.members).await;
-        let formed = replies.iter().flat_map(|reply| &reply.groups);
-        let formed = formed.filter(|status| status.initialized);
-        let formed: BTreeSet<GroupId> = formed.map(|status| GroupId(status.group)).collect();
-        let unformed = self.empty.difference(&formed).copied().collect();
+        let initialized = replies.iter().flat_map(|reply| &reply.groups);
+        let initialized = initialized.filter(|status| status.initialized);
+        let initialized: BTreeSet<GroupId> = initialized.map(|status| GroupId(status.group)).collect();
+        let uninitialized = self.empty.difference(&initialized).copied().collect();
         if self.started.load(Ordering::Relaxed) && self.gate.is_open() {
             // This server already participates, so its peers may rightly know it as having data.
-            return Ok((StartupDecision::Wait, unformed));
+            return Ok((StartupDecision::Wait, uninitialized));
         }
         match decide_startup(id, self.members.len(), &self.empty, &replies) {
             StartupDecision::DataLost(group) => Err(ConsensusError::DataGone { group, id }),
             StartupDecision::Removed => Err(ConsensusError::Removed { id }),
-            decision => Ok((decision, unformed)),
+            decision => Ok((decision, uninitialized)),
         }
     }
 
@@ -261,9 +261,9 @@ mod tests {
         }
     }
 
-    fn with_own_member(mut status: pb::GroupStatus, held: bool) -> pb::GroupStatus {
+    fn with_own_member(mut status: pb::GroupStatus, has_acknowledged: bool) -> pb::GroupStatus {
         let info = pb::Member {
-            held,
+            has_acknowledged,
             ..pb::Member::default()
         };
         let members = [(ME, info)].into_iter().collect();
@@ -299,7 +299,7 @@ mod tests {
                 StartupDecision::NewCluster,
             ),
             (
-                "one that has formed and no more",
+                "a peer that has only bootstrapped",
                 vec![reply(vec![status(management, Role::Candidate, 0)])],
                 StartupDecision::NewCluster,
             ),
@@ -339,7 +339,7 @@ mod tests {
                 StartupDecision::DataLost(management),
             ),
             (
-                "a leader that counts on it",
+                "a leader that has its acknowledgement",
                 vec![reply(vec![with_own_member(leader(), false), acked])],
                 StartupDecision::DataLost(tenants),
             ),
@@ -359,7 +359,7 @@ mod tests {
     #[test]
     fn server_is_fully_removed_when_no_group_lists_it() {
         let groups = [GroupId::MANAGEMENT, GroupId::TENANTS];
-        let out = |replies: &[pb::StatusReply]| is_fully_removed(ME, groups, replies);
+        let is_removed = |replies: &[pb::StatusReply]| is_fully_removed(ME, groups, replies);
         let leader_status = |group: GroupId, term: u64| pb::GroupStatus {
             term,
             ..status(group, Role::Leader, 9)
@@ -369,19 +369,22 @@ mod tests {
             leader_status(GroupId::TENANTS, 7),
         );
         let mut other = reply(vec![management_status.clone(), tenants]);
-        assert!(!out(&[other.clone()]), "no peer reports the removal");
-        assert!(!out(&[]), "no peer responds");
+        assert!(!is_removed(&[other.clone()]), "no peer reports the removal");
+        assert!(!is_removed(&[]), "no peer responds");
         other.removed = vec![ME];
-        assert!(out(&[other.clone()]));
+        assert!(is_removed(&[other.clone()]));
         let own = |term| reply(vec![with_own_member(leader_status(GroupId::TENANTS, term), false)]);
-        assert!(out(&[other.clone(), own(6)]), "it does not know yet that another leads");
-        assert!(!out(&[other.clone(), own(8)]), "it leads that group itself");
+        assert!(
+            is_removed(&[other.clone(), own(6)]),
+            "it does not know yet that another leads"
+        );
+        assert!(!is_removed(&[other.clone(), own(8)]), "it leads that group itself");
         other.groups = vec![
             management_status.clone(),
             with_own_member(leader_status(GroupId::TENANTS, 7), false),
         ];
-        assert!(!out(&[other.clone()]), "a group has it still");
+        assert!(!is_removed(&[other.clone()]), "a group still lists it");
         other.groups = vec![management_status, status(GroupId::TENANTS, Role::Candidate, 9)];
-        assert!(!out(&[other]), "a group may need its vote to elect a leader");
+        assert!(!is_removed(&[other]), "a group may need its vote to elect a leader");
     }
 }

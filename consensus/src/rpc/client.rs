@@ -230,10 +230,11 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
                 client.transfer_leader(request),
             )
             .await?;
-        if reply.refused.is_empty() {
+        if reply.rejection.is_empty() {
             return Ok(Ok(()));
         }
-        tracing::info!(group = %self.group, target = self.target, reason = reply.refused, "the target rejected the leadership transfer");
+        let (group, reason) = (self.group, reply.rejection);
+        tracing::info!(%group, target = self.target, reason, "the target rejected the leadership transfer");
         let expected = *req.from_leader();
         Ok(Err(TransferLeaderError::VoteChanged {
             expected,
@@ -432,10 +433,7 @@ mod tests {
         let option = || RPCOption::new(Duration::from_secs(5));
         let idle = futures::stream::empty();
         let mut responses = network.stream_append(idle, option()).await.unwrap();
-        assert!(
-            responses.next().await.is_none(),
-            "nothing was sent, so nothing is answered"
-        );
+        assert!(responses.next().await.is_none(), "no request, so no response");
         drop(responses);
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),

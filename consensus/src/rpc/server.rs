@@ -195,7 +195,7 @@ impl Service {
         .ok()
         .flatten();
         Ok(pb::ReadIndexReply {
-            leader: index.is_some(),
+            is_leader: index.is_some(),
             index: index.unwrap_or(0),
         })
     }
@@ -267,15 +267,15 @@ impl Consensus for Service {
         Ok(Response::new(self.receive_snapshot(request.into_inner()).await?))
     }
 
-    async fn snapshot_held(
+    async fn snapshot_progress(
         &self,
-        request: Request<pb::SnapshotHeldRequest>,
-    ) -> Result<Response<pb::SnapshotHeldReply>, Status> {
+        request: Request<pb::SnapshotProgressRequest>,
+    ) -> Result<Response<pb::SnapshotProgressReply>, Status> {
         self.check_target(&request)?;
         let request = request.into_inner();
         let replica = self.participating_replica(request.group).await?;
         Ok(Response::new(
-            replica.group.snapshot_receiver.progress(request.transfer).await?,
+            replica.group.snapshot_receiver.progress(request.transfer_id).await?,
         ))
     }
 
@@ -292,8 +292,8 @@ impl Consensus for Service {
             .handle_transfer_leader(codec::transfer_from_pb(request)?)
             .await
             .map_err(raft_stopped)?;
-        let refused = response.err().map(|error| error.to_string()).unwrap_or_default();
-        Ok(Response::new(pb::TransferReply { refused }))
+        let rejection = response.err().map(|error| error.to_string()).unwrap_or_default();
+        Ok(Response::new(pb::TransferReply { rejection }))
     }
 
     async fn forward(
@@ -351,7 +351,7 @@ impl Consensus for Service {
             ));
         }
         Ok(Response::new(
-            self.membership_manager.handle_rejoin(name, request.old).await,
+            self.membership_manager.handle_rejoin(name, request.old_id).await,
         ))
     }
 }

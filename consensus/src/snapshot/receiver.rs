@@ -104,7 +104,7 @@ impl SnapshotReceiver {
         let mut state = Arc::clone(&self.state).lock_owned().await;
         let _in_flight = GaugeGuard::new(&self.spool.metrics().receiving);
         let group = GroupId(head.group);
-        tracing::info!(%group, last = ?meta.last_log_id, from = head.from, "receiving snapshot");
+        tracing::info!(%group, last = ?meta.last_log_id, first_chunk = head.first_chunk, "receiving snapshot");
         // The partial transfer stays in the shared state, because this future is dropped if the connection breaks.
         let incoming =
             PartialTransfer::start_or_resume(&self.spool, &head, &mut state.partial).map_err(receive_error)?;
@@ -112,7 +112,7 @@ impl SnapshotReceiver {
         let tail = loop {
             record_contact();
             let frame = frames.try_next().await?;
-            let checksum = frame.as_ref().map_or(0, |frame| frame.sum);
+            let checksum = frame.as_ref().map_or(0, |frame| frame.checksum);
             match frame.and_then(|frame| frame.frame) {
                 Some(Frame::Chunk(chunk)) => incoming.add(&chunk, checksum).map_err(receive_error)?,
                 Some(Frame::Tail(tail)) => break tail,
@@ -124,7 +124,7 @@ impl SnapshotReceiver {
             }
         };
         let received = ReceivedSnapshot {
-            transfer: head.transfer,
+            transfer: head.transfer_id,
             vote,
             meta,
             incoming: state.partial.take().ok_or_else(cannot_resume)?.into_incoming(),
@@ -167,7 +167,7 @@ impl SnapshotReceiver {
     /// # Errors
     ///
     /// Returns an error if the partial file cannot be read.
-    pub(crate) async fn progress(&self, transfer: u64) -> Result<pb::SnapshotHeldReply, Status> {
+    pub(crate) async fn progress(&self, transfer: u64) -> Result<pb::SnapshotProgressReply, Status> {
         // A call that is still reading from a dead connection releases the lock once it notices the failure.
         let mut state = Arc::clone(&self.state).lock_owned().await;
         let installed = state
@@ -176,9 +176,9 @@ impl SnapshotReceiver {
             .filter(|installed| installed.is_transfer(transfer));
         if let Some(InstalledSnapshot { reply, .. }) = installed {
             let installed = Some(*reply);
-            return Ok(pb::SnapshotHeldReply { chunks: 0, installed });
+            return Ok(pb::SnapshotProgressReply { chunks: 0, installed });
         }
-        let progress = |chunks| pb::SnapshotHeldReply {
+        let progress = |chunks| pb::SnapshotProgressReply {
             chunks,
             installed: None,
         };
@@ -291,15 +291,15 @@ mod tests {
             // The file was written shortly after the clock was set.
             manual.advance(LIMIT - Duration::from_secs(60));
             receiver.drop_abandoned(&clock, LIMIT).await;
-            assert_eq!(files(), 1, "its sender may still come back");
+            assert_eq!(files(), 1, "the sender may still resume");
             let busy = Arc::clone(&receiver.state).lock_owned().await;
             manual.advance(Duration::from_secs(120));
             receiver.drop_abandoned(&clock, LIMIT).await;
-            assert_eq!(files(), 1, "something is coming in");
+            assert_eq!(files(), 1, "a transfer is in progress");
             drop(busy);
             receiver.drop_abandoned(&clock, LIMIT).await;
             assert_eq!(files(), 0);
-            assert_eq!(receiver.progress(7).await.unwrap().chunks, 0, "it begins anew");
+            assert_eq!(receiver.progress(7).await.unwrap().chunks, 0, "the transfer restarts");
         }
     }
 }

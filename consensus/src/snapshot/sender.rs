@@ -58,15 +58,15 @@ impl SnapshotSender {
         let (mut from, mut failed_attempts) = (0, 0);
         loop {
             let frames = self.transfer.frames(from, self.pacer.clone());
-            let broken = match self.client.snapshot(frames).await {
+            let error = match self.client.snapshot(frames).await {
                 Err(status) if is_resumable(&status) => status,
                 result => return result,
             };
             if !self.progress.has_changed().unwrap_or(false) {
                 // Nothing has been sent yet. Fail, so that a fresher view is taken once the peer is reachable.
-                return Err(broken);
+                return Err(error);
             }
-            let pb::SnapshotHeldReply {
+            let pb::SnapshotProgressReply {
                 chunks: received_chunks,
                 installed,
             } = self.fetch_progress().await?;
@@ -76,10 +76,10 @@ impl SnapshotSender {
             }
             failed_attempts = if received_chunks > from { 0 } else { failed_attempts + 1 };
             if failed_attempts >= MAX_ATTEMPTS_WITHOUT_PROGRESS {
-                return Err(broken);
+                return Err(error);
             }
             let (group, target) = self.target;
-            tracing::info!(%group, target, received_chunks, error = %broken, "snapshot transfer was interrupted; resuming");
+            tracing::info!(%group, target, received_chunks, %error, "snapshot transfer was interrupted; resuming");
             if received_chunks > 0 {
                 self.context.metrics.resumed.inc();
             }
@@ -88,16 +88,16 @@ impl SnapshotSender {
     }
 
     /// Requests the receiver's progress, retrying until it responds. The caller enforces the deadline.
-    async fn fetch_progress(&mut self) -> Result<pb::SnapshotHeldReply, Status> {
+    async fn fetch_progress(&mut self) -> Result<pb::SnapshotProgressReply, Status> {
         let clock = Arc::clone(self.peers.clock());
         let (mut backoff, max_backoff) = RECONNECT_BACKOFF;
         loop {
-            let request = pb::SnapshotHeldRequest {
+            let request = pb::SnapshotProgressRequest {
                 group: self.target.0.0,
-                transfer: self.transfer.id(),
+                transfer_id: self.transfer.id(),
             };
             let limit = self.peers.settings().snapshot_stall;
-            match timeout(clock.as_ref(), limit, self.client.snapshot_held(request)).await {
+            match timeout(clock.as_ref(), limit, self.client.snapshot_progress(request)).await {
                 Ok(Ok(reply)) => return Ok(reply.into_inner()),
                 Ok(Err(status)) if !is_resumable(&status) => return Err(status),
                 Ok(Err(_)) | Err(_) => clock.sleep(backoff).await,

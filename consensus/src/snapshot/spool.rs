@@ -237,8 +237,8 @@ impl PartialTransfer {
         head: &pb::SnapshotHead,
         slot: &'a mut Option<Self>,
     ) -> Result<Option<&'a mut SnapshotWriter>, ConsensusError> {
-        let transfer = head.transfer;
-        if head.from == 0 {
+        let transfer = head.transfer_id;
+        if head.first_chunk == 0 {
             // Drop the old writer first. It could otherwise flush into the new file, which may have the same name.
             drop(slot.take());
             let incoming = spool.receive(transfer)?;
@@ -246,7 +246,7 @@ impl PartialTransfer {
         }
         let resumable = slot
             .as_mut()
-            .filter(|partial| partial.chunks_received(transfer) == head.from);
+            .filter(|partial| partial.chunks_received(transfer) == head.first_chunk);
         Ok(resumable.map(|partial| &mut partial.incoming))
     }
 
@@ -466,7 +466,11 @@ mod tests {
         assert_eq!((partial.chunks_received(7), partial.chunks_received(8)), (2, 0));
         let mut incoming = partial.into_incoming();
         incoming.add(CHUNKS[2], chunk_checksum(CHUNKS[2])).unwrap();
-        assert_eq!(spool.metrics().received_bytes.get(), 5, "only the third came in again");
+        assert_eq!(
+            spool.metrics().received_bytes.get(),
+            5,
+            "only the third chunk was received again"
+        );
         assert_eq!(spool.metrics().spooled_bytes.get(), 16);
         let spooled = incoming.finish(&tail()).unwrap();
         let mut read = Vec::new();
@@ -489,7 +493,10 @@ mod tests {
         let mut incoming = PartialTransfer::recover(&spool, 7).unwrap().unwrap().into_incoming();
         incoming.add(CHUNKS[2], chunk_checksum(CHUNKS[2])).unwrap();
         assert!(incoming.finish(&tail()).is_err());
-        assert!(PartialTransfer::recover(&spool, 7).unwrap().is_none(), "it begins anew");
+        assert!(
+            PartialTransfer::recover(&spool, 7).unwrap().is_none(),
+            "the transfer restarts"
+        );
         // An invalid length prefix ends the usable part.
         let path = interrupted_transfer(&spool, 7);
         let mut bytes = fs::read(&path).unwrap();
@@ -521,7 +528,7 @@ mod tests {
         interrupted_transfer(&spool, 10);
         assert!(
             whole.path.exists(),
-            "what waits for its installation is left alone by what comes next"
+            "a new transfer does not delete a snapshot that awaits installation"
         );
         drop(whole);
         spool.remove_files("part").unwrap();

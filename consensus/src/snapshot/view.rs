@@ -232,8 +232,8 @@ fn head(group: GroupId, vote: &Vote, meta: &SnapshotMeta) -> pb::SnapshotHead {
         vote: Some(codec::vote_to_pb(vote)),
         last: meta.last_log_id.as_ref().map(codec::log_id_to_pb),
         membership: Some(codec::stored_membership_to_pb(&meta.last_membership)),
-        transfer: 0,
-        from: 0,
+        transfer_id: 0,
+        first_chunk: 0,
     }
 }
 
@@ -260,7 +260,7 @@ pub fn read_head(head: pb::SnapshotHead) -> Result<(Vote, SnapshotMeta), CodecEr
 #[derive(Debug)]
 pub struct SnapshotTransfer {
     group: GroupId,
-    live: SnapshotView,
+    view: SnapshotView,
     head: pb::SnapshotHead,
 }
 
@@ -281,30 +281,30 @@ struct FrameSource {
 impl SnapshotTransfer {
     /// Creates a transfer with a random `id`. Returns `None` unless `data` is a view of this member's state.
     pub fn new(group: GroupId, id: u64, vote: &Vote, meta: &SnapshotMeta, data: SnapshotData) -> Option<Self> {
-        let SnapshotData::SnapshotView(live) = data else {
+        let SnapshotData::SnapshotView(view) = data else {
             return None;
         };
         let head = pb::SnapshotHead {
-            transfer: id,
+            transfer_id: id,
             ..head(group, vote, meta)
         };
-        Some(Self { group, live, head })
+        Some(Self { group, view, head })
     }
 
     /// Returns the ID of the transfer.
     pub fn id(&self) -> u64 {
-        self.head.transfer
+        self.head.transfer_id
     }
 
     /// Returns the frames from chunk `from` onward, limited by `pacer`. If reading fails, the stream ends without a
     /// tail, and the receiver does not install it.
     pub fn frames(&self, from: u64, pacer: Pacer) -> impl Stream<Item = pb::SnapshotFrame> + Send + 'static + use<> {
         let head = pb::SnapshotHead {
-            from,
+            first_chunk: from,
             ..self.head.clone()
         };
         let frames = FrameSource {
-            items: self.live.read(from),
+            items: self.view.read(from),
             pacer,
             group: self.group,
         };
@@ -333,7 +333,7 @@ impl FrameSource {
             FrameState::End => return None,
         };
         let frame = Some(frame);
-        Some((pb::SnapshotFrame { frame, sum: checksum }, (step, self)))
+        Some((pb::SnapshotFrame { frame, checksum }, (step, self)))
     }
 }
 
@@ -406,7 +406,7 @@ mod tests {
     }
 
     async fn transfer(engine: &SharedEngine, group: GroupId) -> SnapshotTransfer {
-        let (applied, live) = SnapshotView::take_view(Arc::clone(engine), group, Arc::default())
+        let (applied, view) = SnapshotView::take_view(Arc::clone(engine), group, Arc::default())
             .await
             .unwrap();
         let meta = SnapshotMeta {
@@ -414,7 +414,7 @@ mod tests {
             last_membership: applied.membership,
         };
         let vote = Vote::new_committed(1, 1);
-        SnapshotTransfer::new(group, 77, &vote, &meta, SnapshotData::SnapshotView(live)).unwrap()
+        SnapshotTransfer::new(group, 77, &vote, &meta, SnapshotData::SnapshotView(view)).unwrap()
     }
 
     async fn frames(transfer: &SnapshotTransfer, from: u64) -> Vec<pb::SnapshotFrame> {
@@ -434,7 +434,7 @@ mod tests {
         for frame in frames {
             match frame.frame.as_ref().unwrap() {
                 Frame::Head(head) => assert!(read_head(head.clone()).is_ok()),
-                Frame::Chunk(chunk) => incoming.add(chunk, frame.sum).unwrap(),
+                Frame::Chunk(chunk) => incoming.add(chunk, frame.checksum).unwrap(),
                 Frame::Tail(tail) => return Some(tail.clone()),
             }
         }
@@ -489,7 +489,7 @@ mod tests {
         };
         let mut flipped = chunk.to_vec();
         flipped[1000] ^= 1;
-        let error = incoming.add(&flipped, first[3].sum).unwrap_err();
+        let error = incoming.add(&flipped, first[3].checksum).unwrap_err();
         assert!(
             hanse_runtime::supervisor::error_chain(&error).contains("chunk 2"),
             "{error:?}"
@@ -506,8 +506,8 @@ mod tests {
         // A wrong transfer ID or offset cannot resume, and leaves the partial transfer intact.
         for (transfer, from) in [(78, 2), (77, 1), (77, 3)] {
             let other = pb::SnapshotHead {
-                transfer,
-                from,
+                transfer_id: transfer,
+                first_chunk: from,
                 ..head_of(&rest[0])
             };
             assert!(
@@ -523,7 +523,7 @@ mod tests {
         let spooled = partial.take().unwrap().into_incoming().finish(&tail).unwrap();
         assert_installs(&spool, spooled, &expected, group);
         let gone = PartialTransfer::start_or_resume(&spool, &head_of(&rest[0]), &mut partial).unwrap();
-        assert!(gone.is_none(), "what is not held cannot go on");
+        assert!(gone.is_none(), "a transfer cannot resume after chunks that are missing");
     }
 
     #[tokio::test]

@@ -214,12 +214,12 @@ fn replace_state(
     }
 }
 
-async fn live_snapshot(
+async fn current_snapshot(
     engine: &SharedEngine,
     group: GroupId,
     metrics: &Arc<SnapshotMetrics>,
 ) -> Result<RaftSnapshot, io::Error> {
-    let (applied, live) = SnapshotView::take_view(Arc::clone(engine), group, Arc::clone(metrics))
+    let (applied, view) = SnapshotView::take_view(Arc::clone(engine), group, Arc::clone(metrics))
         .await
         .map_err(io_error)?;
     let meta = SnapshotMeta {
@@ -228,7 +228,7 @@ async fn live_snapshot(
     };
     Ok(Snapshot {
         meta,
-        snapshot: SnapshotData::SnapshotView(live),
+        snapshot: SnapshotData::SnapshotView(view),
     })
 }
 
@@ -243,7 +243,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
-        live_snapshot(&self.engine, self.group, &self.metrics).await
+        current_snapshot(&self.engine, self.group, &self.metrics).await
     }
 }
 
@@ -282,7 +282,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
         let spooled = match snapshot {
             SnapshotData::Spooled(spooled) => spooled,
-            SnapshotData::SnapshotView(live) => live.collect(&self.spool).await.map_err(io_error)?,
+            SnapshotData::SnapshotView(view) => view.collect(&self.spool).await.map_err(io_error)?,
         };
         let (machine, spool, engine) = (Arc::clone(&self.machine), self.spool.clone(), Arc::clone(&self.engine));
         let work = move || replace_state(&machine, &spool, spooled, &engine);
@@ -313,7 +313,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if !self.has_snapshot().map_err(io_error)? {
             return Ok(None);
         }
-        live_snapshot(&self.engine, self.group, self.spool.metrics())
+        current_snapshot(&self.engine, self.group, self.spool.metrics())
             .await
             .map(Some)
     }

@@ -147,11 +147,12 @@ impl Waiter {
     /// the proposal.
     pub async fn final_outcome(&mut self, term: u64, snapshots_installed: u64) -> ProposalOutcome {
         let mut progress = self.pending.progress();
-        let decided = progress.wait_for(|now| now.term > term || now.snapshots_installed > snapshots_installed);
+        let decided =
+            progress.wait_for(|current| current.term > term || current.snapshots_installed > snapshots_installed);
         tokio::select! {
             biased;
             outcome = &mut self.outcome => outcome.map_or(ProposalOutcome::Unknown, ProposalOutcome::Applied),
-            now = decided => match now.map(|now| *now) {
+            now = decided => match now.map(|current| *current) {
                 // Waiters are resolved before progress is published, so an outcome that is missing now is not in the
                 // log.
                 Ok(now) => match self.outcome.try_recv() {
@@ -207,7 +208,7 @@ mod tests {
         local.record_applied(3, 10);
         assert!(
             futures::FutureExt::now_or_never(waiter.final_outcome(3, 0)).is_none(),
-            "the same term may still bring it"
+            "it may still commit in the same term"
         );
         local.record_applied(4, 11);
         assert!(matches!(waiter.final_outcome(3, 0).await, ProposalOutcome::Discarded));

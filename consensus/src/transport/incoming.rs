@@ -50,8 +50,8 @@ impl PeerStream {
             (_, None) => Err("rejected a client on the Raft port: it presented no certificate".into()),
             (_, Some(_)) => {
                 let caller = Caller::from_certs(certs, server_name, peers.revoked())?;
-                if let Some(holder) = caller.revoked_chain() {
-                    return Err(format!("rejected a member: its certificate was revoked ({holder})").into());
+                if let Some(chain) = caller.revoked_chain() {
+                    return Err(format!("rejected a member: its certificate was revoked ({chain})").into());
                 }
                 let transport = Transport::Tls(Box::new(stream));
                 Ok(Self {

@@ -58,7 +58,7 @@ pub(crate) struct Caller {
     name: Option<Arc<str>>,
     revoked: Revocations,
     /// The peer's certificate chain, if a revocation list is configured.
-    holder: Option<RevocationCheck>,
+    chain_check: Option<RevocationCheck>,
 }
 
 impl Caller {
@@ -73,7 +73,7 @@ impl Caller {
             key: key.map(Into::into),
             name: name.map(Into::into),
             revoked: revoked.clone(),
-            holder: revoked.revocation_list().map(|list| list.check_for(chain)),
+            chain_check: revoked.revocation_list().map(|list| list.check_for(chain)),
         })
     }
 
@@ -83,7 +83,7 @@ impl Caller {
             key: None,
             name: None,
             revoked: Revocations::default(),
-            holder: None,
+            chain_check: None,
         }
     }
 
@@ -94,7 +94,7 @@ impl Caller {
 
     /// Returns the peer's certificate chain if it has been revoked.
     pub(crate) fn revoked_chain(&self) -> Option<&RevocationCheck> {
-        self.holder.as_ref().filter(|holder| holder.is_revoked())
+        self.chain_check.as_ref().filter(|chain_check| chain_check.is_revoked())
     }
 
     /// Returns true if neither the peer's key nor its certificate is revoked.

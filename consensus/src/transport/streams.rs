@@ -162,13 +162,13 @@ mod tests {
             Ok(Response::new(responses))
         };
         let cancelled = futures::FutureExt::now_or_never(reusable.send_request(1, late));
-        assert!(cancelled.is_none(), "the first question has no answer");
+        assert!(cancelled.is_none(), "the first request has no response");
         let echo = Echo {
             opened: AtomicUsize::new(1),
             max_requests: 3,
         };
         let response = reusable.send_request(2, |requests| echo.open(requests)).await.unwrap();
-        assert_eq!(response, (2, 2), "the second is asked on a stream of its own");
+        assert_eq!(response, (2, 2), "the second request uses a new stream");
     }
 
     /// The server sends its headers only after reading the request, so the client must not wait for them first.

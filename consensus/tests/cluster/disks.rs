@@ -89,7 +89,7 @@ async fn log_of_few_large_entries_is_purged_by_size() {
     const LARGE: usize = 256 << 10;
     let settings = Settings {
         keep_bytes: 4 << 20,
-        hold_bytes: 8 << 20,
+        max_retained_bytes: 8 << 20,
         ..Settings::default()
     };
     let mut cluster = Cluster::start(3, true, settings).await;

@@ -85,7 +85,7 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
 async fn full_queue_rejects_only_the_noisy_space() {
     let settings = Settings {
         flow_control: flow_control::Limits {
-            queue: 100,
+            max_queue_len: 100,
             ..flow_control::Limits::default()
         },
         ..Settings::default()
@@ -113,7 +113,7 @@ async fn space_is_throttled_when_another_writes_through_a_different_member() {
     let settings = Settings {
         // At the minimum rate, a debt lasts for many seconds.
         flow_control: flow_control::Limits {
-            budget: 0,
+            min_throttled_rate: 0,
             ..flow_control::Limits::default()
         },
         ..with_long_election_timeout(Settings::default())
@@ -159,7 +159,7 @@ async fn cancelled_writes_keep_their_permits() {
     drop(writes);
     assert!(
         metric(&store, "hanse_store_writes_in_flight") >= window,
-        "they are given up, not gone"
+        "cancelled writes keep their permits"
     );
     wait_for("the end of the abandoned writes", || {
         let remaining = metric(&store, "hanse_store_writes_in_flight") + metric(&store, "hanse_store_writes_waiting");
@@ -180,7 +180,7 @@ async fn fence_bypasses_flow_control() {
         flow_control: flow_control::Limits {
             max_in_flight: 2,
             concurrency_limit: 1,
-            queue: 1,
+            max_queue_len: 1,
             ..flow_control::Limits::default()
         },
         ..Settings::default()

@@ -106,7 +106,7 @@ async fn candidate_buffers_forwarded_writes_until_it_wins() {
     .await;
     assert!(
         sent() - before < 2 * LARGE_VALUE_BYTES as u64,
-        "the write was sent back, and came again"
+        "the write was rejected and sent again"
     );
     cluster.assert_consistent().await;
 }

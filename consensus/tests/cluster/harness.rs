@@ -647,7 +647,7 @@ pub fn eager_snapshots() -> Settings {
     Settings {
         snapshot_every: 60,
         keep_entries: 10,
-        purge_stride: 10,
+        purge_batch_size: 10,
         ..Settings::default()
     }
 }

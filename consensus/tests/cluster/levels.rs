@@ -30,7 +30,7 @@ struct OldServer {
 }
 
 fn unavailable<T>() -> Result<Response<T>, Status> {
-    Err(Status::unavailable("this server starts"))
+    Err(Status::unavailable("this server is starting"))
 }
 
 #[tonic::async_trait]
@@ -44,7 +44,7 @@ impl Consensus for OldServer {
         Ok(Response::new(pb::StatusReply {
             id: self.id,
             name: self.name.clone(),
-            level: MAX_LEVEL - 1,
+            feature_level: MAX_LEVEL - 1,
             ..pb::StatusReply::default()
         }))
     }
@@ -65,10 +65,10 @@ impl Consensus for OldServer {
         unavailable()
     }
 
-    async fn snapshot_held(
+    async fn snapshot_progress(
         &self,
-        _: Request<pb::SnapshotHeldRequest>,
-    ) -> Result<Response<pb::SnapshotHeldReply>, Status> {
+        _: Request<pb::SnapshotProgressRequest>,
+    ) -> Result<Response<pb::SnapshotProgressReply>, Status> {
         unavailable()
     }
 
@@ -152,7 +152,7 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     };
     // Wait until the leader has checked the level several times.
     let before = status_requests.load(Ordering::SeqCst);
-    wait_for("questions", || {
+    wait_for("status requests", || {
         (status_requests.load(Ordering::SeqCst) > before + 3).then_some(())
     })
     .await;
@@ -172,7 +172,7 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     assert_eq!(
         cluster.get(1, "k").await.unwrap().as_deref(),
         Some("v"),
-        "nothing was begun"
+        "no restore was started"
     );
     end.cancel();
     old.await.unwrap();
@@ -187,6 +187,10 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     };
     restore(begin(0, Part::Begin(RestoreBegin {}))).await.unwrap();
     restore(begin(1, Part::End(RestoreEnd { keys: 0 }))).await.unwrap();
-    assert_eq!(cluster.get(1, "k").await.unwrap(), None, "it was put back to nothing");
+    assert_eq!(
+        cluster.get(1, "k").await.unwrap(),
+        None,
+        "the key space was restored as empty"
+    );
     cluster.assert_consistent().await;
 }

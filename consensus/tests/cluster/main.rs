@@ -147,7 +147,7 @@ async fn leader_failure_loses_no_acknowledged_write() {
     assert_eq!(
         unknown,
         BTreeSet::new(),
-        "the survivors learn the fate of every write from the next term"
+        "the survivors learn the outcome of every write in the next term"
     );
     cluster.assert_consistent().await;
     // Every member has every acknowledged write, at the acknowledged revision.
@@ -179,7 +179,11 @@ async fn leader_failure_loses_no_acknowledged_write() {
     .await;
     let observed = observed.lock().unwrap().clone();
     let revisions: Vec<i64> = observed.iter().map(|(_, revision)| *revision).collect();
-    assert_eq!(revisions, (2..=last).collect::<Vec<_>>(), "gap, repeat or disorder");
+    assert_eq!(
+        revisions,
+        (2..=last).collect::<Vec<_>>(),
+        "events are missing, repeated or out of order"
+    );
     let keys: BTreeSet<&String> = observed.iter().map(|(key, _)| key).collect();
     assert!(acknowledged.keys().all(|key| keys.contains(key)));
     // A stored but unacknowledged write must come from the killed server or have an unknown outcome.

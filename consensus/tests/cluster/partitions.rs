@@ -57,7 +57,7 @@ async fn writes_resume_after_a_transfer_to_an_unreachable_member() {
         cluster.processes[&leader].run(move |node| async move { node.transfer_leadership(TENANTS, target).await });
     transferred.await.unwrap().unwrap();
     let written = async { while cluster.put(leader, "after", "v").await.is_err() {} };
-    tokio::time::timeout(SOON, written).await.expect("writes go on");
+    tokio::time::timeout(SOON, written).await.expect("writes resume");
     cluster.isolate(target, false);
     cluster.assert_consistent().await;
 }

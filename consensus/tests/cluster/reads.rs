@@ -73,7 +73,7 @@ async fn read_index_request_counts_toward_the_quorum() {
                 member,
                 term,
             };
-            client.read_index(request).await.unwrap().into_inner().leader
+            client.read_index(request).await.unwrap().into_inner().is_leader
         }
     };
     let responses = tokio::join!(

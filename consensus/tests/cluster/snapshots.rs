@@ -147,7 +147,7 @@ async fn connection_breaks() -> bool {
     let received = scenario.metric(scenario.behind, RECEIVED);
     conclusive(
         resumed >= 2 && received == installed,
-        &format!("it went on {resumed} times, and of {installed} bytes {received} came in"),
+        &format!("resumed {resumed} times, received {received} bytes and installed {installed}"),
     )
 }
 
@@ -177,7 +177,7 @@ async fn response_is_lost() -> bool {
         link.mute(false);
     }
     if !installed {
-        println!("the connection ended before the snapshot: once more");
+        println!("the connection ended before the snapshot: retrying");
         return false;
     }
     if !scenario.wait_for_state().await {
@@ -189,7 +189,7 @@ async fn response_is_lost() -> bool {
     );
     conclusive(
         received == installed,
-        &format!("of {installed} bytes {received} came in"),
+        &format!("received {received} bytes and installed {installed}"),
     )
 }
 
@@ -208,7 +208,7 @@ async fn receiver_restarts() -> bool {
     assert!(!part.exists(), "it was installed");
     conclusive(
         received + before <= installed,
-        &format!("{before} were there of {installed}, and {received} came in after"),
+        &format!("had {before} bytes, received {received} more and installed {installed}"),
     )
 }
 
@@ -229,7 +229,7 @@ async fn partial_file_is_damaged() -> bool {
     );
     conclusive(
         received > installed,
-        &format!("of {installed} bytes {received} came in, and not the damaged ones once more"),
+        &format!("received {received} bytes and installed {installed}: the damaged part was not sent again"),
     )
 }
 
@@ -237,7 +237,7 @@ async fn partial_file_is_damaged() -> bool {
 /// a disk stall, so a failed attempt is inconclusive. Invariants of every attempt are asserted directly.
 fn conclusive(succeeded: bool, details: &str) -> bool {
     if !succeeded {
-        println!("{details}: once more");
+        println!("{details}: retrying");
     }
     succeeded
 }

@@ -217,7 +217,11 @@ mod tests {
         advance(CHECKPOINT_ENTRIES - 1);
         assert_eq!(next_index(), CHECKPOINT_ENTRIES);
         watermark.lower(CHECKPOINT_ENTRIES + 5).unwrap();
-        assert_eq!(next_index(), CHECKPOINT_ENTRIES, "a cut above the mark leaves it");
+        assert_eq!(
+            next_index(),
+            CHECKPOINT_ENTRIES,
+            "a truncation above the watermark does not lower it"
+        );
         watermark.lower(7).unwrap();
         assert_eq!(next_index(), 7);
         advance(7 + CHECKPOINT_ENTRIES);
@@ -273,7 +277,7 @@ mod tests {
                 next_index: 11,
                 term: 3
             },
-            "by the synced one alone"
+            "the checkpoint file alone applies"
         );
     }
 
