@@ -1,4 +1,4 @@
-//! Generates a golden data directory, which `tests/golden.rs` opens in all later versions:
+//! Generates a golden data directory, which `tests/it/golden` opens in all later versions:
 //!
 //! ```text
 //! cargo run -p hanse-consensus --example golden -- consensus/tests/golden/level-3
@@ -14,7 +14,7 @@
     reason = "a program for tests"
 )]
 
-#[path = "../tests/golden/describe.rs"]
+#[path = "../tests/it/golden/describe.rs"]
 mod describe;
 
 use bytes::Bytes;

@@ -1,5 +1,4 @@
 //! Runs openraft's storage test suite against the log store and state machine, in memory and on RocksDB.
-#![expect(clippy::unwrap_used, reason = "test code")]
 
 use hanse_consensus::GroupId;
 use hanse_consensus::log::store::LogStore;

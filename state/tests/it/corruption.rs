@@ -1,6 +1,6 @@
 //! Tests with engine files that have a flipped bit, are truncated or are missing. The engine must return the original
 //! data or an error. A truncated or missing write-ahead log may leave a prefix of the data, which the consensus layer
-//! detects (`consensus/tests/loss`).
+//! detects (`consensus/tests/it/data_loss`).
 
 use hanse_state::engine::{Cf, Engine, EngineError, Reader, RocksEngine, RocksOptions, WriteBatch};
 use std::fs;

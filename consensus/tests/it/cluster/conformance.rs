@@ -1,6 +1,6 @@
 //! Runs the store conformance suite on a single member, on a leader and on a follower.
 
-use crate::harness::Cluster;
+use super::harness::Cluster;
 use hanse_consensus::{GroupId, NodeId, Settings};
 use hanse_state::conformance::{registry_suite, store_suite};
 

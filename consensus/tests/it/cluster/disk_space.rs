@@ -1,7 +1,7 @@
 //! Tests of low disk space protection and log size limits.
 
-use crate::TENANTS;
-use crate::harness::*;
+use super::TENANTS;
+use super::harness::*;
 use hanse_consensus::{Disk, GroupId, NodeId, Settings};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Store as _, StoreError};

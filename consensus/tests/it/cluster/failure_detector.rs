@@ -1,11 +1,10 @@
 //! Tests of leader failure detection, including false alarms.
 
-use crate::harness::{Cluster, others, wait_for, wait_until_idle, without_election_timeouts};
-use hanse_consensus::{GROUPS, GroupId, NodeId, Settings};
+use super::TENANTS;
+use super::harness::{Cluster, others, wait_for, wait_until_idle, without_election_timeouts};
+use hanse_consensus::{GROUPS, NodeId, Settings};
 use hanse_state::Store;
 use std::time::{Duration, Instant};
-
-const TENANTS: GroupId = GroupId::TENANTS;
 
 fn term(cluster: &Cluster, id: NodeId) -> u64 {
     cluster.store(id, TENANTS).status().term

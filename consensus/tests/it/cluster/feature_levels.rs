@@ -1,8 +1,8 @@
 //! Tests that the feature level does not rise while a member runs an older binary. The test simulates that member.
 //! `chaos-tests/tests/mixed_versions.rs` uses a real one.
 
-use crate::TENANTS;
-use crate::harness::{Cluster, SOON, leaf, wait_for};
+use super::TENANTS;
+use super::harness::{Cluster, SOON, leaf, wait_for};
 use futures::stream::{BoxStream, StreamExt as _};
 use hanse_consensus::codec::pb;
 use hanse_consensus::transport::tls::Tls;

@@ -1,7 +1,7 @@
 //! Tests of flow control between a noisy tenant and a quiet one.
 
-use crate::TENANTS;
-use crate::harness::*;
+use super::TENANTS;
+use super::harness::*;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hanse_consensus::{ReplicatedStore, Settings, flow_control};
@@ -71,11 +71,14 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
         }
     }
     let flow_control::Limits {
-        max_in_flight: window,
-        concurrency_limit: share,
+        max_in_flight,
+        concurrency_limit,
         ..
     } = flow_control::Limits::default();
-    assert!(before <= 2 * window + share, "{before} of {sent} writes went before it");
+    assert!(
+        before <= 2 * max_in_flight + concurrency_limit,
+        "{before} of {sent} writes went before it"
+    );
     while let Some(done) = noise.next().await {
         done.unwrap();
     }
@@ -101,7 +104,7 @@ async fn full_queue_rejects_only_the_noisy_space() {
         .iter()
         .filter_map(|response| response.as_ref().err())
         .collect();
-    assert!(rejected.len() >= 1_500, "{} refused", rejected.len());
+    assert!(rejected.len() >= 1_500, "{}  rejected", rejected.len());
     for error in rejected {
         assert_eq!(error.status().message(), "etcdserver: too many requests");
     }
@@ -154,11 +157,11 @@ async fn cancelled_writes_keep_their_permits() {
         Poll::Ready(())
     });
     tokio::task::unconstrained(once).await;
-    let window = flow_control::Limits::default().max_in_flight as f64;
-    assert!(metric(&store, "hanse_store_writes_in_flight") >= window);
+    let max_in_flight = flow_control::Limits::default().max_in_flight as f64;
+    assert!(metric(&store, "hanse_store_writes_in_flight") >= max_in_flight);
     drop(writes);
     assert!(
-        metric(&store, "hanse_store_writes_in_flight") >= window,
+        metric(&store, "hanse_store_writes_in_flight") >= max_in_flight,
         "cancelled writes keep their permits"
     );
     wait_for("the end of the abandoned writes", || {
@@ -198,7 +201,7 @@ async fn fence_bypasses_flow_control() {
         .filter(|response| matches!(response, Err(StoreError::Overloaded)))
         .count();
     // Two writes are in flight and one is queued. Some may have completed in the meantime.
-    assert!((1..=7).contains(&rejected), "{rejected} refused");
+    assert!((1..=7).contains(&rejected), "{rejected}  rejected");
     store.set_fence("noisy", 2).await.unwrap();
     drop(writes);
     // A cancelled write leaves the queue when it reaches the front.

@@ -1,7 +1,7 @@
 //! Writes that a follower forwards to the leader.
 
-use crate::TENANTS;
-use crate::harness::*;
+use super::TENANTS;
+use super::harness::*;
 use hanse_consensus::Settings;
 use hanse_state::Store as _;
 use std::sync::Arc;

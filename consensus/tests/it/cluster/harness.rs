@@ -2,28 +2,26 @@
 //!
 //! Killing a server drops its runtime with all tasks, timers and sockets, which is the closest equivalent of `kill -9`.
 
+use super::link::Link;
 use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, ReplicatedStore, Settings, TlsPem};
 use hanse_meta::Timestamp;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec};
-use hanse_runtime::rng::SystemRng;
+use hanse_runtime::rng::{Rng, SystemRng};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::machine::level::MAX_LEVEL;
-use hanse_state::pb::{self, compare, request_op::Request};
+use hanse_state::pb::request_op::Request;
+use hanse_state::pb::{self, compare};
 use hanse_state::{Access, Store, StoreError};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
 
 /// Timeout for events that should happen quickly. It is generous, because test machines are slow and busy.
 pub const SOON: Duration = Duration::from_secs(120);
@@ -176,7 +174,7 @@ impl Cluster {
 
     pub fn add_machine(&mut self, id: NodeId) {
         // Bind once to find a free port. The server binds it again.
-        let listener = std::net::TcpListener::bind((unique_address(), 0)).unwrap();
+        let listener = std::net::TcpListener::bind((random_loopback_address(), 0)).unwrap();
         let address = listener.local_addr().unwrap();
         let member = Member {
             name: format!("s{id}"),
@@ -268,12 +266,12 @@ impl Cluster {
             .build()
             .unwrap();
         let supervisor = Supervisor::default();
-        let parts_supervisor = supervisor.clone();
+        let node_supervisor = supervisor.clone();
         let address = machine.address;
         let started = runtime.spawn(async move {
             let deps = NodeDeps {
                 writer: LogWriter::start(engine, WriterOptions::default()).unwrap(),
-                supervisor: parts_supervisor,
+                supervisor: node_supervisor,
                 clock: SystemClock::shared(),
                 rng: SystemRng::shared(),
                 listener: Some(bind(address).await),
@@ -403,145 +401,13 @@ impl Cluster {
     }
 }
 
-/// TCP proxy from one server to another. While it is cut, it forwards no bytes and new connections hang.
-pub struct Link {
-    pub address: SocketAddr,
-    /// Number of connections accepted.
-    pub connections: Arc<AtomicUsize>,
-    /// Bytes forwarded to the target.
-    pub bytes: Arc<AtomicU64>,
-    /// Number of bytes after which a connection is closed, counted from the last time this happened.
-    pub breaks_after: Arc<AtomicU64>,
-    /// Total number of bytes at which the link is cut.
-    pub cuts_at: Arc<AtomicU64>,
-    cut: watch::Sender<bool>,
-    mute: watch::Sender<bool>,
-    /// Incremented to close all current connections.
-    broken: watch::Sender<u32>,
-    listening: tokio::task::AbortHandle,
-}
-
-impl Link {
-    pub async fn start(target: SocketAddr) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let (address, cut) = (listener.local_addr().unwrap(), watch::Sender::new(false));
-        let (state, connections) = (cut.subscribe(), Arc::<AtomicUsize>::default());
-        let (count, broken) = (Arc::clone(&connections), watch::Sender::new(0));
-        let breaks = broken.clone();
-        let (bytes, breaks_after) = (Arc::<AtomicU64>::default(), Arc::new(AtomicU64::new(u64::MAX)));
-        let (cuts_at, mute) = (Arc::new(AtomicU64::new(u64::MAX)), watch::Sender::new(false));
-        let muted = mute.subscribe();
-        let counter = ByteCounter {
-            bytes: Arc::clone(&bytes),
-            breaks_after: Arc::clone(&breaks_after),
-            broke_at: Arc::default(),
-            cuts_at: Arc::clone(&cuts_at),
-            cut: cut.clone(),
-        };
-        let listening = tokio::spawn(async move {
-            while let Ok((near, _)) = listener.accept().await {
-                count.fetch_add(1, Ordering::SeqCst);
-                let (state, muted, mut broken) = (state.clone(), muted.clone(), breaks.subscribe());
-                let counter = counter.clone();
-                tokio::spawn(async move {
-                    wait_until_open(&state).await?;
-                    let far = TcpStream::connect(target).await.ok()?;
-                    let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-                    tokio::select! {
-                        _ = pump(near_in, far_out, vec![state.clone()], Some(counter)) => {}
-                        _ = pump(far_in, near_out, vec![state, muted], None) => {}
-                        _ = broken.changed() => {}
-                    }
-                    Some(())
-                });
-            }
-        });
-        Self {
-            address,
-            connections,
-            bytes,
-            breaks_after,
-            cuts_at,
-            cut,
-            mute,
-            broken,
-            listening: listening.abort_handle(),
-        }
-    }
-
-    /// Closes all current connections. New ones are still accepted.
-    pub fn close_connections(&self) {
-        self.broken.send_modify(|count| *count += 1);
-    }
-
-    /// Stops listening, so that new connections are refused. Open connections are unaffected.
-    pub fn stop_listening(&self) {
-        self.listening.abort();
-    }
-
-    pub fn cut(&self, cut: bool) {
-        self.cut.send_replace(cut);
-    }
-
-    /// Holds back the bytes from the target while `mute` is true.
-    pub fn mute(&self, mute: bool) {
-        self.mute.send_replace(mute);
-    }
-}
-
-async fn wait_until_open(state: &watch::Receiver<bool>) -> Option<()> {
-    state.clone().wait_for(|cut| !cut).await.ok().map(|_| ())
-}
-
-/// Counts a link's bytes and injects the faults that depend on them.
-#[derive(Clone)]
-struct ByteCounter {
-    bytes: Arc<AtomicU64>,
-    breaks_after: Arc<AtomicU64>,
-    broke_at: Arc<AtomicU64>,
-    cuts_at: Arc<AtomicU64>,
-    cut: watch::Sender<bool>,
-}
-
-impl ByteCounter {
-    /// Counts bytes. Returns `None` if the connection must be closed.
-    fn count(&self, more: usize) -> Option<()> {
-        let bytes = self.bytes.fetch_add(more as u64, Ordering::SeqCst) + more as u64;
-        if bytes >= self.cuts_at.load(Ordering::SeqCst) {
-            self.cut.send_replace(true);
-        }
-        if bytes - self.broke_at.load(Ordering::SeqCst) < self.breaks_after.load(Ordering::SeqCst) {
-            return Some(());
-        }
-        self.broke_at.store(bytes, Ordering::SeqCst);
-        None
-    }
-}
-
-async fn pump(
-    mut from: OwnedReadHalf,
-    mut to: OwnedWriteHalf,
-    states: Vec<watch::Receiver<bool>>,
-    counter: Option<ByteCounter>,
-) -> Option<()> {
-    let mut buffer = vec![0; 64 * 1024];
-    loop {
-        let read = from.read(&mut buffer).await.ok().filter(|read| *read > 0)?;
-        for state in &states {
-            wait_until_open(state).await?;
-        }
-        to.write_all(&buffer[..read]).await.ok()?;
-        if let Some(counter) = &counter {
-            counter.count(read)?;
-        }
-    }
-}
-
-/// Returns a unique loopback address. On 127.0.0.1, an outgoing connection could take the port of a stopped server.
-fn unique_address() -> Ipv4Addr {
-    static NEXT: AtomicU8 = AtomicU8::new(1);
-    let [.., high, low] = std::process::id().to_be_bytes();
-    Ipv4Addr::new(127, 128 | high, low, NEXT.fetch_add(1, Ordering::Relaxed))
+/// Returns a random address in 127.128.0.0/9, so that tests in parallel processes do not share one. On 127.0.0.1,
+/// another test or an outgoing connection could take the port of a stopped server.
+fn random_loopback_address() -> Ipv4Addr {
+    let mut bytes = [0; 3];
+    SystemRng.fill(&mut bytes);
+    let [high, middle, low] = bytes;
+    Ipv4Addr::new(127, 128 | high, middle, low.clamp(1, 254))
 }
 
 async fn bind(address: SocketAddr) -> TcpListener {

@@ -1,7 +1,7 @@
 //! Tests of writes during a leadership transfer.
 
-use crate::TENANTS;
-use crate::harness::{
+use super::TENANTS;
+use super::harness::{
     Cluster, SOON, others, wait_for, wait_until_idle, with_long_election_timeout, without_election_timeouts,
 };
 use hanse_consensus::{NodeId, Settings};

@@ -1,8 +1,9 @@
 //! Tests of membership changes in a running cluster.
 
-use crate::TENANTS;
-use crate::harness::{Cluster, Link, SOON, access, eager_snapshots, get, put, wait_for, with_long_election_timeout};
-use crate::writers::Writers;
+use super::TENANTS;
+use super::harness::{Cluster, SOON, access, eager_snapshots, get, put, wait_for, with_long_election_timeout};
+use super::link::Link;
+use super::writers::Writers;
 use hanse_consensus::{
     ClusterMembership, ConsensusError, GROUPS, GroupId, MembershipChange, MembershipRejection, NodeId, Settings,
 };

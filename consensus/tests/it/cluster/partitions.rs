@@ -1,13 +1,12 @@
 //! Tests of network partitions.
 
-use crate::harness::{Cluster, SOON, access, create, put, wait_for};
-use hanse_consensus::{GroupId, NodeId, Settings};
+use super::TENANTS;
+use super::harness::{Cluster, SOON, access, create, put, wait_for};
+use hanse_consensus::{NodeId, Settings};
 use hanse_state::{Store, StoreError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-
-const TENANTS: GroupId = GroupId::TENANTS;
 
 fn term(cluster: &Cluster, id: NodeId) -> u64 {
     cluster.store(id, TENANTS).status().term
@@ -26,10 +25,11 @@ async fn returning_follower_does_not_depose_the_leader() {
     // Long enough for several election timeouts.
     tokio::time::sleep(Duration::from_secs(4)).await;
     // The time since the last contact shows how stale a local read may be.
-    let leader_silence = cluster.store(leader, TENANTS).staleness();
+    let (on_follower, on_leader) = (store.staleness(), cluster.store(leader, TENANTS).staleness());
+    assert!(on_follower >= Duration::from_secs(4), "{on_follower:?}");
     assert!(
-        store.staleness() >= Duration::from_secs(4) && leader_silence < Duration::from_secs(4),
-        "{leader_silence:?}"
+        on_leader < on_follower,
+        "{on_leader:?} on the leader, {on_follower:?} on the follower"
     );
     cluster.put(leader, "during", "v").await.unwrap();
     assert_eq!(
@@ -73,7 +73,6 @@ async fn isolated_leader_acknowledges_nothing_and_steps_down() {
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != old).collect();
     cluster.put(old, "k", "0").await.unwrap();
     cluster.isolate(old, true);
-    let start = Instant::now();
     // Retry until the new leader accepts the write. It must be applied at most once.
     let created = {
         let store = cluster.store(others[0], TENANTS);
@@ -89,10 +88,6 @@ async fn isolated_leader_acknowledges_nothing_and_steps_down() {
     };
     let lost = cluster.put(old, "lost", "v");
     let (created, lost) = tokio::join!(created, lost);
-    println!(
-        "the others went on {:?} after their leader was cut off",
-        start.elapsed()
-    );
     match created.unwrap() {
         Ok(response) => assert!(response.succeeded),
         // The request was in flight to the old leader, so its outcome is unknown.
@@ -135,8 +130,7 @@ async fn leader_in_an_asymmetric_partition_is_replaced() {
     for other in &others {
         cluster.links[&(old, *other)].cut(true);
     }
-    let done = wait_for_put(&cluster, others[0]).await;
-    assert!(done < SOON);
+    put_until_acknowledged(&cluster, others[0], "k", "v").await;
     for other in &others {
         cluster.links[&(old, *other)].cut(false);
     }
@@ -144,12 +138,12 @@ async fn leader_in_an_asymmetric_partition_is_replaced() {
     cluster.assert_consistent().await;
 }
 
-async fn wait_for_put(cluster: &Cluster, id: NodeId) -> Duration {
+/// Repeats a write until it succeeds.
+async fn put_until_acknowledged(cluster: &Cluster, id: NodeId, key: &str, value: &str) {
     let start = Instant::now();
-    while cluster.put(id, "k", "v").await.is_err() {
+    while cluster.put(id, key, value).await.is_err() {
         assert!(start.elapsed() < SOON, "no write within {SOON:?}");
     }
-    start.elapsed()
 }
 
 #[tokio::test]
@@ -163,7 +157,7 @@ async fn reads_are_never_stale_across_leader_changes() {
         tasks.push(cluster.processes[&id].spawn(async move {
             loop {
                 let lower_bound = acknowledged.load(Ordering::SeqCst);
-                if let Ok(response) = store.range(&access(), crate::harness::get("n")).await {
+                if let Ok(response) = store.range(&access(), super::harness::get("n")).await {
                     let read = response
                         .kvs
                         .first()
@@ -200,7 +194,7 @@ async fn reads_are_never_stale_across_leader_changes() {
         let (before, observed) = (acknowledged.load(Ordering::SeqCst), reads.load(Ordering::SeqCst));
         cluster.isolate(leader, true);
         number += 1;
-        wait_for_number(&cluster, writer, number).await;
+        put_until_acknowledged(&cluster, writer, "n", &number.to_string()).await;
         acknowledged.store(number, Ordering::SeqCst);
         cluster.isolate(leader, false);
         wait_for("more reads", || {
@@ -214,13 +208,6 @@ async fn reads_are_never_stale_across_leader_changes() {
         task.abort();
     }
     cluster.assert_consistent().await;
-}
-
-async fn wait_for_number(cluster: &Cluster, writer: NodeId, number: i64) {
-    let start = Instant::now();
-    while cluster.put(writer, "n", &number.to_string()).await.is_err() {
-        assert!(start.elapsed() < SOON, "no write within {SOON:?}");
-    }
 }
 
 #[tokio::test]

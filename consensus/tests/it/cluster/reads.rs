@@ -1,7 +1,7 @@
 //! Tests of the messages that a linearizable read needs.
 
-use crate::TENANTS;
-use crate::harness::{Cluster, leaf, with_long_election_timeout};
+use super::TENANTS;
+use super::harness::{Cluster, leaf, with_long_election_timeout};
 use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
 use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{NodeId, Settings};

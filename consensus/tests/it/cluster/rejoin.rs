@@ -1,8 +1,8 @@
 //! Tests of rejoining under a new ID after losing log entries.
 
-use crate::TENANTS;
-use crate::harness::{Cluster, SOON, leaf, open_rocks, wait_for, wait_until, with_long_election_timeout};
-use crate::membership::{StrictWriters, assert_has_writes, wait_for_acknowledged, wait_for_voters};
+use super::TENANTS;
+use super::harness::{Cluster, SOON, leaf, open_rocks, wait_for, wait_until, with_long_election_timeout};
+use super::membership::{StrictWriters, assert_has_writes, wait_for_acknowledged, wait_for_voters};
 use hanse_consensus::codec::pb;
 use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{ConsensusError, GroupId, JoinInfo, NodeId, Rejoin, Settings};

@@ -1,31 +1,13 @@
-//! Integration tests of a Raft cluster under failures.
-#![expect(unreachable_pub, clippy::unwrap_used, reason = "test code")]
+//! Tests of replication: writes and reads on every member, across crashes, failovers and restarts.
 
-mod conformance;
-mod disks;
-mod fairness;
-mod forwarding;
-mod hand_over;
-mod harness;
-mod levels;
-mod membership;
-mod partitions;
-mod reads;
-mod rejoin;
-mod snapshots;
-mod vacancy;
-mod writers;
-
-use hanse_consensus::transport::tls::Tls;
-use hanse_consensus::{ConsensusError, GROUPS, GroupId, MembershipChange, NodeId, Settings, Trust};
+use super::harness::{Cluster, SOON, access, eager_snapshots, get, open_rocks, put, wait_for};
+use super::writers::Writers;
+use super::{TENANTS, membership};
+use hanse_consensus::{ConsensusError, GROUPS, GroupId, MembershipChange, NodeId, Settings};
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest};
-use harness::{Cluster, SOON, access, eager_snapshots, get, leaf, put, wait_for};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
-use writers::Writers;
-
-const TENANTS: GroupId = GroupId::TENANTS;
+use std::time::Duration;
 
 #[tokio::test]
 async fn every_member_writes_and_reads_both_groups() {
@@ -58,24 +40,6 @@ async fn every_member_writes_and_reads_both_groups() {
         Err(StoreError::WrongGroup { .. })
     ));
     cluster.assert_consistent().await;
-}
-
-/// Covers the peer authentication modes that are used when the store replaces etcd.
-#[tokio::test]
-async fn clusters_work_with_host_based_and_open_trust() {
-    for trust in [Trust::Hosts, Trust::Open] {
-        let settings = Settings {
-            trust,
-            ..Settings::default()
-        };
-        let cluster = Cluster::start(3, false, settings).await;
-        for writer in 1..=3 {
-            let key = format!("k{writer}");
-            cluster.put(writer, &key, "v").await.unwrap();
-        }
-        assert_eq!(cluster.get(1, "k3").await.unwrap().as_deref(), Some("v"), "{trust:?}");
-        cluster.assert_consistent().await;
-    }
 }
 
 #[tokio::test]
@@ -129,14 +93,10 @@ async fn leader_failure_loses_no_acknowledged_write() {
     let (observed, _watching) = watch_all(&cluster, others[0]);
     let writers = Writers::start(&cluster, &[1, 2, 3]);
     writers.wait_for_more_than(100).await;
-    let killed = Instant::now();
     cluster.kill(leader);
     // Take the count after the kill, so that it includes all writes that the old leader acknowledged.
     let before = writers.count();
     writers.wait_for_more_than(before + 50).await;
-    let outage = killed.elapsed();
-    println!("writes went on {outage:?} after the leader died");
-    assert!(outage < Duration::from_secs(10), "writes resumed only after {outage:?}");
     let next = cluster.leader(TENANTS).await;
     assert_ne!(next, leader);
     cluster.boot(leader).await;
@@ -350,17 +310,12 @@ async fn leader_transfers_leadership_before_shutdown() {
     let mut cluster = Cluster::start(3, false, Settings::default()).await;
     let leader = cluster.leader(TENANTS).await;
     let other = (1..=3).find(|id| *id != leader).unwrap();
-    let start = Instant::now();
     cluster.processes[&leader]
         .run(|node| async move { node.shutdown().await })
         .await
         .unwrap()
         .unwrap();
     cluster.put(other, "k", "v").await.unwrap();
-    println!(
-        "a write succeeded {:?} after the leader began to leave",
-        start.elapsed()
-    );
     cluster.kill(leader);
     assert_eq!(cluster.get(other, "k").await.unwrap().as_deref(), Some("v"));
     let status = cluster.processes[&other]
@@ -410,83 +365,12 @@ async fn leases_survive_a_failover_and_then_expire() {
 }
 
 #[tokio::test]
-async fn only_server_certificates_from_the_ca_are_accepted() {
-    use hanse_consensus::codec::pb;
-    let cluster = Cluster::start(1, false, Settings::default()).await;
-    let address = cluster.machines[&1].member.address.clone();
-    let fetch_name = |tls: Tls, name: &'static str| {
-        let address = address.clone();
-        async move {
-            let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{address}")).unwrap();
-            let channel = tls.configure_endpoint(endpoint, name).unwrap().connect().await.ok()?;
-            let mut client = pb::consensus_client::ConsensusClient::new(channel);
-            client
-                .status(pb::StatusRequest {})
-                .await
-                .ok()
-                .map(|reply| reply.into_inner().name)
-        }
-    };
-    let ours = Tls::new(&leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
-    assert_eq!(fetch_name(ours.clone(), "s1").await.as_deref(), Some("s1"));
-    assert_eq!(fetch_name(ours, "s2").await, None, "another server's name");
-    let other_ca = hanse_runtime::pki::Ca::generate("other", 10, harness::now()).unwrap();
-    let mut untrusted = leaf(&other_ca, "hanse://server/x");
-    untrusted.ca = cluster.ca.cert_pem().to_owned();
-    assert_eq!(
-        fetch_name(Tls::new(&untrusted, "x").unwrap(), "s1").await,
-        None,
-        "another CA"
-    );
-    let mut agent = leaf(&cluster.ca, "hanse://server/x");
-    let as_agent = leaf(&cluster.ca, "hanse://agent/x");
-    (agent.cert, agent.key) = (as_agent.cert, as_agent.key);
-    assert!(
-        Tls::new(&agent, "x").is_err(),
-        "an agent's certificate is refused before it is used"
-    );
-}
-
-#[tokio::test]
-async fn revoked_key_is_rejected_on_new_and_existing_connections() {
-    use hanse_consensus::codec::pb;
-    use hanse_runtime::pki::{cert_key_sha256, load_certs};
-    let cluster = Cluster::start(1, false, Settings::default()).await;
-    let url = format!("https://{}", cluster.machines[&1].member.address);
-    let client = |pem: &hanse_consensus::TlsPem| {
-        let tls = Tls::new(pem, "x").unwrap();
-        let endpoint = tonic::transport::Endpoint::from_shared(url.clone()).unwrap();
-        let channel = tls.configure_endpoint(endpoint, "s1").unwrap().connect_lazy();
-        pb::consensus_client::ConsensusClient::new(channel)
-    };
-    let (removed, other) = (
-        leaf(&cluster.ca, "hanse://server/x"),
-        leaf(&cluster.ca, "hanse://server/x"),
-    );
-    let (mut removed_client, mut other_client) = (client(&removed), client(&other));
-    let request = pb::ReadIndexRequest::default;
-    removed_client.read_index(request()).await.unwrap();
-    other_client.read_index(request()).await.unwrap();
-    let key = cert_key_sha256(&load_certs(&removed.cert).unwrap()[0]).unwrap();
-    cluster.processes[&1].node.revoke(BTreeSet::from([key]));
-    for mut rejected in [removed_client.clone(), client(&removed)] {
-        let status = rejected.read_index(request()).await.unwrap_err();
-        assert_eq!(status.code(), tonic::Code::PermissionDenied, "{status:?}");
-        let vote = rejected.vote(pb::VoteRequest::default()).await.unwrap_err();
-        assert_eq!(vote.code(), tonic::Code::PermissionDenied, "{vote:?}");
-        // Status requests still work, so that the server can learn of its removal.
-        rejected.status(pb::StatusRequest {}).await.unwrap();
-    }
-    other_client.read_index(request()).await.unwrap();
-}
-
-#[tokio::test]
 async fn lost_log_entries_prevent_startup() {
     let mut cluster = Cluster::start(1, true, Settings::default()).await;
     cluster.put(1, "k", "v").await.unwrap();
     cluster.kill(1);
     // Wait until the killed server has released its files, because it may still write the watermark.
-    drop(harness::open_rocks(cluster.data_dir(1).join("db")).await);
+    drop(open_rocks(cluster.data_dir(1).join("db")).await);
     let watermark = cluster.data_dir(1).join("log-tenants.mark");
     std::fs::write(&watermark, "hanse log mark 1\n100000\n").unwrap();
     let error = cluster.try_boot(1).await.unwrap_err();

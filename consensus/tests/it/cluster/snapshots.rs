@@ -1,7 +1,8 @@
 //! Tests that a snapshot transfer resumes after a broken connection or a restart of its receiver.
 
-use crate::TENANTS;
-use crate::harness::{Cluster, Link, SOON, eager_snapshots, wait_for, wait_until};
+use super::TENANTS;
+use super::harness::{Cluster, SOON, eager_snapshots, wait_for, wait_until};
+use super::link::Link;
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::Store;
 use std::fs;

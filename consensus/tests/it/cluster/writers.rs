@@ -1,7 +1,7 @@
 //! Background write load that records the outcome of every write.
 
-use crate::TENANTS;
-use crate::harness::{Cluster, access, put, wait_for};
+use super::TENANTS;
+use super::harness::{Cluster, access, put, wait_for};
 use hanse_consensus::NodeId;
 use hanse_state::Store as _;
 use std::collections::{BTreeMap, BTreeSet};

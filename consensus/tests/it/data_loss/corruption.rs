@@ -1,7 +1,7 @@
 //! Corrupts, truncates or deletes each file of a stopped server. The server must either refuse to start with a clear
 //! error, or still have every entry, its vote and the matching state.
 
-use crate::server::{KEYS, Server, entry};
+use super::harness::{KEYS, Server, entry};
 use hanse_consensus::types::Vote;
 use hanse_state::engine::{RocksEngine, RocksOptions};
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};

@@ -4,7 +4,7 @@
 //! For every possible disk state, acknowledged data must be present, the log must have no gaps or stale entries, the
 //! state must match the last applied entry, and the server must be able to continue.
 
-use crate::server::{GROUP, KEYS, Server, entry};
+use super::harness::{GROUP, KEYS, Server, entry};
 use hanse_consensus::types::{Entry, LogId, TypeConfig, Vote};
 use hanse_state::engine::crash::CrashEngine;
 use hanse_state::engine::{MemoryEngine, SharedEngine};

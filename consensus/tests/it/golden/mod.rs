@@ -1,11 +1,8 @@
 //! Checks that data directories from earlier versions still open with the same keys, history, leases, limits, alarms,
 //! fences and hashes.
 //!
-//! `examples/golden.rs` generated one directory per feature level. They are never regenerated.
+//! `examples/golden.rs` generated one directory per feature level in `tests/golden`. They are never regenerated.
 
-#![allow(missing_docs, clippy::unwrap_used, clippy::expect_used, reason = "test code")]
-
-#[path = "golden/describe.rs"]
 mod describe;
 
 use describe::{Server, describe, wait_until};
@@ -83,8 +80,8 @@ async fn data_of_every_earlier_version_opens_with_equal_content_and_hashes() {
             assert_eq!(closed, Err(StoreError::Restoring("closed".to_owned())));
         }
         // The stored alarm, fence and dropped key space are still enforced, and new writes succeed.
-        let refused = put(&server, &Access::tenant("silver"), "k").await;
-        assert_eq!(refused, Err(StoreError::NoSpace));
+        let rejected = put(&server, &Access::tenant("silver"), "k").await;
+        assert_eq!(rejected, Err(StoreError::NoSpace));
         let old_host = Access::tenant("gold").with_epoch(2);
         assert!(matches!(
             put(&server, &old_host, "k").await,

@@ -1,0 +1,143 @@
+//! A TCP proxy between two servers that injects network faults.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+/// TCP proxy from one server to another. While it is cut, it forwards no bytes and new connections hang.
+pub struct Link {
+    pub address: SocketAddr,
+    /// Number of connections accepted.
+    pub connections: Arc<AtomicUsize>,
+    /// Bytes forwarded to the target.
+    pub bytes: Arc<AtomicU64>,
+    /// Number of bytes after which a connection is closed, counted from the last time this happened.
+    pub breaks_after: Arc<AtomicU64>,
+    /// Total number of bytes at which the link is cut.
+    pub cuts_at: Arc<AtomicU64>,
+    cut: watch::Sender<bool>,
+    mute: watch::Sender<bool>,
+    /// Incremented to close all current connections.
+    broken: watch::Sender<u32>,
+    listening: tokio::task::AbortHandle,
+}
+
+impl Link {
+    pub async fn start(target: SocketAddr) -> Self {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let (address, cut) = (listener.local_addr().unwrap(), watch::Sender::new(false));
+        let (state, connections) = (cut.subscribe(), Arc::<AtomicUsize>::default());
+        let (count, broken) = (Arc::clone(&connections), watch::Sender::new(0));
+        let breaks = broken.clone();
+        let (bytes, breaks_after) = (Arc::<AtomicU64>::default(), Arc::new(AtomicU64::new(u64::MAX)));
+        let (cuts_at, mute) = (Arc::new(AtomicU64::new(u64::MAX)), watch::Sender::new(false));
+        let muted = mute.subscribe();
+        let counter = ByteCounter {
+            bytes: Arc::clone(&bytes),
+            breaks_after: Arc::clone(&breaks_after),
+            broke_at: Arc::default(),
+            cuts_at: Arc::clone(&cuts_at),
+            cut: cut.clone(),
+        };
+        let listening = tokio::spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                count.fetch_add(1, Ordering::SeqCst);
+                let (state, muted, mut broken) = (state.clone(), muted.clone(), breaks.subscribe());
+                let counter = counter.clone();
+                tokio::spawn(async move {
+                    wait_until_open(&state).await?;
+                    let far = TcpStream::connect(target).await.ok()?;
+                    let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
+                    tokio::select! {
+                        _ = pump(near_in, far_out, vec![state.clone()], Some(counter)) => {}
+                        _ = pump(far_in, near_out, vec![state, muted], None) => {}
+                        _ = broken.changed() => {}
+                    }
+                    Some(())
+                });
+            }
+        });
+        Self {
+            address,
+            connections,
+            bytes,
+            breaks_after,
+            cuts_at,
+            cut,
+            mute,
+            broken,
+            listening: listening.abort_handle(),
+        }
+    }
+
+    /// Closes all current connections. New ones are still accepted.
+    pub fn close_connections(&self) {
+        self.broken.send_modify(|count| *count += 1);
+    }
+
+    /// Stops listening, so that new connections are refused. Open connections are unaffected.
+    pub fn stop_listening(&self) {
+        self.listening.abort();
+    }
+
+    pub fn cut(&self, cut: bool) {
+        self.cut.send_replace(cut);
+    }
+
+    /// Holds back the bytes from the target while `mute` is true.
+    pub fn mute(&self, mute: bool) {
+        self.mute.send_replace(mute);
+    }
+}
+
+async fn wait_until_open(state: &watch::Receiver<bool>) -> Option<()> {
+    state.clone().wait_for(|cut| !cut).await.ok().map(|_| ())
+}
+
+/// Counts a link's bytes and injects the faults that depend on them.
+#[derive(Clone)]
+struct ByteCounter {
+    bytes: Arc<AtomicU64>,
+    breaks_after: Arc<AtomicU64>,
+    broke_at: Arc<AtomicU64>,
+    cuts_at: Arc<AtomicU64>,
+    cut: watch::Sender<bool>,
+}
+
+impl ByteCounter {
+    /// Counts bytes. Returns `None` if the connection must be closed.
+    fn count(&self, more: usize) -> Option<()> {
+        let bytes = self.bytes.fetch_add(more as u64, Ordering::SeqCst) + more as u64;
+        if bytes >= self.cuts_at.load(Ordering::SeqCst) {
+            self.cut.send_replace(true);
+        }
+        if bytes - self.broke_at.load(Ordering::SeqCst) < self.breaks_after.load(Ordering::SeqCst) {
+            return Some(());
+        }
+        self.broke_at.store(bytes, Ordering::SeqCst);
+        None
+    }
+}
+
+async fn pump(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    states: Vec<watch::Receiver<bool>>,
+    counter: Option<ByteCounter>,
+) -> Option<()> {
+    let mut buffer = vec![0; 64 * 1024];
+    loop {
+        let read = from.read(&mut buffer).await.ok().filter(|read| *read > 0)?;
+        for state in &states {
+            wait_until_open(state).await?;
+        }
+        to.write_all(&buffer[..read]).await.ok()?;
+        if let Some(counter) = &counter {
+            counter.count(read)?;
+        }
+    }
+}
