@@ -397,9 +397,8 @@ mod tests {
     #[tokio::test]
     async fn dead_peer_is_not_dialed_while_there_is_nothing_to_send() {
         // Bind and release a port to get an address without a listener.
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        drop(listener);
+        // Nothing listens on this port. A freed ephemeral port could be taken by another test.
+        let address = "127.0.0.1:1".to_owned();
         let member = Member {
             name: "dead".into(),
             address,
