@@ -1,8 +1,8 @@
 //! Online backup and restore. A backup streams a view of the engine from a dedicated thread, as fast as the client
 //! reads it. A restore replaces one tenant's key space at a time.
 
-use crate::inbox::RestoreStaging;
-use crate::node::VERSION;
+use crate::VERSION;
+use crate::restore_staging::RestoreStaging;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;

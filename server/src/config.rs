@@ -1,11 +1,12 @@
 //! The server configuration file, `server.toml`. Unknown keys are errors, and all validation errors are reported
 //! together.
 
+use hanse_consensus::Member;
 use hanse_gateway::{AuditSettings, OidcIssuer};
 use hanse_runtime::config::{ConfigErrors, Validate};
 use hanse_runtime::telemetry::Format;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -216,6 +217,15 @@ impl ServerConfig {
     /// Returns this server's entry in the member list.
     pub fn own_member(&self) -> Option<&MemberConfig> {
         self.members.iter().find(|m| m.id == self.id)
+    }
+
+    /// Returns the initial members in the form that the consensus layer uses.
+    pub(crate) fn initial_members(&self) -> BTreeMap<u64, Member> {
+        let member = |m: &MemberConfig| Member {
+            name: m.name.clone(),
+            address: m.raft.clone(),
+        };
+        self.members.iter().map(|m| (m.id, member(m))).collect()
     }
 }
 

@@ -1,47 +1,46 @@
 //! Assembles a server from the engine, consensus, tunnel, regions and gateway. It also implements what spans them:
 //! joining, recovery from data loss, backups and leader placement.
 //!
-//! - [`config`] defines `server.toml`. [`node`] starts the components in order and shuts them down.
-//! - [`events`] handles requests from the tunnel: observations, store calls and enrolment.
-//! - `agents` sends the server list to agents, and keeps the authorized agent and server keys up to date.
+//! - [`config`] defines `server.toml`. `startup` starts the components in order and shuts them down.
+//! - [`tunnel_handlers`] handles requests from agents and new servers: observations, store calls and enrolment.
+//! - `agent_sync` sends the server list to agents, and keeps the authorized agent and server keys up to date.
 //! - [`readiness`] decides when a started server may receive traffic. [`status`] reports the live status of all
 //!   servers.
-//! - [`backup`] takes online backups. [`restore`] creates a data directory from one. [`inbox`] stages uploads for an
-//!   online restore.
-//! - [`joining`] implements both sides of adding a server. `membership` keeps the Server objects in line with the Raft
+//! - [`backup`] takes online backups. [`restore`] creates a data directory from one. [`restore_staging`] stages uploads
+//!   for an online restore.
+//! - [`join`] implements both sides of adding a server. `membership` keeps the Server objects in line with the Raft
 //!   membership.
-//! - `lost_data` lets a member that lost data rejoin under a new ID. `rejoin` applies that ID to a server's
-//!   configuration.
-//! - `leadership` moves Raft leaders to their preferred regions.
-//! - [`operators`] gives administrators etcd access to tenant stores. `doors` runs etcd listeners as server tasks.
-//! - [`store_role`] runs the store alone as an etcd replacement, configured by [`store_config`]. `store_members`
-//!   implements its member API, and `socket_file` its Unix sockets.
+//! - `recovery` lets a member that lost data rejoin under a new ID.
+//! - `leader_placement` moves Raft leaders to their preferred regions.
+//! - [`admin_etcd`] gives administrators etcd access to tenant stores. `etcd_listener` runs etcd listeners as tasks.
+//! - [`standalone`] is `hanse store`: the store alone, as a replacement for etcd.
+//! - [`error`], [`files`] and `signals` hold the error type, access to keys and the data directory, and signal
+//!   handling.
 
-mod agents;
+pub mod admin_etcd;
+mod agent_sync;
 pub mod backup;
 pub mod config;
-mod doors;
 pub mod error;
-pub mod events;
+mod etcd_listener;
 pub mod files;
-pub mod inbox;
-pub mod joining;
-mod leadership;
-mod lost_data;
+pub mod join;
+mod leader_placement;
 mod membership;
-pub mod node;
-pub mod operators;
 pub mod readiness;
-mod rejoin;
+mod recovery;
 pub mod restore;
+pub mod restore_staging;
 mod signals;
-mod socket_file;
+pub mod standalone;
+mod startup;
 pub mod status;
-pub mod store_config;
-mod store_members;
-pub mod store_role;
+pub mod tunnel_handlers;
 
 pub use config::ServerConfig;
 pub use error::ServerError;
 pub use hanse_state::backup as backup_file;
-pub use node::run;
+pub use startup::run;
+
+/// Version of the binary.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

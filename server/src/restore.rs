@@ -6,7 +6,6 @@
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, LOCK_FILE};
-use crate::node::initial_members;
 use hanse_consensus::recovery::restore::initial_records;
 use hanse_runtime::seal::Sealer;
 use hanse_state::backup::{self, BackupError, Passphrase, Summary};
@@ -145,7 +144,7 @@ fn build(config: &ServerConfig, dir: &Path, input: Box<dyn Read>, path: &Path) -
         path: path.to_owned(),
         source,
     })?;
-    let members = initial_members(config);
+    let members = config.initial_members();
     for (group, marker) in filled.markers {
         let batch =
             initial_records(group, marker, &members).map_err(|error| ServerError::component("consensus", error))?;

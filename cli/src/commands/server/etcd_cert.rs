@@ -9,7 +9,7 @@ use clap::Args;
 use hanse_api::name::check_label;
 use hanse_runtime::config::load;
 use hanse_runtime::supervisor::error_chain;
-use hanse_server::{ServerConfig, operators};
+use hanse_server::{ServerConfig, admin_etcd};
 use std::path::PathBuf;
 
 /// Options of `server etcd-cert`.
@@ -35,7 +35,7 @@ pub(crate) fn issue_etcd_cert(app: &App, args: &EtcdCertArgs) -> Result<()> {
         check_label(name).map_err(|reason| Error::usage(format!("{noun} {name:?}: {reason}")))?;
     }
     let config: ServerConfig = load(&args.config).map_err(|error| Error::usage(error.to_string()))?;
-    let credentials = operators::issue_credentials(&config, &args.project, &args.name, app.clock.wall());
+    let credentials = admin_etcd::issue_credentials(&config, &args.project, &args.name, app.clock.wall());
     let credentials = credentials.map_err(|error| Error::failed(error_chain(&error)))?;
     files::create_dir(&args.dir, true)?;
     let dir = args

@@ -10,7 +10,7 @@ use hanse_api::name::check_label;
 use hanse_runtime::pki;
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::config::TlsConfig;
-use hanse_server::joining::{self, JoinOutcome, ServerDescription};
+use hanse_server::join::{self, JoinOutcome, ServerDescription};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
@@ -83,11 +83,10 @@ pub(super) async fn join(app: &App, args: &JoinArgs) -> Result<Option<PathBuf>> 
     let mut step = Step::start(app.output, &app.clock, &format!("join as {}", args.name));
     let at = endpoint(&args.endpoint);
     step.set_status(&format!("contacting {at}"));
-    let outcome = joining::request_join(&at, token.trim(), &key, server_info(args), &app.clock).await;
+    let outcome = join::request_join(&at, token.trim(), &key, server_info(args), &app.clock).await;
     let retry_hint = "you can retry the same command with the same directory until the token expires";
     let joined = outcome.map_err(|e| Error::failed(error_chain(&e)).hint(retry_hint))?;
-    joining::check_keys(&joined, &ca_key, &args.seal_key)
-        .map_err(|e| Error::failed(error_chain(&e)).hint(retry_hint))?;
+    join::check_keys(&joined, &ca_key, &args.seal_key).map_err(|e| Error::failed(error_chain(&e)).hint(retry_hint))?;
     server_dir.write(args, &joined)?;
     let assignment = &joined.assignment;
     step.done(&format!(
@@ -147,7 +146,7 @@ impl ServerDir<'_> {
         };
         let any_address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         let listen = args.listen.or_else(|| args.address.parse().ok()).unwrap_or(any_address);
-        let server_config = joining::build_config(joined, tls, &self.file("data"), listen);
+        let server_config = join::build_config(joined, tls, &self.file("data"), listen);
         let server_config = server_config.map_err(|e| Error::failed(error_chain(&e)))?;
         let text = toml::to_string(&server_config)
             .map_err(|e| Error::failed(format!("cannot serialize the configuration: {e}")))?;

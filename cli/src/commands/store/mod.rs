@@ -10,10 +10,10 @@ use crate::error::{Error, Result};
 use crate::output::Output;
 use hanse_runtime::supervisor::error_chain;
 use hanse_runtime::telemetry::{self, Format};
-use hanse_server::store_config::{
+use hanse_server::standalone::config::{
     Address, ClientListen, ClientTls, Compaction, PeerTls, StoreConfig, StorePeer, TlsFiles,
 };
-use hanse_server::store_role::{ETCD_VERSION, run_store};
+use hanse_server::standalone::{ETCD_VERSION, run_store};
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;

@@ -2,15 +2,19 @@
 //!
 //! It serves one key space without a prefix: the one in which a Hanse server stores its management objects. See
 //! `docs/design/0007-standalone-store.md`.
+//!
+//! [`config`] defines its settings. `members` implements etcd's member API, and `socket_file` its Unix sockets.
 
-use crate::doors;
+pub mod config;
+mod members;
+mod socket_file;
+
 use crate::error::ServerError;
+use crate::etcd_listener;
 use crate::files;
-use crate::lost_data;
+use crate::recovery;
 use crate::signals;
-use crate::socket_file::{self, SocketFile};
-use crate::store_config::{Address, ClientListen, Compaction, PeerTls, StoreConfig};
-use crate::store_members::{EtcdMemberAdmin, recover_from_data_loss, resolve_identity};
+use config::{Address, ClientListen, Compaction, PeerTls, StoreConfig};
 use hanse_consensus::{Node, NodeDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::SystemRng;
@@ -20,6 +24,8 @@ use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, Wr
 use hanse_state::etcd::{AccessPolicy, EtcdListener, ListenSocket, ListenerSettings};
 use hanse_state::pb;
 use hanse_state::{Access, GroupId, Store, StoreError};
+use members::{EtcdMemberAdmin, recover_from_data_loss, resolve_identity};
+use socket_file::SocketFile;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -115,7 +121,7 @@ pub async fn run_store(config: StoreConfig) -> Result<(), ServerError> {
         files: _sockets,
     } = BoundListeners::bind_all(&config, &clock).await?;
     let started = match start_consensus(&config, &supervisor, &clock).await {
-        Err(loss) if lost_data::is_data_loss(&loss) => {
+        Err(loss) if recovery::is_data_loss(&loss) => {
             let (node_config, stop) = (config.node_config(&clock)?, supervisor.shutdown_token());
             let own = (config.data_dir.as_path(), config.rejoin);
             if !recover_from_data_loss(node_config, own, (&clock, &stop), loss).await? {
@@ -234,7 +240,7 @@ impl RunningMember<'_> {
         for mut endpoint in listeners {
             endpoint.admin = Some(Arc::clone(&operator) as _);
             let address = endpoint.socket.address();
-            doors::spawn_listener((endpoint, self.node.management()), name, (self.supervisor, self.clock));
+            etcd_listener::spawn_listener((endpoint, self.node.management()), name, (self.supervisor, self.clock));
             tracing::info!(address, "{message}");
         }
     }

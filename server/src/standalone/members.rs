@@ -1,7 +1,7 @@
 //! Membership of a `hanse store` cluster: etcd's member API, and how a member determines its own ID.
 
 use crate::error::ServerError;
-use crate::lost_data::{self, LocalMember, RecoveryHints, RejoinRecord};
+use crate::recovery::{self, LocalMember, RecoveryHints, RejoinRecord};
 use async_trait::async_trait;
 use hanse_consensus::{
     ClusterMembership, ConsensusError, Discovery, Member, MemberStatus, MembershipChange, MembershipRejection, Node,
@@ -280,7 +280,7 @@ impl ClusterAdmin for EtcdMemberAdmin {
     }
 
     fn metric_families(&self) -> Vec<MetricFamily> {
-        lost_data::families(&self.data_dir)
+        recovery::metric_families(&self.data_dir)
     }
 }
 
@@ -290,9 +290,9 @@ fn with_stored_identity(
     mut config: NodeConfig,
     data_dir: &Path,
 ) -> Result<(NodeConfig, Option<RejoinRecord>), ServerError> {
-    let record = lost_data::read_record(data_dir)?;
+    let record = recovery::read_record(data_dir)?;
     if let Some(record) = &record {
-        lost_data::finish_quarantine(data_dir, record, record.id)?;
+        recovery::finish_quarantine(data_dir, record, record.id)?;
     }
     let stored = identity::stored_id(&config.data_dir).map_err(identity_error)?;
     let id = stored.or(record.as_ref().map(|record| record.id));
@@ -354,7 +354,7 @@ pub(crate) async fn recover_from_data_loss(
         tls: config.tls,
         settings: config.settings,
     };
-    let record = lost_data::recover(&local, &request, (clock, stop), loss).await?;
+    let record = recovery::recover(&local, &request, (clock, stop), loss).await?;
     Ok(record.is_some())
 }
 
@@ -400,7 +400,7 @@ pub(crate) async fn resolve_identity(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lost_data::tests::{simulate_rejoin, with_data};
+    use crate::recovery::tests::{simulate_rejoin, with_data};
     use hanse_consensus::{Settings, TlsPem};
 
     /// Returns the configuration from the flags: three initial members, of which this is `s-3`.

@@ -4,13 +4,12 @@
 //! `JoinHandler` is the existing members' side: it binds the token to the new server's key, adds the server as a
 //! learner that is promoted once it has caught up, and signs its certificate. Neither side sends a private key.
 
+use crate::VERSION;
 use crate::config::{
     BootstrapSection, GatewaySection, InitialClusterState, MemberConfig, RaftSection, ServerConfig, TlsConfig,
     TunnelSection,
 };
-
 use crate::error::ServerError;
-use crate::node::VERSION;
 use bytes::Bytes;
 use hanse_api::kinds::SERVERS;
 use hanse_api::name::check_label;
@@ -382,21 +381,25 @@ impl JoinHandler {
                 // Another server took this ID first. The next attempt gets a new one.
                 Err(ConsensusError::ChangeRejected(MembershipRejection::IdUsed { .. })) => {}
                 Err(error @ ConsensusError::ChangeRejected(_)) if is_new => {
-                    // Remove the entry, so that it is not mistaken for a server. The token remains valid for the same
-                    // key.
-                    if let Err(error) = withdraw(&self.objects, &description.name, spec.id).await {
-                        tracing::warn!(
-                            name = description.name,
-                            error = error_chain(&error),
-                            "cannot remove the entry of a rejected server"
-                        );
-                    }
+                    self.withdraw_reservation(&description.name, spec.id).await;
                     return Err(to_message(error));
                 }
                 Err(error) => return Err(to_message(error)),
             }
         }
         Err("other servers joined at the same time; retry the same command".to_owned())
+    }
+
+    /// Removes the entry of a rejected server, so that it is not mistaken for a member. The token remains valid for the
+    /// same key.
+    async fn withdraw_reservation(&self, name: &str, id: u64) {
+        if let Err(error) = withdraw(&self.objects, name, id).await {
+            tracing::warn!(
+                name,
+                error = error_chain(&error),
+                "cannot remove the entry of a rejected server"
+            );
+        }
     }
 
     async fn build_assignment(

@@ -5,6 +5,8 @@
 //! at any point is safe. Only one copy of damaged data is kept. If a member loses data again while that copy exists, it
 //! stops, because its disk needs inspection.
 
+pub(crate) mod server_config;
+
 use crate::error::ServerError;
 use crate::files;
 use crate::signals;
@@ -368,7 +370,7 @@ pub(crate) async fn recover(
 }
 
 /// Returns metrics for the number of rejoins and the presence of quarantined data.
-pub(crate) fn families(data_dir: &Path) -> Vec<MetricFamily> {
+pub(crate) fn metric_families(data_dir: &Path) -> Vec<MetricFamily> {
     let times = read_record(data_dir).ok().flatten().map_or(0, |record| record.times);
     let quarantine_dir = data_dir.join(QUARANTINE_DIR).exists();
     vec![

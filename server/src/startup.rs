@@ -1,23 +1,23 @@
 //! Starts a server's components in order, runs them until a signal or a failure, and shuts them down in order.
 
-use crate::agents::RegistrySync;
+use crate::VERSION;
+use crate::admin_etcd;
+use crate::agent_sync::RegistrySync;
 use crate::backup::LiveBackups;
-use crate::config::{MemberConfig, ServerConfig};
+use crate::config::{InitialClusterState, ServerConfig};
 use crate::error::ServerError;
-use crate::events::TunnelHandlers;
 use crate::files;
-use crate::inbox::RestoreStaging;
-use crate::joining::{JoinHandler, SharedSettings};
-use crate::leadership;
-use crate::lost_data::{self, RejoinRecord};
+use crate::join::{JoinHandler, SharedSettings};
+use crate::leader_placement;
 use crate::membership;
-use crate::operators;
 use crate::readiness::await_agents;
-use crate::rejoin;
+use crate::recovery::{self, RejoinRecord, server_config};
+use crate::restore_staging::RestoreStaging;
 use crate::signals;
 use crate::status::{self, LiveStatus};
+use crate::tunnel_handlers::TunnelHandlers;
 use hanse_api::resources::ServerSpec;
-use hanse_consensus::{Member, Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, flow_control};
+use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, flow_control};
 use hanse_gateway::{AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate};
 use hanse_regions::author::author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
@@ -44,8 +44,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Version of the binary.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Time that a server waits for its peers at startup before it fails. Regions rarely start at the same time.
 const CLUSTER_START_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for each shutdown phase.
@@ -92,14 +90,14 @@ pub async fn run(path: &Path) -> Result<(), ServerError> {
     };
     let _lock = files::lock_data_dir(&file_config.data_dir)?;
     files::check_free_space(&file_config.data_dir)?;
-    let mut config = rejoin::effective_config(file_config.clone())?;
+    let mut config = server_config::effective_config(file_config.clone())?;
     let secrets = read_secrets(&config)?;
     let (gateway_listener, node, engine) = match bind_and_start(&config, &context, &secrets).await {
-        Err(error) if lost_data::is_data_loss(&error) => {
+        Err(error) if recovery::is_data_loss(&error) => {
             let Some(record) = recover_from_data_loss(&config, &context, &secrets, error).await? else {
                 return Ok(());
             };
-            config = rejoin::with_rejoin_record(file_config, &record);
+            config = server_config::with_rejoin_record(file_config, &record);
             bind_and_start(&config, &context, &secrets).await?
         }
         started => started?,
@@ -139,12 +137,18 @@ async fn recover_from_data_loss(
         old: config.id,
         name: config.name.clone(),
         address: own.unwrap_or_default(),
-        members: initial_members(config),
+        members: config.initial_members(),
         tls: tls_pem(secrets),
         settings: settings(config),
     };
     let stop = context.supervisor.shutdown_token();
-    lost_data::recover(&rejoin::local_member(config), &request, (&context.clock, &stop), loss).await
+    recovery::recover(
+        &server_config::local_member(config),
+        &request,
+        (&context.clock, &stop),
+        loss,
+    )
+    .await
 }
 
 async fn bind(address: SocketAddr, description: &'static str, key: &'static str) -> Result<TcpListener, ServerError> {
@@ -188,7 +192,7 @@ async fn start_node(
         addresses: BTreeMap::new(),
         data_dir: config.data_dir.join("raft"),
         tls: tls_pem(secrets),
-        members: initial_members(config),
+        members: config.initial_members(),
         settings: settings(config),
         version: VERSION.to_owned(),
     };
@@ -228,15 +232,6 @@ fn settings(config: &ServerConfig) -> Settings {
         snapshot_rate: u64::from(config.raft.snapshot_mib_per_second) << 20,
         ..Settings::default()
     }
-}
-
-/// Returns the initial members in the form that the consensus layer uses.
-pub(crate) fn initial_members(config: &ServerConfig) -> BTreeMap<u64, Member> {
-    let member = |m: &MemberConfig| Member {
-        name: m.name.clone(),
-        address: m.raft.clone(),
-    };
-    config.members.iter().map(|m| (m.id, member(m))).collect()
 }
 
 /// Returns the SHA-256 of the CA certificate, in hex.
@@ -331,7 +326,7 @@ async fn open_admin_etcd(
         revoked: None,
     };
     let backend = (node.tenants() as _, objects.clone());
-    operators::open(config, listener, tls, backend, (&context.supervisor, &context.clock));
+    admin_etcd::open(config, listener, tls, backend, (&context.supervisor, &context.clock));
     tracing::info!(address = %store.listen, "the admin etcd endpoint is open");
     Ok(())
 }
@@ -390,7 +385,7 @@ fn instrumented_etcd(config: &ServerConfig, context: &ProcessContext, node: &Nod
     let (services, calls) = hanse_state::etcd::services_with_metrics(node.tenants());
     let (metrics_node, data_dir) = (node.clone(), config.data_dir.clone());
     metrics::register_callback(&context.metrics, "store", move || {
-        let own = lost_data::families(&data_dir);
+        let own = recovery::metric_families(&data_dir);
         [
             metrics_node.families(),
             calls.metric_families(),
@@ -512,7 +507,7 @@ fn spawn_membership_tasks(context: &ProcessContext, node: &Node, objects: &Objec
     spawn(kind, "server cleanup", Box::pin(sweep));
     let progress = membership::log_join_progress(node.clone(), clock(), stop(kind));
     spawn(kind, "join progress", Box::pin(progress));
-    let leaders = leadership::run_leader_placement(node.clone(), objects.clone(), clock(), stop(kind));
+    let leaders = leader_placement::run_leader_placement(node.clone(), objects.clone(), clock(), stop(kind));
     spawn(kind, "leader placement", Box::pin(leaders));
 }
 
@@ -526,7 +521,7 @@ fn spawn_bootstrap(
 ) {
     spawn_membership_tasks(context, node, objects);
     let (seed, node, objects) = (seed(config, cert_pem), node.clone(), objects.clone());
-    let joins = config.raft.initial_cluster_state == crate::config::InitialClusterState::Existing;
+    let joins = config.raft.initial_cluster_state == InitialClusterState::Existing;
     let (clock, rng) = (Arc::clone(&context.clock), Arc::clone(&context.rng));
     let stop = context.supervisor.shutdown_token();
     context

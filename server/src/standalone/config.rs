@@ -1,9 +1,9 @@
 //! Configuration of `hanse store`, and the consensus settings and TLS material derived from it.
 
+use super::members::id_from_hash;
+use crate::VERSION;
 use crate::error::ServerError;
 use crate::files;
-use crate::node::VERSION;
-use crate::store_members::id_from_hash;
 use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
 use hanse_consensus::{Member, NodeConfig, NodeId, Settings, TlsPem, Trust};

@@ -1,9 +1,9 @@
-//! Applies a rejoin ([`crate::lost_data`]) to a server's configuration. The file is not modified. The new ID is
+//! Applies a rejoin ([`crate::recovery`]) to a server's configuration. The file is not modified. The new ID is
 //! substituted when it is loaded.
 
 use crate::config::{InitialClusterState, MemberConfig, ServerConfig};
 use crate::error::ServerError;
-use crate::lost_data::{self, LocalMember, RecoveryHints, RejoinRecord};
+use crate::recovery::{self, LocalMember, RecoveryHints, RejoinRecord};
 
 /// Recovery instructions for `hanse server`.
 const HINTS: RecoveryHints = RecoveryHints {
@@ -43,11 +43,11 @@ pub(crate) fn with_rejoin_record(mut config: ServerConfig, record: &RejoinRecord
 /// Applies the rejoin record, if there is one, and completes an interrupted quarantine.
 pub(crate) fn effective_config(config: ServerConfig) -> Result<ServerConfig, ServerError> {
     let dir = config.data_dir.clone();
-    let Some(record) = lost_data::read_record(&dir)? else {
+    let Some(record) = recovery::read_record(&dir)? else {
         return Ok(config);
     };
     let config = with_rejoin_record(config, &record);
-    lost_data::finish_quarantine(&dir, &record, config.id)?;
+    recovery::finish_quarantine(&dir, &record, config.id)?;
     Ok(config)
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn local_member(config: &ServerConfig) -> LocalMember<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lost_data::tests::{simulate_rejoin, with_data};
+    use crate::recovery::tests::{simulate_rejoin, with_data};
     use hanse_runtime::config::parse_text;
     use std::path::Path;
 

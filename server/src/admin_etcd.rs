@@ -4,8 +4,8 @@
 //! server's host, where the CA key is available.
 
 use crate::config::ServerConfig;
-use crate::doors;
 use crate::error::ServerError;
+use crate::etcd_listener;
 use crate::files;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -46,7 +46,7 @@ pub(crate) fn open(
             ..ListenerSettings::default()
         },
     };
-    doors::spawn_listener((etcd_listener, store), "admin etcd endpoint", (supervisor, clock));
+    etcd_listener::spawn_listener((etcd_listener, store), "admin etcd endpoint", (supervisor, clock));
 }
 
 /// Authorizes a client for the key space of the tenant cluster that its certificate names.

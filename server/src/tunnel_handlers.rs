@@ -1,7 +1,7 @@
 //! Handlers for requests that arrive over the tunnel: observations, tenants' store calls, agent enrolment and server
 //! joins.
 
-use crate::joining::JoinHandler;
+use crate::join::JoinHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
