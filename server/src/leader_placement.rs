@@ -121,9 +121,14 @@ pub(crate) async fn run_leader_placement(
                 continue;
             }
             targets.remove(&group.0);
-            tracing::info!(group = %group.0, to, "transferring leadership to a preferred region");
+            tracing::info!(group = %group.0, target = to, "transferring leadership to a preferred region");
             if let Err(error) = node.transfer_leadership(group.0, to).await {
-                tracing::warn!(group = %group.0, to, error = error_chain(&error), "cannot transfer leadership");
+                tracing::warn!(
+                    group = %group.0,
+                    target = to,
+                    error = error_chain(&error),
+                    "cannot transfer leadership"
+                );
             }
         }
     }

@@ -150,7 +150,12 @@ pub(crate) async fn run_server_cleanup(
         for (name, id, successor) in stale_servers(&registered, &removed, &node.membership()) {
             if let Some(new) = successor {
                 match update_rejoined_id(&objects, &name, id, new).await {
-                    Ok(()) => tracing::info!(name, id, new, "updated the entry of a rejoined server to its new id"),
+                    Ok(()) => tracing::info!(
+                        name,
+                        old_id = id,
+                        new_id = new,
+                        "updated the entry of a rejoined server to its new id"
+                    ),
                     Err(error) => tracing::debug!(name, %error, "cannot update the entry of a rejoined server yet"),
                 }
                 continue;

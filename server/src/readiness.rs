@@ -59,7 +59,11 @@ async fn wait(node: &Node, hub: &dyn AgentHub, clock: &SharedClock) {
         }
         if clock.mono().saturating_sub(started) >= MAX_WAIT {
             let sample: Vec<&String> = missing.iter().take(MAX_LOGGED_AGENTS).collect();
-            tracing::warn!(count = missing.len(), agents = ?sample, "becoming ready without some agents that are connected to other servers");
+            tracing::warn!(
+                missing = missing.len(),
+                agents = ?sample,
+                "becoming ready without some agents that are connected to other servers"
+            );
             return;
         }
         clock.sleep(POLL_INTERVAL).await;

@@ -57,7 +57,7 @@ impl TunnelHandlers {
         let Err(rejection) = regions.hosts().check(cluster, &head.tenant, head.epoch) else {
             return Ok(());
         };
-        tracing::warn!(cluster, tenant = head.tenant, %rejection, "rejected a store call");
+        tracing::warn!(cluster, tenant = head.tenant, reason = %rejection, "rejected a store call");
         Err(match rejection {
             // Nothing was executed, and this server may just be lagging, so the agent may retry on another one.
             HostCheckError::UnknownTenant { .. } | HostCheckError::UnknownEpoch { .. } => {
@@ -170,7 +170,11 @@ impl ServerEvents for TunnelHandlers {
                 cluster: enrolled.cluster,
             }),
             Err(error) => {
-                tracing::warn!(token = token.id(), error = error_chain(&error), "rejected an enrolment");
+                tracing::warn!(
+                    token_id = token.id(),
+                    error = error_chain(&error),
+                    "rejected an enrolment"
+                );
                 Err(error.to_string())
             }
         }
@@ -179,6 +183,6 @@ impl ServerEvents for TunnelHandlers {
     async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, String> {
         let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
         let admitted = self.join_handler.admit(&self.ca, &token, csr_pem, &newcomer).await;
-        admitted.inspect_err(|reason| tracing::warn!(token = token.id(), reason, "rejected a server's join request"))
+        admitted.inspect_err(|reason| tracing::warn!(token_id = token.id(), reason, "rejected a server's join request"))
     }
 }

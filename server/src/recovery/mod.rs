@@ -294,8 +294,8 @@ pub(crate) fn finish_quarantine(data_dir: &Path, record: &RejoinRecord, id: Node
     if quarantine_dir.exists() {
         tracing::warn!(
             id,
-            replaced = record.replaced,
-            kept = %quarantine_dir.display(),
+            old_id = record.replaced,
+            quarantine_dir = %quarantine_dir.display(),
             "this member lost data and rejoined under a new id; the old data is kept: check its disk, then move \
              the data away"
         );
@@ -336,9 +336,9 @@ fn commit_rejoin(local: &LocalMember<'_>, joined: &JoinInfo) -> Result<RejoinRec
     write_record(dir, &record)?;
     quarantine_data(dir)?;
     tracing::warn!(
-        replaced = record.replaced,
+        old_id = record.replaced,
         id = record.id,
-        kept = %dir.join(QUARANTINE_DIR).display(),
+        quarantine_dir = %dir.join(QUARANTINE_DIR).display(),
         "this member lost data and is rejoining under a new id; the old data is kept"
     );
     Ok(record)

@@ -83,7 +83,7 @@ fn to_member_error(error: ConsensusError) -> MemberChangeError {
         ConsensusError::ChangeRejected(rejection) => rejection,
         other => return store_error(other).into(),
     };
-    tracing::warn!(%rejection, "rejected a membership change");
+    tracing::warn!(reason = %rejection, "rejected a membership change");
     let kind = match &rejection {
         MembershipRejection::NoSuchMember { .. }
         | MembershipRejection::Gone { .. }
