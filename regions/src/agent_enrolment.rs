@@ -14,14 +14,11 @@ use hanse_api::kinds::{AGENT_KEYS, ENROLMENT_TOKENS};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::{AgentKey, EnrolmentToken, EnrolmentTokenSpec, agent_key};
-use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
+use hanse_controller::{ObjectRef, StepError, encode};
+use hanse_runtime::pki::{PkiError, Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectError, Objects, Op};
 use hanse_tunnel::EnrolledAgent;
-
-use crate::address::ObjectRef;
-use crate::error::{EnrolError, StepError};
-use crate::reconciler::encode;
 
 /// Lifetime of an agent's certificate, in days.
 const CERTIFICATE_DAYS: u32 = 365;
@@ -29,6 +26,71 @@ const CERTIFICATE_DAYS: u32 = 365;
 const MAX_INPUT_BYTES: usize = 64 << 10;
 /// Maximum number of attempts when concurrent requests use the same token.
 const MAX_ATTEMPTS: usize = 3;
+
+/// Error of an agent enrolment. The message is shown to the agent's operator.
+#[derive(Debug, thiserror::Error)]
+pub enum EnrolError {
+    /// The token is malformed or unknown, or its secret is wrong. These cases share one message to prevent probing.
+    #[error("the enrolment token is not valid; create a new one for the cluster")]
+    InvalidToken,
+    /// The token has expired.
+    #[error("the enrolment token of cluster {cluster:?} expired at {expires}; create a new one")]
+    Expired {
+        /// Cluster of the token.
+        cluster: String,
+        /// Expiry time of the token.
+        expires: Timestamp,
+    },
+    /// The token was already used with another key.
+    #[error(
+        "the enrolment token of cluster {cluster:?} was used by another key; create a new one, and investigate who \
+         used it"
+    )]
+    Used {
+        /// Cluster of the token.
+        cluster: String,
+    },
+    /// The cluster's agent was revoked after the token was created.
+    #[error("the enrolment token was created before the agent of cluster {cluster:?} was revoked; create a new one")]
+    TokenRevoked {
+        /// Cluster of the token.
+        cluster: String,
+    },
+    /// The key belongs to a revoked agent.
+    #[error(
+        "the agent of cluster {cluster:?} that had this key was revoked; remove agent.key from its data_dir so \
+         that it generates a new key"
+    )]
+    KeyRevoked {
+        /// Cluster of the revoked agent.
+        cluster: String,
+    },
+    /// The CSR could not be parsed or signed.
+    #[error("the certificate request is not valid")]
+    InvalidCsr(#[source] PkiError),
+    /// The management group is unavailable.
+    #[error("the management group is unavailable; check that a majority of servers is running, and try again")]
+    Management(#[source] ObjectError),
+    /// A stored object could not be decoded.
+    #[error("cannot decode the stored enrolment token")]
+    Json(#[source] serde_json::Error),
+}
+
+impl EnrolError {
+    /// Returns true if the same request may succeed later.
+    pub fn retryable(&self) -> bool {
+        match self {
+            Self::Management(error) => error.retryable(),
+            Self::InvalidToken
+            | Self::Expired { .. }
+            | Self::Used { .. }
+            | Self::TokenRevoked { .. }
+            | Self::KeyRevoked { .. }
+            | Self::InvalidCsr(_)
+            | Self::Json(_) => false,
+        }
+    }
+}
 
 /// Returns the URI that identifies the agent of `cluster` in its certificate.
 pub fn agent_uri(cluster: &str) -> String {

@@ -12,16 +12,14 @@ use std::time::Duration;
 
 use hanse_api::intent::AgentReport;
 use hanse_api::meta::{Object, ObjectMeta};
+use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, SharedCache, StepError, encode};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{ObjectError, Objects, Op};
 use parking_lot::Mutex;
 
-use crate::address::ObjectRef;
-use crate::error::{ReportError, StepError};
-use crate::feed::SharedCache;
+use crate::cache::ManagementCache;
 use crate::observation::{Difference, OBSERVATIONS, Observation, ObservationSpec};
-use crate::reconciler::{COMMIT_TIMEOUT, encode};
 
 /// Maximum size of a report, in bytes.
 pub const MAX_REPORT_BYTES: usize = 8 << 20;
@@ -31,6 +29,44 @@ const MAX_AGENTS: usize = 10_000;
 const MESSAGE_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of attempts to store one report. After that, the next report takes over.
 const MAX_ATTEMPTS: usize = 3;
+
+/// Error of processing an agent's report.
+#[derive(Debug, thiserror::Error)]
+pub enum ReportError {
+    /// The report exceeds the size limit.
+    #[error(
+        "the report of cluster {cluster} has {length} bytes, more than the limit of {max}; check that its agent \
+         has a compatible version",
+        max = MAX_REPORT_BYTES
+    )]
+    TooLarge {
+        /// Name of the cluster.
+        cluster: String,
+        /// Size of the report, in bytes.
+        length: usize,
+    },
+    /// The report could not be decoded.
+    #[error("cannot decode the report of cluster {cluster}; check that its agent has a compatible version")]
+    Json {
+        /// Name of the cluster.
+        cluster: String,
+        /// The JSON error.
+        source: serde_json::Error,
+    },
+    /// The report could not be stored. The next report replaces it.
+    #[error("cannot store the report")]
+    Store(#[source] StepError),
+}
+
+impl ReportError {
+    /// Returns true if the same report may be accepted later.
+    pub fn retryable(&self) -> bool {
+        match self {
+            Self::Store(error) => error.retryable(),
+            Self::TooLarge { .. } | Self::Json { .. } => false,
+        }
+    }
+}
 
 struct LatestReport {
     spec: ObservationSpec,
@@ -43,7 +79,7 @@ struct LatestReport {
 /// The latest report of each agent that reports to this server.
 pub struct Reports {
     objects: Objects,
-    cache: Arc<SharedCache>,
+    cache: Arc<SharedCache<ManagementCache>>,
     clock: SharedClock,
     rng: SharedRng,
     latest: Mutex<BTreeMap<String, LatestReport>>,
@@ -73,7 +109,7 @@ impl Drop for WriteGuard<'_> {
 
 impl Reports {
     /// Creates a receiver with no reports.
-    pub fn new(objects: Objects, cache: Arc<SharedCache>, clock: SharedClock, rng: SharedRng) -> Self {
+    pub fn new(objects: Objects, cache: Arc<SharedCache<ManagementCache>>, clock: SharedClock, rng: SharedRng) -> Self {
         Self {
             objects,
             cache,

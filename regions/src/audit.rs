@@ -38,7 +38,7 @@ struct ServerAuthor {
 }
 
 /// Returns the audit author for changes made by `server` itself.
-pub fn author(server: &str, clock: &SharedClock, rng: &SharedRng) -> Arc<dyn AuditAuthor> {
+pub fn server_author(server: &str, clock: &SharedClock, rng: &SharedRng) -> Arc<dyn AuditAuthor> {
     Arc::new(ServerAuthor {
         server: server.to_owned(),
         clock: Arc::clone(clock),
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn creations_and_deletions_are_audited_but_status_updates_are_not() {
-        let author = author("eu-1", &SystemClock::shared(), &SystemRng::shared());
+        let author = server_author("eu-1", &SystemClock::shared(), &SystemRng::shared());
         let key = |kind: &KindName| {
             let namespace = if kind.namespaced { "p-a" } else { "" };
             ObjectKey::new(kind, namespace, "x")

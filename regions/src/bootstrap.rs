@@ -12,6 +12,7 @@ use hanse_api::resources::{
     AccessKeySpec, ClusterSpec, ClusterStatus, EnrolmentTokenSpec, ProjectSpec, ProjectStatus, RegionSpec,
     RegionStatus, ServerSpec, ServerStatus, UserSpec,
 };
+use hanse_controller::{ObjectRef, StepError, encode};
 use hanse_runtime::clock::Clock;
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::rng::Rng;
@@ -19,14 +20,48 @@ use hanse_state::objects::{ObjectError, Objects, Op};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::address::ObjectRef;
-use crate::error::{BootstrapError, StepError};
-use crate::reconciler::encode;
-
 /// Name of the project that every installation starts with.
 pub const DEFAULT_PROJECT: &str = "default";
 /// Maximum number of attempts per object, for when several servers start at once.
 const MAX_ATTEMPTS: usize = 8;
+
+/// Error of creating a server's initial objects.
+#[derive(Debug, thiserror::Error)]
+pub enum BootstrapError {
+    /// The management group is unavailable.
+    #[error("cannot store {what}; check that a majority of servers is running")]
+    Management {
+        /// Description of the object.
+        what: String,
+        /// The store error.
+        source: ObjectError,
+    },
+    /// Every attempt conflicted with a concurrent change.
+    #[error("{what} kept changing while it was being stored; try again")]
+    Contended {
+        /// Description of the object.
+        what: String,
+    },
+    /// A stored object could not be decoded.
+    #[error("{what} is stored in a format that this version cannot read")]
+    Json {
+        /// Description of the object.
+        what: String,
+        /// The JSON error.
+        source: serde_json::Error,
+    },
+}
+
+impl BootstrapError {
+    /// Returns true if a retry may succeed.
+    pub fn retryable(&self) -> bool {
+        match self {
+            Self::Management { source, .. } => source.retryable(),
+            Self::Contended { .. } => true,
+            Self::Json { .. } => false,
+        }
+    }
+}
 
 /// Objects that a server ensures at startup.
 #[derive(Clone, Debug, Default)]

@@ -1,32 +1,27 @@
 //! Cache of management objects: typed objects with their revisions, and indexes over them.
 //!
-//! Reconcilers plan from this cache only. The reflector in [`crate::feed`] fills it from lists at one revision and then
+//! Most reconcilers plan from this cache. The reflector fills it from lists at one revision and then
 //! from one watch per kind. Each kind is therefore exact and in order, but different kinds may be a few events apart. A
 //! plan that depends on consistency names the revisions that it is based on, and the store rejects it if any has
 //! changed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENTS, KindName, PROJECTS,
     REGION_LEASES, REGIONS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
-use hanse_api::meta::Object;
 use hanse_api::resources::{
     AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, IntentObject, Project, Region, RegionLease, Server,
     TenantStore, VirtualClusterInstance,
 };
-use serde::de::DeserializeOwned;
+use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
 
-use crate::address::ObjectRef;
 use crate::observation::{OBSERVATIONS, Observation};
-use crate::scope::Scope;
 
 /// All kinds that are cached.
-pub const CACHED_KINDS: [KindName; 12] = [
+const CACHED_KINDS: [KindName; 12] = [
     PROJECTS,
     CLUSTERS,
     VIRTUAL_CLUSTER_INSTANCES,
@@ -40,35 +35,6 @@ pub const CACHED_KINDS: [KindName; 12] = [
     CLUSTER_ROLE_TEMPLATES,
     CLUSTER_ACCESSES,
 ];
-
-/// A cached object and its mod revision.
-#[derive(Debug)]
-pub struct CachedObject<T> {
-    /// Revision of the object's last change.
-    pub revision: i64,
-    /// The object.
-    pub object: Arc<T>,
-}
-
-impl<T> Clone for CachedObject<T> {
-    fn clone(&self) -> Self {
-        Self {
-            revision: self.revision,
-            object: Arc::clone(&self.object),
-        }
-    }
-}
-
-/// An undecoded object from a list or a watch.
-#[derive(Clone, Debug)]
-pub struct RawObject {
-    /// Namespace and name of the object.
-    pub object_ref: ObjectRef,
-    /// The object as JSON.
-    pub value: Bytes,
-    /// Revision of the object's last change.
-    pub revision: i64,
-}
 
 /// Session state of an agent on this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,96 +72,9 @@ pub enum Change {
     SessionState(String),
 }
 
-/// Cached objects of one kind.
-#[derive(Debug)]
-pub struct KindCache<T> {
-    items: BTreeMap<ObjectRef, CachedObject<T>>,
-    unreadable: BTreeSet<ObjectRef>,
-}
-
-impl<T> Default for KindCache<T> {
-    fn default() -> Self {
-        Self {
-            items: BTreeMap::new(),
-            unreadable: BTreeSet::new(),
-        }
-    }
-}
-
-impl<T> KindCache<T> {
-    /// Returns the object that `object_ref` refers to.
-    pub fn get(&self, object_ref: &ObjectRef) -> Option<&CachedObject<T>> {
-        self.items.get(object_ref)
-    }
-
-    /// Returns the cluster-scoped object called `name`.
-    pub fn get_by_name(&self, name: &str) -> Option<&CachedObject<T>> {
-        self.items.get(&ObjectRef::cluster_scoped(name))
-    }
-
-    /// Iterates over all objects, ordered by namespace and name.
-    pub fn iter(&self) -> impl Iterator<Item = (&ObjectRef, &CachedObject<T>)> {
-        self.items.iter()
-    }
-
-    /// Returns true if the object exists but this version cannot decode it. Callers must not treat it as absent.
-    pub fn is_unreadable(&self, object_ref: &ObjectRef) -> bool {
-        self.unreadable.contains(object_ref)
-    }
-
-    /// Returns true if this version cannot decode some object of this kind.
-    pub fn has_unreadable(&self) -> bool {
-        !self.unreadable.is_empty()
-    }
-
-    fn object_refs(&self) -> Vec<ObjectRef> {
-        self.items.keys().chain(&self.unreadable).cloned().collect()
-    }
-
-    fn delete(&mut self, object_ref: &ObjectRef) {
-        self.items.remove(object_ref);
-        self.unreadable.remove(object_ref);
-    }
-}
-
-impl<Spec, Stat> KindCache<Object<Spec, Stat>>
-where
-    Object<Spec, Stat>: DeserializeOwned,
-{
-    fn put(&mut self, kind: KindName, raw: &RawObject) {
-        match serde_json::from_slice::<Object<Spec, Stat>>(&raw.value) {
-            Ok(mut object) => {
-                object.metadata.name.clone_from(&raw.object_ref.name);
-                object.metadata.namespace = Some(raw.object_ref.namespace.clone()).filter(|n| !n.is_empty());
-                if kind.plural == PROJECTS.plural {
-                    // Drop `managedFields`: parsed, they are several times larger than the rest, and no controller
-                    // writes projects back.
-                    object.metadata.other = BTreeMap::new();
-                }
-                self.unreadable.remove(&raw.object_ref);
-                self.items.insert(
-                    raw.object_ref.clone(),
-                    CachedObject {
-                        revision: raw.revision,
-                        object: Arc::new(object),
-                    },
-                );
-            }
-            Err(error) => {
-                tracing::error!(
-                    kind = kind.kind, object = %raw.object_ref, revision = raw.revision, %error,
-                    "cannot decode a stored object; ignoring it until it is repaired"
-                );
-                self.items.remove(&raw.object_ref);
-                self.unreadable.insert(raw.object_ref.clone());
-            }
-        }
-    }
-}
-
 /// One server's cache of management objects.
 #[derive(Debug, Default)]
-pub struct Cache {
+pub struct ManagementCache {
     /// Projects. Untyped metadata is dropped, so they must not be written back.
     pub projects: KindCache<Project>,
     /// Connected clusters.
@@ -222,13 +101,11 @@ pub struct Cache {
     pub accesses: KindCache<ClusterAccess>,
     by_tenant: BTreeMap<String, ObjectRef>,
     by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
-    presence: BTreeMap<String, SessionState>,
+    sessions: BTreeMap<String, SessionState>,
     started: Timestamp,
-    /// Highest applied revision of each kind, by plural name.
-    revisions: BTreeMap<&'static str, i64>,
 }
 
-impl Cache {
+impl ManagementCache {
     /// Creates an empty cache for a server that started at `started`.
     pub fn new(started: Timestamp) -> Self {
         Self {
@@ -239,10 +116,13 @@ impl Cache {
 
     /// Inserts or updates an object, and returns the change.
     pub fn put(&mut self, kind: KindName, raw: &RawObject) -> Option<Change> {
-        self.advance_revision(kind, raw.revision);
         let name = || raw.object_ref.name.clone();
         match kind.plural {
-            p if p == PROJECTS.plural => self.projects.put(kind, raw),
+            // Drop `managedFields`: parsed, they are several times larger than the rest, and no controller writes
+            // projects back.
+            p if p == PROJECTS.plural => self
+                .projects
+                .put_with(kind, raw, |project| project.metadata.other = BTreeMap::new()),
             p if p == CLUSTERS.plural => self.clusters.put(kind, raw),
             p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.put(kind, raw),
             p if p == REGIONS.plural => self.regions.put(kind, raw),
@@ -266,8 +146,7 @@ impl Cache {
     }
 
     /// Removes an object, and returns the change.
-    pub fn delete(&mut self, kind: KindName, object_ref: &ObjectRef, revision: i64) -> Option<Change> {
-        self.advance_revision(kind, revision);
+    pub fn delete(&mut self, kind: KindName, object_ref: &ObjectRef) -> Option<Change> {
         match kind.plural {
             p if p == PROJECTS.plural => self.projects.delete(object_ref),
             p if p == CLUSTERS.plural => self.clusters.delete(object_ref),
@@ -292,7 +171,7 @@ impl Cache {
 
     /// Returns the cached objects that are missing from a new list, because they were deleted while no watch was
     /// running.
-    pub fn absent_from(&self, listed: &[(KindName, RawObject)]) -> Vec<(KindName, ObjectRef)> {
+    fn absent_from(&self, listed: &[(KindName, RawObject)]) -> Vec<(KindName, ObjectRef)> {
         let present: BTreeSet<(&str, &ObjectRef)> = listed.iter().map(|(k, raw)| (k.plural, &raw.object_ref)).collect();
         CACHED_KINDS
             .into_iter()
@@ -323,17 +202,6 @@ impl Cache {
         }
     }
 
-    /// Records that all events of `kind` up to `revision` have been applied.
-    pub fn advance_revision(&mut self, kind: KindName, revision: i64) {
-        let applied = self.revisions.entry(kind.plural).or_default();
-        *applied = revision.max(*applied);
-    }
-
-    /// Returns the revision up to which events of `kind` have been applied.
-    pub fn applied_revision(&self, kind: KindName) -> i64 {
-        self.revisions.get(kind.plural).copied().unwrap_or(0)
-    }
-
     /// Returns true if the agent of `cluster` was revoked and no new one has enrolled.
     pub fn is_revoked(&self, cluster: &str) -> bool {
         self.agent_keys
@@ -345,8 +213,8 @@ impl Cache {
     pub fn set_sessions(&mut self, connected: &BTreeSet<String>, now: Timestamp) -> Vec<Change> {
         let mut changes = Vec::new();
         for cluster in connected {
-            if !self.presence.get(cluster).is_some_and(|p| p.connected) {
-                self.presence.insert(
+            if !self.sessions.get(cluster).is_some_and(|p| p.connected) {
+                self.sessions.insert(
                     cluster.clone(),
                     SessionState {
                         connected: true,
@@ -356,9 +224,9 @@ impl Cache {
                 changes.push(Change::SessionState(cluster.clone()));
             }
         }
-        for (cluster, presence) in &mut self.presence {
-            if presence.connected && !connected.contains(cluster) {
-                *presence = SessionState {
+        for (cluster, session) in &mut self.sessions {
+            if session.connected && !connected.contains(cluster) {
+                *session = SessionState {
                     connected: false,
                     since: now,
                 };
@@ -371,7 +239,7 @@ impl Cache {
     /// Returns the session state of the agent of `cluster`. An agent that never connected counts as disconnected since
     /// this server started.
     pub fn session_state(&self, cluster: &str) -> SessionState {
-        self.presence.get(cluster).copied().unwrap_or(SessionState {
+        self.sessions.get(cluster).copied().unwrap_or(SessionState {
             connected: false,
             since: self.started,
         })
@@ -452,6 +320,34 @@ impl Cache {
     }
 }
 
+impl Cache for ManagementCache {
+    type Change = Change;
+
+    fn kinds(&self) -> Vec<KindName> {
+        CACHED_KINDS.to_vec()
+    }
+
+    /// Replaces all cached objects. Session state is preserved.
+    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (kind, object_ref) in self.absent_from(objects) {
+            changes.extend(self.delete(kind, &object_ref));
+        }
+        for (kind, raw) in objects {
+            changes.extend(self.put(*kind, raw));
+        }
+        changes
+    }
+
+    fn on_put(&mut self, kind: KindName, object: &RawObject) -> Vec<Change> {
+        self.put(kind, object).into_iter().collect()
+    }
+
+    fn on_delete(&mut self, kind: KindName, object: &RawObject) -> Vec<Change> {
+        self.delete(kind, &object.object_ref).into_iter().collect()
+    }
+}
+
 fn change(kind: KindName, object_ref: &ObjectRef, name: String) -> Option<Change> {
     Some(match kind.plural {
         p if p == PROJECTS.plural => Change::Project(name),
@@ -484,7 +380,7 @@ mod tests {
         fixture.store("a", "us");
         assert_eq!((fixture.cache.tenants_on("eu"), fixture.cache.tenants_on("us")), (0, 1));
         assert_eq!(fixture.cache.host_of("uid-a").unwrap().object.spec.cluster, "us");
-        let change = fixture.cache.delete(TENANT_STORES, &tenant_ref("a"), 999);
+        let change = fixture.cache.delete(TENANT_STORES, &tenant_ref("a"));
         assert_eq!(change, Some(Change::Store(tenant_ref("a"), vec!["us".into()])));
         assert!(fixture.cache.host_of("uid-a").is_none());
         assert_eq!(fixture.cache.scope_of_tenant(&tenant_ref("a")), Scope::Fleet);
@@ -492,7 +388,7 @@ mod tests {
 
     #[test]
     fn managed_fields_are_dropped_for_projects_only() {
-        let mut cache = Cache::new(START);
+        let mut cache = ManagementCache::new(START);
         let raw = |object_ref| RawObject {
             object_ref,
             value: r#"{"metadata":{"uid":"u","managedFields":[{"manager":"kubectl"}]},"spec":{}}"#.into(),
@@ -564,7 +460,7 @@ mod tests {
 
     #[test]
     fn session_changes_are_reported_once() {
-        let mut cache = Cache::new(START);
+        let mut cache = ManagementCache::new(START);
         let later = Timestamp::from_millis(START.as_millis() + 1000);
         let connected = BTreeSet::from(["eu".to_owned()]);
         assert_eq!(
@@ -599,7 +495,7 @@ mod tests {
         fixture.tenant(&vci("a")).tenant(&vci("b"));
         let remaining = RawObject {
             object_ref: tenant_ref("b"),
-            value: Bytes::new(),
+            value: bytes::Bytes::new(),
             revision: 1,
         };
         let absent = fixture.cache.absent_from(&[(VIRTUAL_CLUSTER_INSTANCES, remaining)]);

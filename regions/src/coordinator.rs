@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hanse_controller::{
+    Controller, ControllerStats, ExitReason, Fence, NoCache, Reconciler, Scope, SharedCache, SharedStats, StepCtx,
+    StepError,
+};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::Store;
@@ -20,13 +24,13 @@ use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 
-use crate::controllers::{AgentHealth, IntentCompiler, Placement, TenantLifecycle};
-use crate::driver::{Controller, ControllerStats, ExitReason, SharedStats};
-use crate::error::StepError;
-use crate::feed::SharedCache;
-use crate::lease::{HeldLease, LeaseAction, LeaseWatcher, LeaseWriter, STEP_DOWN_AFTER, decide, preference};
-use crate::reconciler::{Fence, Reconciler, StepCtx};
-use crate::scope::Scope;
+use crate::cache::ManagementCache;
+use crate::controllers::{
+    AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, Placement, TenantLifecycle,
+};
+use hanse_controller::lease::{
+    HeldLease, LeaseAction, LeasePreference, LeaseWatcher, LeaseWriter, STEP_DOWN_AFTER, decide,
+};
 
 /// Interval between lease checks.
 const TICK: Duration = Duration::from_millis(500);
@@ -45,7 +49,9 @@ pub struct CoordinatorDeps {
     /// Store of the tenant group.
     pub tenants: Arc<dyn Store>,
     /// Cache of management objects.
-    pub cache: Arc<SharedCache>,
+    pub cache: Arc<SharedCache<ManagementCache>>,
+    /// Admits the deletions of the garbage collector.
+    pub api_server: Arc<dyn ApiServer>,
     /// Seals the tenants' private keys.
     pub sealer: Sealer,
     /// Source of time.
@@ -69,8 +75,11 @@ pub struct ControllerStatus {
     pub stats: ControllerStats,
 }
 
-/// Fencing token, name and counters of each controller running on this server, by scope.
-pub type SharedTenures = Arc<Mutex<BTreeMap<Scope, Vec<(i64, &'static str, SharedStats)>>>>;
+/// Fencing token, name and counters of a running controller.
+pub type RunningController = (i64, &'static str, SharedStats);
+
+/// The controllers that run on this server, by scope.
+pub type SharedTenures = Arc<Mutex<BTreeMap<Scope, Vec<RunningController>>>>;
 
 /// The period for which this server holds one lease and runs its controllers.
 struct Tenure {
@@ -169,8 +178,9 @@ impl Coordinators {
                 .entry(scope.clone())
                 .or_insert_with(|| LeaseWatcher::new(now));
             let (observed, lease_preference) = self.deps.cache.read(|cache| {
+                let is_local = |server: &str| cache.region_of_server(server) == scope.region();
                 (
-                    watcher.observe(cache, &scope, held, now),
+                    watcher.observe(&cache.leases, &scope, is_local, held, now),
                     preference(cache, &scope, &self.deps.server),
                 )
             });
@@ -286,13 +296,37 @@ impl Coordinators {
             spawner.spawn(health),
         ];
         if *scope == Scope::Fleet {
-            statuses.push(spawner.spawn(Placement));
+            let collector = GarbageCollector::new(Arc::clone(&self.deps.api_server));
+            let graph = collector.new_graph();
+            statuses.extend([
+                spawner.spawn(Placement),
+                spawner.spawn_with_own_cache(collector, graph),
+                spawner.spawn_with_own_cache(Expiry, NoCache),
+            ]);
         }
         self.shared.lock().insert(scope.clone(), statuses);
         tenure
     }
 }
 
+/// Returns the priority of the server `me` for the lease of `scope`. For the fleet lease, servers are ranked by name.
+fn preference(cache: &ManagementCache, scope: &Scope, me: &str) -> LeasePreference {
+    let region = scope.region();
+    if region.is_some() && cache.region_of_server(me) == region {
+        return LeasePreference::Local;
+    }
+    let others = cache
+        .servers
+        .iter()
+        .filter(|(_, s)| Some(s.object.spec.region.as_str()) != region);
+    let rank = others.take_while(|(a, _)| a.name != me).count();
+    if region.is_none() && rank == 0 {
+        return LeasePreference::Local;
+    }
+    LeasePreference::Fallback(u32::try_from(rank).unwrap_or(u32::MAX))
+}
+
+/// Starts the controllers of one tenure.
 struct ControllerSpawner<'a> {
     deps: &'a CoordinatorDeps,
     scope: &'a Scope,
@@ -301,7 +335,18 @@ struct ControllerSpawner<'a> {
 }
 
 impl ControllerSpawner<'_> {
-    fn spawn<R: Reconciler>(&self, reconciler: R) -> (i64, &'static str, SharedStats) {
+    /// Starts a controller that plans from the server's management cache.
+    fn spawn<R: Reconciler<Cache = ManagementCache>>(&self, reconciler: R) -> RunningController {
+        let cache = Arc::clone(&self.deps.cache);
+        self.start(|ctx, stats| Controller::new(reconciler, cache, ctx, stats))
+    }
+
+    /// Starts a controller whose cache exists only during this tenure.
+    fn spawn_with_own_cache<R: Reconciler>(&self, reconciler: R, cache: R::Cache) -> RunningController {
+        self.start(|ctx, stats| Controller::with_own_cache(reconciler, cache, ctx, stats))
+    }
+
+    fn start<R: Reconciler>(&self, new: impl FnOnce(StepCtx, SharedStats) -> Controller<R>) -> RunningController {
         let deps = self.deps;
         let token = self.tenure.held.token;
         let ctx = StepCtx {
@@ -316,7 +361,7 @@ impl ControllerSpawner<'_> {
             rng: Arc::clone(&deps.rng),
         };
         let status = SharedStats::default();
-        let controller = Controller::new(reconciler, Arc::clone(&deps.cache), ctx, Arc::clone(&status));
+        let controller = new(ctx, Arc::clone(&status));
         let (cancel, lost, running) = (
             self.tenure.cancel.clone(),
             self.tenure.lost.clone(),

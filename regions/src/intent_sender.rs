@@ -13,15 +13,14 @@ use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::intent::{Intent, TenantIntent};
 use hanse_api::resources::IntentObject;
+use hanse_controller::{CachedObject, SharedCache, StepError};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::seal::Sealer;
 use hanse_tunnel::AgentHub;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::StepError;
-use crate::feed::SharedCache;
+use crate::cache::ManagementCache;
 use crate::tenant_pki;
-use crate::view::{Cache, CachedObject};
 
 /// Interval between retries of undelivered intents when nothing changes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,7 +41,7 @@ struct SentIntent {
 /// Task that sends intents to agents.
 pub struct IntentSender {
     /// Cache of management objects.
-    pub cache: Arc<SharedCache>,
+    pub cache: Arc<SharedCache<ManagementCache>>,
     /// Tunnel hub with the agents connected to this server.
     pub hub: Arc<dyn AgentHub>,
     /// Unseals the tenants' private keys.
@@ -141,7 +140,7 @@ impl IntentSender {
 }
 
 /// Returns the intent of `cluster` with its sealed keys, or `None` if any of them is not cached yet.
-fn sealed_intent(cache: &Cache, cluster: &str) -> Option<SealedIntent> {
+fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent> {
     let intent = cache.intents.get_by_name(cluster)?.clone();
     let keys = intent
         .object
@@ -174,7 +173,7 @@ fn unseal_tenants(sealer: &Sealer, sealed: &SealedIntent) -> Result<Vec<TenantIn
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::world::Agent;
+    use crate::testing::simulation::Agent;
     use crate::testing::{Fixture, START, tenant_ref, vci};
     use hanse_api::kinds::TENANT_STORES;
     use hanse_runtime::clock::testing::ManualClock;
@@ -209,7 +208,7 @@ mod tests {
                 .read(|cache| cache.stores.get(&tenant_ref(name)).unwrap().object.as_ref().clone());
             store.spec.sealed_pki = sealed;
             let value = serde_json::to_vec(&store).unwrap().into();
-            let raw = crate::view::RawObject {
+            let raw = hanse_controller::RawObject {
                 object_ref: tenant_ref(name),
                 value,
                 revision: 900,

@@ -1,50 +1,43 @@
-//! Hanse's controllers, and the leases that decide which server runs them for each region.
+//! Hanse's controllers, and the coordinators that run them for each region. The generic machinery is in
+//! [`hanse_controller`].
 //!
-//! - [`view`], [`feed`]: the cache of management objects, and the reflector that keeps it current.
-//! - [`lease`], [`coordinator`]: one coordinator per region, elected through a fenced lease.
-//! - [`reconciler`], [`driver`]: the reconciler trait, and the controller loop that runs it.
-//! - [`controllers`]: the reconcilers, one per file.
+//! - [`service`]: starts everything on one server.
+//! - [`coordinator`]: acquires leases, and runs the controllers of each lease that this server holds.
+//! - [`controllers`]: the reconcilers. Most plan from the [`cache`] of management objects.
 //! - [`conditions`]: status conditions of tenant clusters. `tenant_conditions` derives them from the host's
-//!   observation, and `events` records their changes as Kubernetes events.
-//! - [`reports`], [`observation`]: agents' observations, stored only when they change.
-//! - [`deliver`]: delivery of intents to agents.
-//! - [`hosts`]: authorization of agents' access to key spaces.
-//! - [`enrolment`], [`joining`], [`bootstrap`]: agent certificates, registration of new servers, and the initial
-//!   objects.
-//! - [`author`]: audit events for changes that a server makes itself.
-//! - [`service`]: starts all of the above on one server.
+//!   observation, and `tenant_events` records their changes as Kubernetes events.
+//! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change.
+//! - [`intent_sender`]: delivery of intents to agents.
+//! - [`tenant_hosts`]: authorization of agents' access to key spaces.
+//! - [`tenant_pki`]: keys and certificates of tenant control planes.
+//! - [`agent_enrolment`], [`server_join`], [`bootstrap`]: agent certificates, registration of new servers, and the
+//!   initial objects.
+//! - [`audit`]: audit events for changes that a server makes itself.
 
-pub mod address;
-pub mod author;
+pub mod agent_enrolment;
+pub mod agent_reports;
+pub mod audit;
 pub mod bootstrap;
+pub mod cache;
 pub mod conditions;
 pub mod controllers;
 pub mod coordinator;
-pub mod deliver;
-pub mod driver;
-pub mod enrolment;
-pub mod error;
-mod events;
-pub mod feed;
-pub mod hosts;
-pub mod joining;
-pub mod lease;
+pub mod intent_sender;
 pub mod observation;
-pub mod reconciler;
-pub mod reports;
-pub mod scope;
+pub mod server_join;
 pub mod service;
 mod tenant_conditions;
+mod tenant_events;
+pub mod tenant_hosts;
 pub mod tenant_pki;
-pub mod view;
 
 #[cfg(test)]
-mod scenarios;
+mod simulation_tests;
 #[cfg(test)]
 mod testing;
 
+pub use agent_enrolment::enrol;
+pub use agent_reports::Reports;
 pub use coordinator::ControllerStatus;
-pub use enrolment::enrol;
-pub use hosts::{HostCheckError, Hosts};
-pub use reports::Reports;
 pub use service::{Regions, RegionsDeps};
+pub use tenant_hosts::{HostCheckError, Hosts};

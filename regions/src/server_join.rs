@@ -18,13 +18,10 @@ use hanse_api::kinds::{JOIN_TOKENS, REVOKED_KEYS, SERVERS};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::{JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, ServerStatus};
+use hanse_controller::{ObjectRef, StepError, encode};
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectError, Objects, Op, Page, StoredObject};
-
-use crate::address::ObjectRef;
-use crate::error::{JoinError, StepError};
-use crate::reconciler::encode;
 
 /// Lifetime of a server's certificate, in days. It is the same as for the initial servers.
 const CERTIFICATE_DAYS: u32 = 3650;
@@ -32,6 +29,84 @@ const CERTIFICATE_DAYS: u32 = 3650;
 const MAX_INPUT_BYTES: usize = 64 << 10;
 /// Maximum number of attempts when a write conflicts.
 const MAX_ATTEMPTS: usize = 5;
+
+/// Error of a server's join request. The message is shown to the server's operator.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The token is malformed, unknown or not a join token, or its secret is wrong. These cases share one message to
+    /// prevent probing.
+    #[error("the token is not valid, or not for a server; create a new one with `hanse server token create`")]
+    InvalidToken,
+    /// The token has expired.
+    #[error(
+        "the token for a server of region {region:?} expired at {expires}; create a new one with `hanse server \
+         token create`"
+    )]
+    Expired {
+        /// Region of the token.
+        region: String,
+        /// Expiry time of the token.
+        expires: Timestamp,
+    },
+    /// The token was already used with another key.
+    #[error(
+        "the token for a server of region {region:?} was used by another key; create a new one, and investigate \
+         who used it"
+    )]
+    Used {
+        /// Region of the token.
+        region: String,
+    },
+    /// The token was already used for a server with another name.
+    #[error("the token was used for the server {name:?}; continue with that name, or create a new token")]
+    NameMismatch {
+        /// Name of that server.
+        name: String,
+    },
+    /// The server that joined with this token has been removed.
+    #[error(
+        "the server {name:?} that joined with this token was permanently removed; create a new token, and join \
+         with an empty directory"
+    )]
+    Removed {
+        /// Name of that server.
+        name: String,
+    },
+    /// The key belongs to a removed server.
+    #[error("the key in this directory belongs to a server that was permanently removed; join with an empty directory")]
+    KeyRevoked,
+    /// Another server already has the name.
+    #[error("a server named {name:?} already exists; choose another name, or remove that server first")]
+    NameTaken {
+        /// The requested name.
+        name: String,
+    },
+    /// Every attempt conflicted with a concurrent change.
+    #[error("other servers joined or left at the same time; try again")]
+    Contended,
+    /// The CSR could not be parsed or signed.
+    #[error("the certificate request is not valid")]
+    InvalidCsr(#[source] PkiError),
+    /// The management group is unavailable.
+    #[error("the management group is unavailable; check that a majority of servers is running, and try again")]
+    Management(#[source] ObjectError),
+    /// A stored object could not be decoded.
+    #[error("cannot decode a stored token or server")]
+    Json(#[source] serde_json::Error),
+}
+
+impl JoinError {
+    /// Returns true if the same request may succeed later.
+    pub fn retryable(&self) -> bool {
+        match self {
+            Self::Management(error) => error.retryable(),
+            Self::Contended => true,
+            Self::InvalidToken | Self::Expired { .. } | Self::Used { .. } | Self::NameMismatch { .. } => false,
+            Self::Removed { .. } | Self::KeyRevoked | Self::NameTaken { .. } => false,
+            Self::InvalidCsr(_) | Self::Json(_) => false,
+        }
+    }
+}
 
 /// Returns the URI that identifies the server `name` in its certificate.
 pub fn server_uri(name: &str) -> String {
@@ -385,7 +460,7 @@ fn to_json_error(error: StepError) -> JoinError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::enrolment;
+    use crate::agent_enrolment;
     use crate::testing::{START, objects};
     use hanse_api::resources::JoinTokenSpec;
     use hanse_runtime::pki::generate_csr;
@@ -493,13 +568,13 @@ mod tests {
         let (objects, rng) = (objects(), SeededRng::new(3));
         let ca = Ca::generate("system", 10, START).unwrap();
         let (_, csr) = generate_csr("x").unwrap();
-        let agents = enrolment::issue(&objects, &rng, "us", HOUR, START).await.unwrap();
+        let agents = agent_enrolment::issue(&objects, &rng, "us", HOUR, START).await.unwrap();
         let rejected = join(&objects, (&agents, &csr, "us-1"), &initial_members(), START).await;
         assert!(matches!(rejected, Err(JoinError::InvalidToken)), "{rejected:?}");
         let servers = issue(&objects, "t1", "us").await;
-        let rejected = enrolment::enrol(&objects, &ca, &servers, &csr, START).await;
+        let rejected = agent_enrolment::enrol(&objects, &ca, &servers, &csr, START).await;
         assert!(
-            matches!(rejected, Err(crate::error::EnrolError::InvalidToken)),
+            matches!(rejected, Err(agent_enrolment::EnrolError::InvalidToken)),
             "{rejected:?}"
         );
     }

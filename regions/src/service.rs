@@ -1,7 +1,9 @@
 //! Starts and connects all components of this crate on one server.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use hanse_controller::{SharedCache, reflector};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
@@ -10,13 +12,14 @@ use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::Store;
 use hanse_state::objects::Objects;
 use hanse_tunnel::AgentHub;
+use tokio_util::sync::CancellationToken;
 
+use crate::agent_reports::Reports;
+use crate::cache::ManagementCache;
+use crate::controllers::ApiServer;
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
-use crate::deliver::IntentSender;
-use crate::feed::SharedCache;
-use crate::hosts::Hosts;
-use crate::reports::Reports;
-use crate::view::Cache;
+use crate::intent_sender::IntentSender;
+use crate::tenant_hosts::Hosts;
 
 /// Dependencies of [`Regions`].
 pub struct RegionsDeps {
@@ -28,6 +31,8 @@ pub struct RegionsDeps {
     pub tenants: Arc<dyn Store>,
     /// Tunnel hub with the agents connected to this server.
     pub hub: Arc<dyn AgentHub>,
+    /// Admits the deletions of the garbage collector.
+    pub api_server: Arc<dyn ApiServer>,
     /// Seals the tenants' private keys. All servers use the same seal key.
     pub sealer: Sealer,
     /// Source of time.
@@ -41,7 +46,7 @@ pub struct RegionsDeps {
 /// Region coordination on one server.
 #[derive(Clone)]
 pub struct Regions {
-    cache: Arc<SharedCache>,
+    cache: Arc<SharedCache<ManagementCache>>,
     reports: Arc<Reports>,
     hosts: Hosts,
     tenures: SharedTenures,
@@ -63,12 +68,13 @@ impl Regions {
             objects,
             tenants,
             hub,
+            api_server,
             sealer,
             clock,
             rng,
             supervisor,
         } = deps;
-        let cache = Arc::new(SharedCache::new(Cache::new(clock.wall())));
+        let cache = Arc::new(SharedCache::new(ManagementCache::new(clock.wall())));
         let reports = Arc::new(Reports::new(
             objects.clone(),
             Arc::clone(&cache),
@@ -93,6 +99,7 @@ impl Regions {
             objects,
             tenants,
             cache,
+            api_server,
             sealer,
             clock,
             rng,
@@ -115,7 +122,7 @@ impl Regions {
     }
 
     /// Returns the cache of management objects.
-    pub fn cache(&self) -> &Arc<SharedCache> {
+    pub fn cache(&self) -> &Arc<SharedCache<ManagementCache>> {
         &self.cache
     }
 
@@ -153,19 +160,44 @@ fn spawn_reflectors(deps: &CoordinatorDeps, hub: Arc<dyn AgentHub>) {
     let (objects_deps, cancel) = (deps.clone(), token.clone());
     deps.supervisor
         .spawn(TaskKind::Apply, "management cache reflector", async move {
-            objects_deps
-                .cache
-                .run_reflector(&objects_deps.objects, &objects_deps.clock, &objects_deps.rng, cancel)
+            let CoordinatorDeps {
+                cache,
+                objects,
+                clock,
+                rng,
+                ..
+            } = &objects_deps;
+            cancel
+                .run_until_cancelled(reflector::run(cache, objects, clock, rng))
                 .await;
             Ok(())
         });
     let sessions_deps = deps.clone();
     deps.supervisor
         .spawn(TaskKind::Apply, "agent session tracker", async move {
-            sessions_deps
-                .cache
-                .track_sessions(hub.as_ref(), &sessions_deps.clock, token)
-                .await;
+            track_sessions(&sessions_deps.cache, hub.as_ref(), &sessions_deps.clock, token).await;
             Ok(())
         });
+}
+
+/// Tracks which agents have a session with this server, until `cancel` is cancelled.
+async fn track_sessions(
+    cache: &SharedCache<ManagementCache>,
+    hub: &dyn AgentHub,
+    clock: &SharedClock,
+    cancel: CancellationToken,
+) {
+    let mut changes = hub.changes();
+    loop {
+        changes.mark_unchanged();
+        let connected: BTreeSet<String> = hub.sessions().into_iter().map(|s| s.cluster).collect();
+        let now = clock.wall();
+        cache.update(|cache| cache.set_sessions(&connected, now));
+        tokio::select! {
+            () = cancel.cancelled() => return,
+            changed = changes.changed() => if changed.is_err() {
+                return;
+            }
+        }
+    }
 }

@@ -4,18 +4,16 @@ use std::time::Duration;
 
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{Phase, VirtualClusterInstance};
+use hanse_controller::{Fence, Scope, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::{ObjectError, Op};
 use hanse_state::{Access, StoreError, pb};
 
 use crate::conditions::{CLEANED_UP, DEPLOYED, ONLINE, READY, SCHEDULED};
-use crate::error::StepError;
-use crate::hosts::HostCheckError;
-use crate::lease::{LeaseWriter, ObservedLease, TTL};
-use crate::reconciler::{Fence, StepCtx, StepOutcome, encode};
-use crate::scope::Scope;
-use crate::testing::gate::LinkState;
+use crate::tenant_hosts::HostCheckError;
+use crate::testing::faulty_store::LinkState;
+use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
-use crate::testing::world::{AgentBehaviour, World};
+use hanse_controller::lease::{LeaseWriter, ObservedLease, TTL};
 
 fn condition<'a>(vci: &'a VirtualClusterInstance, kind: &str) -> (&'a str, &'a str) {
     let found = vci.status.conditions.iter().find(|c| c.kind == kind);
@@ -26,7 +24,7 @@ fn region(name: &str) -> Scope {
     Scope::Region(name.into())
 }
 
-async fn put(world: &World, tenant: &str, epoch: u64) -> Result<pb::TxnResponse, StoreError> {
+async fn put(sim: &Simulation, tenant: &str, epoch: u64) -> Result<pb::TxnResponse, StoreError> {
     let put = pb::PutRequest {
         key: "/registry/x".into(),
         value: "y".into(),
@@ -39,19 +37,18 @@ async fn put(world: &World, tenant: &str, epoch: u64) -> Result<pb::TxnResponse,
         success: vec![op],
         ..Default::default()
     };
-    world
-        .tenant_store()
+    sim.tenant_store()
         .txn(&Access::tenant(tenant).with_epoch(epoch), txn)
         .await
 }
 
 #[tokio::test]
 async fn tenant_becomes_ready_and_steady_state_writes_nothing() {
-    let world = World::three_regions().await;
-    world.create_vci("demo", Some("us")).await;
-    world.run_until_quiet().await;
+    let sim = Simulation::three_regions().await;
+    sim.create_vci("demo", Some("us")).await;
+    sim.run_until_quiet().await;
 
-    let vci = world.vci("demo").await.unwrap();
+    let vci = sim.vci("demo").await.unwrap();
     assert_eq!(vci.status.phase, Phase::Ready, "{:#?}", vci.status);
     assert_eq!((vci.status.online, vci.status.reason.as_str()), (true, ""));
     assert_eq!(vci.status.kubernetes_version, "v1.36.3");
@@ -62,23 +59,23 @@ async fn tenant_becomes_ready_and_steady_state_writes_nothing() {
     assert_eq!(vci.spec.cluster_ref.cluster, "us");
     assert_eq!(vci.metadata.finalizers, [FINALIZER_TENANT]);
 
-    let store = world.store("demo").await.unwrap();
+    let store = sim.store("demo").await.unwrap();
     let tenant = vci.metadata.uid.clone();
     assert_eq!(
         (store.spec.cluster.as_str(), store.spec.epoch, &store.spec.tenant),
         ("us", 1, &tenant)
     );
-    let intent = world.agents["us"].last_intent().unwrap();
+    let intent = sim.agents["us"].last_intent().unwrap();
     let pki = intent.tenants[0].pki.as_ref().unwrap();
     assert!(pki.ca.cert.contains("BEGIN CERTIFICATE") && pki.service_account.cert.contains("PUBLIC KEY"));
-    assert_eq!(world.agents["eu"].last_intent().unwrap().tenants, []);
+    assert_eq!(sim.agents["eu"].last_intent().unwrap().tenants, []);
     assert!(
-        matches!(put(&world, &tenant, 0).await, Err(StoreError::Fenced { .. })),
+        matches!(put(&sim, &tenant, 0).await, Err(StoreError::Fenced { .. })),
         "the fence is up"
     );
-    put(&world, &tenant, 1).await.unwrap();
+    put(&sim, &tenant, 1).await.unwrap();
 
-    let hosts = world.nodes["eu-1"].regions.hosts();
+    let hosts = sim.nodes["eu-1"].regions.hosts();
     assert_eq!(hosts.check("us", &tenant, 1), Ok(()));
     assert!(matches!(
         hosts.check("eu", &tenant, 1),
@@ -97,10 +94,10 @@ async fn tenant_becomes_ready_and_steady_state_writes_nothing() {
         Err(HostCheckError::UnknownTenant { .. })
     ));
 
-    let writes = world.writes();
-    world.advance(Duration::from_secs(700)).await;
+    let writes = sim.writes();
+    sim.advance(Duration::from_secs(700)).await;
     assert_eq!(
-        world.writes(),
+        sim.writes(),
         writes,
         "heartbeats, resyncs and renewals of leases change no object"
     );
@@ -108,13 +105,13 @@ async fn tenant_becomes_ready_and_steady_state_writes_nothing() {
 
 #[tokio::test]
 async fn unplaceable_tenant_is_reported_and_placed_once_an_agent_connects() {
-    let mut world = World::new().await;
-    world.start("eu").await;
-    world.run_until_quiet().await;
-    world.advance(Duration::from_secs(12)).await;
-    world.create_vci("demo", None).await;
-    world.run_until_quiet().await;
-    let vci = world.vci("demo").await.unwrap();
+    let mut sim = Simulation::new().await;
+    sim.start("eu").await;
+    sim.run_until_quiet().await;
+    sim.advance(Duration::from_secs(12)).await;
+    sim.create_vci("demo", None).await;
+    sim.run_until_quiet().await;
+    let vci = sim.vci("demo").await.unwrap();
     assert_eq!(vci.status.phase, Phase::Pending);
     assert_eq!(condition(&vci, SCHEDULED), ("False", "NoClusterFits"));
     assert!(
@@ -123,13 +120,13 @@ async fn unplaceable_tenant_is_reported_and_placed_once_an_agent_connects() {
         vci.status.message
     );
     assert!(vci.status.message.contains("Start an agent"), "{}", vci.status.message);
-    let cluster = world.cluster("eu").await;
+    let cluster = sim.cluster("eu").await;
     assert_eq!(cluster.status.reason, "NoAgentYet");
 
-    world.cluster_online("eu");
-    world.run_until_quiet().await;
-    assert_eq!(world.vci("demo").await.unwrap().status.phase, Phase::Ready);
-    let cluster = world.cluster("eu").await;
+    sim.cluster_online("eu");
+    sim.run_until_quiet().await;
+    assert_eq!(sim.vci("demo").await.unwrap().status.phase, Phase::Ready);
+    let cluster = sim.cluster("eu").await;
     assert_eq!(
         (cluster.status.online, cluster.status.phase.as_str()),
         (true, "Initialized")
@@ -138,41 +135,41 @@ async fn unplaceable_tenant_is_reported_and_placed_once_an_agent_connects() {
 
 #[tokio::test]
 async fn deletion_removes_processes_then_keys_then_objects() {
-    let world = World::three_regions().await;
-    world.create_vci("demo", Some("eu")).await;
-    world.run_until_quiet().await;
-    let tenant = world.vci("demo").await.unwrap().metadata.uid;
-    put(&world, &tenant, 1).await.unwrap();
+    let sim = Simulation::three_regions().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+    let tenant = sim.vci("demo").await.unwrap().metadata.uid;
+    put(&sim, &tenant, 1).await.unwrap();
 
-    *world.agents["eu"].behaviour.lock() = AgentBehaviour::NeverStops;
-    world.delete_vci("demo").await;
-    world.run_until_quiet().await;
-    let vci = world.vci("demo").await.unwrap();
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::NeverStops;
+    sim.delete_vci("demo").await;
+    sim.run_until_quiet().await;
+    let vci = sim.vci("demo").await.unwrap();
     assert_eq!(condition(&vci, CLEANED_UP), ("False", "Stopping"));
     assert_eq!((vci.status.phase, vci.status.online), (Phase::Pending, false));
-    assert!(world.store("demo").await.is_some());
-    put(&world, &tenant, 1).await.unwrap();
+    assert!(sim.store("demo").await.is_some());
+    put(&sim, &tenant, 1).await.unwrap();
 
-    *world.agents["eu"].behaviour.lock() = AgentBehaviour::Normal;
-    world.run_until_quiet().await;
-    assert!(world.vci("demo").await.is_none());
-    assert!(world.store("demo").await.is_none());
-    put(&world, &tenant, 1).await.unwrap_err();
-    assert_eq!(world.nodes["us-1"].regions.hosts().host(&tenant), None);
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Normal;
+    sim.run_until_quiet().await;
+    assert!(sim.vci("demo").await.is_none());
+    assert!(sim.store("demo").await.is_none());
+    put(&sim, &tenant, 1).await.unwrap_err();
+    assert_eq!(sim.nodes["us-1"].regions.hosts().host(&tenant), None);
 
-    world.create_vci("demo", Some("eu")).await;
-    world.run_until_quiet().await;
-    let again = world.vci("demo").await.unwrap();
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+    let again = sim.vci("demo").await.unwrap();
     assert_eq!(again.status.phase, Phase::Ready);
     assert_ne!(again.metadata.uid, tenant);
 }
 
 #[tokio::test]
 async fn foreign_finalizer_keeps_the_object_but_not_the_tenant() {
-    let world = World::three_regions().await;
-    world.create_vci("demo", Some("eu")).await;
-    world.run_until_quiet().await;
-    let (mut vci, revision) = world.get(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("demo")).await.unwrap();
+    let sim = Simulation::three_regions().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+    let (mut vci, revision) = sim.get(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("demo")).await.unwrap();
     let held: &mut VirtualClusterInstance = &mut vci;
     held.metadata.finalizers.push("example.com/keep".into());
     let key = tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES);
@@ -181,32 +178,29 @@ async fn foreign_finalizer_keeps_the_object_but_not_the_tenant() {
         value: encode(&vci).unwrap(),
         expected: revision,
     };
-    world.objects.commit(vec![op]).await.unwrap();
-    world.delete_vci("demo").await;
-    world.run_until_quiet().await;
-    assert_eq!(
-        world.vci("demo").await.unwrap().metadata.finalizers,
-        ["example.com/keep"]
-    );
-    assert!(world.store("demo").await.is_none());
+    sim.objects.commit(vec![op]).await.unwrap();
+    sim.delete_vci("demo").await;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.vci("demo").await.unwrap().metadata.finalizers, ["example.com/keep"]);
+    assert!(sim.store("demo").await.is_none());
 }
 
 #[tokio::test]
 async fn failed_coordinator_is_replaced_and_later_reclaims_its_region() {
-    let mut world = World::three_regions().await;
-    world.create_vci("demo", Some("eu")).await;
-    world.run_until_quiet().await;
-    let before = world.lease(&region("eu")).await;
+    let mut sim = Simulation::three_regions().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+    let before = sim.lease(&region("eu")).await;
     assert_eq!(before.0, "eu-1");
-    world.kill("eu");
-    world.advance(TTL - Duration::from_secs(1)).await;
-    assert_eq!(world.lease(&region("eu")).await, before, "no server takes over early");
-    world.run_until_quiet().await;
-    let taken = world.lease(&region("eu")).await;
+    sim.kill("eu");
+    sim.advance(TTL - Duration::from_secs(1)).await;
+    assert_eq!(sim.lease(&region("eu")).await, before, "no server takes over early");
+    sim.run_until_quiet().await;
+    let taken = sim.lease(&region("eu")).await;
     assert_eq!(taken.0, "ap-1", "the first by name goes first");
     assert!(taken.1 > before.1);
-    assert_eq!(world.coordinators(&region("eu")), ["ap-1".to_owned()].into());
-    let status = world.region("eu").await.status;
+    assert_eq!(sim.coordinators(&region("eu")), ["ap-1".to_owned()].into());
+    let status = sim.region("eu").await.status;
     assert_eq!(
         (status.coordinator.as_str(), status.coordinator_epoch),
         ("ap-1", taken.1)
@@ -214,50 +208,50 @@ async fn failed_coordinator_is_replaced_and_later_reclaims_its_region() {
     assert!(status.conditions.iter().any(|c| c.reason == "TakenOver"));
 
     // The fallback coordinator does the work: it reads observations from the store, and intents carry its token.
-    world.create_vci("later", Some("eu")).await;
-    world.run_until_quiet().await;
-    assert_eq!(world.vci("later").await.unwrap().status.phase, Phase::Ready);
-    assert_eq!(world.vci("demo").await.unwrap().status.phase, Phase::Ready);
-    assert_eq!(world.agents["eu"].last_intent().unwrap().epoch, taken.1);
+    sim.create_vci("later", Some("eu")).await;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.vci("later").await.unwrap().status.phase, Phase::Ready);
+    assert_eq!(sim.vci("demo").await.unwrap().status.phase, Phase::Ready);
+    assert_eq!(sim.agents["eu"].last_intent().unwrap().epoch, taken.1);
 
-    world.start("eu").await;
-    world.run_until_quiet().await;
-    world.advance(Duration::from_secs(6)).await;
-    world.run_until_quiet().await;
-    assert_eq!(world.lease(&region("eu")).await.0, "eu-1");
-    assert_eq!(world.coordinators(&region("eu")), ["eu-1".to_owned()].into());
-    assert_eq!(world.region("eu").await.status.coordinator, "eu-1");
-    assert_eq!(world.vci("demo").await.unwrap().status.phase, Phase::Ready);
+    sim.start("eu").await;
+    sim.run_until_quiet().await;
+    sim.advance(Duration::from_secs(6)).await;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.lease(&region("eu")).await.0, "eu-1");
+    assert_eq!(sim.coordinators(&region("eu")), ["eu-1".to_owned()].into());
+    assert_eq!(sim.region("eu").await.status.coordinator, "eu-1");
+    assert_eq!(sim.vci("demo").await.unwrap().status.phase, Phase::Ready);
 }
 
 #[tokio::test]
 async fn graceful_shutdown_releases_leases() {
-    let mut world = World::three_regions().await;
-    let fleet = world.lease(&Scope::Fleet).await.0;
+    let mut sim = Simulation::three_regions().await;
+    let fleet = sim.lease(&Scope::Fleet).await.0;
     assert_eq!(fleet, "ap-1");
-    world.stop("ap").await;
-    assert_eq!(world.lease(&Scope::Fleet).await.0, "");
-    let stopped = world.clock_now();
-    world.run_until_quiet().await;
-    assert_eq!(world.lease(&Scope::Fleet).await.0, "eu-1");
-    assert_eq!(world.lease(&region("ap")).await.0, "eu-1");
+    sim.stop("ap").await;
+    assert_eq!(sim.lease(&Scope::Fleet).await.0, "");
+    let stopped = sim.clock_now();
+    sim.run_until_quiet().await;
+    assert_eq!(sim.lease(&Scope::Fleet).await.0, "eu-1");
+    assert_eq!(sim.lease(&region("ap")).await.0, "eu-1");
     assert!(
-        world.clock_now() - stopped < TTL + Duration::from_secs(1),
+        sim.clock_now() - stopped < TTL + Duration::from_secs(1),
         "no server waited for a lease to expire"
     );
 }
 
 #[tokio::test]
 async fn paused_coordinator_is_fenced_after_takeover() {
-    let world = World::three_regions().await;
-    world.create_vci("demo", Some("eu")).await;
-    world.run_until_quiet().await;
-    let (_, token) = world.lease(&region("eu")).await;
-    let paused = &world.nodes["eu-1"];
-    let ctx = |world: &World| StepCtx {
+    let sim = Simulation::three_regions().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+    let (_, token) = sim.lease(&region("eu")).await;
+    let paused = &sim.nodes["eu-1"];
+    let ctx = |sim: &Simulation| StepCtx {
         objects: hanse_state::objects::Objects::new(paused.management.clone()),
         tenants: paused.tenants.clone(),
-        sealer: world.sealer().clone(),
+        sealer: sim.sealer().clone(),
         fence: Fence {
             scope: region("eu"),
             token,
@@ -265,7 +259,7 @@ async fn paused_coordinator_is_fenced_after_takeover() {
         clock: hanse_runtime::clock::SystemClock::shared(),
         rng: hanse_runtime::rng::SystemRng::shared(),
     };
-    let (vci, revision) = world
+    let (vci, revision) = sim
         .get::<_, _>(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("demo"))
         .await
         .unwrap();
@@ -275,21 +269,20 @@ async fn paused_coordinator_is_fenced_after_takeover() {
         value: encode(&vci).unwrap(),
         expected: revision,
     };
-    world.set_link("eu", LinkState::Paused);
-    world
-        .until("another takes over", |w| w.coordinators(&region("eu")).contains("ap-1"))
+    sim.set_link("eu", LinkState::Paused);
+    sim.until("another takes over", |w| w.coordinators(&region("eu")).contains("ap-1"))
         .await;
-    assert_ne!(world.lease(&region("eu")).await.1, token);
-    world.set_link("eu", LinkState::Open);
-    let rejected = ctx(&world).commit(vec![late_write()]).await;
+    assert_ne!(sim.lease(&region("eu")).await.1, token);
+    sim.set_link("eu", LinkState::Open);
+    let rejected = ctx(&sim).commit(vec![late_write()]).await;
     assert!(matches!(rejected, Err(StepError::Fenced(_))), "{rejected:?}");
     // The object itself has not changed, so only the fence rejected the commit.
     let by_holder = StepCtx {
         fence: Fence {
             scope: region("eu"),
-            token: world.lease(&region("eu")).await.1,
+            token: sim.lease(&region("eu")).await.1,
         },
-        ..ctx(&world)
+        ..ctx(&sim)
     };
     assert!(matches!(
         by_holder.commit(vec![late_write()]).await,
@@ -299,10 +292,10 @@ async fn paused_coordinator_is_fenced_after_takeover() {
 
 #[tokio::test]
 async fn only_one_of_two_racing_servers_gets_the_lease() {
-    let world = World::new().await;
+    let sim = Simulation::new().await;
     let scope = region("eu");
     let writer = |server: &str| LeaseWriter {
-        objects: world.objects.clone(),
+        objects: sim.objects.clone(),
         clock: hanse_runtime::clock::SystemClock::shared(),
         rng: hanse_runtime::rng::SystemRng::shared(),
         server: server.into(),
@@ -321,12 +314,12 @@ async fn only_one_of_two_racing_servers_gets_the_lease() {
             loser.renew(&scope, held).await.is_ok(),
             "renewal depends on the token, not on the server name"
         );
-        let stale = crate::lease::HeldLease {
+        let stale = hanse_controller::lease::HeldLease {
             token: held.token - 1,
             ..held
         };
         assert!(matches!(winner.renew(&scope, stale).await, Err(StepError::Fenced(_))));
-        let renewal = world.objects.get(&scope.renewal_key()).await.unwrap().unwrap().revision;
+        let renewal = sim.objects.get(&scope.renewal_key()).await.unwrap().unwrap().revision;
         observed = ObservedLease {
             lease: Some((winner.server.clone(), held.token)),
             renewal,
@@ -334,7 +327,7 @@ async fn only_one_of_two_racing_servers_gets_the_lease() {
         };
         // A renewal after the rival's observation makes the rival's takeover fail.
         let again = winner
-            .renew(&scope, crate::lease::HeldLease { renewal, ..held })
+            .renew(&scope, hanse_controller::lease::HeldLease { renewal, ..held })
             .await
             .unwrap();
         assert!(matches!(
@@ -343,7 +336,7 @@ async fn only_one_of_two_racing_servers_gets_the_lease() {
         ));
         observed.renewal = again.renewal;
     }
-    let wrong = world
+    let wrong = sim
         .objects
         .commit(vec![Op::Require {
             key: scope.lease_key(),
@@ -355,27 +348,24 @@ async fn only_one_of_two_racing_servers_gets_the_lease() {
 
 #[tokio::test]
 async fn partitioned_server_steps_down_and_takes_no_other_lease_on_return() {
-    let world = World::three_regions().await;
-    world.set_link("us", LinkState::Partitioned);
-    world
-        .until("it steps down", |w| {
-            w.coordinators(&region("us")).iter().all(|server| server != "us-1")
-        })
+    let sim = Simulation::three_regions().await;
+    sim.set_link("us", LinkState::Partitioned);
+    sim.until("it steps down", |w| {
+        w.coordinators(&region("us")).iter().all(|server| server != "us-1")
+    })
+    .await;
+    sim.until("another takes over", |w| !w.coordinators(&region("us")).is_empty())
         .await;
-    world
-        .until("another takes over", |w| !w.coordinators(&region("us")).is_empty())
-        .await;
-    world.advance(Duration::from_secs(20)).await;
-    let eu = world.lease(&region("eu")).await;
-    world.set_link("us", LinkState::Open);
-    world
-        .until("it takes its own region back", |w| {
-            w.coordinators(&region("us")) == ["us-1".to_owned()].into()
-        })
-        .await;
-    world.advance(Duration::from_secs(10)).await;
+    sim.advance(Duration::from_secs(20)).await;
+    let eu = sim.lease(&region("eu")).await;
+    sim.set_link("us", LinkState::Open);
+    sim.until("it takes its own region back", |w| {
+        w.coordinators(&region("us")) == ["us-1".to_owned()].into()
+    })
+    .await;
+    sim.advance(Duration::from_secs(10)).await;
     assert_eq!(
-        world.lease(&region("eu")).await,
+        sim.lease(&region("eu")).await,
         eu,
         "its stale cache did not make it take another region's lease"
     );
@@ -383,64 +373,64 @@ async fn partitioned_server_steps_down_and_takes_no_other_lease_on_return() {
 
 #[tokio::test]
 async fn agent_loss_is_reported_but_a_short_disconnect_is_not() {
-    let mut world = World::three_regions().await;
-    world.create_vci("demo", Some("us")).await;
-    world.run_until_quiet().await;
-    let writes = world.writes();
-    let agent = std::sync::Arc::clone(&world.agents["us"]);
-    world.cluster_offline("us");
-    world.advance(Duration::from_secs(5)).await;
-    world.agents.insert("us".into(), agent);
-    world.cluster_online("us");
-    world.run_until_quiet().await;
-    assert_eq!(world.writes(), writes, "a short break writes nothing");
+    let mut sim = Simulation::three_regions().await;
+    sim.create_vci("demo", Some("us")).await;
+    sim.run_until_quiet().await;
+    let writes = sim.writes();
+    let agent = std::sync::Arc::clone(&sim.agents["us"]);
+    sim.cluster_offline("us");
+    sim.advance(Duration::from_secs(5)).await;
+    sim.agents.insert("us".into(), agent);
+    sim.cluster_online("us");
+    sim.run_until_quiet().await;
+    assert_eq!(sim.writes(), writes, "a short break writes nothing");
 
-    world.cluster_offline("us");
-    world.advance(Duration::from_secs(11)).await;
-    world.run_until_quiet().await;
-    let vci = world.vci("demo").await.unwrap();
+    sim.cluster_offline("us");
+    sim.advance(Duration::from_secs(11)).await;
+    sim.run_until_quiet().await;
+    let vci = sim.vci("demo").await.unwrap();
     assert_eq!(condition(&vci, ONLINE), ("False", "AgentOffline"));
     assert_eq!(condition(&vci, READY), ("Unknown", "AgentOffline"));
     assert_eq!((vci.status.phase, vci.status.online), (Phase::Pending, false));
     assert!(vci.status.message.contains("start the agent"), "{}", vci.status.message);
-    let status = world.region("us").await.status;
+    let status = sim.region("us").await.status;
     let agents = status.conditions.iter().find(|c| c.reason == "AgentsOffline").unwrap();
     assert!(agents.message.contains("us"), "{}", agents.message);
 
-    world.cluster_online("us");
-    world.run_until_quiet().await;
-    assert_eq!(world.vci("demo").await.unwrap().status.phase, Phase::Ready);
+    sim.cluster_online("us");
+    sim.run_until_quiet().await;
+    assert_eq!(sim.vci("demo").await.unwrap().status.phase, Phase::Ready);
 }
 
 #[tokio::test]
 async fn starting_tenant_is_pending() {
-    let mut world = World::three_regions().await;
-    *world.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
-    world.create_vci("demo", Some("eu")).await;
-    world.run_until_quiet().await;
-    let vci = world.vci("demo").await.unwrap();
+    let mut sim = Simulation::three_regions().await;
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+    let vci = sim.vci("demo").await.unwrap();
     assert_eq!(
         (vci.status.phase, vci.status.reason.as_str()),
         (Phase::Pending, "Starting")
     );
-    *world.cluster_online("eu").behaviour.lock() = AgentBehaviour::Normal;
-    world.run_until_quiet().await;
-    assert_eq!(world.vci("demo").await.unwrap().status.phase, Phase::Ready);
+    *sim.cluster_online("eu").behaviour.lock() = AgentBehaviour::Normal;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.vci("demo").await.unwrap().status.phase, Phase::Ready);
 }
 
 #[tokio::test]
 async fn many_tenants_spread_evenly() {
-    let world = World::three_regions().await;
+    let sim = Simulation::three_regions().await;
     for n in 0..12 {
-        world.create_vci(&format!("t{n}"), None).await;
+        sim.create_vci(&format!("t{n}"), None).await;
     }
-    world.run_until_quiet().await;
+    sim.run_until_quiet().await;
     for cluster in ["ap", "eu", "us"] {
-        let count = world.nodes["eu-1"]
+        let count = sim.nodes["eu-1"]
             .regions
             .cache()
             .read(|cache| cache.tenants_on(cluster));
         assert_eq!(count, 4, "{cluster}");
-        assert_eq!(world.agents[cluster].last_intent().unwrap().tenants.len(), 4);
+        assert_eq!(sim.agents[cluster].last_intent().unwrap().tenants.len(), 4);
     }
 }

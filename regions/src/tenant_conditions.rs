@@ -1,10 +1,10 @@
 //! Derives a tenant cluster's conditions from the state of its host and from the agent's report.
 
 use hanse_api::intent::{TenantReport, TenantState};
+use hanse_controller::ObjectRef;
 
-use crate::address::ObjectRef;
+use crate::cache::ManagementCache;
 use crate::conditions::{DEPLOYED, ONLINE, ObservedCondition, READY};
-use crate::view::Cache;
 
 /// State of the connected cluster that hosts a tenant.
 pub(crate) struct HostState<'a> {
@@ -14,7 +14,7 @@ pub(crate) struct HostState<'a> {
 }
 
 impl<'a> HostState<'a> {
-    pub(crate) fn from_cache(cache: &Cache, cluster: &'a str) -> Self {
+    pub(crate) fn from_cache(cache: &ManagementCache, cluster: &'a str) -> Self {
         let object = cache.clusters.get_by_name(cluster);
         let exists = object.is_some() || cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(cluster));
         Self {

@@ -6,13 +6,11 @@
 use hanse_api::Timestamp;
 use hanse_api::kinds::{EVENTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{Phase, VciStatus, VirtualClusterInstance};
+use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
-use crate::address::ObjectRef;
 use crate::conditions::status_summary;
-use crate::error::StepError;
-use crate::reconciler::{StepCtx, StepOutcome, encode};
 
 /// Name of the reporting component.
 const REPORTER: &str = "hanse.dev/regions";
@@ -77,54 +75,52 @@ fn event(
     })
 }
 
-impl StepCtx {
-    /// Commits an update of a tenant cluster at revision `expected`, together with `extra_ops` and an event for the
-    /// status change.
-    pub(crate) async fn update_tenant(
-        &self,
-        object_ref: &ObjectRef,
-        tenant: &VirtualClusterInstance,
-        expected: i64,
-        extra_ops: Vec<Op>,
-    ) -> Result<StepOutcome, StepError> {
-        let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
-        let before = self.objects.get_local(&key).await.map_err(StepError::Management)?;
-        let mut ops = vec![Op::Update {
-            key,
-            value: encode(tenant)?,
-            expected,
-        }];
-        ops.extend(extra_ops);
-        // If the stored revision differs, the commit fails anyway.
-        let before = before.filter(|before| before.revision == expected);
-        let before = before.and_then(|before| serde_json::from_slice::<VirtualClusterInstance>(&before.value).ok());
-        if let Some(news) = before.as_ref().and_then(|before| status_event(&before.status, tenant)) {
-            ops.push(self.event_op(object_ref, tenant, &news).await?);
-        }
-        self.commit(ops).await
+/// Commits an update of a tenant cluster at revision `expected`, together with `extra_ops` and an event for the
+/// status change.
+pub(crate) async fn update_tenant(
+    ctx: &StepCtx,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    expected: i64,
+    extra_ops: Vec<Op>,
+) -> Result<StepOutcome, StepError> {
+    let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
+    let before = ctx.objects.get_local(&key).await.map_err(StepError::Management)?;
+    let mut ops = vec![Op::Update {
+        key,
+        value: encode(tenant)?,
+        expected,
+    }];
+    ops.extend(extra_ops);
+    // If the stored revision differs, the commit fails anyway.
+    let before = before.filter(|before| before.revision == expected);
+    let before = before.and_then(|before| serde_json::from_slice::<VirtualClusterInstance>(&before.value).ok());
+    if let Some(news) = before.as_ref().and_then(|before| status_event(&before.status, tenant)) {
+        ops.push(event_op(ctx, object_ref, tenant, &news).await?);
     }
+    ctx.commit(ops).await
+}
 
-    async fn event_op(
-        &self,
-        object_ref: &ObjectRef,
-        tenant: &VirtualClusterInstance,
-        news: &StatusEvent<'_>,
-    ) -> Result<Op, StepError> {
-        let name = format!("{}.{}", object_ref.name, news.reason.to_lowercase());
-        let key = ObjectKey::new(&EVENTS, &object_ref.namespace, name);
-        let existing = self.objects.get_local(&key).await.map_err(StepError::Management)?;
-        let (revision, existing) = match existing {
-            Some(existing) => (Some(existing.revision), serde_json::from_slice(&existing.value).ok()),
-            None => (None, None),
-        };
-        let value = event(&key, tenant, news, (self.clock.wall(), self.rng.uuid()), existing)
-            .to_string()
-            .into();
-        Ok(match revision {
-            Some(expected) => Op::Update { key, value, expected },
-            None => Op::Create { key, value },
-        })
-    }
+async fn event_op(
+    ctx: &StepCtx,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    news: &StatusEvent<'_>,
+) -> Result<Op, StepError> {
+    let name = format!("{}.{}", object_ref.name, news.reason.to_lowercase());
+    let key = ObjectKey::new(&EVENTS, &object_ref.namespace, name);
+    let existing = ctx.objects.get_local(&key).await.map_err(StepError::Management)?;
+    let (revision, existing) = match existing {
+        Some(existing) => (Some(existing.revision), serde_json::from_slice(&existing.value).ok()),
+        None => (None, None),
+    };
+    let value = event(&key, tenant, news, (ctx.clock.wall(), ctx.rng.uuid()), existing)
+        .to_string()
+        .into();
+    Ok(match revision {
+        Some(expected) => Op::Update { key, value, expected },
+        None => Op::Create { key, value },
+    })
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@
 //! not know the caller, whereas this check gets the cluster name from the tunnel's client certificate. The cache may be
 //! slightly stale, so anything unknown is rejected with a retryable error.
 
+use hanse_controller::SharedCache;
 use std::sync::Arc;
 
-use crate::feed::SharedCache;
+use crate::cache::ManagementCache;
 
 /// Reason why a cluster may not access a tenant's key space.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,12 +59,12 @@ impl HostCheckError {
 /// Lookup of tenants' hosts in this server's cache.
 #[derive(Clone, Debug)]
 pub struct Hosts {
-    cache: Arc<SharedCache>,
+    cache: Arc<SharedCache<ManagementCache>>,
 }
 
 impl Hosts {
     /// Creates a lookup that reads from `cache`.
-    pub fn new(cache: Arc<SharedCache>) -> Self {
+    pub fn new(cache: Arc<SharedCache<ManagementCache>>) -> Self {
         Self { cache }
     }
 

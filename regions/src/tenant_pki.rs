@@ -7,11 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
 use hanse_api::intent::TenantPki;
+use hanse_controller::StepError;
 use hanse_runtime::pki::{Ca, LeafSpec, generate_key_pair};
 use hanse_runtime::rng::Rng;
 use hanse_runtime::seal::{SealError, Sealer};
-
-use crate::error::StepError;
 
 /// Lifetime of all certificates, in days. Rotation is not implemented yet, so they must outlive the tenant.
 const CERTIFICATE_DAYS: u32 = 3650;

@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Identifies one object.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectKey {
     /// Kind of the object.
     pub kind: KindName,

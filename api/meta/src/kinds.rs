@@ -1,7 +1,7 @@
 //! Names of API groups, and of the kinds that the store itself writes. `hanse_api::kinds` lists all other kinds.
 
 /// Names of one kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KindName {
     /// API group.
     pub group: &'static str,

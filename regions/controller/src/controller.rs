@@ -19,12 +19,11 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
+use crate::cache::SharedCache;
 use crate::error::{StepError, chain};
-use crate::feed::SharedCache;
-use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome};
+use crate::reconciler::{Commit, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome};
+use crate::reflector;
 
-/// Interval at which every key is reconciled, even without changes.
-pub const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 /// Consecutive failures after which the failure is reported in a condition. The key is still retried, with the maximum
 /// backoff.
 pub const GIVE_UP_AFTER: u32 = 8;
@@ -86,7 +85,9 @@ type Run<K> = BoxFuture<'static, (K, RunOutcome)>;
 /// Controller that runs one reconciler.
 pub struct Controller<R: Reconciler> {
     reconciler: Arc<R>,
-    cache: Arc<SharedCache>,
+    cache: Arc<SharedCache<R::Cache>>,
+    /// True if this controller runs the reflector of its cache.
+    owns_cache: bool,
     ctx: StepCtx,
     stats: SharedStats,
     queue: WorkQueue<R::Key>,
@@ -95,11 +96,13 @@ pub struct Controller<R: Reconciler> {
 }
 
 impl<R: Reconciler> Controller<R> {
-    /// Creates a controller for `reconciler`. Its writes use the fence in `ctx`.
-    pub fn new(reconciler: R, cache: Arc<SharedCache>, ctx: StepCtx, stats: SharedStats) -> Self {
+    /// Creates a controller that shares `cache` with others. The caller runs its reflector. All writes use the fence in
+    /// `ctx`.
+    pub fn new(reconciler: R, cache: Arc<SharedCache<R::Cache>>, ctx: StepCtx, stats: SharedStats) -> Self {
         Self {
             reconciler: Arc::new(reconciler),
             cache,
+            owns_cache: false,
             ctx,
             stats,
             queue: WorkQueue::new(R::CONCURRENCY),
@@ -108,8 +111,27 @@ impl<R: Reconciler> Controller<R> {
         }
     }
 
+    /// Creates a controller with a cache of its own, which is kept current only while the controller runs.
+    pub fn with_own_cache(reconciler: R, cache: R::Cache, ctx: StepCtx, stats: SharedStats) -> Self {
+        Self {
+            owns_cache: true,
+            ..Self::new(reconciler, Arc::new(SharedCache::new(cache)), ctx, stats)
+        }
+    }
+
     /// Runs until `cancel` is cancelled or the lease is lost.
-    pub async fn run(mut self, cancel: CancellationToken) -> ExitReason {
+    pub async fn run(self, cancel: CancellationToken) -> ExitReason {
+        if !self.owns_cache {
+            return self.run_loop(cancel).await;
+        }
+        let (cache, ctx) = (Arc::clone(&self.cache), self.ctx.clone());
+        tokio::select! {
+            exit = self.run_loop(cancel) => exit,
+            never = reflector::run(&cache, &ctx.objects, &ctx.clock, &ctx.rng) => match never {},
+        }
+    }
+
+    async fn run_loop(mut self, cancel: CancellationToken) -> ExitReason {
         let mut changes = self.cache.subscribe();
         let mut runs: FuturesUnordered<Run<R::Key>> = FuturesUnordered::new();
         loop {
@@ -150,7 +172,7 @@ impl<R: Reconciler> Controller<R> {
             let keys = self.cache.read(|cache| self.reconciler.keys(cache));
             self.wake(keys);
             // Add jitter so that controllers on different servers do not resync at the same time.
-            self.resync_at = now + RESYNC_INTERVAL.mul_f64(0.8 + 0.4 * self.ctx.rng.unit());
+            self.resync_at = now + R::RESYNC_INTERVAL.mul_f64(0.8 + 0.4 * self.ctx.rng.unit());
         }
         while let Some(key) = self.queue.take(now) {
             let (reconciler, cache, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.cache), self.ctx.clone());
@@ -217,7 +239,7 @@ impl<R: Reconciler> Controller<R> {
 
     fn fail(&mut self, key: &R::Key, error: StepError, now: Duration, runs: &mut FuturesUnordered<Run<R::Key>>) {
         let next = now + self.backoff(key);
-        let (conflict, permanent) = (matches!(error, StepError::Conflict(_)), !error.retryable());
+        let (conflict, permanent) = (error.is_conflict(), !error.retryable());
         let text = chain(error);
         self.queue.finish_failed(key, next, now);
         let failures = self.queue.failures(key);
@@ -293,41 +315,70 @@ impl<R: Reconciler> Controller<R> {
 
 async fn execute<R: Reconciler>(
     reconciler: &R,
-    cache: &SharedCache,
+    cache: &SharedCache<R::Cache>,
     ctx: &StepCtx,
     key: &R::Key,
     plan: Plan<R::Step>,
 ) -> RunOutcome {
-    if plan.steps.is_empty() {
-        return RunOutcome::Converged(plan.requeue_at);
-    }
-    for planned in &plan.steps {
-        tracing::info!(controller = R::NAME, scope = %ctx.fence.scope, %key, reason = planned.reason, "step");
-        match reconciler.step(ctx, &planned.step).await {
-            Ok(StepOutcome::Done) => {}
-            Ok(StepOutcome::Committed(commit)) => {
-                let synced = timeout(ctx.clock.as_ref(), CACHE_SYNC_TIMEOUT, cache.wait_for_commit(&commit)).await;
-                if synced.is_err() {
-                    tracing::warn!(controller = R::NAME, %key, revision = commit.revision, "the cache is lagging behind a commit");
-                }
-            }
+    let mut outcome = RunOutcome::Converged(plan.requeue_at);
+    for PlannedStep { reason, step } in &plan.steps {
+        let commit = match reconciler.step(ctx, step).await {
+            Ok(StepOutcome::Converged) => continue,
+            Ok(StepOutcome::Done) => None,
+            Ok(StepOutcome::Committed(commit)) => Some(commit),
             Err(error) => return RunOutcome::Failed(error),
+        };
+        tracing::info!(controller = R::NAME, scope = %ctx.fence.scope, %key, reason, "step");
+        outcome = RunOutcome::Stepped;
+        if let Some(Commit { revision, keys }) = commit {
+            let synced = cache.wait_for_writes(&keys, revision);
+            if timeout(ctx.clock.as_ref(), CACHE_SYNC_TIMEOUT, synced).await.is_err() {
+                tracing::warn!(controller = R::NAME, %key, revision, "the cache is lagging behind a commit");
+            }
         }
     }
-    RunOutcome::Stepped
+    outcome
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache::{Cache, RawObject};
     use crate::reconciler::Fence;
     use crate::scope::Scope;
-    use crate::testing::{START, objects};
-    use crate::view::{Cache, Change};
     use async_trait::async_trait;
+    use hanse_api::kinds::KindName;
     use hanse_runtime::clock::testing::ManualClock;
+    use hanse_runtime::clock::{Clock, SystemClock};
     use hanse_runtime::rng::SeededRng;
     use hanse_runtime::seal::Sealer;
+    use hanse_runtime::supervisor::Supervisor;
+    use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+    use hanse_state::objects::Objects;
+    use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+
+    /// Test cache without contents. Its changes are the affected keys.
+    struct Keys;
+
+    impl Cache for Keys {
+        type Change = String;
+
+        fn kinds(&self) -> Vec<KindName> {
+            Vec::new()
+        }
+
+        fn on_list(&mut self, _objects: &[(KindName, RawObject)]) -> Vec<String> {
+            Vec::new()
+        }
+
+        fn on_put(&mut self, _kind: KindName, _object: &RawObject) -> Vec<String> {
+            Vec::new()
+        }
+
+        fn on_delete(&mut self, _kind: KindName, _object: &RawObject) -> Vec<String> {
+            Vec::new()
+        }
+    }
 
     #[derive(Default)]
     struct Log {
@@ -338,7 +389,8 @@ mod tests {
         gave_up: Vec<String>,
     }
 
-    /// Test reconciler. Keys that start with `bad` always fail, and the others converge after one step.
+    /// Test reconciler. Keys that start with `bad` always fail, `check` always has a step that finds
+    /// nothing to do, and the others converge after one step.
     struct Scripted {
         keys: Vec<String>,
         log: Arc<Mutex<Log>>,
@@ -346,24 +398,21 @@ mod tests {
 
     #[async_trait]
     impl Reconciler for Scripted {
+        type Cache = Keys;
         type Key = String;
         type Step = String;
         const NAME: &'static str = "scripted";
         const CONCURRENCY: usize = 3;
 
-        fn affected_keys(&self, _cache: &Cache, change: &Change) -> Vec<String> {
-            if let Change::Cluster(name) = change {
-                vec![name.clone()]
-            } else {
-                Vec::new()
-            }
+        fn affected_keys(&self, _cache: &Keys, change: &String) -> Vec<String> {
+            vec![change.clone()]
         }
 
-        fn keys(&self, _cache: &Cache) -> Vec<String> {
+        fn keys(&self, _cache: &Keys) -> Vec<String> {
             self.keys.clone()
         }
 
-        fn plan(&self, _cache: &Cache, key: &String, _now: Timestamp) -> Plan<String> {
+        fn plan(&self, _cache: &Keys, key: &String, _now: Timestamp) -> Plan<String> {
             let done = self.log.lock().done.contains(key);
             if done {
                 Plan::converged()
@@ -383,6 +432,7 @@ mod tests {
             let mut log = self.log.lock();
             log.in_flight -= 1;
             match step.as_str() {
+                "check" => return Ok(StepOutcome::Converged),
                 "fenced" => return Err(StepError::Fenced(ctx.fence.scope.clone())),
                 bad if bad.starts_with("bad") => return Err(StepError::Timeout("trying")),
                 _ => {}
@@ -391,7 +441,7 @@ mod tests {
             Ok(StepOutcome::Done)
         }
 
-        fn on_give_up(&self, _cache: &Cache, key: &String, _now: Timestamp, _failure: &str) -> Plan<String> {
+        fn on_give_up(&self, _cache: &Keys, key: &String, _now: Timestamp, _failure: &str) -> Plan<String> {
             self.log.lock().gave_up.push(key.clone());
             Plan::converged()
         }
@@ -400,15 +450,24 @@ mod tests {
     struct Harness {
         clock: ManualClock,
         log: Arc<Mutex<Log>>,
-        cache: Arc<SharedCache>,
+        cache: Arc<SharedCache<Keys>>,
         stats: SharedStats,
         cancel: CancellationToken,
     }
 
-    fn harness(keys: &[&str]) -> (Harness, impl Future<Output = ExitReason>) {
-        let (clock, log) = (ManualClock::new(START), Arc::new(Mutex::new(Log::default())));
+    fn start(keys: &[&str]) -> (Harness, impl Future<Output = ExitReason>) {
+        let (clock, log) = (
+            ManualClock::new(Timestamp::from_millis(1_700_000_000_000)),
+            Arc::new(Mutex::new(Log::default())),
+        );
         let rng = Arc::new(SeededRng::new(9));
-        let objects = objects();
+        let deps = LocalStoreDeps {
+            writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+            clock: SystemClock::shared(),
+            rng: rng.clone(),
+            supervisor: Supervisor::default(),
+        };
+        let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps).unwrap());
         let ctx = StepCtx {
             tenants: Arc::clone(objects.store()),
             objects,
@@ -420,7 +479,8 @@ mod tests {
             clock: Arc::new(clock.clone()),
             rng,
         };
-        let cache = Arc::new(SharedCache::live(Cache::new(START)));
+        let cache = Arc::new(SharedCache::new(Keys));
+        cache.set_live(true);
         let stats = SharedStats::default();
         let keys = keys.iter().map(|k| (*k).to_owned()).collect();
         let reconciler = Scripted {
@@ -469,26 +529,38 @@ mod tests {
 
     #[tokio::test]
     async fn every_key_runs_once_with_bounded_concurrency() {
-        let (stage, run) = harness(&["a", "b", "c", "d", "e", "f", "g"]);
+        let (harness, run) = start(&["a", "b", "c", "d", "e", "f", "g"]);
         let watch = async {
-            stage.until(|log| log.done.len() == 7).await;
-            stage.cancel.cancel();
+            harness.until(|log| log.done.len() == 7).await;
+            harness.cancel.cancel();
         };
-        let (exit, ()) = tokio::join!(stage.drive(run), watch);
+        let (exit, ()) = tokio::join!(harness.drive(run), watch);
         assert_eq!(exit, ExitReason::Cancelled);
-        let log = stage.log.lock();
+        let log = harness.log.lock();
         assert_eq!((log.steps.len(), log.max_in_flight), (7, 3));
     }
 
     #[tokio::test]
-    async fn failing_key_backs_off_is_reported_once_and_keeps_retrying() {
-        let (stage, run) = harness(&["bad"]);
+    async fn step_that_converges_is_not_repeated_before_the_resync() {
+        let (harness, run) = start(&["check"]);
         let watch = async {
-            stage.until(|log| log.steps.len() >= 12).await;
-            stage.cancel.cancel();
+            let minute = Duration::from_secs(60);
+            harness.until(|_| harness.clock.mono() > minute).await;
+            harness.cancel.cancel();
         };
-        let (_, ()) = tokio::join!(stage.drive(run), watch);
-        let log = stage.log.lock();
+        let (_, ()) = tokio::join!(harness.drive(run), watch);
+        assert_eq!(harness.log.lock().steps.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn failing_key_backs_off_is_reported_once_and_keeps_retrying() {
+        let (harness, run) = start(&["bad"]);
+        let watch = async {
+            harness.until(|log| log.steps.len() >= 12).await;
+            harness.cancel.cancel();
+        };
+        let (_, ()) = tokio::join!(harness.drive(run), watch);
+        let log = harness.log.lock();
         assert_eq!(log.gave_up, ["bad"]);
         let first = log.steps[1].0 - log.steps[0].0;
         let last = log.steps[11].0 - log.steps[10].0;
@@ -497,7 +569,7 @@ mod tests {
             "{first:?} {last:?}"
         );
         assert!(
-            stage
+            harness
                 .stats
                 .lock()
                 .last_error
@@ -509,17 +581,17 @@ mod tests {
 
     #[tokio::test]
     async fn changes_wake_their_key_and_lost_lease_stops_the_controller() {
-        let (stage, run) = harness(&[]);
+        let (harness, run) = start(&[]);
         let watch = async {
             // Publish the change only after the controller has subscribed.
-            stage
-                .until(|_| stage.stats.lock().waiting == 0 && stage.cache.subscriber_count() > 0)
+            harness
+                .until(|_| harness.stats.lock().waiting == 0 && harness.cache.subscriber_count() > 0)
                 .await;
-            stage.cache.update(|_| vec![Change::Cluster("a".into())]);
-            stage.until(|log| log.done.contains("a")).await;
-            stage.cache.update(|_| vec![Change::Cluster("fenced".into())]);
+            harness.cache.update(|_| vec!["a".into()]);
+            harness.until(|log| log.done.contains("a")).await;
+            harness.cache.update(|_| vec!["fenced".into()]);
         };
-        let (exit, ()) = tokio::join!(stage.drive(run), watch);
+        let (exit, ()) = tokio::join!(harness.drive(run), watch);
         assert_eq!(exit, ExitReason::Fenced);
     }
 }

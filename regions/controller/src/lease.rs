@@ -1,4 +1,4 @@
-//! Scope leases, which elect the one server that may run a scope's controllers.
+//! Leader election: leases elect the one server that may run a scope's controllers.
 //!
 //! A lease consists of two objects. The lease object is written only when the holder changes, and its mod revision is
 //! the fencing token. The renewal object is rewritten by the holder every two seconds. Every commit of a controller
@@ -18,10 +18,10 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{ObjectError, Objects, Op};
 
+use crate::cache::KindCache;
 use crate::error::StepError;
 use crate::reconciler::encode;
 use crate::scope::Scope;
-use crate::view::Cache;
 
 /// Time without a renewal, as observed by another server, after which a lease may be taken over.
 pub const TTL: Duration = Duration::from_secs(6);
@@ -145,23 +145,6 @@ fn stagger(rank: u32) -> Duration {
     STAGGER.saturating_mul(rank).min(MAX_STAGGER)
 }
 
-/// Returns the priority of the server `me` for the lease of `scope`. For the fleet lease, servers are ranked by name.
-pub fn preference(cache: &Cache, scope: &Scope, me: &str) -> LeasePreference {
-    let region = scope.region();
-    if region.is_some() && cache.region_of_server(me) == region {
-        return LeasePreference::Local;
-    }
-    let others = cache
-        .servers
-        .iter()
-        .filter(|(_, s)| Some(s.object.spec.region.as_str()) != region);
-    let rank = others.take_while(|(a, _)| a.name != me).count();
-    if region.is_none() && rank == 0 {
-        return LeasePreference::Local;
-    }
-    LeasePreference::Fallback(u32::try_from(rank).unwrap_or(u32::MAX))
-}
-
 /// Tracks one lease in the cache, and how long it has been unchanged.
 #[derive(Debug)]
 pub struct LeaseWatcher {
@@ -180,21 +163,25 @@ impl LeaseWatcher {
         }
     }
 
-    /// Returns the state of the lease of `scope` in `cache` at time `now`.
-    pub fn observe(&mut self, cache: &Cache, scope: &Scope, held: Option<HeldLease>, now: Duration) -> ObservedLease {
-        let lease = cache
-            .leases
+    /// Returns the state of the lease of `scope` in `leases` at time `now`. `is_local` tells whether a server belongs to
+    /// the scope's region.
+    pub fn observe(
+        &mut self,
+        leases: &KindCache<RegionLease>,
+        scope: &Scope,
+        is_local: impl FnOnce(&str) -> bool,
+        held: Option<HeldLease>,
+        now: Duration,
+    ) -> ObservedLease {
+        let lease = leases
             .get_by_name(scope.lease_name())
             .map(|l| (l.object.spec.holder.clone(), l.revision));
-        let renewal = cache
-            .leases
-            .get_by_name(&scope.renewal_name())
-            .map_or(0, |r| r.revision);
+        let renewal = leases.get_by_name(&scope.renewal_name()).map_or(0, |r| r.revision);
         if lease != self.last.lease || renewal != self.last.renewal {
             self.last.unchanged_since = now;
         }
         self.last.holder_is_local = match (&lease, scope.region()) {
-            (Some((holder, _)), Some(region)) => cache.region_of_server(holder) == Some(region),
+            (Some((holder, _)), Some(_)) => is_local(holder),
             // Any server may hold the fleet lease, so it is never taken back.
             (Some(_), None) => true,
             (None, _) => false,
@@ -497,8 +484,8 @@ mod tests {
                 1500,
                 StepDown,
             ),
-            ("the view is behind our own write", with(Some(("us-1", 5))), 1500, Wait),
-            ("the view has nothing yet", with(None), 1500, Wait),
+            ("the cache is behind our own write", with(Some(("us-1", 5))), 1500, Wait),
+            ("the cache has nothing yet", with(None), 1500, Wait),
         ] {
             assert_eq!(decide(&observed, ms(now), ME, LOCAL), expected, "{case}");
         }

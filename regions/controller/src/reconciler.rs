@@ -1,7 +1,7 @@
 //! The [`Reconciler`] trait: maps changes to keys, plans the steps for a key, and executes one step.
 //!
-//! A reconciler has no loops, timers, retries or tasks. The controller in [`crate::driver`] provides those. `plan` is a
-//! pure function of the cache, so it suits table-driven tests. `step` performs one idempotent effect and requires the
+//! A reconciler has no loops, timers, retries or tasks. The controller in [`crate::controller`] provides those. `plan` is
+//! a pure function of the cache, so it suits table-driven tests. `step` performs one idempotent effect and requires the
 //! revisions that the plan was based on, so a stale plan has no effect and is made again.
 
 use std::fmt::{Debug, Display};
@@ -11,7 +11,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::kinds::EVENTS;
 use hanse_api::meta::Object;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
@@ -20,9 +19,9 @@ use hanse_state::Store;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use serde::Serialize;
 
+use crate::cache::Cache;
 use crate::error::StepError;
 use crate::scope::Scope;
-use crate::view::{Cache, Change};
 
 /// Timeout for one commit.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,6 +29,8 @@ pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Reconciliation logic of one controller.
 #[async_trait]
 pub trait Reconciler: Send + Sync + 'static {
+    /// State that plans are made from.
+    type Cache: Cache;
     /// Work queue key. It identifies an object and carries no data, which is read from the cache.
     type Key: Ord + Clone + Display + Debug + Send + Sync + 'static;
     /// One effect of a plan.
@@ -39,13 +40,15 @@ pub trait Reconciler: Send + Sync + 'static {
     const NAME: &'static str;
     /// Maximum number of keys reconciled concurrently.
     const CONCURRENCY: usize = 8;
+    /// Interval at which every key is reconciled, even without changes.
+    const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
     /// Returns the keys that `change` may affect. `cache` already includes the change.
-    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<Self::Key>;
+    fn affected_keys(&self, cache: &Self::Cache, change: &<Self::Cache as Cache>::Change) -> Vec<Self::Key>;
     /// Returns all keys, for a full resync.
-    fn keys(&self, cache: &Cache) -> Vec<Self::Key>;
+    fn keys(&self, cache: &Self::Cache) -> Vec<Self::Key>;
     /// Plans the steps for `key`. The plan is empty if the actual state matches the desired state.
-    fn plan(&self, cache: &Cache, key: &Self::Key, now: Timestamp) -> Plan<Self::Step>;
+    fn plan(&self, cache: &Self::Cache, key: &Self::Key, now: Timestamp) -> Plan<Self::Step>;
     /// Executes one step.
     ///
     /// # Errors
@@ -53,7 +56,7 @@ pub trait Reconciler: Send + Sync + 'static {
     /// Returns an error if the lease is lost, the plan is stale, or the effect fails.
     async fn step(&self, ctx: &StepCtx, step: &Self::Step) -> Result<StepOutcome, StepError>;
     /// Plans the reaction to repeated failures of `key`, usually a condition that reports them.
-    fn on_give_up(&self, cache: &Cache, key: &Self::Key, now: Timestamp, failure: &str) -> Plan<Self::Step> {
+    fn on_give_up(&self, cache: &Self::Cache, key: &Self::Key, now: Timestamp, failure: &str) -> Plan<Self::Step> {
         let _ = (cache, key, now, failure);
         Plan::converged()
     }
@@ -120,6 +123,9 @@ impl<S> Plan<S> {
 pub enum StepOutcome {
     /// The step had no effect on the management group, so there is nothing to wait for.
     Done,
+    /// The step read the store and left nothing to do, which the plan could not tell from the cache. If all steps of a
+    /// plan return this, the key is treated as if the plan had been empty.
+    Converged,
     /// The step committed a change. The controller waits for it to reach the cache before planning again.
     Committed(Commit),
 }
@@ -185,9 +191,7 @@ impl StepCtx {
     /// Returns [`StepError::Fenced`] if the lease is lost, [`StepError::Conflict`] if a revision differs, or another
     /// error if the commit fails or times out.
     pub async fn commit(&self, ops: Vec<Op>) -> Result<StepOutcome, StepError> {
-        // Events are not cached, so the controller must not wait for them.
-        let is_cached = |op: &&Op| op.is_write() && op.key().kind != EVENTS;
-        let keys: Vec<ObjectKey> = ops.iter().filter(is_cached).map(Op::key).cloned().collect();
+        let keys: Vec<ObjectKey> = ops.iter().filter(|op| op.is_write()).map(Op::key).cloned().collect();
         let names: Vec<String> = ops.iter().map(|op| describe(op.key())).collect();
         let mut fenced = vec![Op::Require {
             key: self.fence.scope.lease_key(),

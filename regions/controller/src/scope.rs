@@ -2,19 +2,19 @@
 
 use std::fmt;
 
-use crate::address::ObjectRef;
+use crate::object_ref::ObjectRef;
 use hanse_api::kinds::REGION_LEASES;
 use hanse_state::objects::ObjectKey;
 
 /// Name of the fleet lease. It contains a dot, so it cannot collide with a region name, which is a DNS label.
-const FLEET_LEASE: &str = "fleet.placement";
+const FLEET_LEASE: &str = "fleet.controllers";
 /// Suffix that turns a lease's name into the name of its renewal object.
 const RENEWAL_SUFFIX: &str = ".renewal";
 
 /// The part of the installation that one lease covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scope {
-    /// Placement of new tenants, and everything that belongs to no known region.
+    /// Work for the whole installation, and everything that belongs to no known region.
     Fleet,
     /// The clusters of one region and the tenants on them.
     Region(String),

@@ -21,15 +21,12 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{CLUSTERS, REGIONS};
 use hanse_api::resources::{Cluster, ClusterStatus, Region};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::Op;
 
-use crate::address::ObjectRef;
+use crate::cache::{Change, ManagementCache};
 use crate::conditions::{self, ObservedCondition};
-use crate::error::StepError;
 use crate::observation::OBSERVATIONS;
-use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome};
-use crate::scope::Scope;
-use crate::view::{Cache, CachedObject, Change};
 
 /// Time that an agent may be without a session before its cluster counts as offline.
 pub const OFFLINE_GRACE: Duration = Duration::from_secs(10);
@@ -84,12 +81,13 @@ pub enum Step {
 
 #[async_trait]
 impl Reconciler for AgentHealth {
+    type Cache = ManagementCache;
     type Key = HealthKey;
     type Step = Step;
 
     const NAME: &'static str = "agent_health";
 
-    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<HealthKey> {
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<HealthKey> {
         let region = || self.scope.region().map(|r| HealthKey::Region(r.to_owned()));
         match change {
             Change::Cluster(cluster) | Change::SessionState(cluster) => {
@@ -112,7 +110,7 @@ impl Reconciler for AgentHealth {
         }
     }
 
-    fn keys(&self, cache: &Cache) -> Vec<HealthKey> {
+    fn keys(&self, cache: &ManagementCache) -> Vec<HealthKey> {
         let clusters = self.clusters(cache).map(|c| HealthKey::Cluster(c.to_owned()));
         let orphaned = cache.observations.iter().map(|(a, _)| a.name.as_str());
         let orphaned = orphaned.filter(|c| cache.clusters.get_by_name(c).is_none() && self.scope == Scope::Fleet);
@@ -122,7 +120,7 @@ impl Reconciler for AgentHealth {
             .collect()
     }
 
-    fn plan(&self, cache: &Cache, key: &HealthKey, now: Timestamp) -> Plan<Step> {
+    fn plan(&self, cache: &ManagementCache, key: &HealthKey, now: Timestamp) -> Plan<Step> {
         match key {
             HealthKey::Cluster(name) if cache.scope_of_cluster(name) == self.scope => {
                 match cache.clusters.get_by_name(name) {
@@ -158,7 +156,7 @@ impl Reconciler for AgentHealth {
 }
 
 impl AgentHealth {
-    fn clusters<'a>(&'a self, cache: &'a Cache) -> impl Iterator<Item = &'a str> {
+    fn clusters<'a>(&'a self, cache: &'a ManagementCache) -> impl Iterator<Item = &'a str> {
         cache
             .clusters
             .iter()
@@ -166,7 +164,7 @@ impl AgentHealth {
             .filter(|name| cache.scope_of_cluster(name) == self.scope)
     }
 
-    fn plan_region(&self, cache: &Cache, region: &CachedObject<Region>, now: Timestamp) -> Plan<Step> {
+    fn plan_region(&self, cache: &ManagementCache, region: &CachedObject<Region>, now: Timestamp) -> Plan<Step> {
         let mut changed = region.object.as_ref().clone();
         let name = &region.object.metadata.name;
         changed.status.coordinator.clone_from(&self.server);
@@ -230,7 +228,7 @@ impl AgentHealth {
     }
 }
 
-fn plan_cluster(cache: &Cache, cluster: &CachedObject<Cluster>, now: Timestamp) -> Plan<Step> {
+fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: Timestamp) -> Plan<Step> {
     let name = &cluster.object.metadata.name;
     let presence = cache.session_state(name);
     // If no agent has ever connected, nothing was revoked from the user's point of view, and the remedy is the same.
@@ -280,7 +278,7 @@ fn revoked_message(cluster: &str) -> String {
     )
 }
 
-fn plan_orphaned_observation(cache: &Cache, cluster: &str) -> Plan<Step> {
+fn plan_orphaned_observation(cache: &ManagementCache, cluster: &str) -> Plan<Step> {
     let unreadable = cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(cluster));
     match cache.observations.get_by_name(cluster).filter(|_| !unreadable) {
         Some(old) => Plan::one(
@@ -428,7 +426,7 @@ mod tests {
             token: 1,
         };
         assert!(fleet.keys(&fixture.cache).is_empty());
-        fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped("eu"), 900);
+        fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped("eu"));
         let keys = fleet.keys(&fixture.cache);
         assert_eq!(keys, [HealthKey::Cluster("eu".into())]);
         let plan = fleet.plan(&fixture.cache, &keys[0], START);

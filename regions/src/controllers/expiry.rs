@@ -1,29 +1,22 @@
-//! TTL controller: deletes expired access keys, tokens and logins, and events that are older than an hour.
+//! The `expiry` controller: deletes expired access keys, tokens and logins, and events that are older than an hour.
 //!
-//! Expired credentials are rejected anyway, so this only reclaims storage. It runs infrequently, and the next pass
-//! retries whatever failed.
-//!
-//! The leader of the management group runs it, with a few objects per transaction. An object that changed after it was
-//! read is not deleted.
+//! Expired credentials are rejected anyway, so this only reclaims storage. The controller therefore watches nothing. At
+//! each resync it scans every expiring kind, and deletes a page of objects per transaction. An object that changed
+//! after it was read is not deleted.
 
-use crate::apiserver::backend::Backend;
+use std::time::Duration;
+
+use async_trait::async_trait;
 use hanse_api::kinds::{
     ACCESS_KEYS, ENROLMENT_TOKENS, EVENTS, JOIN_TOKENS, KEY_ACTIVITIES, KindName, LOGIN_GRANTS, LOGIN_SESSIONS,
     OIDC_GRANTS, SPENT_LOGINS,
 };
-use hanse_api::resources::AccessKey;
+use hanse_api::resources::{AccessKey, KeyActivity};
 use hanse_api::{ObjectMeta, Timestamp};
-use hanse_runtime::BoxError;
-use hanse_state::Role;
-use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
+use hanse_controller::{NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use serde::Deserialize;
-use std::time::Duration;
-use tokio_util::sync::CancellationToken;
 
-/// Interval between leadership checks.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Interval between passes.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 /// Page size, and the maximum number of deletions per transaction.
 const BATCH_SIZE: i64 = 100;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -43,6 +36,52 @@ const EXPIRING_KINDS: [(KindName, Duration); 9] = [
     (SPENT_LOGINS, Duration::ZERO),
     (OIDC_GRANTS, Duration::ZERO),
 ];
+
+/// Reconciler that deletes expired objects. Its keys are the plural names of the expiring kinds.
+#[derive(Debug)]
+pub struct Expiry;
+
+/// Step that deletes the objects of one kind that expired more than `retention` before `now`.
+#[derive(Debug)]
+pub struct DeleteExpired {
+    kind: KindName,
+    retention: Duration,
+    now: Timestamp,
+}
+
+#[async_trait]
+impl Reconciler for Expiry {
+    type Cache = NoCache;
+    type Key = &'static str;
+    type Step = DeleteExpired;
+
+    const NAME: &'static str = "expiry";
+    const CONCURRENCY: usize = 1;
+    const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
+
+    fn affected_keys(&self, _cache: &NoCache, _change: &()) -> Vec<&'static str> {
+        Vec::new()
+    }
+
+    fn keys(&self, _cache: &NoCache) -> Vec<&'static str> {
+        EXPIRING_KINDS.iter().map(|(kind, _)| kind.plural).collect()
+    }
+
+    fn plan(&self, _cache: &NoCache, key: &&'static str, now: Timestamp) -> Plan<DeleteExpired> {
+        match EXPIRING_KINDS.into_iter().find(|(kind, _)| kind.plural == *key) {
+            Some((kind, retention)) => Plan::one("objects may have expired", DeleteExpired { kind, retention, now }),
+            None => Plan::converged(),
+        }
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &DeleteExpired) -> Result<StepOutcome, StepError> {
+        let deleted = delete_expired(ctx, step).await?;
+        if deleted > 0 {
+            tracing::info!(kind = step.kind.plural, deleted, "deleted expired objects");
+        }
+        Ok(StepOutcome::Converged)
+    }
+}
 
 /// The fields of an object that determine its expiry.
 #[derive(Deserialize)]
@@ -95,82 +134,60 @@ fn is_expired(kind: &KindName, value: &[u8], retention: Duration, now: Timestamp
 }
 
 /// Returns true if an object expired more than `retention` ago, or records the activity of a deleted key.
-async fn should_delete(
-    backend: &Backend,
-    kind: &KindName,
-    stored: &StoredObject,
-    (retention, now): (Duration, Timestamp),
-) -> Result<bool, ObjectError> {
-    if *kind == KEY_ACTIVITIES {
+async fn should_delete(objects: &Objects, step: &DeleteExpired, stored: &StoredObject) -> Result<bool, ObjectError> {
+    let DeleteExpired { kind, retention, now } = *step;
+    if kind == KEY_ACTIVITIES {
         let key = ObjectKey::new(&ACCESS_KEYS, "", &stored.name);
-        return Ok(backend.objects.get_local(&key).await?.is_none());
+        return Ok(objects.get_local(&key).await?.is_none());
     }
-    if *kind == ACCESS_KEYS
-        && let Ok(key) = serde_json::from_slice::<AccessKey>(&stored.value)
-        && let Some(end) = backend.activity.idle_expiry(&key).await?
+    if kind == ACCESS_KEYS
+        && let Some(end) = idle_expiry(objects, stored).await?
         && end.plus(retention) < now
     {
         return Ok(true);
     }
-    Ok(is_expired(kind, &stored.value, retention, now))
+    Ok(is_expired(&kind, &stored.value, retention, now))
 }
 
-/// Runs the controller until `stop` is cancelled.
-pub(crate) async fn run(backend: Backend, stop: CancellationToken) -> Result<(), BoxError> {
-    let clock = &backend.clock;
-    let mut last: Option<Duration> = None;
-    loop {
-        let due = last.is_none_or(|last| clock.mono().saturating_sub(last) >= SWEEP_INTERVAL);
-        if due && backend.objects.store().status().role == Role::Leader {
-            last = Some(clock.mono());
-            tokio::select! {
-                () = stop.cancelled() => return Ok(()),
-                () = sweep(&backend, clock.wall()) => {}
-            }
-        }
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            () = clock.sleep(LEADER_CHECK_INTERVAL) => {}
-        }
-    }
-}
-
-async fn sweep(backend: &Backend, now: Timestamp) {
-    for (kind, retention) in &EXPIRING_KINDS {
-        match sweep_kind(backend, kind, *retention, now).await {
-            Ok(0) => {}
-            Ok(deleted) => tracing::info!(kind = kind.plural, deleted, "deleted expired objects"),
-            Err(error) => tracing::warn!(kind = kind.plural, %error, "cannot delete expired objects"),
-        }
-    }
+/// Returns the time at which an access key expires from inactivity, if it has an idle timeout.
+///
+/// The stored time of its last use lags by a few minutes, which is far less than the retention.
+async fn idle_expiry(objects: &Objects, stored: &StoredObject) -> Result<Option<Timestamp>, ObjectError> {
+    let key = serde_json::from_slice::<AccessKey>(&stored.value).ok();
+    let Some(key) = key.filter(|key| key.spec.idle_timeout().is_some()) else {
+        return Ok(None);
+    };
+    let activity = objects
+        .get_local(&ObjectKey::new(&KEY_ACTIVITIES, "", &stored.name))
+        .await?;
+    let activity = activity.and_then(|stored| serde_json::from_slice::<KeyActivity>(&stored.value).ok());
+    let last_use = activity.map(|activity| activity.spec.last);
+    Ok(key.spec.idle_expiry(key.metadata.creation_timestamp, last_use))
 }
 
 /// Deletes the expired objects of one kind and returns their number.
-async fn sweep_kind(
-    backend: &Backend,
-    kind: &KindName,
-    retention: Duration,
-    now: Timestamp,
-) -> Result<usize, ObjectError> {
-    let (objects, mut deleted) = (&backend.objects, 0);
-    let mut pages = objects.pager(kind, None).page_size(BATCH_SIZE);
-    while let Some(list) = pages.next().await? {
-        let delete = |stored: &StoredObject| Op::Delete {
-            key: ObjectKey::new(kind, stored.namespace.as_str(), stored.name.as_str()),
-            expected: stored.revision,
-        };
-        let mut ops: Vec<Op> = Vec::new();
+async fn delete_expired(ctx: &StepCtx, step: &DeleteExpired) -> Result<usize, StepError> {
+    let mut deleted = 0;
+    let mut pages = ctx.objects.pager(&step.kind, None).page_size(BATCH_SIZE);
+    while let Some(list) = pages.next().await.map_err(StepError::Management)? {
+        let mut ops = Vec::new();
         for stored in &list.items {
-            if should_delete(backend, kind, stored, (retention, now)).await? {
-                ops.push(delete(stored));
+            if should_delete(&ctx.objects, step, stored)
+                .await
+                .map_err(StepError::Management)?
+            {
+                ops.push(Op::Delete {
+                    key: ObjectKey::new(&step.kind, &stored.namespace, &stored.name),
+                    expected: stored.revision,
+                });
             }
         }
         let count = ops.len();
         if count > 0 {
-            match objects.commit(ops).await {
+            match ctx.commit(ops).await {
                 Ok(_) => deleted += count,
-                // One object was changed or consumed concurrently. The next pass deletes the others.
-                Err(ObjectError::PreconditionFailed { .. }) => {}
+                // One object was changed or consumed concurrently. The next resync deletes the others.
+                Err(StepError::Conflict(_)) => {}
                 Err(error) => return Err(error),
             }
         }

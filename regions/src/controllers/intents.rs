@@ -1,7 +1,7 @@
 //! The `intents` controller: compiles the desired state of each connected cluster.
 //!
 //! **Flow.** A cluster's intent lists every tenant whose `TenantStore` names that cluster and that is not being
-//! deleted. It contains no secrets: [`crate::deliver`] adds the keys when sending it. A cluster without tenants has an
+//! deleted. It contains no secrets: [`crate::intent_sender`] adds the keys when sending it. A cluster without tenants has an
 //! empty intent, because its agent must learn that it should run nothing.
 //!
 //! Each tenant lists the roles that its access rules name, and the cluster lists those that `ClusterAccess` objects
@@ -25,14 +25,11 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::resources::internal::IntentSpec;
 use hanse_api::resources::virtual_cluster_instance::{DEFAULT_SIMULATED_NODES, simulated_gpus, simulated_nodes};
 use hanse_api::resources::{ClusterRoleTemplate, IntentObject, TenantStore, VirtualClusterInstance};
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::Op;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::address::ObjectRef;
-use crate::error::StepError;
-use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome, encode};
-use crate::scope::Scope;
-use crate::view::{Cache, Change};
+use crate::cache::{Change, ManagementCache};
 
 /// Reconciler that compiles the intents of one scope's clusters.
 #[derive(Debug)]
@@ -64,12 +61,13 @@ pub enum Step {
 
 #[async_trait]
 impl Reconciler for IntentCompiler {
+    type Cache = ManagementCache;
     type Key = String;
     type Step = Step;
 
     const NAME: &'static str = "intents";
 
-    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<String> {
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<String> {
         let clusters = match change {
             Change::Cluster(cluster) | Change::Intent(cluster) => vec![cluster.clone()],
             Change::Store(_, clusters) => clusters.clone(),
@@ -92,7 +90,7 @@ impl Reconciler for IntentCompiler {
             .collect()
     }
 
-    fn keys(&self, cache: &Cache) -> Vec<String> {
+    fn keys(&self, cache: &ManagementCache) -> Vec<String> {
         let mut names: Vec<String> = cache
             .clusters
             .iter()
@@ -106,7 +104,7 @@ impl Reconciler for IntentCompiler {
         names
     }
 
-    fn plan(&self, cache: &Cache, key: &String, now: Timestamp) -> Plan<Step> {
+    fn plan(&self, cache: &ManagementCache, key: &String, now: Timestamp) -> Plan<Step> {
         if cache.scope_of_cluster(key) != self.scope || cache.intents.is_unreadable(&ObjectRef::cluster_scoped(key)) {
             return Plan::converged();
         }
@@ -201,7 +199,7 @@ impl Reconciler for IntentCompiler {
 }
 
 /// Returns the tenants that `cluster` should run, sorted by ID. `before` is the previous intent's list.
-fn desired_tenants(cache: &Cache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
+fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
     let mut tenants: Vec<TenantIntent> = cache
         .hosted_by(cluster)
         .filter_map(|(object_ref, store)| {
@@ -222,7 +220,7 @@ fn desired_tenants(cache: &Cache, cluster: &str, before: &[TenantIntent]) -> Vec
 
 /// Returns the roles that `ClusterAccess` objects grant on `cluster` itself. While one of them cannot be decoded, no
 /// role is removed.
-fn cluster_roles(cache: &Cache, cluster: &str, before: &BTreeSet<String>) -> BTreeSet<String> {
+fn cluster_roles(cache: &ManagementCache, cluster: &str, before: &BTreeSet<String>) -> BTreeSet<String> {
     let all = cache.accesses.iter().map(|(_, item)| item.object.as_ref());
     let applicable =
         all.filter(|access| access.metadata.deletion_timestamp.is_none() && access.spec.applies_to(cluster));
@@ -238,7 +236,7 @@ fn cluster_roles(cache: &Cache, cluster: &str, before: &BTreeSet<String>) -> BTr
 ///
 /// Management roles are excluded, because they apply only to the management API.
 fn role_definitions(
-    cache: &Cache,
+    cache: &ManagementCache,
     (tenants, own): (&[TenantIntent], &BTreeSet<String>),
     before: &BTreeMap<String, TenantRole>,
 ) -> BTreeMap<String, TenantRole> {
@@ -265,7 +263,7 @@ fn role_definitions(
 }
 
 /// Returns true if the cache has the current state of the tenant in `old`.
-fn is_tenant_known(cache: &Cache, old: &TenantIntent) -> bool {
+fn is_tenant_known(cache: &ManagementCache, old: &TenantIntent) -> bool {
     cache.host_of(&old.tenant).is_some_and(|store| {
         let meta = &store.object.metadata;
         let object_ref = ObjectRef::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone());
@@ -317,8 +315,8 @@ fn new_intent(cluster: &str, spec: IntentSpec, now: Timestamp) -> IntentObject {
 mod tests {
     use super::*;
     use crate::testing::{Fixture, START, tenant_ref, vci};
-    use crate::view::RawObject;
     use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, CLUSTER_ROLE_TEMPLATES, VIRTUAL_CLUSTER_INSTANCES};
+    use hanse_controller::RawObject;
 
     fn intents(region: &str) -> IntentCompiler {
         IntentCompiler {
@@ -495,17 +493,15 @@ mod tests {
         fixture.intent("eu", &["a"]);
         fixture
             .cache
-            .delete(hanse_api::kinds::CLUSTERS, &ObjectRef::cluster_scoped("eu"), 900);
+            .delete(hanse_api::kinds::CLUSTERS, &ObjectRef::cluster_scoped("eu"));
         let fleet = IntentCompiler { scope: Scope::Fleet };
         assert_eq!(fleet.keys(&fixture.cache), ["eu"]);
         assert!(fleet.plan(&fixture.cache, &"eu".into(), START).steps.is_empty());
-        fixture
-            .cache
-            .delete(hanse_api::kinds::TENANT_STORES, &tenant_ref("a"), 901);
+        fixture.cache.delete(hanse_api::kinds::TENANT_STORES, &tenant_ref("a"));
         let steps = fleet.plan(&fixture.cache, &"eu".into(), START).steps;
         assert!(matches!(
             steps[..],
-            [crate::reconciler::PlannedStep {
+            [hanse_controller::PlannedStep {
                 step: Step::Remove { .. },
                 ..
             }]

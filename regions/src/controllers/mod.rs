@@ -1,11 +1,15 @@
-//! The reconcilers, one per file. [`crate::coordinator`] decides which of them run under which lease.
+//! The reconcilers, one per module. [`crate::coordinator`] decides which of them run under which lease.
 
 pub mod agent_health;
+pub mod expiry;
+pub mod garbage_collector;
 pub mod intents;
 pub mod placement;
 pub mod tenant_lifecycle;
 
 pub use agent_health::AgentHealth;
+pub use expiry::Expiry;
+pub use garbage_collector::{ApiServer, GarbageCollector};
 pub use intents::IntentCompiler;
 pub use placement::Placement;
 pub use tenant_lifecycle::TenantLifecycle;

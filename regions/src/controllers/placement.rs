@@ -23,16 +23,15 @@ use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::{Candidate, PlacementRequest, choose, only_revoked};
 use hanse_api::resources::{Cluster, Project, StoreLimits, TenantStore, TenantStoreSpec, VirtualClusterInstance};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::Op;
 
-use crate::address::ObjectRef;
+use crate::cache::{Change, ManagementCache};
 use crate::conditions::{self, ObservedCondition, RECONCILED, SCHEDULED};
 use crate::controllers::agent_health::AGENT_REVOKED;
-use crate::error::StepError;
 use crate::observation::MAX_TENANTS;
-use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome, encode};
+use crate::tenant_events::update_tenant;
 use crate::tenant_pki;
-use crate::view::{Cache, CachedObject, Change};
 
 /// Initial host epoch of a key space.
 const FIRST_EPOCH: u64 = 1;
@@ -70,6 +69,7 @@ pub enum Step {
 
 #[async_trait]
 impl Reconciler for Placement {
+    type Cache = ManagementCache;
     type Key = ObjectRef;
     type Step = Step;
 
@@ -77,7 +77,7 @@ impl Reconciler for Placement {
     // Place one tenant at a time, so that each choice sees the previous placements.
     const CONCURRENCY: usize = 1;
 
-    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<ObjectRef> {
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {
             Change::Tenant(object_ref) if needs_placement(cache, object_ref) => vec![object_ref.clone()],
             Change::Project(_) | Change::Cluster(_) | Change::Region(_) => self.keys(cache),
@@ -92,7 +92,7 @@ impl Reconciler for Placement {
         }
     }
 
-    fn keys(&self, cache: &Cache) -> Vec<ObjectRef> {
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
         cache
             .tenants
             .iter()
@@ -102,7 +102,7 @@ impl Reconciler for Placement {
             .collect()
     }
 
-    fn plan(&self, cache: &Cache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
         let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
             return Plan::converged();
         };
@@ -123,7 +123,7 @@ impl Reconciler for Placement {
                 object_ref,
                 tenant,
                 revision,
-            } => ctx.update_tenant(object_ref, tenant, *revision, Vec::new()).await,
+            } => update_tenant(ctx, object_ref, tenant, *revision, Vec::new()).await,
             Step::AssignHost {
                 object_ref,
                 tenant,
@@ -151,12 +151,12 @@ impl Reconciler for Placement {
                         revision: project.1,
                     },
                 ];
-                ctx.update_tenant(object_ref, tenant, *revision, extra_ops).await
+                update_tenant(ctx, object_ref, tenant, *revision, extra_ops).await
             }
         }
     }
 
-    fn on_give_up(&self, cache: &Cache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
+    fn on_give_up(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
         let Some(tenant) = cache.tenants.get(key).filter(|_| needs_placement(cache, key)) else {
             return Plan::converged();
         };
@@ -170,7 +170,7 @@ impl Reconciler for Placement {
 }
 
 /// Returns true if the tenant cluster exists, is not being deleted, and has no host.
-fn needs_placement(cache: &Cache, object_ref: &ObjectRef) -> bool {
+fn needs_placement(cache: &ManagementCache, object_ref: &ObjectRef) -> bool {
     cache
         .tenants
         .get(object_ref)
@@ -190,7 +190,7 @@ struct ChosenHost<'a> {
 }
 
 fn find_host<'a>(
-    cache: &'a Cache,
+    cache: &'a ManagementCache,
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
 ) -> Result<ChosenHost<'a>, Unschedulable> {
@@ -250,7 +250,7 @@ fn find_host<'a>(
     Ok(ChosenHost { project, cluster })
 }
 
-fn candidate(cache: &Cache, object_ref: &ObjectRef, project: &Project) -> Candidate {
+fn candidate(cache: &ManagementCache, object_ref: &ObjectRef, project: &Project) -> Candidate {
     let name = &object_ref.name;
     let cluster = cache.clusters.get(object_ref).map(|item| &item.object);
     Candidate {

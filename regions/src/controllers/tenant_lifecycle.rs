@@ -23,18 +23,16 @@ use hanse_api::kinds::{FINALIZER_TENANT, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCE
 use hanse_api::meta::ObjectMeta;
 use hanse_api::resources::virtual_cluster_instance::{simulated_gpus, simulated_nodes, store_limits};
 use hanse_api::resources::{StoreLimits, TenantStore, VirtualClusterInstance};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::Op;
 
-use crate::address::ObjectRef;
+use crate::cache::{Change, ManagementCache};
 use crate::conditions::{
     self, CLEANED_UP, ONLINE, ObservedCondition, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED,
 };
 use crate::controllers::intents::tenant_intent;
-use crate::error::StepError;
-use crate::reconciler::{Plan, Reconciler, StepCtx, StepOutcome, encode};
-use crate::scope::Scope;
 use crate::tenant_conditions::{HostState, deployed, online, ready};
-use crate::view::{Cache, CachedObject, Change};
+use crate::tenant_events::update_tenant;
 
 /// Reconciler for the lifecycle of one scope's tenant clusters.
 #[derive(Debug)]
@@ -86,12 +84,13 @@ pub enum Step {
 
 #[async_trait]
 impl Reconciler for TenantLifecycle {
+    type Cache = ManagementCache;
     type Key = ObjectRef;
     type Step = Step;
 
     const NAME: &'static str = "tenant_lifecycle";
 
-    fn affected_keys(&self, cache: &Cache, change: &Change) -> Vec<ObjectRef> {
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         let mut object_refs: Vec<ObjectRef> = match change {
             Change::Tenant(object_ref) | Change::Store(object_ref, _) => vec![object_ref.clone()],
             Change::Cluster(cluster) | Change::Intent(cluster) | Change::Observation(cluster) => cache
@@ -107,7 +106,7 @@ impl Reconciler for TenantLifecycle {
         object_refs
     }
 
-    fn keys(&self, cache: &Cache) -> Vec<ObjectRef> {
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
         let stores = cache.stores.iter().map(|(a, _)| a);
         let mut keys: Vec<ObjectRef> = cache.tenants.iter().map(|(a, _)| a).chain(stores).cloned().collect();
         keys.sort();
@@ -116,7 +115,7 @@ impl Reconciler for TenantLifecycle {
         keys
     }
 
-    fn plan(&self, cache: &Cache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
         let unreadable = cache.tenants.is_unreadable(key) || cache.stores.is_unreadable(key);
         if unreadable || cache.scope_of_tenant(key) != self.scope {
             return Plan::converged();
@@ -150,7 +149,7 @@ impl Reconciler for TenantLifecycle {
                 object_ref,
                 tenant,
                 revision,
-            } => ctx.update_tenant(object_ref, tenant, *revision, Vec::new()).await,
+            } => update_tenant(ctx, object_ref, tenant, *revision, Vec::new()).await,
             Step::SetLimits {
                 object_ref,
                 store,
@@ -174,7 +173,7 @@ impl Reconciler for TenantLifecycle {
         }
     }
 
-    fn on_give_up(&self, cache: &Cache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
+    fn on_give_up(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
         let Some(tenant) = cache.tenants.get(key) else {
             return Plan::converged();
         };
@@ -271,7 +270,7 @@ fn plan_status_update(
 }
 
 fn compute_status(
-    cache: &Cache,
+    cache: &ManagementCache,
     object_ref: &ObjectRef,
     store: &CachedObject<TenantStore>,
     now: Timestamp,
@@ -313,7 +312,7 @@ fn compute_status(
 }
 
 fn synced_condition(
-    cache: &Cache,
+    cache: &ManagementCache,
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
     store: &TenantStore,
@@ -340,7 +339,7 @@ fn synced_condition(
 /// Plans the deletion of a tenant. `tenant` is `None` if the object was deleted or replaced by another of the same
 /// name.
 fn plan_deletion(
-    cache: &Cache,
+    cache: &ManagementCache,
     object_ref: &ObjectRef,
     tenant: Option<&CachedObject<VirtualClusterInstance>>,
     store: &CachedObject<TenantStore>,
@@ -370,7 +369,7 @@ fn plan_deletion(
 
 /// Returns a condition that explains why a deleted tenant may still be running. Returns `None` if it has certainly
 /// stopped, or if its host was removed.
-fn deletion_blocker(cache: &Cache, store: &CachedObject<TenantStore>) -> Option<ObservedCondition> {
+fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) -> Option<ObservedCondition> {
     let spec = &store.object.spec;
     let host = HostState::from_cache(cache, &spec.cluster);
     if !host.exists {
@@ -700,7 +699,7 @@ mod tests {
     #[test]
     fn tenant_of_removed_cluster_is_handled_by_the_fleet() {
         let (mut fixture, _) = hosted();
-        fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped(EU), 900);
+        fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped(EU));
         assert!(plan(&fixture).is_empty());
         let fleet = TenantLifecycle { scope: Scope::Fleet };
         let steps = fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps;

@@ -29,16 +29,16 @@ pub(crate) enum LinkState {
 }
 
 /// A store behind a controllable link.
-pub(crate) struct Gate {
+pub(crate) struct FaultyStore {
     inner: Arc<dyn Store>,
     link: watch::Sender<LinkState>,
     /// Number of requests in flight.
     in_flight: AtomicUsize,
-    /// Number of transactions that changed anything other than leases. Shared by all gates.
+    /// Number of transactions that changed anything other than leases. Shared by all servers.
     writes: Arc<AtomicU64>,
 }
 
-impl Gate {
+impl FaultyStore {
     pub(crate) fn new(inner: Arc<dyn Store>, writes: Arc<AtomicU64>) -> Arc<Self> {
         Arc::new(Self {
             inner,
@@ -95,7 +95,7 @@ fn changes_more_than_leases(txn: &pb::TxnRequest) -> bool {
 }
 
 #[async_trait]
-impl Store for Gate {
+impl Store for FaultyStore {
     async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
         let _in_flight = self.enter().await?;
         self.inner.range(access, req).await

@@ -1,7 +1,7 @@
-//! Test helpers: caches built from plain objects, and a [`world::World`] of servers and agents that share one store.
+//! Test helpers: caches built from plain objects, and a [`simulation::Simulation`] of servers and agents that share one store.
 
-pub(crate) mod gate;
-pub(crate) mod world;
+pub(crate) mod faulty_store;
+pub(crate) mod simulation;
 
 use hanse_api::Timestamp;
 use hanse_api::intent::{TenantReport, TenantState};
@@ -10,25 +10,28 @@ use hanse_api::kinds::{
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::resources::internal::IntentSpec;
 use hanse_api::resources::project::AllowedCluster;
 use hanse_api::resources::{
     ClusterSpec, ClusterStatus, ProjectSpec, ProjectStatus, RegionSpec, RegionStatus, ServerSpec, ServerStatus,
     TenantStoreSpec, VirtualClusterInstance,
 };
+use hanse_api::status::Status;
+use hanse_controller::{ObjectRef, RawObject};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::memory::MemoryEngine;
 use hanse_state::engine::{LogWriter, WriterOptions};
-use hanse_state::objects::Objects;
+use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Store};
 use serde::Serialize;
 use std::sync::Arc;
 
-use crate::address::ObjectRef;
+use crate::cache::ManagementCache;
+use crate::controllers::ApiServer;
 use crate::observation::{OBSERVATIONS, ObservationSpec};
-use crate::view::{Cache, RawObject};
 
 /// The wall clock of a new [`hanse_runtime::clock::testing::ManualClock`].
 pub(crate) const START: Timestamp = Timestamp::from_millis(1_700_000_000_000);
@@ -53,9 +56,23 @@ pub(crate) fn objects() -> Objects {
     Objects::new(stores(&SystemClock::shared(), &SystemRng::shared()).0)
 }
 
+/// API server that serves no kinds, so the garbage collector has nothing to do.
+pub(crate) struct NoApiServer;
+
+#[async_trait::async_trait]
+impl ApiServer for NoApiServer {
+    fn kinds(&self) -> Vec<ServedKind> {
+        Vec::new()
+    }
+
+    async fn prepare_delete(&self, _: &ObjectKey, _: Option<i64>, _: Propagation) -> Result<Vec<Op>, Box<Status>> {
+        Ok(Vec::new())
+    }
+}
+
 /// Builder for a test cache. Each object gets the next revision.
 pub(crate) struct Fixture {
-    pub(crate) cache: Cache,
+    pub(crate) cache: ManagementCache,
     revision: i64,
 }
 
@@ -92,7 +109,7 @@ impl Fixture {
     /// Creates a cache with the default project and the regions eu and us, each with a server and an online cluster.
     pub(crate) fn new() -> Self {
         let mut fixture = Self {
-            cache: Cache::new(START),
+            cache: ManagementCache::new(START),
             revision: 100,
         };
         for region in ["eu", "us"] {

@@ -11,6 +11,7 @@ use hanse_api::intent::{AgentReport, Intent, TenantReport, TenantState};
 use hanse_api::kinds::{CLUSTERS, KindName, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Object;
 use hanse_api::resources::{Cluster, Region, RegionLease, ServerSpec, TenantStore, VirtualClusterInstance};
+use hanse_controller::{ObjectRef, Scope, encode};
 use hanse_runtime::clock::testing::ManualClock;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::{SeededRng, SharedRng};
@@ -24,17 +25,14 @@ use hanse_tunnel::{AgentEvents, Body, RequestHead, UpgradeOutcome, empty_body};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use super::gate::{Gate, LinkState};
-use super::{START, tenant_ref, vci};
-use crate::address::ObjectRef;
+use super::faulty_store::{FaultyStore, LinkState};
+use super::{NoApiServer, START, tenant_ref, vci};
 use crate::bootstrap::{ClusterSeed, Seed, bootstrap};
-use crate::reconciler::encode;
-use crate::scope::Scope;
 use crate::service::{Regions, RegionsDeps};
 
-/// Simulated time per [`World::round`].
+/// Simulated time per [`Simulation::round`].
 const ROUND: Duration = Duration::from_millis(250);
-/// Number of consecutive idle rounds after which the world counts as quiet.
+/// Number of consecutive idle rounds after which the simulation counts as quiet.
 const QUIET_ROUNDS: usize = 8;
 /// Number of rounds after which a test counts as hung.
 const MAX_ROUNDS: usize = 4000;
@@ -43,8 +41,8 @@ const MAX_ROUNDS: usize = 4000;
 pub(crate) struct Node {
     pub(crate) regions: Regions,
     pub(crate) hub: Arc<LoopbackHub>,
-    pub(crate) management: Arc<Gate>,
-    pub(crate) tenants: Arc<Gate>,
+    pub(crate) management: Arc<FaultyStore>,
+    pub(crate) tenants: Arc<FaultyStore>,
     pub(crate) supervisor: Supervisor,
 }
 
@@ -140,7 +138,7 @@ impl AgentEvents for Agent {
 }
 
 /// A simulated installation.
-pub(crate) struct World {
+pub(crate) struct Simulation {
     pub(crate) clock: ManualClock,
     shared: SharedClock,
     rng: SharedRng,
@@ -154,7 +152,7 @@ pub(crate) struct World {
     ids: u64,
 }
 
-impl World {
+impl Simulation {
     pub(crate) async fn new() -> Self {
         let clock = ManualClock::new(START);
         let shared: SharedClock = Arc::new(clock.clone());
@@ -177,20 +175,20 @@ impl World {
 
     /// Creates three regions, each with a server and a connected cluster, and runs until they are quiet.
     pub(crate) async fn three_regions() -> Self {
-        let mut world = Self::new().await;
+        let mut sim = Self::new().await;
         for region in ["ap", "eu", "us"] {
-            world.start(region).await;
-            world.cluster_online(region);
+            sim.start(region).await;
+            sim.cluster_online(region);
         }
-        world.run_until_quiet().await;
-        world
+        sim.run_until_quiet().await;
+        sim
     }
 
     /// Starts the server `<region>-1`, as its process would.
     pub(crate) async fn start(&mut self, region: &str) {
         let server = format!("{region}-1");
-        let management = Gate::new(Arc::clone(&self.management), Arc::clone(&self.writes));
-        let tenants = Gate::new(Arc::clone(&self.tenants), Arc::default());
+        let management = FaultyStore::new(Arc::clone(&self.management), Arc::clone(&self.writes));
+        let tenants = FaultyStore::new(Arc::clone(&self.tenants), Arc::default());
         let objects = Objects::new(Arc::clone(&management) as Arc<dyn Store>);
         self.ids += 1;
         let seed = Seed {
@@ -216,6 +214,7 @@ impl World {
             objects,
             tenants: Arc::clone(&tenants) as Arc<dyn Store>,
             hub: Arc::clone(&hub) as Arc<dyn hanse_tunnel::AgentHub>,
+            api_server: Arc::new(NoApiServer),
             sealer: self.sealer.clone(),
             clock: Arc::clone(&self.shared),
             rng: Arc::clone(&self.rng),
@@ -355,9 +354,9 @@ impl World {
     pub(crate) async fn run_until_quiet(&self) {
         let mut quiet = 0;
         let mut before = 0;
-        self.until("quiet", |world| {
-            let writes = world.writes();
-            let idle = writes == before && world.is_idle();
+        self.until("quiet", |sim| {
+            let writes = sim.writes();
+            let idle = writes == before && sim.is_idle();
             before = writes;
             quiet = if idle { quiet + 1 } else { 0 };
             quiet >= QUIET_ROUNDS

@@ -1,22 +1,16 @@
-//! In-memory ownership index of the garbage collector.
+//! The ownership graph, which is the garbage collector's cache.
 //!
 //! Tracks objects that have owner references, owners that wait for their dependents, and projects that wait for their
 //! contents to be deleted. It performs no I/O.
 
-use hanse_api::kinds::FINALIZER_CONTENTS;
-use hanse_api::name::project_of_namespace;
-use hanse_api::ownership::{DeletionState, OwnerReference};
-use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Identifies an object.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct ObjectId {
-    /// Index of the object's kind in the list of collected kinds.
-    pub(super) kind: usize,
-    pub(super) namespace: String,
-    pub(super) name: String,
-}
+use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
+use hanse_api::name::project_of_namespace;
+use hanse_api::ownership::{DeletionState, OwnerReference};
+use hanse_controller::{Cache, RawObject};
+use hanse_state::objects::ObjectKey;
+use serde::Deserialize;
 
 /// The part of a stored object that the collector decodes.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -35,8 +29,8 @@ pub(super) struct PartialMeta {
 }
 
 impl PartialMeta {
-    /// Returns the object's deletion stage.
-    pub(super) fn stage(&self) -> DeletionState {
+    /// Returns the object's deletion state.
+    pub(super) fn state(&self) -> DeletionState {
         let finalizers = self.finalizers.iter().map(String::as_str);
         DeletionState::new(self.deletion_timestamp.is_some(), finalizers)
     }
@@ -45,131 +39,199 @@ impl PartialMeta {
     fn is_terminating_project(&self) -> bool {
         self.deletion_timestamp.is_some() && self.finalizers.iter().any(|f| f == FINALIZER_CONTENTS)
     }
+
+    /// Returns true if the object belongs in the graph.
+    fn is_tracked(&self) -> bool {
+        self.is_terminating_project() || !self.owner_references.is_empty() || needs_all_dependents(self.state())
+    }
+}
+
+/// Returns true if an object in `state` can be reconciled only with the complete set of its dependents.
+fn needs_all_dependents(state: DeletionState) -> bool {
+    matches!(
+        state,
+        DeletionState::WaitingForDependents | DeletionState::OrphaningDependents
+    )
+}
+
+/// Decodes the metadata that the graph needs. Objects that cannot be decoded are never collected.
+fn decode_metadata(raw: &RawObject) -> Option<PartialMeta> {
+    match serde_json::from_slice::<PartialObject>(&raw.value) {
+        Ok(object) => Some(object.metadata),
+        Err(error) => {
+            tracing::warn!(%error, object = %raw.object_ref, "cannot decode a stored object; it will not be collected");
+            None
+        }
+    }
 }
 
 #[derive(Debug)]
 struct Node {
     uid: String,
-    stage: DeletionState,
+    state: DeletionState,
+    awaits_contents: bool,
     owners: Vec<OwnerReference>,
     revision: i64,
 }
 
-/// The index's view of an object that is to be reconciled.
+/// The graph's view of an object that is to be reconciled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodeInfo {
     pub(super) uid: String,
-    pub(super) stage: DeletionState,
-    /// Revision of the latest observed change.
-    pub(super) revision: i64,
+    pub(super) state: DeletionState,
+    /// True for a terminating project whose contents must be deleted.
+    pub(super) awaits_contents: bool,
+    /// False if the object needs all its dependents and the graph has not yet caught up with its latest change.
+    pub(super) has_all_dependents: bool,
     pub(super) has_dependents: bool,
     pub(super) is_blocked: bool,
     pub(super) in_cycle: bool,
     /// Dependents whose owner references must be removed. Empty unless the object is orphaning them.
-    pub(super) dependents: Vec<ObjectId>,
+    pub(super) dependents: Vec<ObjectKey>,
 }
 
-/// Ownership index. Its size is proportional to the number of objects that have owners.
+/// Ownership graph. Its size is proportional to the number of objects that have owners.
 #[derive(Debug, Default)]
-pub(super) struct Graph {
-    /// Index of the project kind in the list of collected kinds.
-    projects: Option<usize>,
-    nodes: BTreeMap<ObjectId, Node>,
+pub struct Graph {
+    /// The collected kinds.
+    kinds: Vec<KindName>,
+    /// Revision up to which the events of all kinds are known to have been applied.
+    synced_revision: i64,
+    /// Latest revision of an object that needs all its dependents.
+    awaited_revision: i64,
+    nodes: BTreeMap<ObjectKey, Node>,
     /// Dependents, keyed by the owner's UID.
-    dependents: HashMap<String, BTreeSet<ObjectId>>,
+    dependents: HashMap<String, BTreeSet<ObjectKey>>,
     /// Owners that wait for their dependents, keyed by UID.
-    waiting: HashMap<String, ObjectId>,
+    waiting: HashMap<String, ObjectKey>,
+}
+
+impl Cache for Graph {
+    /// An object to reconcile.
+    type Change = ObjectKey;
+
+    fn kinds(&self) -> Vec<KindName> {
+        self.kinds.clone()
+    }
+
+    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<ObjectKey> {
+        *self = Self::new(self.kinds());
+        for (kind, raw) in objects {
+            self.on_put(*kind, raw);
+        }
+        self.all().cloned().collect()
+    }
+
+    fn on_put(&mut self, kind: KindName, raw: &RawObject) -> Vec<ObjectKey> {
+        decode_metadata(raw).map_or_else(Vec::new, |meta| self.put(raw.object_ref.key(kind), meta, raw.revision))
+    }
+
+    fn on_delete(&mut self, kind: KindName, raw: &RawObject) -> Vec<ObjectKey> {
+        decode_metadata(raw).map_or_else(Vec::new, |meta| self.remove(&raw.object_ref.key(kind), &meta.uid))
+    }
+
+    fn is_relevant(raw: &RawObject) -> bool {
+        decode_metadata(raw).is_some_and(|meta| meta.is_tracked())
+    }
+
+    fn awaits_sync(&self) -> bool {
+        self.synced_revision < self.awaited_revision
+    }
+
+    fn on_synced(&mut self, revision: i64) {
+        self.synced_revision = self.synced_revision.max(revision);
+    }
 }
 
 impl Graph {
-    /// Creates an empty index. `projects` is the index of the project kind in the list of collected kinds.
-    pub(super) fn new(projects: Option<usize>) -> Self {
+    /// Creates an empty graph of `kinds`.
+    pub(super) fn new(kinds: Vec<KindName>) -> Self {
         Self {
-            projects,
+            kinds,
             ..Self::default()
         }
     }
 
     /// Records a created or updated object, and returns the objects to reconcile.
-    pub(super) fn put(&mut self, id: ObjectId, meta: PartialMeta, revision: i64) -> Vec<ObjectId> {
-        let mut affected = match self.nodes.get(&id).map(|node| node.uid.clone()) {
-            Some(uid) if uid != meta.uid => self.remove(&id, &uid),
+    fn put(&mut self, key: ObjectKey, meta: PartialMeta, revision: i64) -> Vec<ObjectKey> {
+        let mut affected = match self.nodes.get(&key).map(|node| node.uid.clone()) {
+            Some(uid) if uid != meta.uid => self.remove(&key, &uid),
             _ => Vec::new(),
         };
-        let before = self.take(&id);
-        let (stage, is_terminating_project) = (meta.stage(), meta.is_terminating_project());
+        let before = self.take(&key);
+        let (state, is_tracked) = (meta.state(), meta.is_tracked());
+        let awaits_contents = key.kind == PROJECTS && meta.is_terminating_project();
         let PartialMeta {
             uid,
             owner_references: owners,
             ..
         } = meta;
-        let became = |wanted: DeletionState| stage == wanted && before.as_ref().is_none_or(|b| b.stage != wanted);
+        let became = |wanted: DeletionState| state == wanted && before.as_ref().is_none_or(|b| b.state != wanted);
         if became(DeletionState::WaitingForDependents) {
             affected.extend(self.dependents_of(&uid));
         }
         if let Some(before) = before.as_ref().filter(|b| b.owners != owners) {
             affected.extend(self.waiting_owners(&before.owners));
         }
-        let is_tracked = is_terminating_project
-            || !owners.is_empty()
-            || matches!(
-                stage,
-                DeletionState::WaitingForDependents | DeletionState::OrphaningDependents
-            );
         if !is_tracked {
             return affected;
         }
-        if before.is_none_or(|b| b.owners != owners || b.stage != stage) {
-            affected.push(id.clone());
+        if before.is_none_or(|b| b.owners != owners || b.state != state) {
+            affected.push(key.clone());
         }
         for owner in &owners {
             let dependents = self.dependents.entry(owner.uid.clone()).or_default();
-            dependents.insert(id.clone());
+            dependents.insert(key.clone());
         }
-        if stage == DeletionState::WaitingForDependents {
-            self.waiting.insert(uid.clone(), id.clone());
+        if state == DeletionState::WaitingForDependents {
+            self.waiting.insert(uid.clone(), key.clone());
+        }
+        if needs_all_dependents(state) {
+            self.awaited_revision = self.awaited_revision.max(revision);
         }
         let node = Node {
             uid,
-            stage,
+            state,
+            awaits_contents,
             owners,
             revision,
         };
-        self.nodes.insert(id, node);
+        self.nodes.insert(key, node);
         affected
     }
 
     /// Records a deleted object, and returns the objects to reconcile.
-    pub(super) fn remove(&mut self, id: &ObjectId, uid: &str) -> Vec<ObjectId> {
-        let node = self.take(id);
-        let mut affected: Vec<ObjectId> = self.dependents_of(uid).collect();
+    fn remove(&mut self, key: &ObjectKey, uid: &str) -> Vec<ObjectKey> {
+        let node = self.take(key);
+        let mut affected: Vec<ObjectKey> = self.dependents_of(uid).collect();
         if let Some(node) = node {
             affected.extend(self.waiting_owners(&node.owners));
         }
-        affected.extend(self.terminating_project_of(id));
+        affected.extend(self.terminating_project_of(key));
         affected
     }
 
     /// Returns all tracked objects.
-    pub(super) fn all(&self) -> impl Iterator<Item = &ObjectId> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &ObjectKey> {
         self.nodes.keys()
     }
 
-    /// Returns the index's view of an object, or `None` if it is not tracked.
-    pub(super) fn node_info(&self, id: &ObjectId) -> Option<NodeInfo> {
-        let node = self.nodes.get(id)?;
+    /// Returns the graph's view of an object, or `None` if it is not tracked.
+    pub(super) fn node_info(&self, key: &ObjectKey) -> Option<NodeInfo> {
+        let node = self.nodes.get(key)?;
         let dependents = || self.dependents.get(&node.uid).into_iter().flatten();
         // A self-reference does not block deletion.
-        let nodes = || dependents().filter(|d| *d != id).filter_map(|d| self.nodes.get(d));
+        let nodes = || dependents().filter(|d| *d != key).filter_map(|d| self.nodes.get(d));
         let blocks = |d: &Node| d.owners.iter().any(|o| o.uid == node.uid && o.blocks());
         Some(NodeInfo {
             uid: node.uid.clone(),
-            stage: node.stage,
-            revision: node.revision,
+            state: node.state,
+            awaits_contents: node.awaits_contents,
+            has_all_dependents: !needs_all_dependents(node.state) || node.revision <= self.synced_revision,
             has_dependents: dependents().next().is_some(),
             is_blocked: nodes().any(blocks),
-            in_cycle: nodes().any(|d| d.stage == DeletionState::WaitingForDependents),
-            dependents: match node.stage {
+            in_cycle: nodes().any(|d| d.state == DeletionState::WaitingForDependents),
+            dependents: match node.state {
                 DeletionState::OrphaningDependents => dependents().cloned().collect(),
                 _ => Vec::new(),
             },
@@ -177,35 +239,31 @@ impl Graph {
     }
 
     /// Returns the project that contains the object, if that project is terminating.
-    fn terminating_project_of(&self, id: &ObjectId) -> Option<ObjectId> {
-        let project = ObjectId {
-            kind: self.projects?,
-            namespace: String::new(),
-            name: project_of_namespace(&id.namespace)?.to_owned(),
-        };
+    fn terminating_project_of(&self, key: &ObjectKey) -> Option<ObjectKey> {
+        let project = ObjectKey::new(&PROJECTS, "", project_of_namespace(&key.namespace)?);
         let node = self.nodes.get(&project)?;
-        (node.stage != DeletionState::Live).then_some(project)
+        (node.state != DeletionState::Live).then_some(project)
     }
 
-    fn dependents_of(&self, uid: &str) -> impl Iterator<Item = ObjectId> + use<'_> {
+    fn dependents_of(&self, uid: &str) -> impl Iterator<Item = ObjectKey> + use<'_> {
         self.dependents.get(uid).into_iter().flatten().cloned()
     }
 
-    fn waiting_owners<'a>(&'a self, owners: &'a [OwnerReference]) -> impl Iterator<Item = ObjectId> + use<'a> {
+    fn waiting_owners<'a>(&'a self, owners: &'a [OwnerReference]) -> impl Iterator<Item = ObjectKey> + use<'a> {
         owners.iter().filter_map(|o| self.waiting.get(&o.uid)).cloned()
     }
 
-    fn take(&mut self, id: &ObjectId) -> Option<Node> {
-        let node = self.nodes.remove(id)?;
+    fn take(&mut self, key: &ObjectKey) -> Option<Node> {
+        let node = self.nodes.remove(key)?;
         for owner in &node.owners {
             if let Some(dependents) = self.dependents.get_mut(&owner.uid) {
-                dependents.remove(id);
+                dependents.remove(key);
                 if dependents.is_empty() {
                     self.dependents.remove(&owner.uid);
                 }
             }
         }
-        if self.waiting.get(&node.uid) == Some(id) {
+        if self.waiting.get(&node.uid) == Some(key) {
             self.waiting.remove(&node.uid);
         }
         Some(node)
@@ -215,14 +273,11 @@ impl Graph {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::kinds::PROJECT_SECRETS;
     use serde_json::json;
 
-    fn id(name: &str) -> ObjectId {
-        ObjectId {
-            kind: 0,
-            namespace: String::new(),
-            name: name.to_owned(),
-        }
+    fn key(name: &str) -> ObjectKey {
+        ObjectKey::new(&PROJECTS, "", name)
     }
 
     /// Returns metadata whose UID is `name`. An owner with the suffix `!` has `blockOwnerDeletion` set.
@@ -239,59 +294,58 @@ mod tests {
         serde_json::from_value(meta).unwrap()
     }
 
-    fn names(ids: Vec<ObjectId>) -> Vec<String> {
-        let names: BTreeSet<String> = ids.into_iter().map(|i| i.name).collect();
+    fn names(keys: Vec<ObjectKey>) -> Vec<String> {
+        let names: BTreeSet<String> = keys.into_iter().map(|i| i.name).collect();
         names.into_iter().collect()
     }
 
     #[test]
     fn deleting_untracked_owner_queues_its_dependents() {
         let mut graph = Graph::default();
-        assert_eq!(names(graph.put(id("owner"), meta("owner", &[], &[]), 1)), [""; 0]);
-        assert!(graph.node_info(&id("owner")).is_none());
-        assert_eq!(names(graph.put(id("a"), meta("a", &["owner"], &[]), 2)), ["a"]);
+        assert_eq!(names(graph.put(key("owner"), meta("owner", &[], &[]), 1)), [""; 0]);
+        assert!(graph.node_info(&key("owner")).is_none());
+        assert_eq!(names(graph.put(key("a"), meta("a", &["owner"], &[]), 2)), ["a"]);
         // The same metadata again, as after a status update.
-        assert_eq!(names(graph.put(id("a"), meta("a", &["owner"], &[]), 3)), [""; 0]);
-        assert_eq!(names(graph.remove(&id("owner"), "owner")), ["a"]);
-        assert_eq!(names(graph.remove(&id("a"), "a")), [""; 0]);
+        assert_eq!(names(graph.put(key("a"), meta("a", &["owner"], &[]), 3)), [""; 0]);
+        assert_eq!(names(graph.remove(&key("owner"), "owner")), ["a"]);
+        assert_eq!(names(graph.remove(&key("a"), "a")), [""; 0]);
         assert!(graph.nodes.is_empty() && graph.dependents.is_empty() && graph.waiting.is_empty());
     }
 
     #[test]
     fn waiting_owner_is_queued_when_dependent_is_deleted_or_unblocks() {
         let mut graph = Graph::default();
-        graph.put(id("a"), meta("a", &["owner!"], &[]), 1);
-        graph.put(id("b"), meta("b", &["owner!"], &[]), 2);
-        graph.put(id("c"), meta("c", &["owner"], &[]), 3);
+        graph.put(key("a"), meta("a", &["owner!"], &[]), 1);
+        graph.put(key("b"), meta("b", &["owner!"], &[]), 2);
+        graph.put(key("c"), meta("c", &["owner"], &[]), 3);
         let waits = meta("owner", &[], &["foregroundDeletion"]);
-        assert_eq!(names(graph.put(id("owner"), waits, 4)), ["a", "b", "c", "owner"]);
-        assert!(graph.node_info(&id("owner")).unwrap().is_blocked);
-        assert_eq!(names(graph.remove(&id("a"), "a")), ["owner"]);
-        assert!(graph.node_info(&id("owner")).unwrap().is_blocked);
-        assert_eq!(names(graph.put(id("b"), meta("b", &["owner"], &[]), 5)), ["b", "owner"]);
-        let info = graph.node_info(&id("owner")).unwrap();
-        assert!(!info.is_blocked && info.has_dependents && info.revision == 4);
+        assert_eq!(names(graph.put(key("owner"), waits, 4)), ["a", "b", "c", "owner"]);
+        assert!(graph.node_info(&key("owner")).unwrap().is_blocked);
+        assert_eq!(names(graph.remove(&key("a"), "a")), ["owner"]);
+        assert!(graph.node_info(&key("owner")).unwrap().is_blocked);
+        assert_eq!(
+            names(graph.put(key("b"), meta("b", &["owner"], &[]), 5)),
+            ["b", "owner"]
+        );
+        let info = graph.node_info(&key("owner")).unwrap();
+        assert!(!info.is_blocked && info.has_dependents && graph.awaited_revision == 4);
     }
 
     #[test]
     fn dependents_to_orphan_are_listed_and_cycles_are_detected() {
         let mut graph = Graph::default();
-        graph.put(id("a"), meta("a", &["b!"], &["foregroundDeletion"]), 1);
-        graph.put(id("b"), meta("b", &["a!"], &[]), 2);
-        assert!(graph.node_info(&id("b")).unwrap().in_cycle);
-        assert!(!graph.node_info(&id("a")).unwrap().in_cycle);
-        graph.put(id("b"), meta("b", &["a!"], &["orphan"]), 3);
-        assert_eq!(names(graph.node_info(&id("b")).unwrap().dependents), ["a"]);
+        graph.put(key("a"), meta("a", &["b!"], &["foregroundDeletion"]), 1);
+        graph.put(key("b"), meta("b", &["a!"], &[]), 2);
+        assert!(graph.node_info(&key("b")).unwrap().in_cycle);
+        assert!(!graph.node_info(&key("a")).unwrap().in_cycle);
+        graph.put(key("b"), meta("b", &["a!"], &["orphan"]), 3);
+        assert_eq!(names(graph.node_info(&key("b")).unwrap().dependents), ["a"]);
     }
 
     #[test]
     fn terminating_project_is_queued_when_its_contents_are_deleted() {
-        let mut graph = Graph::new(Some(0));
-        let inside = |name: &str| ObjectId {
-            kind: 1,
-            namespace: "p-shop".to_owned(),
-            name: name.to_owned(),
-        };
+        let mut graph = Graph::default();
+        let inside = |name: &str| ObjectKey::new(&PROJECT_SECRETS, "p-shop", name);
         for name in ["a", "b"] {
             assert_eq!(names(graph.put(inside(name), meta(name, &[], &[]), 1)), [""; 0]);
         }
@@ -301,21 +355,21 @@ mod tests {
             "the project is not terminating"
         );
         let terminating = meta("shop", &[], &[FINALIZER_CONTENTS]);
-        assert_eq!(names(graph.put(id("shop"), terminating, 2)), ["shop"]);
+        assert_eq!(names(graph.put(key("shop"), terminating, 2)), ["shop"]);
         assert_eq!(names(graph.remove(&inside("b"), "b")), ["shop"]);
-        graph.remove(&id("shop"), "shop");
+        graph.remove(&key("shop"), "shop");
         assert!(graph.nodes.is_empty());
     }
 
     #[test]
     fn recreated_owner_does_not_inherit_dependents() {
         let mut graph = Graph::default();
-        graph.put(id("owner"), meta("old", &["x"], &[]), 1);
-        graph.put(id("a"), meta("a", &["old"], &[]), 2);
+        graph.put(key("owner"), meta("old", &["x"], &[]), 1);
+        graph.put(key("a"), meta("a", &["old"], &[]), 2);
         assert_eq!(
-            names(graph.put(id("owner"), meta("new", &["x"], &[]), 3)),
+            names(graph.put(key("owner"), meta("new", &["x"], &[]), 3)),
             ["a", "owner"]
         );
-        assert!(!graph.node_info(&id("owner")).unwrap().has_dependents);
+        assert!(!graph.node_info(&key("owner")).unwrap().has_dependents);
     }
 }

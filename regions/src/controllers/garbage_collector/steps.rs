@@ -1,242 +1,237 @@
-//! Reconciles one object for the garbage collector.
+//! The steps of the garbage collector.
 //!
-//! Reads the object's current state and applies the verdict. Each write is a transaction that is conditional on the
-//! revision that was read, so concurrent or interrupted collectors are harmless.
+//! Each step reads its object again, and does nothing if the graph was out of date. The object is queued again when
+//! the graph catches up.
 
-use super::contents;
-use super::graph::{NodeInfo, ObjectId, PartialObject};
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::delete::{self, DeleteOptions, ObjectRef};
-use crate::apiserver::{object, owners};
-use crate::kinds::Kind;
 use hanse_api::kinds::{FINALIZER_CONTENTS, PROJECTS};
+use hanse_api::name::project_of_namespace;
 use hanse_api::ownership::{
-    DeletionState, FINALIZER_FOREGROUND, FINALIZER_ORPHAN, GcAction, GcInput, OwnerReference, OwnerState, Propagation,
-    decide_action, owners as owners_of, policy_of,
+    DeletionState, FINALIZER_FOREGROUND, FINALIZER_ORPHAN, GcAction, GcInput, OwnerReference, OwnerState, ServedKind,
+    decide_action, owners, policy_of,
 };
-use hanse_api::status::{Reason, Status};
-use hanse_state::objects::ObjectError;
+use hanse_api::status::Reason;
+use hanse_controller::{StepCtx, StepError, StepOutcome};
+use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::Value;
 
-/// Maximum number of attempts at an update that conflicts with other writers.
-const MAX_ATTEMPTS: usize = 5;
+use super::api_server::ApiServer;
+use super::graph::PartialObject;
+use super::project_contents::delete_contents;
 
-/// An object to reconcile.
-pub(super) struct Job {
-    pub(super) kind: &'static dyn Kind,
-    pub(super) id: ObjectId,
-    pub(super) info: NodeInfo,
-    /// The collected kinds, indexed by `ObjectId::kind`.
-    pub(super) kinds: &'static [&'static dyn Kind],
+/// An action on one object, and the state of the object that it was planned for.
+#[derive(Debug)]
+pub struct Step {
+    pub(super) key: ObjectKey,
+    pub(super) uid: String,
+    pub(super) state: DeletionState,
+    pub(super) action: Action,
 }
 
-impl Job {
-    fn location(&self) -> ObjectRef<'_> {
-        location_of(self.kind, &self.id)
-    }
+/// The effect of a [`Step`].
+#[derive(Debug)]
+pub(super) enum Action {
+    /// Reads the object's owners. Deletes the object if none remains, and otherwise removes the stale references.
+    CheckOwners { has_dependents: bool, in_cycle: bool },
+    /// Removes the references to the object from these dependents, and then its orphan finalizer.
+    Orphan(Vec<ObjectKey>),
+    /// Removes the object's foreground finalizer.
+    FinishForeground,
+    /// Deletes the contents of a project, and removes its contents finalizer if none remain.
+    DeleteContents,
 }
 
-fn location_of<'a>(kind: &'static dyn Kind, id: &'a ObjectId) -> ObjectRef<'a> {
-    ObjectRef {
-        kind,
-        namespace: &id.namespace,
-        name: &id.name,
-    }
-}
-
-/// Decides what to do with the object and does it. The caller retries on error.
-pub(super) async fn reconcile(backend: &Backend, job: &Job) -> Result<(), Box<Status>> {
-    let location = job.location();
-    let (stored, object) = match location.read(backend).await {
-        Ok(found) => found,
-        Err(status) if status.reason == Reason::NotFound => return Ok(()),
-        Err(status) => return Err(status),
+/// Executes `step`. `kinds` are the kinds that `api_server` serves.
+pub(super) async fn execute(
+    ctx: &StepCtx,
+    api_server: &dyn ApiServer,
+    kinds: &[ServedKind],
+    step: &Step,
+) -> Result<StepOutcome, StepError> {
+    let object = JsonObject::read(ctx, &step.key).await?;
+    let Some(object) = object.filter(|object| object.uid() == step.uid && object.state() == step.state) else {
+        return Ok(StepOutcome::Converged);
     };
-    if object::meta_str(&object, "uid") != job.info.uid {
-        return Ok(());
-    }
-    let finalizers = object::finalizers(&object);
-    let stage = DeletionState::new(object::is_terminating(&object), finalizers.iter().copied());
-    if stage != job.info.stage {
-        // The index is stale. The object is queued again when the index catches up.
-        return Ok(());
-    }
-    if is_terminating_project(job.kind, &object) && contents::delete_contents(backend, location.name).await? {
-        update(backend, location, &job.info.uid, |o| {
-            remove_finalizer(o, FINALIZER_CONTENTS)
-        })
-        .await?;
-    }
-    let references = owners_of(&object["metadata"]);
-    let mut owners = Vec::with_capacity(references.len());
-    if stage == DeletionState::Live {
-        for reference in &references {
-            let state = owner_state(backend, location.namespace, reference).await?;
-            owners.push((reference.uid.clone(), state));
+    match &step.action {
+        Action::CheckOwners {
+            has_dependents,
+            in_cycle,
+        } => {
+            let mut states = Vec::new();
+            for reference in owners(&object.value["metadata"]) {
+                let state = owner_state(ctx, kinds, &step.key.namespace, &reference).await?;
+                states.push((reference.uid, state));
+            }
+            let action = decide_action(&GcInput {
+                stage: step.state,
+                policy: policy_of(finalizers(&object.value)),
+                owners: &states,
+                has_dependents: *has_dependents,
+                is_blocked: false,
+                in_cycle: *in_cycle,
+            });
+            collect(ctx, api_server, object, action).await
         }
-    }
-    let verdict = decide_action(&GcInput {
-        stage,
-        policy: policy_of(finalizers),
-        owners: &owners,
-        has_dependents: job.info.has_dependents,
-        is_blocked: job.info.is_blocked,
-        in_cycle: job.info.in_cycle,
-    });
-    let uid = &job.info.uid;
-    match verdict {
-        GcAction::Keep => Ok(()),
-        GcAction::RemoveOwners(owner_uids) => {
-            update(backend, location, uid, |o| remove_owner_references(o, &owner_uids))
-                .await
-                .map(drop)
+        Action::Orphan(dependents) => {
+            let owner_uids = [step.uid.clone()];
+            for key in dependents {
+                if let Some(dependent) = JsonObject::read(ctx, key).await? {
+                    dependent
+                        .update(ctx, |o| remove_owner_references(o, &owner_uids))
+                        .await?;
+                }
+            }
+            finalize(ctx, step, FINALIZER_ORPHAN).await
         }
-        GcAction::RemoveFinalizer => update(backend, location, uid, |o| remove_finalizer(o, FINALIZER_FOREGROUND))
-            .await
-            .map(drop),
-        GcAction::Orphan => orphan(backend, job).await,
-        GcAction::Delete { policy, unblock } => {
-            let revision = if unblock {
-                update(backend, location, uid, unblock_owners).await?
+        Action::FinishForeground => object.update(ctx, |o| remove_finalizer(o, FINALIZER_FOREGROUND)).await,
+        Action::DeleteContents => {
+            if delete_contents(ctx, api_server, kinds, &step.key.name).await? {
+                finalize(ctx, step, FINALIZER_CONTENTS).await
             } else {
-                Some(stored.revision)
-            };
-            match revision {
-                Some(revision) => remove(backend, location, uid, revision, policy).await,
-                None => Ok(()),
+                Ok(StepOutcome::Converged)
             }
         }
     }
 }
 
-/// Returns true for a terminating project that waits for its contents to be deleted.
-fn is_terminating_project(kind: &dyn Kind, object: &Value) -> bool {
-    kind.names() == &PROJECTS
-        && object::is_terminating(object)
-        && object::finalizers(object).contains(&FINALIZER_CONTENTS)
+/// Carries out the decision about an object that is not being deleted yet.
+async fn collect(
+    ctx: &StepCtx,
+    api_server: &dyn ApiServer,
+    object: JsonObject,
+    action: GcAction,
+) -> Result<StepOutcome, StepError> {
+    let (policy, unblock) = match action {
+        GcAction::Delete { policy, unblock } => (policy, unblock),
+        GcAction::RemoveOwners(uids) => return object.update(ctx, |o| remove_owner_references(o, &uids)).await,
+        GcAction::Keep | GcAction::Orphan | GcAction::RemoveFinalizer => return Ok(StepOutcome::Converged),
+    };
+    let (key, mut revision) = (object.key.clone(), object.revision);
+    if unblock && let StepOutcome::Committed(commit) = object.update(ctx, unblock_owners).await? {
+        revision = commit.revision;
+    }
+    match api_server.prepare_delete(&key, Some(revision), policy).await {
+        Ok(ops) if ops.is_empty() => Ok(StepOutcome::Converged),
+        Ok(ops) => ctx.commit(ops).await,
+        Err(status) if status.reason == Reason::NotFound => Ok(StepOutcome::Converged),
+        Err(status) => Err(StepError::Rejected(status)),
+    }
 }
 
-/// Reads the current state of an owner from the store.
+/// Removes `finalizer` from the latest version of the step's object.
+async fn finalize(ctx: &StepCtx, step: &Step, finalizer: &str) -> Result<StepOutcome, StepError> {
+    match JsonObject::read(ctx, &step.key).await? {
+        Some(object) if object.uid() == step.uid => object.update(ctx, |o| remove_finalizer(o, finalizer)).await,
+        _ => Ok(StepOutcome::Converged),
+    }
+}
+
+/// Reads the current state of an owner from the store. `namespace` is that of the dependent.
 async fn owner_state(
-    backend: &Backend,
+    ctx: &StepCtx,
+    kinds: &[ServedKind],
     namespace: &str,
     reference: &OwnerReference,
-) -> Result<OwnerState, Box<Status>> {
-    let Some(kind) = owners::kind_of(reference) else {
+) -> Result<OwnerState, StepError> {
+    let (group, version) = reference.group_version();
+    let wanted = (group, version, reference.kind.as_str());
+    let kind = kinds
+        .iter()
+        .find(|kind| (kind.names.group, kind.names.version, kind.names.kind) == wanted);
+    // A cluster-scoped object cannot have a namespaced owner.
+    let Some(kind) = kind.filter(|kind| !kind.names.namespaced || !namespace.is_empty()) else {
         return Ok(OwnerState::Unknown);
     };
-    let namespace = match (kind.names().namespaced, namespace) {
-        // A cluster-scoped object cannot have a namespaced owner.
-        (true, "") => return Ok(OwnerState::Unknown),
-        (true, namespace) => namespace,
-        (false, _) => "",
-    };
-    let Some(key) = kind.key(namespace, &reference.name) else {
+    let Some(key) = storage_key(kind, namespace, &reference.name) else {
         return Ok(OwnerState::Absent);
     };
-    let stored = match backend.objects.get(&key).await {
+    let stored = match ctx.objects.get(&key).await {
         Ok(Some(stored)) => stored,
         Ok(None) | Err(ObjectError::InvalidKey(_)) => return Ok(OwnerState::Absent),
-        Err(error) => return Err(registry_error(&error)),
+        Err(error) => return Err(StepError::Management(error)),
     };
-    let Ok(seen) = serde_json::from_slice::<PartialObject>(&stored.value) else {
+    let Ok(owner) = serde_json::from_slice::<PartialObject>(&stored.value) else {
         return Ok(OwnerState::Unknown);
     };
-    Ok(match seen.metadata.stage() {
-        _ if seen.metadata.uid != reference.uid => OwnerState::Absent,
+    Ok(match owner.metadata.state() {
+        _ if owner.metadata.uid != reference.uid => OwnerState::Absent,
         DeletionState::WaitingForDependents => OwnerState::WaitingForDependents,
         DeletionState::Live | DeletionState::OrphaningDependents | DeletionState::Terminating => OwnerState::Present,
     })
 }
 
-async fn remove(
-    backend: &Backend,
-    location: ObjectRef<'_>,
-    uid: &str,
+/// Returns the key of the stored object that clients call `name`, or `None` if no such object can exist.
+fn storage_key(kind: &ServedKind, namespace: &str, name: &str) -> Option<ObjectKey> {
+    if kind.names.plural == "namespaces" {
+        // A namespace is a view of its project.
+        return Some(ObjectKey::new(&PROJECTS, "", project_of_namespace(name)?));
+    }
+    let namespace = if kind.stored_as.namespaced { namespace } else { "" };
+    Some(ObjectKey::new(&kind.stored_as, namespace, name))
+}
+
+/// A stored object of any kind. Only its metadata is edited, so sealed fields stay sealed.
+struct JsonObject {
+    key: ObjectKey,
     revision: i64,
-    policy: Propagation,
-) -> Result<(), Box<Status>> {
-    let options = DeleteOptions {
-        uid: Some(uid.to_owned()),
-        resource_version: Some(revision.to_string()),
-        policy: Some(policy),
-        dry_run: false,
-    };
-    match delete::remove(backend, location, &options, None).await {
-        Ok(_) => {
-            let (kind, namespace, name) = (location.kind.names().kind, location.namespace, location.name);
-            tracing::info!(
-                kind,
-                namespace,
-                name,
-                ?policy,
-                "deleted an object because its owners were deleted"
-            );
-            Ok(())
-        }
-        Err(status) if status.reason == Reason::NotFound => Ok(()),
-        Err(status) => Err(status),
-    }
+    value: Value,
 }
 
-/// Removes the owner reference from every dependent, then removes the owner's orphan finalizer.
-async fn orphan(backend: &Backend, job: &Job) -> Result<(), Box<Status>> {
-    let owner_uids = [job.info.uid.clone()];
-    for dependent in &job.info.dependents {
-        let Some(kind) = job.kinds.get(dependent.kind) else {
-            continue;
-        };
-        let location = location_of(*kind, dependent);
-        let uid = match location.read(backend).await {
-            Ok((_, object)) => object::meta_str(&object, "uid").to_owned(),
-            Err(status) if status.reason == Reason::NotFound => continue,
-            Err(status) => return Err(status),
-        };
-        update(backend, location, &uid, |o| remove_owner_references(o, &owner_uids)).await?;
-    }
-    update(backend, job.location(), &job.info.uid, |o| {
-        remove_finalizer(o, FINALIZER_ORPHAN)
-    })
-    .await?;
-    Ok(())
-}
-
-/// Applies `edit` to an object and stores the result, retrying on conflicts. `edit` returns true if it changed
-/// anything.
-///
-/// Returns the object's resulting revision, or `None` if the object no longer exists.
-async fn update(
-    backend: &Backend,
-    location: ObjectRef<'_>,
-    uid: &str,
-    edit: impl Fn(&mut Value) -> bool,
-) -> Result<Option<i64>, Box<Status>> {
-    for _ in 0..MAX_ATTEMPTS {
-        let (stored, mut object) = match location.read(backend).await {
-            Ok(found) => found,
-            Err(status) if status.reason == Reason::NotFound => return Ok(None),
-            Err(status) => return Err(status),
-        };
-        if object::meta_str(&object, "uid") != uid {
+impl JsonObject {
+    async fn read(ctx: &StepCtx, key: &ObjectKey) -> Result<Option<Self>, StepError> {
+        let Some(stored) = ctx.objects.get(key).await.map_err(StepError::Management)? else {
             return Ok(None);
-        }
-        if !edit(&mut object) {
-            return Ok(Some(stored.revision));
-        }
-        let op = location.write_op(backend, &stored, &object)?;
-        match backend.objects.commit(vec![op]).await {
-            Ok(revision) => return Ok(Some(revision)),
-            Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
-        }
+        };
+        let value = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
+            what: key.to_string(),
+            source,
+        })?;
+        Ok(Some(Self {
+            key: key.clone(),
+            revision: stored.revision,
+            value,
+        }))
     }
-    Err(crate::apiserver::conflict(location.kind, location.name))
+
+    fn uid(&self) -> &str {
+        self.value["metadata"]["uid"].as_str().unwrap_or_default()
+    }
+
+    fn state(&self) -> DeletionState {
+        DeletionState::new(is_terminating(&self.value), finalizers(&self.value))
+    }
+
+    /// Applies `edit`, which returns true if it changed anything, and commits the change. A terminating object is
+    /// deleted when it has no finalizers left.
+    async fn update(mut self, ctx: &StepCtx, edit: impl FnOnce(&mut Value) -> bool) -> Result<StepOutcome, StepError> {
+        if !edit(&mut self.value) {
+            return Ok(StepOutcome::Converged);
+        }
+        let (key, expected) = (self.key, self.revision);
+        let op = if is_terminating(&self.value) && finalizers(&self.value).is_empty() {
+            Op::Delete { key, expected }
+        } else {
+            let value = self.value.to_string().into();
+            Op::Update { key, value, expected }
+        };
+        ctx.commit(vec![op]).await
+    }
+}
+
+fn is_terminating(object: &Value) -> bool {
+    !object["metadata"]["deletionTimestamp"].is_null()
+}
+
+fn finalizers(object: &Value) -> Vec<&str> {
+    let items = object["metadata"]["finalizers"].as_array();
+    items.into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
 /// Retains the items of a `metadata` list for which `keep` returns true, and removes the list if it becomes empty.
 /// Returns true if any item was removed.
 fn retain(object: &mut Value, list: &str, keep: impl Fn(&Value) -> bool) -> bool {
-    let meta = object::meta_mut(object);
+    let Some(meta) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
+        return false;
+    };
     let Some(items) = meta.get_mut(list).and_then(Value::as_array_mut) else {
         return false;
     };
@@ -255,7 +250,7 @@ fn remove_owner_references(object: &mut Value, owner_uids: &[String]) -> bool {
 }
 
 fn remove_finalizer(object: &mut Value, finalizer: &str) -> bool {
-    object::is_terminating(object) && retain(object, "finalizers", |f| f != finalizer)
+    is_terminating(object) && retain(object, "finalizers", |f| f != finalizer)
 }
 
 fn unblock_owners(object: &mut Value) -> bool {
