@@ -15,7 +15,7 @@ use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::{AgentKey, EnrolmentToken, EnrolmentTokenSpec, agent_key};
 use hanse_controller::{ObjectRef, StepError, encode};
-use hanse_runtime::pki::{PkiError, Ca, LeafSpec, csr_key_sha256, sha256_hex};
+use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectError, Objects, Op};
 use hanse_tunnel::EnrolledAgent;

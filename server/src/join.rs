@@ -16,7 +16,7 @@ use hanse_api::name::check_label;
 use hanse_api::resources::{Server, ServerSpec};
 use hanse_consensus::{ConsensusError, Member, MembershipChange, MembershipRejection, Node};
 use hanse_gateway::AuditSettings;
-use hanse_regions::joining::{JoinReservation, MemberIds, certificate, reserve, withdraw};
+use hanse_regions::server_join::{JoinReservation, MemberIds, certificate, reserve, withdraw};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::Ca;
 use hanse_runtime::rng::SharedRng;

@@ -12,6 +12,7 @@
 //!   membership.
 //! - `recovery` lets a member that lost data rejoin under a new ID.
 //! - `leader_placement` moves Raft leaders to their preferred regions.
+//! - `api_server` connects the garbage collector to the gateway.
 //! - [`admin_etcd`] gives administrators etcd access to tenant stores. `etcd_listener` runs etcd listeners as tasks.
 //! - [`standalone`] is `hanse store`: the store alone, as a replacement for etcd.
 //! - [`error`], [`files`] and `signals` hold the error type, access to keys and the data directory, and signal
@@ -19,6 +20,7 @@
 
 pub mod admin_etcd;
 mod agent_sync;
+mod api_server;
 pub mod backup;
 pub mod config;
 pub mod error;

@@ -7,7 +7,7 @@ use hanse_consensus::{
     ClusterMembership, ConsensusError, GroupId, MembershipChange, MembershipRejection, Node, NodeId,
 };
 use hanse_gateway::MembershipError;
-use hanse_regions::joining::{retire, update_rejoined_id};
+use hanse_regions::server_join::{retire, update_rejoined_id};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::supervisor::error_chain;

@@ -3,6 +3,7 @@
 use crate::VERSION;
 use crate::admin_etcd;
 use crate::agent_sync::RegistrySync;
+use crate::api_server::LocalApiServer;
 use crate::backup::LiveBackups;
 use crate::config::{InitialClusterState, ServerConfig};
 use crate::error::ServerError;
@@ -19,7 +20,7 @@ use crate::tunnel_handlers::TunnelHandlers;
 use hanse_api::resources::ServerSpec;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, flow_control};
 use hanse_gateway::{AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate};
-use hanse_regions::author::author;
+use hanse_regions::audit::server_author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
 use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
@@ -249,7 +250,8 @@ async fn serve(
 ) -> Result<(), ServerError> {
     let component_error = |name| move |error: hanse_tunnel::TunnelError| ServerError::component(name, error);
     let credentials = || Credentials::from_pem(&secrets.cert_pem, &secrets.key_pem, &secrets.ca_pem);
-    let objects = Objects::new(node.management()).with_author(author(&config.name, &context.clock, &context.rng));
+    let objects =
+        Objects::new(node.management()).with_author(server_author(&config.name, &context.clock, &context.rng));
     let signer = Arc::new(
         Signer::new(&credentials().map_err(component_error("the tunnel"))?).map_err(component_error("the tunnel"))?,
     );
@@ -299,6 +301,7 @@ async fn serve(
         objects: objects.clone(),
         tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,
+        api_server: Arc::new(LocalApiServer(gateway.clone())),
         sealer: secrets.sealer,
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),

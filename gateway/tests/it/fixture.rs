@@ -1,5 +1,6 @@
 //! Test fixture: a real gateway with TLS on loopback, an in-memory store, an in-process agent, and HTTP clients.
 
+use crate::controllers;
 use bytes::Bytes;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTERS, KindName, PROJECTS, TENANT_STORES, USERS, VIRTUAL_CLUSTER_INSTANCES};
@@ -265,7 +266,9 @@ impl World {
             limits: Limits::default(),
         };
         adapt(&mut parts);
+        let step_ctx = controllers::acquire_fleet_lease(&parts).await;
         let gateway = Gateway::new(parts);
+        controllers::start(&gateway, step_ctx, &supervisor);
         let addr = listener.local_addr().unwrap();
         supervisor.spawn(TaskKind::Listener, "gateway", async move {
             Ok(gateway.serve(listener, tls).await?)

@@ -22,6 +22,7 @@ mod audit_sinks;
 mod backup;
 mod builtin_kinds;
 mod compression;
+mod controllers;
 mod credentials;
 mod differences;
 mod e2e_soak;

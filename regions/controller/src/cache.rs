@@ -142,7 +142,7 @@ impl<C: Cache> SharedCache<C> {
         }
     }
 
-    /// Waits until the cache contains the writes to `keys` at `revision`. Keys of kinds that are not watched are ignored.
+    /// Waits until the cache contains the writes to `keys` at `revision`. Kinds that are not watched are ignored.
     pub async fn wait_for_writes(&self, keys: &[ObjectKey], revision: i64) {
         let written = || {
             self.applied

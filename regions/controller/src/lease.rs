@@ -163,8 +163,8 @@ impl LeaseWatcher {
         }
     }
 
-    /// Returns the state of the lease of `scope` in `leases` at time `now`. `is_local` tells whether a server belongs to
-    /// the scope's region.
+    /// Returns the state of the lease of `scope` in `leases` at time `now`. `is_local` tells whether a server belongs
+    /// to the scope's region.
     pub fn observe(
         &mut self,
         leases: &KindCache<RegionLease>,

@@ -1,8 +1,8 @@
 //! The [`Reconciler`] trait: maps changes to keys, plans the steps for a key, and executes one step.
 //!
-//! A reconciler has no loops, timers, retries or tasks. The controller in [`crate::controller`] provides those. `plan` is
-//! a pure function of the cache, so it suits table-driven tests. `step` performs one idempotent effect and requires the
-//! revisions that the plan was based on, so a stale plan has no effect and is made again.
+//! A reconciler has no loops, timers, retries or tasks. The controller in [`crate::controller`] provides those. `plan`
+//! is a pure function of the cache, so it suits table-driven tests. `step` performs one idempotent effect and requires
+//! the revisions that the plan was based on, so a stale plan has no effect and is made again.
 
 use std::fmt::{Debug, Display};
 use std::sync::Arc;

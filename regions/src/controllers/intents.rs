@@ -1,8 +1,8 @@
 //! The `intents` controller: compiles the desired state of each connected cluster.
 //!
 //! **Flow.** A cluster's intent lists every tenant whose `TenantStore` names that cluster and that is not being
-//! deleted. It contains no secrets: [`crate::intent_sender`] adds the keys when sending it. A cluster without tenants has an
-//! empty intent, because its agent must learn that it should run nothing.
+//! deleted. It contains no secrets: [`crate::intent_sender`] adds the keys when sending it. A cluster without tenants
+//! has an empty intent, because its agent must learn that it should run nothing.
 //!
 //! Each tenant lists the roles that its access rules name, and the cluster lists those that `ClusterAccess` objects
 //! grant on it. The rules of these roles come from the `ClusterRoleTemplate` objects of the same names, except for

@@ -1,8 +1,8 @@
 //! The `placement` controller: assigns a host to each new tenant cluster.
 //!
 //! **Flow.** [`hanse_api::placement::choose`] selects a connected cluster for each tenant cluster that has no
-//! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/requested-region` annotation, and
-//! limited by the project's `allowedClusters`. The key space's fence is first raised to 1. One commit then sets the
+//! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/requested-region` annotation,
+//! and limited by the project's `allowedClusters`. The key space's fence is first raised to 1. One commit then sets the
 //! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
 //!
 //! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant and

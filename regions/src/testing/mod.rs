@@ -1,4 +1,4 @@
-//! Test helpers: caches built from plain objects, and a [`simulation::Simulation`] of servers and agents that share one store.
+//! Test helpers: caches built from plain objects, and a [`simulation`] of servers and agents that share one store.
 
 pub(crate) mod faulty_store;
 pub(crate) mod simulation;

@@ -47,6 +47,9 @@ const LAYERS: &[(&str, &str)] = &[
     ("xtask", ""),
 ];
 
+/// Additional edges that only tests may use. The gateway's tests of deletion and expiry need the controllers.
+const DEV_EDGES: &[(&str, &str)] = &[("gateway", "controller"), ("gateway", "regions")];
+
 /// Crate that lists every third-party dependency. See `xtask/features/lib.rs`.
 const FEATURES: &str = "features";
 
@@ -133,7 +136,8 @@ fn short_name(name: &Value) -> &str {
 
 /// Returns the problem and its remedy if the crate `name` must not depend on `dependency`.
 fn check_edge(name: &str, dependency: &str, is_dev: bool) -> Option<String> {
-    if name == FEATURES || dependency == name || is_dev && dependency == "testkit" {
+    let is_dev_edge = dependency == "testkit" || DEV_EDGES.contains(&(name, dependency));
+    if name == FEATURES || dependency == name || is_dev && is_dev_edge {
         return None;
     }
     if LAYERS.iter().any(|(layer, _)| *layer == dependency) {
@@ -184,6 +188,8 @@ mod tests {
             ("gateway", "axum", false, true),
             ("gateway", "consensus", false, false),
             ("gateway", "consensus", true, false),
+            ("gateway", "regions", true, true),
+            ("gateway", "regions", false, false),
             ("agent", "state", false, false),
             ("agent", "testkit", true, true),
             ("agent", "testkit", false, false),

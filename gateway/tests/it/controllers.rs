@@ -1,0 +1,73 @@
+//! Runs the `garbage_collector` and `expiry` controllers beside the fixture's gateway, as a server does.
+
+use async_trait::async_trait;
+use hanse_api::ownership::{Propagation, ServedKind};
+use hanse_api::status::Status;
+use hanse_controller::lease::{LeaseWriter, ObservedLease};
+use hanse_controller::{Controller, Fence, NoCache, Scope, SharedStats, StepCtx};
+use hanse_gateway::{Gateway, GatewayDeps, served_kinds};
+use hanse_regions::controllers::{ApiServer, Expiry, GarbageCollector};
+use hanse_runtime::shutdown::Phase;
+use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_state::objects::{ObjectKey, Op};
+use std::sync::Arc;
+
+struct LocalApiServer(Gateway);
+
+#[async_trait]
+impl ApiServer for LocalApiServer {
+    fn kinds(&self) -> Vec<ServedKind> {
+        served_kinds()
+    }
+
+    async fn prepare_delete(
+        &self,
+        key: &ObjectKey,
+        revision: Option<i64>,
+        policy: Propagation,
+    ) -> Result<Vec<Op>, Box<Status>> {
+        self.0.prepare_delete(key, revision, policy).await
+    }
+}
+
+/// Acquires the fleet lease, and returns the context for steps under it.
+///
+/// The lease is never renewed. No other server competes for it, and renewals would change the store's revision while
+/// tests compare it.
+pub async fn acquire_fleet_lease(deps: &GatewayDeps) -> StepCtx {
+    let writer = LeaseWriter {
+        objects: deps.objects.clone(),
+        clock: deps.clock.clone(),
+        rng: deps.rng.clone(),
+        server: "eu-1".into(),
+    };
+    let scope = Scope::Fleet;
+    // A commit can time out on a loaded machine, so the token is read back from the store.
+    let token = loop {
+        writer.acquire(&scope, &ObservedLease::default()).await.ok();
+        if let Some(lease) = deps.objects.get(&scope.lease_key()).await.unwrap() {
+            break lease.revision;
+        }
+    };
+    StepCtx {
+        objects: deps.objects.clone(),
+        tenants: deps.objects.store().clone(),
+        sealer: deps.sealer.clone(),
+        fence: Fence { scope, token },
+        clock: deps.clock.clone(),
+        rng: deps.rng.clone(),
+    }
+}
+
+/// Starts both controllers. They stop when `supervisor` shuts down.
+pub fn start(gateway: &Gateway, ctx: StepCtx, supervisor: &Supervisor) {
+    let collector = GarbageCollector::new(Arc::new(LocalApiServer(gateway.clone())));
+    let graph = collector.new_graph();
+    let collector = Controller::with_own_cache(collector, graph, ctx.clone(), SharedStats::default());
+    let expiry = Controller::with_own_cache(Expiry, NoCache, ctx, SharedStats::default());
+    let stop = supervisor.shutdown_token().phase(Phase::Controllers);
+    supervisor.spawn(TaskKind::Controller, "controllers", async move {
+        tokio::join!(collector.run(stop.clone()), expiry.run(stop));
+        Ok(())
+    });
+}
