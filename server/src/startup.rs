@@ -248,13 +248,11 @@ async fn serve(
     (node, engine): (&Node, SharedEngine),
     gateway_listener: TcpListener,
 ) -> Result<(), ServerError> {
-    let component_error = |name| move |error: hanse_tunnel::TunnelError| ServerError::component(name, error);
+    let tunnel_error = |error: hanse_tunnel::TunnelError| ServerError::component("the tunnel", error);
     let credentials = || Credentials::from_pem(&secrets.cert_pem, &secrets.key_pem, &secrets.ca_pem);
-    let objects =
-        Objects::new(node.management()).with_author(server_author(&config.name, &context.clock, &context.rng));
-    let signer = Arc::new(
-        Signer::new(&credentials().map_err(component_error("the tunnel"))?).map_err(component_error("the tunnel"))?,
-    );
+    let author = server_author(&config.name, &context.clock, &context.rng);
+    let objects = Objects::new(node.management()).with_author(author);
+    let signer = Arc::new(Signer::new(&credentials().map_err(tunnel_error)?).map_err(tunnel_error)?);
     let join_handler = new_join_handler(config, context, (node, &objects), &secrets.sealer);
     open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
     let handlers = Arc::new(TunnelHandlers {
@@ -267,7 +265,7 @@ async fn serve(
         gateway: OnceLock::new(),
         join_handler,
     });
-    let own = credentials().map_err(component_error("the tunnel"))?;
+    let own = credentials().map_err(tunnel_error)?;
     let hub = start_hub(config, context, own, Arc::clone(&handlers))?;
     spawn_registry_sync(context, (node, &objects), &hub);
     status::report_agents(node, Arc::clone(&hub) as _);
