@@ -65,9 +65,9 @@ fn resolve_plan(layout: &Layout, args: &UpArgs) -> Result<(Plan, bool)> {
         return Ok((Plan::new(&regions, args.address_block.unwrap_or(0))?, false));
     };
     let plan = installation.plan;
-    let mismatch = |what: &str, actual: &str, requested: &str| {
+    let mismatch = |setting: &str, actual: &str, requested: &str| {
         Error::usage(format!(
-            "the installation in {} has {what} {actual}, not {requested}",
+            "the installation in {} has {setting} {actual}, not {requested}",
             layout.home().display()
         ))
         .hint("omit the flag, or create another installation with --home DIR and --address-block N")
@@ -106,8 +106,8 @@ async fn prepare(app: &App, layout: &Layout, plan: &Plan, existing: bool) -> Res
             },
         )?,
     };
-    let what = if existing { "found in" } else { "created in" };
-    step.done(&format!("{what} {}", layout.home().display()));
+    let state = if existing { "found in" } else { "created in" };
+    step.done(&format!("{state} {}", layout.home().display()));
     Ok((installation, lock))
 }
 
@@ -131,7 +131,7 @@ fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
         plan.regions.join(", "),
         plan.url(),
     );
-    let mut line = |command: &str, what: &str| text.push_str(&format!("  {command:<34} # {what}\n"));
+    let mut line = |command: &str, comment: &str| text.push_str(&format!("  {command:<34} # {comment}\n"));
     match tenant {
         Some(name) => line(&format!("hanse connect {name}"), "point kubectl at a tenant cluster"),
         None => line(
