@@ -21,8 +21,8 @@ use bytes::Bytes;
 use describe::{Server, describe, wait_until};
 use hanse_consensus::{GROUPS, Node};
 use hanse_meta::StoreLimits;
-use hanse_state::machine::level::MAX_LEVEL;
-use hanse_state::pb::command::restore_space::Part;
+use hanse_state::mvcc::feature_level::MAX_LEVEL;
+use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{LeaseGrant, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, AlarmType, request_op::Request};
 use hanse_state::{Access, Store};
@@ -102,20 +102,20 @@ async fn restore(node: &Node) {
             value: "from a backup".into(),
             lease,
         };
-        let rows = |keys, leases| Part::Rows(RestoreRows { keys, leases });
+        let rows = |keys, leases| Action::Rows(RestoreRows { keys, leases });
         let lease = LeaseGrant {
             id: 78,
             ttl_seconds: 1_000_000_000,
         };
-        let parts = [
-            Part::Begin(RestoreBegin {}),
+        let actions = [
+            Action::Begin(RestoreBegin {}),
             rows(Vec::new(), vec![lease]),
             rows(vec![key("/a", 78), key("/b", 0)], Vec::new()),
-            Part::End(RestoreEnd { keys: 2 }),
+            Action::End(RestoreEnd { keys: 2 }),
         ];
-        for (step, part) in (0u64..).zip(parts).take(steps) {
-            let part = Some(part);
-            let command = RestoreSpace { id: 5, step, part };
+        for (step, action) in (0u64..).zip(actions).take(steps) {
+            let action = Some(action);
+            let command = RestoreSpace { id: 5, step, action };
             tenants.restore(access.space.tenant(), command).await.unwrap();
         }
     }

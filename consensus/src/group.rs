@@ -10,7 +10,7 @@ use crate::state_machine::{AppliedMembership, StateMachine};
 use crate::transport::peers::Peers;
 use crate::types::{ClusterMembership, GroupId, Leadership, LogId, NodeId, StoredMembership, TypeConfig, Vote};
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use hanse_state::{KeySpace, Role, StoreStatus};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;

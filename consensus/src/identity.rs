@@ -8,7 +8,7 @@ use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GROUPS, GroupId, Member, NodeId};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::StoreError;
-use hanse_state::engine::{Cf, SharedEngine, small_file};
+use hanse_state::engine::{Cf, SharedEngine, marker_file};
 use hanse_state::keys::{META_MARKER, meta_key, prefix_end};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -41,7 +41,7 @@ pub fn stored_id(data_dir: &Path) -> Result<Option<NodeId>, ConsensusError> {
     let path = data_dir.join(ID_FILE);
     let map_error = ConsensusError::from_file_error("read the server's id in", &path);
     let read = || -> io::Result<Option<NodeId>> {
-        let Some(text) = small_file::read(&path)? else {
+        let Some(text) = marker_file::read(&path)? else {
             return Ok(None);
         };
         let mut lines = text.lines();
@@ -92,7 +92,7 @@ pub(crate) fn claim(data_dir: &Path, id: NodeId) -> Result<(), ConsensusError> {
         None => {}
     }
     let path = data_dir.join(ID_FILE);
-    small_file::write(&path, &format!("{HEADER}\n{id:x}\n")).map_err(file_error("write the server's id to", &path))
+    marker_file::write(&path, &format!("{HEADER}\n{id:x}\n")).map_err(file_error("write the server's id to", &path))
 }
 
 /// Looks up the ID that a running cluster has assigned to this server's address.

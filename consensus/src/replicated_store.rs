@@ -16,10 +16,10 @@ use hanse_runtime::metrics::MetricFamily;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::engine::LogWriter;
-use hanse_state::machine::limits::limits_command;
-use hanse_state::machine::{Machine, check_audited, check_range, check_txn, is_read_only, is_serializable, may_grow};
+use hanse_state::mvcc::limits::limits_command;
+use hanse_state::mvcc::{Machine, check_audited, check_range, check_txn, is_read_only, is_serializable, may_grow};
+use hanse_state::pb::CommandResult;
 use hanse_state::pb::command::command::Op;
-use hanse_state::pb::command::outcome::Answer;
 use hanse_state::pb::{self, Outcome, command};
 use hanse_state::store::SpaceHash;
 use hanse_state::watch::Watch;
@@ -55,9 +55,9 @@ fn outcome_mismatch() -> StoreError {
     StoreError::Corrupt("the outcome of a command does not match its type".to_owned())
 }
 
-fn revision_of(response: &Answer) -> Result<i64, StoreError> {
+fn revision_of(response: &CommandResult) -> Result<i64, StoreError> {
     match response {
-        Answer::Revision(revision) => Ok(*revision),
+        CommandResult::Revision(revision) => Ok(*revision),
         _ => Err(outcome_mismatch()),
     }
 }
@@ -169,7 +169,7 @@ impl ReplicatedStore {
     }
 
     /// Replicates a command through the log and returns its result.
-    async fn write(&self, space: &KeySpace, epoch: Option<u64>, op: Op) -> Result<Answer, StoreError> {
+    async fn write(&self, space: &KeySpace, epoch: Option<u64>, op: Op) -> Result<CommandResult, StoreError> {
         self.check_space(space)?;
         if self.disk_monitor.rejects_writes(self.replica.group.id) && may_grow(&op) {
             return Err(StoreError::NoSpace);
@@ -197,9 +197,9 @@ impl ReplicatedStore {
         let timer = self.metrics.commit.start_timer();
         let outcome = self.propose(command.into(), permit).await;
         timer.observe_duration();
-        let Outcome { answer: response } = outcome.inspect_err(|_| self.metrics.failed.inc())?;
+        let Outcome { result: response } = outcome.inspect_err(|_| self.metrics.failed.inc())?;
         match response {
-            Some(Answer::Refusal(rejection)) => Err(StoreError::from_refusal(rejection)),
+            Some(CommandResult::Error(rejection)) => Err(StoreError::from_command_error(rejection)),
             Some(response) => Ok(response),
             None => Err(outcome_mismatch()),
         }
@@ -229,7 +229,7 @@ impl ReplicatedStore {
         }
     }
 
-    async fn write_as(&self, access: &Access, op: Op) -> Result<Answer, StoreError> {
+    async fn write_as(&self, access: &Access, op: Op) -> Result<CommandResult, StoreError> {
         self.write(&access.space, access.epoch, op).await
     }
 
@@ -262,7 +262,7 @@ impl Store for ReplicatedStore {
             return self.machine().read_txn(access, &req);
         }
         match self.write_as(access, Op::Txn(req)).await? {
-            Answer::Txn(response) => Ok(response),
+            CommandResult::Txn(response) => Ok(response),
             _ => Err(outcome_mismatch()),
         }
     }
@@ -270,7 +270,7 @@ impl Store for ReplicatedStore {
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError> {
         let audited = check_audited(req, events)?;
         match self.write_as(&Access::registry(), Op::AuditedTxn(audited)).await? {
-            Answer::Txn(response) => Ok(response),
+            CommandResult::Txn(response) => Ok(response),
             _ => Err(outcome_mismatch()),
         }
     }
@@ -294,7 +294,7 @@ impl Store for ReplicatedStore {
             .write_as(access, Op::LeaseGrant(command::LeaseGrant { id, ttl_seconds }))
             .await?
         {
-            Answer::LeaseGrant(response) => Ok(response),
+            CommandResult::LeaseGrant(response) => Ok(response),
             _ => Err(outcome_mismatch()),
         }
     }
@@ -312,7 +312,7 @@ impl Store for ReplicatedStore {
             .write_as(access, Op::LeaseKeepAlive(command::LeaseKeepAlive { id }))
             .await?
         {
-            Answer::LeaseKeepAlive(response) => Ok(response),
+            CommandResult::LeaseKeepAlive(response) => Ok(response),
             _ => Err(outcome_mismatch()),
         }
     }

@@ -8,7 +8,7 @@ use crate::recovery::startup_check::StartupGate;
 use crate::replica::Replica;
 use crate::types::{GroupId, Member, NodeId};
 use hanse_meta::GroupProgress;
-use hanse_state::machine::level::MAX_LEVEL;
+use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -11,7 +11,7 @@ use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::seal::Sealer;
-use hanse_state::backup::{self, BackupError, Head, Scope};
+use hanse_state::backup::{self, BackupError, Header, Scope};
 use hanse_state::engine::SharedEngine;
 use hanse_state::{Access, KeySpace, Store as _, StoreError};
 use std::sync::Arc;
@@ -72,11 +72,11 @@ impl Backups for LiveBackups {
         if let BackupScope::Tenant(id) = requested_scope {
             self.node.tenants().machine().check_open(&Access::tenant(id))?;
         }
-        let head = Head {
+        let header = Header {
             program: VERSION.to_owned(),
             taken_at_millis: self.clock.wall().as_millis(),
             seal_key_id: self.seal_key_id.clone(),
-            ..Head::default()
+            ..Header::default()
         };
         let (sender, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
         let job = BackupJob {
@@ -88,7 +88,7 @@ impl Backups for LiveBackups {
         };
         // Use a dedicated thread, because a view borrows the engine and a slow client must not block the runtime.
         let thread = std::thread::Builder::new().name("backup".to_owned());
-        thread.spawn(move || job.run(head, &scope)).map_err(|error| {
+        thread.spawn(move || job.run(header, &scope)).map_err(|error| {
             tracing::error!(%error, "cannot start the backup thread");
             StoreError::Overloaded
         })?;
@@ -116,10 +116,10 @@ struct BackupJob {
 }
 
 impl BackupJob {
-    fn run(self, head: Head, scope: &Scope) {
+    fn run(self, header: Header, scope: &Scope) {
         let view = self.engine.snapshot();
         let mut bytes = 0;
-        let result = backup::take(view.as_ref(), head, scope, &mut |chunk| {
+        let result = backup::take(view.as_ref(), header, scope, &mut |chunk| {
             bytes += chunk.len();
             self.send(Ok(chunk))
         });

@@ -85,7 +85,7 @@ fn check_seal_key(config: &ServerConfig, summary: &Summary) -> Result<(), Server
     let path = &config.tls.seal_key;
     files::check_secret("the seal key", path)?;
     let sealer = Sealer::from_key_file(path).map_err(|error| ServerError::component("loading the seal key", error))?;
-    let expected = &summary.head.seal_key_id;
+    let expected = &summary.header.seal_key_id;
     if expected.is_empty() || expected.as_ref() == sealer.id() {
         return Ok(());
     }

@@ -19,6 +19,7 @@ use crate::status::{self, LiveStatus};
 use crate::tunnel_handlers::TunnelHandlers;
 use hanse_api::resources::ServerSpec;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, flow_control};
+use hanse_etcd::ListenerTls;
 use hanse_gateway::{AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate};
 use hanse_regions::audit::server_author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
@@ -33,7 +34,6 @@ use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_runtime::telemetry;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::etcd::ListenerTls;
 use hanse_state::objects::Objects;
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::hub::{Hub, HubConfig, TunnelDeps};
@@ -382,8 +382,8 @@ fn backups(
 }
 
 /// Creates the tenants' etcd service, and registers the store's metrics.
-fn instrumented_etcd(config: &ServerConfig, context: &ProcessContext, node: &Node) -> hanse_state::etcd::Services {
-    let (services, calls) = hanse_state::etcd::services_with_metrics(node.tenants());
+fn instrumented_etcd(config: &ServerConfig, context: &ProcessContext, node: &Node) -> hanse_etcd::Services {
+    let (services, calls) = hanse_etcd::services_with_metrics(node.tenants());
     let (metrics_node, data_dir) = (node.clone(), config.data_dir.clone());
     metrics::register_callback(&context.metrics, "store", move || {
         let own = recovery::metric_families(&data_dir);

@@ -3,9 +3,9 @@
 //! etcd's clients recognise errors by gRPC code and exact message, so the messages of [`StoreError::status`] are a wire
 //! format and must not change.
 
-use crate::engine::EngineError;
-use crate::keys::GroupId;
-use crate::pb::command::Refusal;
+use crate::group::GroupId;
+use crate::pb::command::CommandError;
+use crate::request_limits::{MAX_LEASE_TTL, MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use tonic::{Code, Status};
 
 /// Error returned by store operations.
@@ -56,17 +56,14 @@ pub enum StoreError {
     /// `ignore_value` or `ignore_lease` was set for a key that does not exist.
     #[error("key not found: ignore_value and ignore_lease require an existing key")]
     KeyNotFound,
-    /// The transaction has more than [`crate::machine::MAX_TXN_OPS`] operations.
-    #[error(
-        "too many operations in one transaction, at most {} are allowed",
-        crate::machine::MAX_TXN_OPS
-    )]
+    /// The transaction has more than [`MAX_TXN_OPS`] operations.
+    #[error("too many operations in one transaction, at most {} are allowed", MAX_TXN_OPS)]
     TooManyOps,
     /// One transaction changes a key twice.
     #[error("transaction modifies the same key more than once")]
     DuplicateKey,
-    /// The request is larger than [`crate::machine::MAX_REQUEST_BYTES`].
-    #[error("request is larger than {} bytes", crate::machine::MAX_REQUEST_BYTES)]
+    /// The request is larger than [`MAX_REQUEST_BYTES`].
+    #[error("request is larger than {} bytes", MAX_REQUEST_BYTES)]
     TooLarge,
     /// Unknown sort order or target.
     #[error("sort order or target is unknown")]
@@ -78,7 +75,7 @@ pub enum StoreError {
     #[error("a lease with this ID already exists")]
     LeaseExists,
     /// The lease TTL is too large.
-    #[error("lease TTL exceeds {} s", crate::machine::MAX_LEASE_TTL)]
+    #[error("lease TTL exceeds {} s", MAX_LEASE_TTL)]
     LeaseTtlTooLarge,
     /// The group currently has no leader.
     #[error("the group has no leader; try again")]
@@ -231,40 +228,40 @@ impl StoreError {
     }
 
     /// Serializes the error, so that a leader can return it to a follower.
-    pub fn to_refusal(&self) -> Refusal {
-        let plain = |code| Refusal {
+    pub fn to_command_error(&self) -> CommandError {
+        let plain = |code| CommandError {
             code,
-            ..Refusal::default()
+            ..CommandError::default()
         };
-        let pair = |code, first: u32, second: u32| Refusal {
+        let pair = |code, first: u32, second: u32| CommandError {
             code,
             first: i64::from(first),
             second: i64::from(second),
-            ..Refusal::default()
+            ..CommandError::default()
         };
-        let text = |code, text: &str| Refusal {
+        let text = |code, text: &str| CommandError {
             code,
             text: text.to_owned(),
-            ..Refusal::default()
+            ..CommandError::default()
         };
         match self {
-            Self::Compacted { compact_revision } => Refusal {
+            Self::Compacted { compact_revision } => CommandError {
                 code: 1,
                 first: *compact_revision,
-                ..Refusal::default()
+                ..CommandError::default()
             },
-            Self::FutureRevision { current } => Refusal {
+            Self::FutureRevision { current } => CommandError {
                 code: 2,
                 first: *current,
-                ..Refusal::default()
+                ..CommandError::default()
             },
-            Self::Fenced { tenant, epoch, fence } => Refusal {
+            Self::Fenced { tenant, epoch, fence } => CommandError {
                 code: 3,
                 first: epoch.cast_signed(),
                 second: fence.cast_signed(),
                 text: tenant.clone(),
             },
-            Self::WrongGroup { requested, actual } => Refusal {
+            Self::WrongGroup { requested, actual } => CommandError {
                 code: 4,
                 first: i64::from(requested.0),
                 second: i64::from(actual.0),
@@ -299,14 +296,15 @@ impl StoreError {
         }
     }
 
-    /// Deserializes the result of [`StoreError::to_refusal`]. Codes from newer versions become [`StoreError::Unknown`].
-    pub fn from_refusal(refusal: Refusal) -> Self {
-        let Refusal {
+    /// Deserializes the result of [`StoreError::to_command_error`]. Codes from newer versions become
+    /// [`StoreError::Unknown`].
+    pub fn from_command_error(encoded: CommandError) -> Self {
+        let CommandError {
             code,
             first,
             second,
             text,
-        } = refusal;
+        } = encoded;
         let level = |n: i64| u32::try_from(n).unwrap_or(u32::MAX);
         let group = |n: i64| GroupId(u32::try_from(n).unwrap_or(u32::MAX));
         match code {
@@ -356,12 +354,6 @@ impl StoreError {
             29 => Self::RestoreRejected(text),
             _ => Self::Unknown { code, text },
         }
-    }
-}
-
-impl From<EngineError> for StoreError {
-    fn from(error: EngineError) -> Self {
-        Self::Storage(error.to_string())
     }
 }
 
@@ -419,12 +411,12 @@ mod tests {
     }
 
     #[test]
-    fn every_error_round_trips_through_refusal() {
+    fn every_error_round_trips_through_command_error() {
         let mut codes = std::collections::BTreeSet::new();
         for error in all_errors() {
-            let refusal = error.to_refusal();
-            assert!(codes.insert(refusal.code), "code of {error:?} is taken");
-            assert_eq!(StoreError::from_refusal(refusal), error);
+            let encoded = error.to_command_error();
+            assert!(codes.insert(encoded.code), "code of {error:?} is taken");
+            assert_eq!(StoreError::from_command_error(encoded), error);
         }
     }
 

@@ -6,10 +6,11 @@
 use crate::engine::{EngineError, LogWriter};
 use crate::error::StoreError;
 use crate::keys::{GroupId, KeySpace};
-use crate::machine::level::{self, MAX_LEVEL};
-use crate::machine::limits::limits_command;
-use crate::machine::{self, Machine, Staged};
-use crate::pb::command::{self, command::Op, outcome::Answer};
+use crate::mvcc::feature_level::{self, MAX_LEVEL};
+use crate::mvcc::limits::limits_command;
+use crate::mvcc::{self, Machine, Staged};
+use crate::pb::CommandResult;
+use crate::pb::command::{self, command::Op};
 use crate::pb::{self, Command, Outcome};
 use crate::store::{Access, Role, SpaceHash, Store, StoreStatus, WatchRequest};
 use crate::watch::Watch;
@@ -116,7 +117,7 @@ impl LocalStore {
         Ok(store)
     }
 
-    async fn propose(&self, access: &Access, op: Op) -> Result<Answer, StoreError> {
+    async fn propose(&self, access: &Access, op: Op) -> Result<CommandResult, StoreError> {
         access.space.check()?;
         let at = self.deps.clock.wall().as_millis();
         propose(&self.queue, Machine::command(at, &access.space, access.epoch, op)).await
@@ -124,7 +125,7 @@ impl LocalStore {
 }
 
 /// Queues a command and waits for its result.
-async fn propose(queue: &mpsc::Sender<Proposal>, command: Command) -> Result<Answer, StoreError> {
+async fn propose(queue: &mpsc::Sender<Proposal>, command: Command) -> Result<CommandResult, StoreError> {
     let (response, receiver) = oneshot::channel();
     queue
         .send(Proposal {
@@ -133,8 +134,8 @@ async fn propose(queue: &mpsc::Sender<Proposal>, command: Command) -> Result<Ans
         })
         .await
         .map_err(|_| StoreError::Stopped)?;
-    match await_outcome(queue, receiver).await?.answer {
-        Some(Answer::Refusal(refusal)) => Err(StoreError::from_refusal(refusal)),
+    match await_outcome(queue, receiver).await?.result {
+        Some(CommandResult::Error(error)) => Err(StoreError::from_command_error(error)),
         Some(response) => Ok(response),
         None => Err(unexpected_result()),
     }
@@ -286,12 +287,12 @@ impl MaintenanceTask {
             self.propose(Op::ExtendLeases(command::ExtendLeases {})).await?;
         }
         if self.machine.level() < MAX_LEVEL {
-            self.propose(level::raise()).await?;
+            self.propose(feature_level::raise()).await?;
         }
         Ok(())
     }
 
-    async fn propose(&self, op: Op) -> Result<Option<Answer>, StoreError> {
+    async fn propose(&self, op: Op) -> Result<Option<CommandResult>, StoreError> {
         let Some(queue) = self.queue.upgrade() else {
             return Ok(None);
         };
@@ -312,7 +313,7 @@ impl MaintenanceTask {
                 limit: MAX_EXPIRED_PER_COMMAND,
             });
             match self.propose(op).await? {
-                Some(Answer::Expired(expired)) if expired.leases > 0 => {}
+                Some(CommandResult::Expired(expired)) if expired.leases > 0 => {}
                 Some(_) => return Ok(true),
                 None => return Ok(false),
             }
@@ -339,27 +340,27 @@ impl Store for LocalStore {
     }
 
     async fn txn(&self, access: &Access, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
-        machine::check_txn(&req)?;
-        if machine::is_read_only(&req) {
+        mvcc::check_txn(&req)?;
+        if mvcc::is_read_only(&req) {
             return self.machine.read_txn(access, &req);
         }
         match self.propose(access, Op::Txn(req)).await? {
-            Answer::Txn(response) => Ok(response),
+            CommandResult::Txn(response) => Ok(response),
             _ => Err(unexpected_result()),
         }
     }
 
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError> {
-        let audited = machine::check_audited(req, events)?;
+        let audited = mvcc::check_audited(req, events)?;
         match self.propose(&Access::registry(), Op::AuditedTxn(audited)).await? {
-            Answer::Txn(response) => Ok(response),
+            CommandResult::Txn(response) => Ok(response),
             _ => Err(unexpected_result()),
         }
     }
 
     async fn compact(&self, access: &Access, revision: i64) -> Result<i64, StoreError> {
         match self.propose(access, Op::Compact(command::Compact { revision })).await? {
-            Answer::Revision(revision) => Ok(revision),
+            CommandResult::Revision(revision) => Ok(revision),
             _ => Err(unexpected_result()),
         }
     }
@@ -377,7 +378,7 @@ impl Store for LocalStore {
                 ttl_seconds,
             });
             match self.propose(access, op).await {
-                Ok(Answer::LeaseGrant(response)) => return Ok(response),
+                Ok(CommandResult::LeaseGrant(response)) => return Ok(response),
                 Ok(_) => return Err(unexpected_result()),
                 Err(StoreError::LeaseExists) if id == 0 => {}
                 Err(error) => return Err(error),
@@ -391,7 +392,7 @@ impl Store for LocalStore {
             .propose(access, Op::LeaseRevoke(command::LeaseRevoke { id }))
             .await?
         {
-            Answer::Revision(revision) => Ok(revision),
+            CommandResult::Revision(revision) => Ok(revision),
             _ => Err(unexpected_result()),
         }
     }
@@ -401,7 +402,7 @@ impl Store for LocalStore {
             .propose(access, Op::LeaseKeepAlive(command::LeaseKeepAlive { id }))
             .await?
         {
-            Answer::LeaseKeepAlive(response) => Ok(response),
+            CommandResult::LeaseKeepAlive(response) => Ok(response),
             _ => Err(unexpected_result()),
         }
     }
@@ -440,7 +441,7 @@ impl Store for LocalStore {
         let op = Op::RestoreSpace(step);
         self.machine.check_level(&op)?;
         match self.propose(&Access::tenant(tenant), op).await? {
-            Answer::Revision(revision) => Ok(revision),
+            CommandResult::Revision(revision) => Ok(revision),
             _ => Err(unexpected_result()),
         }
     }

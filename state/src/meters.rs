@@ -1,8 +1,9 @@
 //! Prometheus metrics of the store. They use etcd's names wherever etcd has an equivalent metric.
 
-use crate::pb::command::{command::Op, outcome::Answer};
+use crate::key_space::SpaceUsage;
+use crate::pb::CommandResult;
+use crate::pb::command::command::Op;
 use crate::pb::{Command, Outcome, TxnRequest, request_op::Request};
-use crate::store::SpaceUsage;
 use hanse_runtime::metrics::{
     Histogram, IntCounter, MetricFamily, collect, counter, disk_buckets, gauge_value, gauge_vec, histogram,
     histogram_vec, request_buckets,
@@ -134,9 +135,9 @@ impl MachineMetrics {
     /// Records an applied command and its outcome.
     pub(crate) fn record_applied(&self, kind: CommandKind, outcome: &Outcome) {
         self.commands.inc();
-        let expired = match &outcome.answer {
-            Some(Answer::Refusal(_)) | None => return self.rejected.inc(),
-            Some(Answer::Expired(expired)) => u64::from(expired.leases),
+        let expired = match &outcome.result {
+            Some(CommandResult::Error(_)) | None => return self.rejected.inc(),
+            Some(CommandResult::Expired(expired)) => u64::from(expired.leases),
             Some(_) => 0,
         };
         match kind {

@@ -41,6 +41,7 @@ mod generated {
     }
 }
 
+pub use command::outcome::Result as CommandResult;
 pub use command::{Command, Outcome};
 pub use generated::etcdserverpb::*;
 /// The gRPC health checking protocol.

@@ -5,97 +5,17 @@
 //! in the `consensus` crate implements it with Raft. Both pass [`crate::conformance`].
 
 use crate::error::StoreError;
-use crate::machine::Machine;
+use crate::mvcc::Machine;
 use crate::pb;
 use async_trait::async_trait;
-use bytes::Bytes;
 use hanse_meta::StoreLimits;
 use hanse_runtime::metrics::MetricFamily;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use crate::key_space::{Access, SpaceHash, SpaceUsage};
 pub use crate::keys::{GroupId, KeySpace};
-pub use crate::watch::Watch;
-
-/// The key space that a request addresses, and the caller's host epoch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Access {
-    /// Key space.
-    pub space: KeySpace,
-    /// Host epoch of a tenant's control plane. The store rejects requests with an epoch below the tenant's fence.
-    pub epoch: Option<u64>,
-}
-
-impl Access {
-    /// Returns access to the registry.
-    pub fn registry() -> Self {
-        Self {
-            space: KeySpace::Registry,
-            epoch: None,
-        }
-    }
-
-    /// Returns access to a tenant's key space without a host epoch, for Hanse itself or an administrator.
-    pub fn tenant(id: impl Into<String>) -> Self {
-        Self {
-            space: KeySpace::Tenant(id.into()),
-            epoch: None,
-        }
-    }
-
-    /// Sets the host epoch.
-    #[must_use]
-    pub fn with_epoch(mut self, epoch: u64) -> Self {
-        self.epoch = Some(epoch);
-        self
-    }
-}
-
-/// Parameters of a watch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WatchRequest {
-    /// First key.
-    pub key: Bytes,
-    /// End of the range, as in [`pb::RangeRequest`].
-    pub range_end: Bytes,
-    /// First revision to report, or 0 to start after the current revision. For a future revision, the watch yields
-    /// nothing until it is reached.
-    pub start_revision: i64,
-    /// If true, events include the previous key-value pair.
-    pub prev_kv: bool,
-    /// Filters out put events.
-    pub no_put: bool,
-    /// Filters out delete events.
-    pub no_delete: bool,
-    /// If true, the store sends [`WatchItem::Progress`] when the watch has been idle for a few seconds.
-    pub progress_notify: bool,
-}
-
-/// An item of a watch stream.
-#[derive(Clone, Debug, PartialEq)]
-pub enum WatchItem {
-    /// All matching events of one revision. A revision is never split across items.
-    Events {
-        /// The revision.
-        revision: i64,
-        /// The events, in the order in which the transaction produced them.
-        events: Vec<pb::Event>,
-    },
-    /// All events up to the revision have been delivered.
-    Progress {
-        /// The revision.
-        revision: i64,
-    },
-    /// The next revision to report has been compacted. The stream ends, and the caller must list again.
-    Compacted {
-        /// Oldest revision that can be watched.
-        revision: i64,
-    },
-    /// The watch was cancelled because this member cannot continue it, for example because it is shutting down or
-    /// failed to read past events. The stream ends. The caller can resume after the last revision that it saw, on any
-    /// member.
-    Lagged,
-}
+pub use crate::watch::{Watch, WatchItem, WatchRequest};
 
 /// Raft role of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -225,8 +145,8 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// Returns an error if the feature level is too low, the key space was dropped, or the write fails.
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError>;
-    /// Executes one step of restoring a tenant's key space from a backup ([`crate::backup::replace`]). Returns the
-    /// revision assigned to the step's keys.
+    /// Executes one step of restoring a tenant's key space from a backup ([`crate::backup::restore_tenant`]). Returns
+    /// the revision assigned to the step's keys.
     ///
     /// # Errors
     ///
@@ -284,32 +204,4 @@ pub trait Store: Send + Sync + 'static {
             raft_term: term,
         }
     }
-}
-
-/// Hash of a key space at one revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SpaceHash {
-    /// Hash of all versions that can still be read or watched.
-    pub hash: u64,
-    /// Revision at which the hash was computed.
-    pub revision: i64,
-    /// Oldest readable revision, or -1 before the first compaction.
-    pub compact_revision: i64,
-}
-
-/// Storage usage of a key space on one member.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SpaceUsage {
-    /// Size of live keys and their current values in bytes.
-    pub live_bytes: u64,
-    /// Number of live keys.
-    pub live_keys: u64,
-    /// Limits of the key space.
-    pub limits: StoreLimits,
-    /// Uncompressed size in bytes of all versions that have not been pruned.
-    pub bytes: u64,
-    /// Number of keys, including deleted keys that have not been pruned.
-    pub keys: usize,
-    /// Oldest readable revision, or -1 before the first compaction.
-    pub compact_revision: i64,
 }

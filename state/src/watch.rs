@@ -1,10 +1,57 @@
-//! The consumer's end of a watch: a stream of [`WatchItem`]s that can report its progress.
+//! The consumer's end of a watch: its parameters, and a stream of [`WatchItem`]s that can report its progress.
 
-use crate::store::WatchItem;
+use crate::pb;
+use bytes::Bytes;
 use futures::Stream;
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+
+/// Parameters of a watch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WatchRequest {
+    /// First key.
+    pub key: Bytes,
+    /// End of the range, as in [`pb::RangeRequest`].
+    pub range_end: Bytes,
+    /// First revision to report, or 0 to start after the current revision. For a future revision, the watch yields
+    /// nothing until it is reached.
+    pub start_revision: i64,
+    /// If true, events include the previous key-value pair.
+    pub prev_kv: bool,
+    /// Filters out put events.
+    pub no_put: bool,
+    /// Filters out delete events.
+    pub no_delete: bool,
+    /// If true, the store sends [`WatchItem::Progress`] when the watch has been idle for a few seconds.
+    pub progress_notify: bool,
+}
+
+/// An item of a watch stream.
+#[derive(Clone, Debug, PartialEq)]
+pub enum WatchItem {
+    /// All matching events of one revision. A revision is never split across items.
+    Events {
+        /// The revision.
+        revision: i64,
+        /// The events, in the order in which the transaction produced them.
+        events: Vec<pb::Event>,
+    },
+    /// All events up to the revision have been delivered.
+    Progress {
+        /// The revision.
+        revision: i64,
+    },
+    /// The next revision to report has been compacted. The stream ends, and the caller must list again.
+    Compacted {
+        /// Oldest revision that can be watched.
+        revision: i64,
+    },
+    /// The watch was cancelled because this member cannot continue it, for example because it is shutting down or
+    /// failed to read past events. The stream ends. The caller can resume after the last revision that it saw, on any
+    /// member.
+    Lagged,
+}
 
 /// The stream that backs a [`Watch`].
 pub trait WatchSource: Stream<Item = WatchItem> + Send + Unpin {

@@ -10,7 +10,7 @@
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use futures::FutureExt;
 use hanse_state::engine::{RocksEngine, RocksOptions};
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use hanse_state::pb::{self, Command, command::command::Op, compare, request_op::Request};
 use hanse_state::{Access, GroupId, WatchItem, WatchRequest};
 use std::hint::black_box;

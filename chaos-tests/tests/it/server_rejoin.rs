@@ -9,7 +9,7 @@ use hanse_chaos_tests::{Installation, WriteLoad};
 use hanse_state::Access;
 use hanse_state::engine::{RocksEngine, RocksOptions};
 use hanse_state::keys::GroupId;
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use serde_json::Value;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -346,8 +346,8 @@ fn document(file: &Path, summary: &Summary, tenants: &TenantNames) -> Value {
         .collect();
     json!({
         "file": file.display().to_string(),
-        "takenAtMillis": summary.head.taken_at_millis,
-        "program": summary.head.program,
+        "takenAtMillis": summary.header.taken_at_millis,
+        "program": summary.header.program,
         "keys": summary.keys(),
         "bytes": summary.bytes(),
         "hash": format!("{:016x}", summary.hash()),

@@ -274,7 +274,7 @@ mod tests {
         for rate in simulation.run(30, ALWAYS).0 {
             assert!(rate > 0.8 * GUARANTEED_RATE && rate < 1.1 * GUARANTEED_RATE, "{rate}");
         }
-        let largest = hanse_state::machine::MAX_REQUEST_BYTES;
+        let largest = hanse_state::mvcc::MAX_REQUEST_BYTES;
         for size in [largest, 4096] {
             assert_eq!(
                 simulation.limiter.charge(simulation.now, &100, size, BOUNDS),

@@ -11,8 +11,8 @@ use crate::transport::status::fetch_all_statuses;
 use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::BoxError;
 use hanse_state::KeySpace;
-use hanse_state::machine::Machine;
-use hanse_state::machine::level::{self, FIRST_LEVEL, MAX_LEVEL};
+use hanse_state::mvcc::Machine;
+use hanse_state::mvcc::feature_level::{self, FIRST_LEVEL, MAX_LEVEL};
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ async fn raise_level(group: &Group, proposer: &Proposer) -> Result<(), BoxError>
     if common_level(replies.iter().map(|(_, reply)| reply.as_ref())) < MAX_LEVEL {
         return Ok(());
     }
-    let command = Machine::command(0, &KeySpace::Registry, None, level::raise());
+    let command = Machine::command(0, &KeySpace::Registry, None, feature_level::raise());
     proposer.propose(command.encode_to_vec().into()).await?;
     tracing::info!(group = %group.id, level = MAX_LEVEL, "raised the feature level");
     Ok(())

@@ -37,7 +37,7 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::engine::LogWriter;
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -377,7 +377,7 @@ fn with_timestamp(command: &Bytes, at_millis: i64) -> Bytes {
 mod tests {
     use super::*;
     use hanse_state::KeySpace;
-    use hanse_state::machine::Machine;
+    use hanse_state::mvcc::Machine;
     use hanse_state::pb::command::{Compact, command::Op};
 
     fn in_term(term: u64, leader: Option<NodeId>, candidate: Option<NodeId>) -> Leadership {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use hanse_meta::Timestamp;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_state::StoreError;
-use hanse_state::engine::small_file::sync_dir;
+use hanse_state::engine::marker_file::sync_dir;
 use hanse_state::engine::{SharedEngine, WriteBatch};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use hanse_state::engine::{Cf, SharedEngine, WriteBatch};
 use hanse_state::keys::meta_key;
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use hanse_state::pb::Command;
 use hanse_state::{KeySpace, StoreError};
 use openraft::EntryPayload;

@@ -8,7 +8,7 @@ use hanse_consensus::state_machine::pending::PendingWrites;
 use hanse_consensus::types::TypeConfig;
 use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::sync::Arc;

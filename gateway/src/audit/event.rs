@@ -9,7 +9,7 @@ use crate::proxy::path::RequestInfo;
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::status::Status;
-use hanse_state::machine::MAX_EVENT_BYTES;
+use hanse_state::mvcc::MAX_EVENT_BYTES;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Map, Value, json};
 

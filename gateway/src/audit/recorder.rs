@@ -13,7 +13,7 @@ use hanse_api::status::{Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
-use hanse_state::machine::MAX_EVENTS;
+use hanse_state::mvcc::MAX_EVENTS;
 use hanse_state::objects::Objects;
 use parking_lot::Mutex;
 use std::sync::Arc;

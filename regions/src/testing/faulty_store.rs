@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use hanse_api::resources::StoreLimits;
 use hanse_runtime::metrics::MetricFamily;
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use hanse_state::pb;
 use hanse_state::store::{SpaceHash, Watch};
 use hanse_state::watch::WatchSource;

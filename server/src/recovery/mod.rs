@@ -17,7 +17,7 @@ use hanse_runtime::metrics::{MetricFamily, counter_value, gauge_value};
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::EngineError;
-use hanse_state::engine::small_file::sync_dir;
+use hanse_state::engine::marker_file::sync_dir;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, Write as _};

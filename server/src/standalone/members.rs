@@ -7,6 +7,7 @@ use hanse_consensus::{
     ClusterMembership, ConsensusError, Discovery, Member, MemberStatus, MembershipChange, MembershipRejection, Node,
     NodeConfig, NodeId, Rejoin, identity,
 };
+use hanse_etcd::{ClusterAdmin, MemberChange, MemberChangeError, MemberErrorKind, MoveLeaderError};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::MetricFamily;
 use hanse_runtime::pki::sha256_hex;
@@ -14,7 +15,6 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::SharedEngine;
-use hanse_state::etcd::{ClusterAdmin, MemberChange, MemberChangeError, MemberErrorKind, MoveLeaderError};
 use hanse_state::pb;
 use hanse_state::{GroupId, StoreError};
 use std::collections::BTreeMap;

@@ -16,12 +16,12 @@ use crate::recovery;
 use crate::signals;
 use config::{Address, ClientListen, Compaction, PeerTls, StoreConfig};
 use hanse_consensus::{Node, NodeDeps};
+use hanse_etcd::{AccessPolicy, EtcdListener, ListenSocket, ListenerSettings};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::{Supervisor, error_chain};
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::etcd::{AccessPolicy, EtcdListener, ListenSocket, ListenerSettings};
 use hanse_state::pb;
 use hanse_state::{Access, GroupId, Store, StoreError};
 use members::{EtcdMemberAdmin, recover_from_data_loss, resolve_identity};
@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-pub use hanse_state::etcd::VERSION as ETCD_VERSION;
+pub use hanse_etcd::VERSION as ETCD_VERSION;
 
 /// Time that a member waits for a majority at startup. It is effectively unlimited, as in etcd.
 const CLUSTER_START_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);

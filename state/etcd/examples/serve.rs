@@ -7,7 +7,7 @@ use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps, etcd};
+use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     };
     let access = Access::tenant("serve");
-    etcd::serve_plain(listener, store.clone(), access, ended).await?;
+    hanse_etcd::serve_plain(listener, store.clone(), access, ended).await?;
     supervisor.shut_down(Duration::from_secs(5)).await;
     drop(store);
     tokio::task::spawn_blocking(move || writer.close()).await?;

@@ -1,10 +1,10 @@
 //! The interface for administrative etcd calls: membership changes and leadership transfer. Tenant connections have no
 //! [`ClusterAdmin`] and see only one member, the server that handles their request.
 
-use crate::StoreError;
-use crate::pb;
 use async_trait::async_trait;
 use hanse_runtime::metrics::MetricFamily;
+use hanse_state::StoreError;
+use hanse_state::pb;
 use std::fmt;
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};

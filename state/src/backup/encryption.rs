@@ -7,7 +7,7 @@
 //! exchanged. A file's key is its own by the random salt, so numbers serve as nonces.
 
 use super::BackupError;
-use super::file::MAGIC;
+use super::format::MAGIC;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::pbkdf2;
 use hanse_runtime::rng::Rng;

@@ -1,8 +1,8 @@
 //! Extracts one key space from a backup, so that restoring one tenant does not upload the data of others.
 
-use super::file::{BackupEntry, BackupReader, FrameEncoder};
+use super::format::{BackupEntry, BackupReader, FrameEncoder};
 use super::take::Emit;
-use super::{BackupError, Head};
+use super::{BackupError, Header};
 use crate::keys::KeySpace;
 use crate::pb::backup::{SpaceEnd, frame::Frame};
 use std::io::Read;
@@ -16,25 +16,25 @@ use std::io::Read;
 pub fn extract(input: impl Read, space: &KeySpace, emit: &mut Emit<'_>) -> Result<(), BackupError> {
     let mut reader = BackupReader::new(input)?;
     let mut encoder = FrameEncoder::new();
-    let head = Head {
+    let header = Header {
         tenant: space.tenant().to_owned(),
-        ..reader.head().clone()
+        ..reader.header().clone()
     };
-    emit(encoder.frame(Frame::Head(head)))?;
+    emit(encoder.frame(Frame::Header(header)))?;
     let (mut inside, mut found, mut available) = (false, false, Vec::new());
     while let Some(entry) = reader.next_entry()? {
         let frame = match entry {
             BackupEntry::Group(group) => (group.group == space.group().0).then_some(Frame::Group(group)),
-            BackupEntry::Space(name, head) => {
+            BackupEntry::Space(name, header) => {
                 inside = name == *space;
                 found |= inside;
                 if !name.tenant().is_empty() {
                     available.push(name.tenant().to_owned());
                 }
-                if inside && head.restore_id != 0 {
-                    return Err(BackupError::IncompleteSpace(head.tenant));
+                if inside && header.restore_id != 0 {
+                    return Err(BackupError::IncompleteSpace(header.tenant));
                 }
-                inside.then_some(Frame::Space(head))
+                inside.then_some(Frame::Space(header))
             }
             BackupEntry::Rows(rows) => inside.then_some(Frame::Rows(rows)),
             BackupEntry::SpaceEnd(end) => inside.then_some(Frame::SpaceEnd(SpaceEnd {
@@ -52,5 +52,5 @@ pub fn extract(input: impl Read, space: &KeySpace, emit: &mut Emit<'_>) -> Resul
         let expected = space.tenant().to_owned();
         return Err(BackupError::TenantNotFound { expected, available });
     }
-    emit(encoder.tail())
+    emit(encoder.trailer())
 }

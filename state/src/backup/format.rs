@@ -3,8 +3,8 @@
 
 use super::{BackupError, FORMAT, SpaceSummary, SpaceTotals, Summary};
 use crate::keys::{GroupId, KeySpace};
-use crate::machine::space::DROPPED_FENCE;
-use crate::pb::backup::{Frame, Group, Head, Rows, Space, SpaceEnd, Tail, frame};
+use crate::mvcc::space::DROPPED_FENCE;
+use crate::pb::backup::{Frame, Group, Header, Rows, Space, SpaceEnd, Trailer, frame};
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::Message as _;
@@ -34,8 +34,8 @@ impl Checksum {
         self.frames += 1;
     }
 
-    fn tail(&self) -> Tail {
-        Tail {
+    fn trailer(&self) -> Trailer {
+        Trailer {
             frames: self.frames,
             sha256: Bytes::copy_from_slice(self.digest.clone().finish().as_ref()),
         }
@@ -57,7 +57,7 @@ impl FrameEncoder {
     }
 
     pub(super) fn frame(&mut self, frame: frame::Frame) -> Bytes {
-        let last = matches!(frame, frame::Frame::Tail(_));
+        let last = matches!(frame, frame::Frame::Trailer(_));
         let body = Frame { frame: Some(frame) }.encode_to_vec();
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
         let mut out = BytesMut::with_capacity(MAGIC.len() + 4 + body.len());
@@ -72,9 +72,9 @@ impl FrameEncoder {
         out.freeze()
     }
 
-    pub(super) fn tail(&mut self) -> Bytes {
-        let tail = self.checksum.tail();
-        self.frame(frame::Frame::Tail(tail))
+    pub(super) fn trailer(&mut self) -> Bytes {
+        let trailer = self.checksum.trailer();
+        self.frame(frame::Frame::Trailer(trailer))
     }
 }
 
@@ -109,14 +109,14 @@ enum ReaderState {
 pub struct BackupReader<R> {
     input: R,
     checksum: Checksum,
-    head: Head,
+    header: Header,
     state: ReaderState,
 }
 
 impl<R> std::fmt::Debug for BackupReader<R> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("BackupReader")
-            .field("head", &self.head)
+            .field("header", &self.header)
             .finish_non_exhaustive()
     }
 }
@@ -135,7 +135,7 @@ impl<R: Read> BackupReader<R> {
         let mut this = Self {
             input,
             checksum: Checksum::new(),
-            head: Head::default(),
+            header: Header::default(),
             state: ReaderState::Start,
         };
         let mut magic = [0; MAGIC.len()];
@@ -146,19 +146,19 @@ impl<R: Read> BackupReader<R> {
         if &magic != MAGIC {
             return Err(BackupError::NotABackup);
         }
-        let frame::Frame::Head(head) = this.read_frame()? else {
+        let frame::Frame::Header(header) = this.read_frame()? else {
             return Err(damaged("the first frame is not a header"));
         };
-        if head.format != FORMAT {
-            return Err(BackupError::UnsupportedFormat(head.format));
+        if header.format != FORMAT {
+            return Err(BackupError::UnsupportedFormat(header.format));
         }
-        this.head = head;
+        this.header = header;
         Ok(this)
     }
 
     /// Returns the file header.
-    pub fn head(&self) -> &Head {
-        &self.head
+    pub fn header(&self) -> &Header {
+        &self.header
     }
 
     fn read_frame(&mut self) -> Result<frame::Frame, BackupError> {
@@ -175,8 +175,8 @@ impl<R: Read> BackupReader<R> {
         let body = Bytes::from(body);
         let frame = Frame::decode(body.clone()).ok().and_then(|frame| frame.frame);
         let frame = frame.ok_or_else(|| damaged("a frame cannot be decoded"))?;
-        if let frame::Frame::Tail(tail) = &frame {
-            if *tail != self.checksum.tail() {
+        if let frame::Frame::Trailer(trailer) = &frame {
+            if *trailer != self.checksum.trailer() {
                 return Err(damaged("checksum mismatch"));
             }
         } else {
@@ -201,7 +201,7 @@ impl<R: Read> BackupReader<R> {
                 ReaderState::Group(GroupId(group.group)),
                 Some(BackupEntry::Group(group)),
             ),
-            (ReaderState::Group(group), frame::Frame::Space(head)) => begin_space(group, head)?,
+            (ReaderState::Group(group), frame::Frame::Space(header)) => begin_space(group, header)?,
             (
                 ReaderState::Space {
                     group,
@@ -235,7 +235,7 @@ impl<R: Read> BackupReader<R> {
                 let summary = finish_space(space, dropped, &totals, &end)?;
                 (ReaderState::Group(group), Some(BackupEntry::SpaceEnd(summary)))
             }
-            (ReaderState::Group(_), frame::Frame::Tail(_)) => {
+            (ReaderState::Group(_), frame::Frame::Trailer(_)) => {
                 self.expect_end()?;
                 (ReaderState::End, None)
             }
@@ -253,19 +253,19 @@ impl<R: Read> BackupReader<R> {
     }
 }
 
-fn begin_space(group: GroupId, head: Space) -> Result<(ReaderState, Option<BackupEntry>), BackupError> {
-    let space = KeySpace::from_tenant(&head.tenant).map_err(|error| damaged(error.to_string()))?;
+fn begin_space(group: GroupId, header: Space) -> Result<(ReaderState, Option<BackupEntry>), BackupError> {
+    let space = KeySpace::from_tenant(&header.tenant).map_err(|error| damaged(error.to_string()))?;
     if space.group() != group {
         return Err(damaged("a key space is in the wrong group"));
     }
     let state = ReaderState::Space {
         group,
         space: space.clone(),
-        dropped: head.fence == DROPPED_FENCE,
+        dropped: header.fence == DROPPED_FENCE,
         totals: SpaceTotals::new(),
         last_key: None,
     };
-    Ok((state, Some(BackupEntry::Space(space, head))))
+    Ok((state, Some(BackupEntry::Space(space, header))))
 }
 
 fn add_rows(totals: &mut SpaceTotals, last_key: &mut Option<Bytes>, rows: &Rows) -> Result<(), BackupError> {
@@ -307,7 +307,7 @@ fn finish_space(
 pub fn verify(input: impl Read) -> Result<Summary, BackupError> {
     let mut reader = BackupReader::new(input)?;
     let mut summary = Summary {
-        head: reader.head().clone(),
+        header: reader.header().clone(),
         ..Summary::default()
     };
     while let Some(entry) = reader.next_entry()? {

@@ -5,17 +5,17 @@
 //! must list again anyway.
 //!
 //! - [`take`]: streams a backup from an engine snapshot.
-//! - [`file`]: the file format and its verification.
-//! - [`seal`]: encryption with a passphrase.
-//! - [`fill`]: restores a full backup into an empty engine.
+//! - [`format`]: the file format and its verification.
+//! - [`encryption`]: encryption with a passphrase.
+//! - [`restore_full`]: restores a full backup into an empty engine.
 //! - [`extract`]: copies one key space into a separate backup.
-//! - [`replace`]: restores one key space into a running store.
+//! - [`restore_tenant`]: restores one key space into a running store.
 
+pub mod encryption;
 pub mod extract;
-pub mod file;
-pub mod fill;
-pub mod replace;
-pub mod seal;
+pub mod format;
+pub mod restore_full;
+pub mod restore_tenant;
 pub mod take;
 
 #[cfg(test)]
@@ -23,18 +23,18 @@ mod tests;
 
 use crate::error::StoreError;
 use crate::keys::GroupId;
-use crate::machine::hash::Fnv;
-use crate::machine::index::Version;
+use crate::mvcc::hash::Fnv;
+use crate::mvcc::index::Version;
 use crate::pb::KeyValue;
 use std::io;
 
 pub use crate::keys::KeySpace;
-pub use crate::pb::backup::Head;
+pub use crate::pb::backup::Header;
+pub use encryption::{Passphrase, SealedWriter, is_sealed, open};
 pub use extract::extract;
-pub use file::{BackupReader, verify};
-pub use fill::restore_engine;
-pub use replace::{RestoredSpace, ValidatedBackup};
-pub use seal::{Passphrase, SealedWriter, is_sealed, open};
+pub use format::{BackupReader, verify};
+pub use restore_full::restore_engine;
+pub use restore_tenant::{RestoredSpace, ValidatedBackup};
 pub use take::{Scope, take};
 
 /// Version of the backup format that this binary writes and reads.
@@ -53,7 +53,7 @@ pub struct SpaceSummary {
     pub leases: u64,
     /// Total size of keys and values in bytes.
     pub bytes: u64,
-    /// Result of [`crate::machine::Machine::hash_at`] at the revision of the backup.
+    /// Result of [`crate::mvcc::Machine::hash_at`] at the revision of the backup.
     pub hash: u64,
 }
 
@@ -61,7 +61,7 @@ pub struct SpaceSummary {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Summary {
     /// The file header.
-    pub head: Head,
+    pub header: Header,
     /// The groups in the backup, each with its revision.
     pub groups: Vec<(GroupId, i64)>,
     /// The key spaces in the backup, starting with the registry.
@@ -116,7 +116,10 @@ pub enum BackupError {
     #[error("the passphrase is not the one that the backup was made with")]
     WrongPassphrase,
     /// The passphrase is too short to be secure.
-    #[error("the passphrase is too short: it needs {} characters or more", seal::PASSPHRASE_MIN)]
+    #[error(
+        "the passphrase is too short: it needs {} characters or more",
+        encryption::PASSPHRASE_MIN
+    )]
     ShortPassphrase,
     /// A full backup is required, but this one contains a single key space.
     #[error("the backup contains only the key space of tenant {0}; restoring an installation requires a full backup")]

@@ -4,14 +4,14 @@
 //! Kubernetes. Clients may have seen revisions later than the backup. They now get a compaction error and list again,
 //! instead of seeing the same revisions with different contents.
 
-use super::file::{BackupEntry, BackupReader};
+use super::format::{BackupEntry, BackupReader};
 use super::{BackupError, SpaceSummary, Summary};
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::keys::{self, GroupId, KeySpace};
-use crate::machine::Machine;
-use crate::machine::level::FIRST_LEVEL;
-use crate::machine::record::{self, LeaseRecord, LevelRecord, SpaceRecord, StateRecord};
-use crate::machine::restore::RestoreState;
+use crate::mvcc::Machine;
+use crate::mvcc::feature_level::FIRST_LEVEL;
+use crate::mvcc::record::{self, LeaseRecord, LevelRecord, SpaceRecord, StateRecord};
+use crate::mvcc::restore::RestoreState;
 use crate::pb::backup::{Group, Rows, Space};
 use crate::store::Access;
 use bytes::Bytes;
@@ -40,13 +40,13 @@ pub struct RestoredEngine {
 /// engine must then be discarded.
 pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<RestoredEngine, BackupError> {
     let mut reader = BackupReader::new(input)?;
-    let head = reader.head().clone();
-    if !head.tenant.is_empty() {
-        return Err(BackupError::NotFullBackup(head.tenant));
+    let header = reader.header().clone();
+    if !header.tenant.is_empty() {
+        return Err(BackupError::NotFullBackup(header.tenant));
     }
     let mut restored = RestoredEngine {
         summary: Summary {
-            head,
+            header,
             ..Summary::default()
         },
         markers: BTreeMap::new(),
@@ -62,9 +62,9 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
                 write_group(&group, compact_revision, &mut batch);
                 restored.markers.insert(GroupId(group.group), group.marker);
             }
-            BackupEntry::Space(name, head) => {
+            BackupEntry::Space(name, header) => {
                 prefix = name.engine_prefix();
-                write_space(&name, &head, compact_revision, &mut batch);
+                write_space(&name, &header, compact_revision, &mut batch);
             }
             BackupEntry::Rows(rows) => write_rows(&prefix, rows, &mut batch),
             BackupEntry::SpaceEnd(space) => restored.summary.spaces.push(space),
@@ -79,7 +79,7 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
 fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) {
     let record = StateRecord {
         revision,
-        clock_millis: group.last_at_millis,
+        clock_millis: group.clock_millis,
     };
     let id = GroupId(group.group);
     batch.put(Cf::Meta, keys::meta_key(id, keys::META_STATE), record.encode());
@@ -89,20 +89,20 @@ fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) {
     }
 }
 
-fn write_space(name: &KeySpace, head: &Space, compact_revision: i64, batch: &mut WriteBatch) {
+fn write_space(name: &KeySpace, header: &Space, compact_revision: i64, batch: &mut WriteBatch) {
     let record = SpaceRecord {
         compact_revision,
-        fence: head.fence,
+        fence: header.fence,
         // Alarms refer to members that no longer exist.
         alarms: BTreeSet::new(),
         limits: StoreLimits {
-            bytes: head.limit_bytes,
-            keys: head.limit_keys,
-            writes_per_second: head.limit_writes_per_second,
+            bytes: header.limit_bytes,
+            keys: header.limit_keys,
+            writes_per_second: header.limit_writes_per_second,
         },
         // A partially restored key space stays closed until it is restored again.
-        restore: (head.restore_id != 0)
-            .then(|| RestoreState::in_progress(head.restore_id, head.restore_step, head.restore_revision)),
+        restore: (header.restore_id != 0)
+            .then(|| RestoreState::in_progress(header.restore_id, header.restore_step, header.restore_revision)),
     };
     batch.put(Cf::Meta, keys::space_meta_key(name), record.encode());
 }

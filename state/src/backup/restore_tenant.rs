@@ -1,16 +1,16 @@
-//! Restores one key space into a running store, replacing its contents. See [`crate::machine::restore`] for how each
+//! Restores one key space into a running store, replacing its contents. See [`crate::mvcc::restore`] for how each
 //! step is applied.
 //!
 //! Nothing is deleted until the whole file has been validated. The key space then stays closed until its hash matches
 //! the file's contents. An interrupted restore leaves it closed, and the next restore starts from the beginning.
 
-use super::file::{BackupEntry, BackupReader};
+use super::format::{BackupEntry, BackupReader};
 use super::{BackupError, SpaceSummary};
 use crate::error::StoreError;
-use crate::machine::hash::Fnv;
-use crate::machine::index::{Version, stored_bytes};
+use crate::mvcc::hash::Fnv;
+use crate::mvcc::index::{Version, stored_bytes};
 use crate::pb::backup::Rows;
-use crate::pb::command::restore_space::Part as Step;
+use crate::pb::command::restore_space::Action;
 use crate::pb::command::{LeaseGrant, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use crate::store::{Access, Store};
 use hanse_runtime::clock::Clock;
@@ -67,8 +67,8 @@ impl ValidatedBackup {
         while let Some(entry) = reader.next_entry()? {
             match entry {
                 BackupEntry::Group(group) => revision = group.revision,
-                BackupEntry::Space(_, head) if head.restore_id != 0 => {
-                    return Err(BackupError::IncompleteSpace(head.tenant));
+                BackupEntry::Space(_, header) if header.restore_id != 0 => {
+                    return Err(BackupError::IncompleteSpace(header.tenant));
                 }
                 BackupEntry::Space(..) => {}
                 BackupEntry::Rows(rows) => validate_rows(&rows, revision)?,
@@ -135,7 +135,7 @@ impl ValidatedBackup {
             id,
             next_step: 0,
         };
-        steps.execute(Step::Begin(RestoreBegin {})).await?;
+        steps.execute(Action::Begin(RestoreBegin {})).await?;
         // Leases come last in the file but must exist before their keys, so the file is read twice.
         let mut rows = FileRows::open(&self.path)?;
         while let Some(chunk) = rows.next().await? {
@@ -151,7 +151,7 @@ impl ValidatedBackup {
             }
             let keys = chunk.keys.clone();
             let leases = Vec::new();
-            let revision = steps.execute(Step::Rows(RestoreRows { keys, leases })).await?;
+            let revision = steps.execute(Action::Rows(RestoreRows { keys, leases })).await?;
             for kv in &chunk.keys {
                 bytes += (kv.key.len() + kv.value.len()) as u64;
                 let modified = revision;
@@ -168,7 +168,7 @@ impl ValidatedBackup {
         }
         self.verify_hash(store, hasher.value()).await?;
         let keys = self.space.keys;
-        let revision = steps.execute(Step::End(RestoreEnd { keys })).await?;
+        let revision = steps.execute(Action::End(RestoreEnd { keys })).await?;
         Ok(RestoredSpace {
             keys,
             leases: self.space.leases,
@@ -207,12 +207,12 @@ fn validate_rows(rows: &Rows, revision: i64) -> Result<(), BackupError> {
     }
 }
 
-fn lease_step(chunk: Rows) -> Step {
+fn lease_step(chunk: Rows) -> Action {
     let grant = |lease: crate::pb::backup::Lease| LeaseGrant {
         id: lease.id,
         ttl_seconds: lease.ttl_seconds,
     };
-    Step::Rows(RestoreRows {
+    Action::Rows(RestoreRows {
         keys: Vec::new(),
         leases: chunk.leases.into_iter().map(grant).collect(),
     })
@@ -229,11 +229,11 @@ struct StepRunner<'a> {
 
 impl StepRunner<'_> {
     /// Executes the next step, retrying until its outcome is known. This is safe because steps are idempotent.
-    async fn execute(&mut self, part: Step) -> Result<i64, BackupError> {
+    async fn execute(&mut self, action: Action) -> Result<i64, BackupError> {
         let step = RestoreSpace {
             id: self.id,
             step: self.next_step,
-            part: Some(part),
+            action: Some(action),
         };
         let deadline = self.clock.mono() + RETRY_TIMEOUT;
         loop {

@@ -1,13 +1,13 @@
 //! Streams a backup from an engine snapshot, one chunk at a time.
 
-use super::file::FrameEncoder;
-use super::{BackupError, Head, SpaceTotals};
+use super::format::FrameEncoder;
+use super::{BackupError, Header, SpaceTotals};
 use crate::engine::{Cf, Reader};
 use crate::error::StoreError;
 use crate::keys::{self, GroupId, KeySpace};
-use crate::machine::level;
-use crate::machine::record::{self, LeaseRecord, SpaceRecord, StateRecord};
-use crate::machine::space::Space;
+use crate::mvcc::feature_level;
+use crate::mvcc::record::{self, LeaseRecord, SpaceRecord, StateRecord};
+use crate::mvcc::space::Space;
 use crate::pb::backup::{Group, Lease, Rows, Space as SpaceHead, frame::Frame};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -28,23 +28,23 @@ pub enum Scope {
 pub type Emit<'a> = dyn FnMut(Bytes) -> Result<(), BackupError> + 'a;
 
 /// Passes a backup of `view`, which must be an engine snapshot, to `emit`. Only one chunk is in memory at a time. The
-/// format and tenant of `head` are filled in here.
+/// format and tenant of `header` are filled in here.
 ///
 /// # Errors
 ///
 /// Returns an error if the engine cannot be read, `emit` fails, or the single key space to back up is being restored.
-pub fn take(view: &dyn Reader, head: Head, scope: &Scope, emit: &mut Emit<'_>) -> Result<(), BackupError> {
+pub fn take(view: &dyn Reader, header: Header, scope: &Scope, emit: &mut Emit<'_>) -> Result<(), BackupError> {
     let mut encoder = FrameEncoder::new();
     let tenant = match scope {
         Scope::Groups(_) => String::new(),
         Scope::Space(space) => space.tenant().to_owned(),
     };
-    let head = Head {
+    let header = Header {
         format: super::FORMAT,
         tenant,
-        ..head
+        ..header
     };
-    emit(encoder.frame(Frame::Head(head)))?;
+    emit(encoder.frame(Frame::Header(header)))?;
     match scope {
         Scope::Groups(groups) => {
             for group in groups {
@@ -64,14 +64,14 @@ pub fn take(view: &dyn Reader, head: Head, scope: &Scope, emit: &mut Emit<'_>) -
             write_space(view, name, &record, &mut encoder, emit)?;
         }
     }
-    emit(encoder.tail())
+    emit(encoder.trailer())
 }
 
 fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, BackupError> {
     let state = match view.get(Cf::Meta, &keys::meta_key(group, keys::META_STATE))? {
         Some(raw) => StateRecord::decode(&raw)?,
         None => StateRecord {
-            revision: crate::machine::load::FIRST_REVISION,
+            revision: crate::mvcc::load::FIRST_REVISION,
             clock_millis: 0,
         },
     };
@@ -79,8 +79,8 @@ fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, BackupError> {
     Ok(Group {
         group: group.0,
         revision: state.revision,
-        last_at_millis: state.clock_millis,
-        level: level::load(group, view)?,
+        clock_millis: state.clock_millis,
+        level: feature_level::load(group, view)?,
         marker: marker.unwrap_or_default(),
     })
 }
@@ -146,7 +146,7 @@ fn write_space(
     emit: &mut Emit<'_>,
 ) -> Result<(), BackupError> {
     let in_progress = record.restore.filter(|restore| !restore.is_done());
-    let head = SpaceHead {
+    let header = SpaceHead {
         tenant: name.tenant().to_owned(),
         fence: record.fence,
         limit_bytes: record.limits.bytes,
@@ -156,7 +156,7 @@ fn write_space(
         restore_step: in_progress.map_or(0, |restore| restore.step),
         restore_revision: in_progress.map_or(0, |restore| restore.revision),
     };
-    emit(encoder.frame(Frame::Space(head)))?;
+    emit(encoder.frame(Frame::Space(header)))?;
     let mut writer = RowWriter {
         rows: Rows::default(),
         bytes: 0,

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::engine::{MemoryEngine, SharedEngine};
-use crate::machine::Machine;
-use crate::machine::level::MAX_LEVEL;
-use crate::machine::limits::limits_command;
+use crate::mvcc::Machine;
+use crate::mvcc::feature_level::MAX_LEVEL;
+use crate::mvcc::limits::limits_command;
 use crate::pb::command::command::Op;
 use crate::pb::command::{Compact, DropSpace, LeaseGrant, SetFence, SetLevel};
 use crate::pb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request};
@@ -59,10 +59,7 @@ fn run(machine: &Machine, at: i64, space: &KeySpace, op: Op) {
     let command = Machine::command(at, space, None, op);
     let marker = Bytes::from(format!("marker-{at}"));
     let outcomes = machine.apply(vec![command], Some(marker)).unwrap();
-    let rejected = matches!(
-        outcomes[0].answer,
-        Some(crate::pb::command::outcome::Answer::Refusal(_))
-    );
+    let rejected = matches!(outcomes[0].result, Some(crate::pb::CommandResult::Error(_)));
     assert!(!rejected, "{outcomes:?}");
 }
 
@@ -116,16 +113,16 @@ fn populated_engine() -> SharedEngine {
 
 fn backup(engine: &SharedEngine, scope: &Scope) -> Vec<u8> {
     let mut out = Vec::new();
-    let head = Head {
+    let header = Header {
         program: "test".to_owned(),
         taken_at_millis: 5,
-        ..Head::default()
+        ..Header::default()
     };
     let mut emit = |bytes: Bytes| {
         out.extend_from_slice(&bytes);
         Ok(())
     };
-    take(engine.snapshot().as_ref(), head, scope, &mut emit).unwrap();
+    take(engine.snapshot().as_ref(), header, scope, &mut emit).unwrap();
     out
 }
 
@@ -172,7 +169,7 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
     assert_eq!(restored.summary, summary);
     assert_eq!(restored.markers[&GroupId::TENANTS], "marker-405");
     let after = Machine::open(GroupId::TENANTS, Arc::clone(&fresh)).unwrap();
-    assert_eq!(after.revision(), before.revision() + fill::REVISION_GAP);
+    assert_eq!(after.revision(), before.revision() + restore_full::REVISION_GAP);
     let (old, new) = (
         read(&before, &tenant("a"), 0).await.unwrap(),
         read(&after, &tenant("a"), 0).await.unwrap(),
@@ -207,7 +204,7 @@ fn single_space_backup_cannot_restore_an_installation() {
         verify(full_backup(&engine).as_slice()).unwrap(),
     );
     assert_eq!(part.spaces[0], whole.spaces[1]);
-    assert_eq!((part.spaces.len(), part.head.tenant.as_str()), (1, "a"));
+    assert_eq!((part.spaces.len(), part.header.tenant.as_str()), (1, "a"));
     let rejected = restore_engine(&(Arc::new(MemoryEngine::new()) as SharedEngine), file.as_slice()).unwrap_err();
     assert!(rejected.to_string().contains("tenant a"), "{rejected}");
 }
@@ -241,7 +238,7 @@ fn every_bit_flip_and_truncation_is_rejected() {
             assert!(verify(bad.as_slice()).is_err(), "bit {bit} of byte {at}");
         }
         let cut = verify(&file[..at]).unwrap_err();
-        let expected = if at < file::MAGIC.len() {
+        let expected = if at < format::MAGIC.len() {
             "not a Hanse backup"
         } else {
             "truncated"
@@ -299,14 +296,14 @@ proptest! {
         let plain: Vec<u8> = (0..length).map(|n| u8::try_from(n % 253).unwrap()).collect();
         let mut writer = SealedWriter::new(Vec::new(), &passphrase("correct horse battery"), &SeededRng::new(2)).unwrap();
         writer.write_all(&[]).unwrap();
-        for piece in [file::MAGIC.as_slice(), &plain].concat().chunks(step) {
+        for piece in [format::MAGIC.as_slice(), &plain].concat().chunks(step) {
             writer.write_all(piece).unwrap();
         }
         let sealed = writer.finish().unwrap();
         let mut back = Vec::new();
         let good = passphrase("correct horse battery");
         open(sealed.as_slice(), Some(&good)).unwrap().read_to_end(&mut back).unwrap();
-        prop_assert_eq!(&back[..8], file::MAGIC);
+        prop_assert_eq!(&back[..8], format::MAGIC);
         prop_assert_eq!(&back[8..], plain.as_slice());
         // Truncation at a segment boundary is detected, because that segment was not sealed as the last one.
         if sealed.len() > 64 * 1024 + 16 + 45 {

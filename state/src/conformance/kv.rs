@@ -4,7 +4,7 @@ use super::helpers::{
     Tenant, bytes, delete_op, keys, mod_revision_is, op, put, put_op, range, range_op, txn, with_timeout,
 };
 use crate::error::StoreError;
-use crate::machine::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
+use crate::mvcc::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use crate::pb::{self, compare, range_request, request_op::Request, response_op::Response};
 use bytes::Bytes;
 

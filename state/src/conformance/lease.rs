@@ -2,7 +2,7 @@
 
 use super::helpers::{Tenant, op, put, put_op, txn, watch_from, with_timeout};
 use crate::error::StoreError;
-use crate::machine::{MAX_LEASE_TTL, MIN_LEASE_TTL};
+use crate::mvcc::{MAX_LEASE_TTL, MIN_LEASE_TTL};
 use crate::pb::{self, request_op::Request};
 
 async fn put_with_lease(t: &Tenant, key: &str, lease: i64) -> i64 {

@@ -3,7 +3,7 @@
 use super::helpers::{bytes, mod_revision_is, put_op, range, txn, watch_from, with_timeout};
 use crate::error::StoreError;
 use crate::keys::{audit_chain_key, kind_prefix, prefix_end};
-use crate::machine::{MAX_EVENT_BYTES, MAX_EVENTS};
+use crate::mvcc::{MAX_EVENT_BYTES, MAX_EVENTS};
 use crate::pb;
 use crate::store::{Access, Store, WatchItem};
 use futures::future::join_all;

@@ -3,7 +3,7 @@
 use super::helpers::{Tenant, delete_op, put_op, range, txn, watch_from, with_timeout};
 use crate::error::StoreError;
 use crate::pb;
-use crate::pb::command::restore_space::Part;
+use crate::pb::command::restore_space::Action;
 use crate::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use crate::store::{Access, WatchItem};
 use hanse_meta::StoreLimits;
@@ -112,10 +112,10 @@ pub(super) async fn dropped(t: &Tenant) {
 }
 
 /// Executes one restore step, retrying until the group has reached the required feature level.
-async fn restore(t: &Tenant, step: u64, part: Part) -> Result<i64, StoreError> {
+async fn restore(t: &Tenant, step: u64, action: Action) -> Result<i64, StoreError> {
     let clock = SystemClock::new();
-    let part = Some(part);
-    let command = RestoreSpace { id: 7, step, part };
+    let action = Some(action);
+    let command = RestoreSpace { id: 7, step, action };
     let tried = async {
         loop {
             match t.store.restore(t.access.space.tenant(), command.clone()).await {
@@ -131,7 +131,7 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
     t.put("old", "1").await;
     let seen = t.put("kept", "1").await;
     let mut events = t.watch(watch_from("\0", 0)).await;
-    restore(t, 0, Part::Begin(RestoreBegin {})).await.unwrap();
+    restore(t, 0, Action::Begin(RestoreBegin {})).await.unwrap();
     let closed = Some(StoreError::Restoring(t.access.space.tenant().to_owned()));
     assert_eq!(t.try_range(range("kept", "")).await.err(), closed);
     assert_eq!(
@@ -152,8 +152,8 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
         keys: vec![kv],
         leases: vec![],
     };
-    let revision = restore(t, 1, Part::Rows(rows)).await.unwrap();
-    let opened = restore(t, 2, Part::End(RestoreEnd { keys: 1 })).await.unwrap();
+    let revision = restore(t, 1, Action::Rows(rows)).await.unwrap();
+    let opened = restore(t, 2, Action::End(RestoreEnd { keys: 1 })).await.unwrap();
     assert!(opened > revision && revision > seen, "{opened} > {revision} > {seen}");
     let all = t.range(range("\0", "\0")).await;
     assert_eq!(all.kvs.len(), 1);

@@ -3,7 +3,7 @@
 //! RocksDB treats a truncated manifest as complete. It deletes the SST files that the manifest no longer lists and
 //! serves the remaining data.
 
-use super::small_file;
+use super::marker_file;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ fn active_manifest(dir: &Path) -> io::Result<Option<(PathBuf, u64)>> {
 }
 
 fn read_mark(dir: &Path) -> io::Result<ManifestMark> {
-    let Some(text) = small_file::read(&dir.join(MARK_FILE))? else {
+    let Some(text) = marker_file::read(&dir.join(MARK_FILE))? else {
         return Ok(ManifestMark::default());
     };
     let mut lines = text.lines();
@@ -88,5 +88,5 @@ pub(super) fn update_mark(dir: &Path) -> io::Result<()> {
     }
     // Sync first. Otherwise a power failure could leave the manifest shorter than the recorded length.
     File::open(&path)?.sync_all()?;
-    small_file::write(&dir.join(MARK_FILE), &format!("{HEADER}\n{number}\n{bytes}\n"))
+    marker_file::write(&dir.join(MARK_FILE), &format!("{HEADER}\n{number}\n{bytes}\n"))
 }

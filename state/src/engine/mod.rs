@@ -5,16 +5,17 @@
 //! recovers a prefix of all writes, synced or not, so the applied state is never ahead of the log entries that produced
 //! it.
 
+pub mod conformance;
 pub mod crash;
 mod crc32c;
 mod manifest;
+pub mod marker_file;
 pub mod memory;
 pub mod rocks;
-pub mod small_file;
-pub mod suite;
 mod wal;
 pub mod writer;
 
+use crate::error::StoreError;
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -102,6 +103,12 @@ pub enum EngineError {
     /// An earlier write failed, or the writer was stopped.
     #[error("writes are stopped: {0}")]
     Stopped(String),
+}
+
+impl From<EngineError> for StoreError {
+    fn from(error: EngineError) -> Self {
+        Self::Storage(error.to_string())
+    }
 }
 
 impl EngineError {

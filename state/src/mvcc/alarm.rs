@@ -4,13 +4,13 @@
 //! freed. CORRUPT rejects all client writes.
 
 use crate::error::StoreError;
-use crate::machine::index::stored_bytes;
-use crate::machine::record::Alarm;
-use crate::machine::space::Space;
-use crate::machine::{Machine, max_growth, restore};
+use crate::key_space::{Access, SpaceUsage};
+use crate::mvcc::index::stored_bytes;
+use crate::mvcc::record::Alarm;
+use crate::mvcc::space::Space;
+use crate::mvcc::{Machine, max_growth, restore};
 use crate::pb::command::{SetAlarm, command::Op};
 use crate::pb::{self, AlarmType};
-use crate::store::{Access, SpaceUsage};
 
 /// Maximum number of alarms per key space: two for each member of the largest practical group.
 const MAX_ALARMS: usize = 64;

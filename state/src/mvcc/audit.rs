@@ -1,11 +1,11 @@
 //! Size limits of audited transactions.
 //!
-//! `hanse_meta::audit` defines the hash chain. [`crate::machine::txn`] appends events to it when a command is applied.
+//! `hanse_meta::audit` defines the hash chain. [`crate::mvcc::txn`] appends events to it when a command is applied.
 //! Only then is their order known, and writers do not have to agree on the chain head in advance.
 
 use crate::error::StoreError;
 use crate::keys::KeySpace;
-use crate::machine::{MAX_REQUEST_BYTES, check_txn};
+use crate::mvcc::{MAX_REQUEST_BYTES, check_txn};
 use crate::pb;
 use crate::pb::command::AuditedTxn;
 use prost::Message as _;

@@ -2,12 +2,12 @@
 
 use crate::engine::{Cf, Reader};
 use crate::error::StoreError;
+use crate::key_space::Access;
 use crate::keys;
-use crate::machine::Machine;
-use crate::machine::record::{self, EventRecord, LeaseRecord};
-use crate::machine::space::Space;
+use crate::mvcc::Machine;
+use crate::mvcc::record::{self, EventRecord, LeaseRecord};
+use crate::mvcc::space::Space;
 use crate::pb;
-use crate::store::Access;
 use bytes::Bytes;
 
 /// An item of an export.

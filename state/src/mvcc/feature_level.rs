@@ -13,8 +13,8 @@ use crate::engine::Cf;
 use crate::engine::Reader;
 use crate::error::StoreError;
 use crate::keys::{self, GroupId};
-use crate::machine::Machine;
-use crate::machine::record::LevelRecord;
+use crate::mvcc::Machine;
+use crate::mvcc::record::LevelRecord;
 use crate::pb::command::{self, command::Op};
 
 /// Level of a group that has never raised it.

@@ -1,11 +1,11 @@
 //! Hashes of a key space's contents, used to check that members are consistent.
 
 use crate::error::StoreError;
-use crate::machine::index::{KeyRange, Version, retained};
-use crate::machine::view::View;
-use crate::machine::{Machine, read, space::Space};
+use crate::key_space::{Access, SpaceHash};
+use crate::mvcc::index::{KeyRange, Version, retained};
+use crate::mvcc::view::View;
+use crate::mvcc::{Machine, read, space::Space};
 use crate::pb;
-use crate::store::{Access, SpaceHash};
 use bytes::Bytes;
 
 /// The FNV-1a hash. It is stable across versions and platforms, and is not used for security.

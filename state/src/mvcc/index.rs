@@ -3,8 +3,8 @@
 //! The index may contain versions that are staged but not yet durable. Readers never see them, because they read at the
 //! published revision.
 
-use crate::machine::key_map::KeyMap;
-use crate::machine::limits::LiveUsage;
+use crate::mvcc::key_map::KeyMap;
+use crate::mvcc::limits::LiveUsage;
 use bytes::Bytes;
 use std::fmt;
 

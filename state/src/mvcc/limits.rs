@@ -5,15 +5,15 @@
 //! too large (see [`MAX_HISTORY_FACTOR`]).
 
 use crate::error::StoreError;
-use crate::machine::Machine;
-use crate::machine::index::{Index, stored_bytes};
-use crate::machine::space::Space;
+use crate::key_space::Access;
+use crate::mvcc::Machine;
+use crate::mvcc::index::{Index, stored_bytes};
+use crate::mvcc::space::Space;
 use crate::pb::command::SetLimits;
-use crate::store::Access;
 use hanse_meta::StoreLimits;
 
 /// Maximum size of a key space's history, as a multiple of its byte quota. It is compacted at half of that size.
-pub(crate) const MAX_HISTORY_FACTOR: u64 = 3;
+pub const MAX_HISTORY_FACTOR: u64 = 3;
 
 /// Converts limits to the command that sets them.
 pub const fn limits_command(limits: StoreLimits) -> SetLimits {
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn put_growth_is_relative_to_the_replaced_value() {
         let mut index = Index::default();
-        let version = crate::machine::index::Version {
+        let version = crate::mvcc::index::Version {
             modified: 2,
             created: 2,
             version: 1,
@@ -174,7 +174,7 @@ mod tests {
         );
         assert_eq!(Growth::from_put(&index, b"key", 0, true), Growth::default());
         assert_eq!(index.live(), LiveUsage { bytes: 112, keys: 1 });
-        index.push(b"key", crate::machine::index::Version::tombstone(3));
+        index.push(b"key", crate::mvcc::index::Version::tombstone(3));
         assert_eq!(index.live(), LiveUsage::default());
         assert_eq!(
             Growth::from_put(&index, b"key", 4, false),

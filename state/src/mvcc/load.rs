@@ -3,9 +3,9 @@
 use crate::engine::{Cf, Cursor, Reader};
 use crate::error::StoreError;
 use crate::keys::{self, GroupId, KeySpace};
-use crate::machine::index::Version;
-use crate::machine::record::{self, LeaseRecord, SpaceRecord, StateRecord};
-use crate::machine::space::{Lease, Space};
+use crate::mvcc::index::Version;
+use crate::mvcc::record::{self, LeaseRecord, SpaceRecord, StateRecord};
+use crate::mvcc::space::{Lease, Space};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -10,60 +10,49 @@
 
 mod alarm;
 mod audit;
-mod check;
-mod crew;
 pub mod export;
+pub mod feature_level;
 pub(crate) mod hash;
-mod hub;
 pub(crate) mod index;
 mod key_map;
-pub mod level;
 pub mod limits;
 pub(crate) mod load;
+pub mod pending_responses;
 mod prune;
 mod read;
+mod read_pool;
 pub(crate) mod record;
 mod replay;
+mod replay_cache;
 pub(crate) mod restore;
-mod shelf;
 pub(crate) mod space;
 mod stage;
 mod txn;
-pub(crate) mod unread;
+mod validate;
 mod view;
+mod watchable;
 
+pub use crate::request_limits::{MAX_LEASE_TTL, MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS, MIN_LEASE_TTL};
 pub use alarm::may_grow;
 pub use audit::{MAX_EVENT_BYTES, MAX_EVENTS, check_audited};
-pub use check::{check_delete, check_put, check_range, check_txn, is_read_only, is_serializable, max_growth};
+pub use validate::{check_delete, check_put, check_range, check_txn, is_read_only, is_serializable, max_growth};
 
 use crate::engine::{Cf, EngineError, SharedEngine, WriteBatch};
 use crate::error::StoreError;
 use crate::keys::{self, GroupId, KeySpace};
-use crate::machine::record::StateRecord;
-use crate::machine::space::Space;
-use crate::machine::stage::Stage;
 use crate::meters::{self, CommandKind, MachineMetrics};
-use crate::pb::command::outcome::Answer;
+use crate::mvcc::record::StateRecord;
+use crate::mvcc::space::Space;
+use crate::mvcc::stage::Stage;
+use crate::pb::CommandResult;
 use crate::pb::{Command, Outcome, command};
-use crate::store::WatchItem;
+use crate::watch::WatchItem;
 use bytes::Bytes;
 use hanse_runtime::metrics::MetricFamily;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-
-/// Maximum number of operations in each of a transaction's three lists. This is etcd's default.
-pub const MAX_TXN_OPS: usize = 128;
-/// Maximum nesting depth of transactions. etcd has no separate limit, but here every logged command must be decodable.
-/// The protobuf decoder stops at 100 nested messages, and each transaction uses two.
-pub const MAX_TXN_DEPTH: usize = 40;
-/// Maximum request size in bytes. This is etcd's default.
-pub const MAX_REQUEST_BYTES: usize = 1_572_864;
-/// Maximum lease TTL in seconds. Same as in etcd.
-pub const MAX_LEASE_TTL: i64 = 9_000_000_000;
-/// Minimum lease TTL in seconds. This is etcd's minimum with its default election timeout.
-pub const MIN_LEASE_TTL: i64 = 2;
 
 /// Error from applying a command.
 #[derive(Debug)]
@@ -128,7 +117,7 @@ pub struct Staged {
     /// The changes to write to the machine's engine before publishing.
     pub batch: WriteBatch,
     outcomes: Vec<Outcome>,
-    commits: Vec<(Arc<Space>, Arc<hub::Commit>)>,
+    commits: Vec<(Arc<Space>, Arc<watchable::Commit>)>,
     compactions: Vec<(Arc<Space>, i64)>,
     dropped: Vec<Arc<Space>>,
     closed: Vec<Arc<Space>>,
@@ -143,7 +132,7 @@ impl Machine {
     /// Returns an error if the state cannot be read, is corrupt, or was written by a newer version.
     pub fn open(group: GroupId, engine: SharedEngine) -> Result<Self, StoreError> {
         let (state, spaces) = load::load(group, engine.as_ref())?;
-        let mut stage = Stage::new(engine.clone(), state, level::load(group, engine.as_ref())?);
+        let mut stage = Stage::new(engine.clone(), state, feature_level::load(group, engine.as_ref())?);
         stage.load_deadlines(&spaces);
         let shared = Arc::new(Shared {
             group,
@@ -216,13 +205,13 @@ impl Machine {
             let kind = CommandKind::from_command(&command);
             let response = match stage.run(&self.shared, command) {
                 Ok(response) => response,
-                Err(ApplyError::Rejected(error)) => Answer::Refusal(error.to_refusal()),
+                Err(ApplyError::Rejected(error)) => CommandResult::Error(error.to_command_error()),
                 Err(ApplyError::Fatal(error)) => {
                     stage.failed = Some(error.clone());
                     return Err(error);
                 }
             };
-            let outcome = Outcome { answer: Some(response) };
+            let outcome = Outcome { result: Some(response) };
             self.shared.metrics.record_applied(kind, &outcome);
             outcomes.push(outcome);
         }
@@ -299,7 +288,7 @@ impl Machine {
         let guard = self.shared.install_lock.write();
         let loaded = install().map_err(StoreError::from).and_then(|()| {
             let engine = self.shared.engine.as_ref();
-            let level = level::load(self.shared.group, engine)?;
+            let level = feature_level::load(self.shared.group, engine)?;
             Ok((load::load(self.shared.group, engine)?, level))
         });
         let ((state, loaded), level) = match loaded {
@@ -356,7 +345,7 @@ impl Machine {
             .map(|space| (space.name.tenant().to_owned(), space.usage()));
         let mut families = self.shared.metrics.metric_families();
         families.extend(meters::space_metrics(usages.collect()));
-        families.extend(hub::metric_families(
+        families.extend(watchable::metric_families(
             spaces.iter().map(|space| space.dispatcher.stats()).sum(),
         ));
         families
@@ -366,7 +355,7 @@ impl Machine {
     pub fn command(at_millis: i64, space: &KeySpace, epoch: Option<u64>, op: command::command::Op) -> Command {
         let tenant = space.tenant().to_owned();
         Command {
-            version: level::required_level(&op),
+            version: feature_level::required_level(&op),
             at_millis,
             tenant,
             epoch,

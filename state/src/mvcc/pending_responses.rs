@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Chunk size in bytes. Smaller responses are not tracked, because a request needs about as much memory.
-pub(crate) const CHUNK_SIZE: usize = 64 * 1024;
+pub const CHUNK_SIZE: usize = 64 * 1024;
 /// Buffered bytes per key space above which responses that have been idle for [`IDLE_TIMEOUT`] are evicted.
 const SOFT_LIMIT_BYTES: usize = 256 << 20;
 /// Buffered bytes per key space above which the least recently read response is evicted.
@@ -17,7 +17,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pending responses of one key space on this member.
 #[derive(Debug, Default)]
-pub(crate) struct PendingResponses(Mutex<PendingState>);
+pub struct PendingResponses(Mutex<PendingState>);
 
 #[derive(Debug, Default)]
 struct PendingState {
@@ -37,11 +37,11 @@ struct BufferedResponse {
 
 /// Error returned when a response was evicted to make space for others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Evicted;
+pub struct Evicted;
 
 /// Handle to a pending response. Dropping it releases the response.
 #[derive(Debug)]
-pub(crate) struct ResponseHandle {
+pub struct ResponseHandle {
     pending: Arc<PendingResponses>,
     id: u64,
 }
@@ -69,7 +69,7 @@ impl PendingState {
 
 impl PendingResponses {
     /// Buffers a response until it has been read or is evicted.
-    pub(crate) fn insert(self: &Arc<Self>, body: Bytes, now: Duration) -> ResponseHandle {
+    pub fn insert(self: &Arc<Self>, body: Bytes, now: Duration) -> ResponseHandle {
         let mut state = self.0.lock();
         state.evict_for(body.len(), now);
         let id = state.next_id;
@@ -90,7 +90,11 @@ impl PendingResponses {
 
 impl ResponseHandle {
     /// Returns the next chunk, or `None` at the end.
-    pub(crate) fn next_chunk(&self, now: Duration) -> Result<Option<Bytes>, Evicted> {
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Evicted`] if the response was evicted.
+    pub fn next_chunk(&self, now: Duration) -> Result<Option<Bytes>, Evicted> {
         let mut state = self.pending.0.lock();
         let response = state.responses.get_mut(&self.id).ok_or(Evicted)?;
         let rest = response.body.get(response.offset..).unwrap_or_default();

@@ -5,10 +5,10 @@
 
 use crate::engine::{Cf, WriteBatch};
 use crate::error::StoreError;
+use crate::key_space::Access;
 use crate::keys;
-use crate::machine::Machine;
-use crate::machine::space::Space;
-use crate::store::Access;
+use crate::mvcc::Machine;
+use crate::mvcc::space::Space;
 use bytes::Bytes;
 
 impl Machine {

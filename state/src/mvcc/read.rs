@@ -1,15 +1,15 @@
 //! Reads at the published revision. They run concurrently with the application of commands.
 
 use crate::error::StoreError;
-use crate::machine::hub::Subscription;
-use crate::machine::space::Space;
-use crate::machine::txn::TxnPath;
-use crate::machine::unread::PendingResponses;
-use crate::machine::view::{View, header};
-use crate::machine::{Machine, Shared, check};
+use crate::key_space::Access;
+use crate::mvcc::pending_responses::PendingResponses;
+use crate::mvcc::space::Space;
+use crate::mvcc::txn::TxnPath;
+use crate::mvcc::view::{View, header};
+use crate::mvcc::watchable::Subscription;
+use crate::mvcc::{Machine, Shared, validate};
 use crate::pb;
-use crate::store::{Access, WatchRequest};
-use crate::watch::Watch;
+use crate::watch::{Watch, WatchRequest};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ impl Machine {
     }
 
     /// Returns the key space's buffer of pending responses, or `None` if it is inaccessible.
-    pub(crate) fn pending_responses(&self, access: &Access) -> Option<Arc<PendingResponses>> {
+    pub fn pending_responses(&self, access: &Access) -> Option<Arc<PendingResponses>> {
         Some(Arc::clone(&self.resolve_space(access).ok()?.pending_responses))
     }
 
@@ -46,7 +46,7 @@ impl Machine {
     /// Returns an error if the request is invalid, the key space is inaccessible, or the revision is compacted or in
     /// the future.
     pub async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
-        check::check_range(&req)?;
+        validate::check_range(&req)?;
         let space = self.resolve_space(access)?;
         match try_range(&self.shared, &space, &req, MAX_INLINE_VALUES)? {
             ReadAttempt::Done(response) => Ok(response),
@@ -66,14 +66,14 @@ impl Machine {
         }
     }
 
-    /// Executes a read-only transaction (see [`check::is_read_only`]).
+    /// Executes a read-only transaction (see [`validate::is_read_only`]).
     ///
     /// # Errors
     ///
     /// Returns an error if the request is invalid, the key space is inaccessible, or a revision is compacted or in the
     /// future.
     pub fn read_txn(&self, access: &Access, req: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
-        check::check_txn(req)?;
+        validate::check_txn(req)?;
         let space = self.resolve_space(access)?;
         let _guard = self.shared.install_lock.read();
         let generation = space.begin_read()?;

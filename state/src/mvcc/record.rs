@@ -4,8 +4,8 @@
 //! Fixed fields are used instead of protobuf because a range request decodes one record per key.
 
 use crate::error::StoreError;
-use crate::machine::index::Version;
-use crate::machine::restore::RestoreState;
+use crate::mvcc::index::Version;
+use crate::mvcc::restore::RestoreState;
 use crate::pb;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;

@@ -3,14 +3,14 @@
 use crate::engine::Cf;
 use crate::error::StoreError;
 use crate::keys;
-use crate::machine::Shared;
-use crate::machine::hub::{build_event, matches_watch};
-use crate::machine::index::{KeyRange, Version};
-use crate::machine::record::{self, EventRecord};
-use crate::machine::shelf::ChunkHandle;
-use crate::machine::space::Space;
+use crate::mvcc::Shared;
+use crate::mvcc::index::{KeyRange, Version};
+use crate::mvcc::record::{self, EventRecord};
+use crate::mvcc::replay_cache::ChunkHandle;
+use crate::mvcc::space::Space;
+use crate::mvcc::watchable::{build_event, matches_watch};
 use crate::pb;
-use crate::store::{WatchItem, WatchRequest};
+use crate::watch::{WatchItem, WatchRequest};
 use bytes::Bytes;
 use std::sync::Arc;
 

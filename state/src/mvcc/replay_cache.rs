@@ -3,7 +3,7 @@
 //! Any number of watches may start in the past, and their clients may never read. When the cache is full, the oldest
 //! chunk is evicted, and its watcher reads it from the engine again.
 
-use crate::store::WatchItem;
+use crate::watch::WatchItem;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -104,11 +104,12 @@ impl Drop for ChunkHandle {
 mod tests {
     use super::*;
     use crate::engine::MemoryEngine;
-    use crate::machine::Machine;
+    use crate::key_space::Access;
+    use crate::keys::GroupId;
+    use crate::mvcc::Machine;
     use crate::pb::command::command::Op;
     use crate::pb::{self, request_op::Request};
-    use crate::store::{Access, GroupId, WatchRequest};
-    use crate::watch::Watch;
+    use crate::watch::{Watch, WatchRequest};
 
     /// The watchers' chunks exceed the cache size, but no event is lost or duplicated.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

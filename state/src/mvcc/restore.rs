@@ -7,17 +7,17 @@
 
 use crate::engine::Cf;
 use crate::error::StoreError;
+use crate::key_space::Access;
 use crate::keys::{self, KeySpace};
-use crate::machine::hub::Commit;
-use crate::machine::index::{Index, Version};
-use crate::machine::record::{self, LeaseRecord};
-use crate::machine::space::{Lease, PruneProgress, Space};
-use crate::machine::stage::Stage;
-use crate::machine::{ApplyError, Machine};
-use crate::pb::command::outcome::Answer;
-use crate::pb::command::restore_space::Part;
+use crate::mvcc::index::{Index, Version};
+use crate::mvcc::record::{self, LeaseRecord};
+use crate::mvcc::space::{Lease, PruneProgress, Space};
+use crate::mvcc::stage::Stage;
+use crate::mvcc::watchable::Commit;
+use crate::mvcc::{ApplyError, Machine};
+use crate::pb::CommandResult;
+use crate::pb::command::restore_space::Action;
 use crate::pb::command::{RestoreEnd, RestoreRows, RestoreSpace, command::Op};
-use crate::store::Access;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -71,7 +71,7 @@ impl RestoreState {
 
 /// Returns true if this is the last step of a restore.
 pub(crate) fn is_last_step(restore: &RestoreSpace) -> bool {
-    matches!(restore.part, Some(Part::End(_)))
+    matches!(restore.action, Some(Action::End(_)))
 }
 
 /// Rejects client operations while the key space is being restored.
@@ -150,27 +150,27 @@ fn reject(reason: &str) -> ApplyError {
 
 impl Stage {
     /// Applies one restore step. Returns the revision assigned to its keys.
-    pub(crate) fn restore(&mut self, space: &Arc<Space>, command: RestoreSpace) -> Result<Answer, ApplyError> {
+    pub(crate) fn restore(&mut self, space: &Arc<Space>, command: RestoreSpace) -> Result<CommandResult, ApplyError> {
         if space.name == KeySpace::Registry {
             return Err(reject("the registry can only be restored with the whole installation"));
         }
-        let RestoreSpace { id, step, part } = command;
+        let RestoreSpace { id, step, action } = command;
         let before = *space.restore.lock();
         if let Some(state) = before.filter(|state| state.id == id && state.step == step) {
             // The step is a retry, because its response was lost.
-            return Ok(Answer::Revision(state.revision));
+            return Ok(CommandResult::Revision(state.revision));
         }
         let is_next_step =
             before.is_some_and(|state| state.id == id && !state.done && state.step.checked_add(1) == Some(step));
         let is_new_restore = before.is_none_or(|state| state.id != id);
-        let (revision, done) = match part {
-            Some(Part::Begin(_)) if step == 0 && is_new_restore => {
+        let (revision, done) = match action {
+            Some(Action::Begin(_)) if step == 0 && is_new_restore => {
                 *space.restore.lock() = Some(RestoreState::in_progress(id, step, self.revision));
                 self.begin_restore(space);
                 (self.revision, false)
             }
-            Some(Part::Rows(rows)) if is_next_step => (self.restore_rows(space, rows)?, false),
-            Some(Part::End(end)) if is_next_step => (self.finish_restore(space, &end)?, true),
+            Some(Action::Rows(rows)) if is_next_step => (self.restore_rows(space, rows)?, false),
+            Some(Action::End(end)) if is_next_step => (self.finish_restore(space, &end)?, true),
             Some(_) | None => return Err(reject("another restore has started, or a step is missing")),
         };
         *space.restore.lock() = Some(RestoreState {
@@ -180,7 +180,7 @@ impl Stage {
             done,
         });
         self.write_space_record(space);
-        Ok(Answer::Revision(revision))
+        Ok(CommandResult::Revision(revision))
     }
 
     /// Begins a restore: closes the key space to readers, then deletes its data.

@@ -1,14 +1,14 @@
 //! The in-memory state of one key space: its index, leases, compact revision, fence and watchers.
 
 use crate::error::StoreError;
+use crate::key_space::SpaceUsage;
 use crate::keys::{self, KeySpace};
-use crate::machine::hub::WatchDispatcher;
-use crate::machine::index::{Index, Version};
-use crate::machine::limits::LiveUsage;
-use crate::machine::record::{Alarm, LeaseRecord, SpaceRecord};
-use crate::machine::restore::RestoreState;
-use crate::machine::unread::PendingResponses;
-use crate::store::SpaceUsage;
+use crate::mvcc::index::{Index, Version};
+use crate::mvcc::limits::LiveUsage;
+use crate::mvcc::pending_responses::PendingResponses;
+use crate::mvcc::record::{Alarm, LeaseRecord, SpaceRecord};
+use crate::mvcc::restore::RestoreState;
+use crate::mvcc::watchable::WatchDispatcher;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
 use parking_lot::{Mutex, RwLock};

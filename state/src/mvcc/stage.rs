@@ -3,14 +3,15 @@
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::error::StoreError;
 use crate::keys::{self, KeySpace};
-use crate::machine::hub::Commit;
-use crate::machine::level::{self, FIRST_LEVEL, MAX_LEVEL};
-use crate::machine::record::{LeaseRecord, LevelRecord, StateRecord};
-use crate::machine::space::{DROPPED_FENCE, Lease, Space};
-use crate::machine::txn::WriteTxn;
-use crate::machine::view::{StagedValues, header};
-use crate::machine::{ApplyError, MAX_LEASE_TTL, MIN_LEASE_TTL, Shared, alarm, audit, check, restore};
-use crate::pb::command::{self, command::Op, outcome::Answer};
+use crate::mvcc::feature_level::{self, FIRST_LEVEL, MAX_LEVEL};
+use crate::mvcc::record::{LeaseRecord, LevelRecord, StateRecord};
+use crate::mvcc::space::{DROPPED_FENCE, Lease, Space};
+use crate::mvcc::txn::WriteTxn;
+use crate::mvcc::view::{StagedValues, header};
+use crate::mvcc::watchable::Commit;
+use crate::mvcc::{ApplyError, MAX_LEASE_TTL, MIN_LEASE_TTL, Shared, alarm, audit, restore, validate};
+use crate::pb::CommandResult;
+use crate::pb::command::{self, command::Op};
 use crate::pb::{self, Command};
 use hanse_meta::audit::Head;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +63,7 @@ impl Stage {
     }
 
     /// Executes one command.
-    pub(crate) fn run(&mut self, shared: &Shared, command: Command) -> Result<Answer, ApplyError> {
+    pub(crate) fn run(&mut self, shared: &Shared, command: Command) -> Result<CommandResult, ApplyError> {
         if !(FIRST_LEVEL..=MAX_LEVEL).contains(&command.version) {
             return Err(ApplyError::Fatal(StoreError::Corrupt(format!(
                 "command has format {}, but this server supports only up to {MAX_LEVEL}: it is older than its peers",
@@ -82,7 +83,7 @@ impl Stage {
             Op::SetLevel(set) => return self.raise_level(shared, set.level),
             _ => {}
         }
-        level::check(self.level, &op).map_err(ApplyError::Rejected)?;
+        feature_level::check(self.level, &op).map_err(ApplyError::Rejected)?;
         let name = KeySpace::from_tenant(&command.tenant).map_err(ApplyError::Rejected)?;
         if name.group() != shared.group {
             return Err(ApplyError::Rejected(StoreError::WrongGroup {
@@ -99,19 +100,20 @@ impl Stage {
         alarm::check(&space, &op).map_err(ApplyError::Rejected)?;
         match op {
             Op::Txn(txn) => {
-                check::check_txn(&txn).map_err(ApplyError::Rejected)?;
-                Ok(Answer::Txn(WriteTxn::new(self, space).run(txn, &[])?))
+                validate::check_txn(&txn).map_err(ApplyError::Rejected)?;
+                Ok(CommandResult::Txn(WriteTxn::new(self, space).run(txn, &[])?))
             }
             Op::AuditedTxn(audited) => {
                 audit::check(&space.name, &audited).map_err(ApplyError::Rejected)?;
                 let txn = audited.txn.unwrap_or_default();
-                Ok(Answer::Txn(WriteTxn::new(self, space).run(txn, &audited.events)?))
+                let response = WriteTxn::new(self, space).run(txn, &audited.events)?;
+                Ok(CommandResult::Txn(response))
             }
             Op::Compact(compact) => self.compact(&space, compact.revision),
             Op::LeaseGrant(grant) => self.grant(&space, &grant),
             Op::LeaseRevoke(revoke) => {
                 self.revoke(&space, revoke.id)?;
-                Ok(Answer::Revision(self.revision))
+                Ok(CommandResult::Revision(self.revision))
             }
             Op::LeaseKeepAlive(keep) => Ok(self.keep_alive(&space, keep.id)),
             Op::SetFence(fence) => self.set_fence(&space, fence.epoch),
@@ -119,20 +121,20 @@ impl Stage {
                 if alarm::set(&space, &change).map_err(ApplyError::Rejected)? {
                     self.write_space_record(&space);
                 }
-                Ok(Answer::Revision(self.revision))
+                Ok(CommandResult::Revision(self.revision))
             }
             Op::RestoreSpace(command) => self.restore(&space, command),
             Op::SetLimits(set) => {
                 if space.set_limits(&set) {
                     self.write_space_record(&space);
                 }
-                Ok(Answer::Revision(self.revision))
+                Ok(CommandResult::Revision(self.revision))
             }
             Op::DropSpace(_) | Op::ExpireLeases(_) | Op::ExtendLeases(_) | Op::SetLevel(_) => Err(unknown()),
         }
     }
 
-    fn raise_level(&mut self, shared: &Shared, level: u32) -> Result<Answer, ApplyError> {
+    fn raise_level(&mut self, shared: &Shared, level: u32) -> Result<CommandResult, ApplyError> {
         if level > MAX_LEVEL {
             let (found, supported) = (level, MAX_LEVEL);
             return Err(ApplyError::Fatal(StoreError::UnsupportedLevel { found, supported }));
@@ -142,7 +144,7 @@ impl Stage {
             let key = keys::meta_key(shared.group, keys::META_LEVEL);
             self.batch.put(Cf::Meta, key, LevelRecord { level }.encode());
         }
-        Ok(Answer::Revision(self.revision))
+        Ok(CommandResult::Revision(self.revision))
     }
 
     pub(crate) fn write_space_record(&mut self, space: &Space) {
@@ -150,7 +152,7 @@ impl Stage {
             .put(Cf::Meta, keys::space_meta_key(&space.name), space.record().encode());
     }
 
-    fn compact(&mut self, space: &Arc<Space>, revision: i64) -> Result<Answer, ApplyError> {
+    fn compact(&mut self, space: &Arc<Space>, revision: i64) -> Result<CommandResult, ApplyError> {
         let compact_revision = space.staged_compact_revision();
         if revision <= compact_revision {
             return Err(ApplyError::Rejected(StoreError::Compacted { compact_revision }));
@@ -163,10 +165,10 @@ impl Stage {
         space.stage_compact_revision(revision);
         self.write_space_record(space);
         self.compactions.push((space.clone(), revision));
-        Ok(Answer::Revision(self.revision))
+        Ok(CommandResult::Revision(self.revision))
     }
 
-    fn set_fence(&mut self, space: &Space, epoch: u64) -> Result<Answer, ApplyError> {
+    fn set_fence(&mut self, space: &Space, epoch: u64) -> Result<CommandResult, ApplyError> {
         if epoch == DROPPED_FENCE {
             let tenant = space.name.tenant().to_owned();
             return Err(ApplyError::Rejected(StoreError::Fenced {
@@ -177,10 +179,10 @@ impl Stage {
         }
         space.raise_fence(epoch);
         self.write_space_record(space);
-        Ok(Answer::Revision(self.revision))
+        Ok(CommandResult::Revision(self.revision))
     }
 
-    fn drop_space(&mut self, space: &Arc<Space>) -> Result<Answer, ApplyError> {
+    fn drop_space(&mut self, space: &Arc<Space>) -> Result<CommandResult, ApplyError> {
         if space.name == KeySpace::Registry {
             return Err(ApplyError::Rejected(StoreError::InvalidTenant(String::new())));
         }
@@ -197,7 +199,7 @@ impl Stage {
         }
         self.compactions.push((space.clone(), self.revision));
         self.dropped.push(space.clone());
-        Ok(Answer::Revision(self.revision))
+        Ok(CommandResult::Revision(self.revision))
     }
 
     pub(crate) fn deadline(&self, ttl: i64) -> i64 {
@@ -210,7 +212,7 @@ impl Stage {
             .put(Cf::Lease, keys::lease_key(&space.prefix, id), record.encode());
     }
 
-    fn grant(&mut self, space: &Space, grant: &command::LeaseGrant) -> Result<Answer, ApplyError> {
+    fn grant(&mut self, space: &Space, grant: &command::LeaseGrant) -> Result<CommandResult, ApplyError> {
         if grant.ttl_seconds > MAX_LEASE_TTL {
             return Err(ApplyError::Rejected(StoreError::LeaseTtlTooLarge));
         }
@@ -238,7 +240,7 @@ impl Stage {
         }
         self.write_lease(space, grant.id, record);
         let header = header(self.revision);
-        Ok(Answer::LeaseGrant(pb::LeaseGrantResponse {
+        Ok(CommandResult::LeaseGrant(pb::LeaseGrantResponse {
             header,
             id: grant.id,
             ttl,
@@ -254,9 +256,9 @@ impl Stage {
         WriteTxn::new(self, space.clone()).delete_keys(lease.keys)
     }
 
-    fn keep_alive(&mut self, space: &Space, id: i64) -> Answer {
+    fn keep_alive(&mut self, space: &Space, id: i64) -> CommandResult {
         let ttl = self.renew(space, id).unwrap_or(0);
-        Answer::LeaseKeepAlive(pb::LeaseKeepAliveResponse {
+        CommandResult::LeaseKeepAlive(pb::LeaseKeepAliveResponse {
             header: header(self.revision),
             id,
             ttl,
@@ -277,14 +279,14 @@ impl Stage {
         Some(record.ttl)
     }
 
-    fn extend_leases(&mut self, shared: &Shared) -> Answer {
+    fn extend_leases(&mut self, shared: &Shared) -> CommandResult {
         for (_, name, id) in self.deadlines.clone() {
             self.renew(&shared.space(&name), id);
         }
-        Answer::Revision(self.revision)
+        CommandResult::Revision(self.revision)
     }
 
-    fn expire_leases(&mut self, shared: &Shared, limit: u32) -> Result<Answer, ApplyError> {
+    fn expire_leases(&mut self, shared: &Shared, limit: u32) -> Result<CommandResult, ApplyError> {
         let mut leases = 0;
         while leases < limit.min(MAX_EXPIRED_LEASES) {
             let due = self
@@ -297,7 +299,7 @@ impl Stage {
             self.revoke(&shared.space(&name), id)?;
             leases += 1;
         }
-        Ok(Answer::Expired(command::Expired {
+        Ok(CommandResult::Expired(command::Expired {
             revision: self.revision,
             leases,
         }))

@@ -2,8 +2,8 @@
 
 use super::{MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS};
 use crate::error::StoreError;
-use crate::machine::alarm::put_bytes;
-use crate::machine::index::KeyRange;
+use crate::mvcc::alarm::put_bytes;
+use crate::mvcc::index::KeyRange;
 use crate::pb::{self, range_request, request_op::Request};
 use bytes::Bytes;
 use prost::Message;
@@ -177,7 +177,7 @@ fn write_set(ops: &[pb::RequestOp]) -> Result<WriteSet, StoreError> {
 mod tests {
     use super::*;
     use crate::keys::KeySpace;
-    use crate::machine::Machine;
+    use crate::mvcc::Machine;
     use crate::pb::command::{self, command::Op};
 
     fn op(request: Request) -> pb::RequestOp {

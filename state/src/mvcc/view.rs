@@ -2,9 +2,9 @@
 
 use crate::engine::{Cf, Engine};
 use crate::error::StoreError;
-use crate::machine::index::{Index, KeyRange, Version};
-use crate::machine::record;
-use crate::machine::space::Space;
+use crate::mvcc::index::{Index, KeyRange, Version};
+use crate::mvcc::record;
+use crate::mvcc::space::Space;
 use crate::pb::{self, compare, range_request};
 use bytes::Bytes;
 use std::cmp::Ordering;

@@ -10,15 +10,14 @@
 
 use crate::error::StoreError;
 use crate::keys::KeySpace;
-use crate::machine::Shared;
-use crate::machine::crew::ReadPool;
-use crate::machine::index::{KeyRange, Version};
-use crate::machine::replay::{self, ReplayChunk};
-use crate::machine::shelf::{ChunkHandle, ReplayCache, TakeResult};
-use crate::machine::space::Space;
+use crate::mvcc::Shared;
+use crate::mvcc::index::{KeyRange, Version};
+use crate::mvcc::read_pool::ReadPool;
+use crate::mvcc::replay::{self, ReplayChunk};
+use crate::mvcc::replay_cache::{ChunkHandle, ReplayCache, TakeResult};
+use crate::mvcc::space::Space;
 use crate::pb;
-use crate::store::{WatchItem, WatchRequest};
-use crate::watch::WatchSource;
+use crate::watch::{WatchItem, WatchRequest, WatchSource};
 use futures::Stream;
 use hanse_runtime::metrics::{MetricFamily, counter_value, gauge_value};
 use parking_lot::Mutex;

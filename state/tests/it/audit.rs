@@ -7,8 +7,9 @@ use hanse_meta::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, KindName, LOFT_GROUP};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::engine::{Cf, MemoryEngine, SharedEngine, WriteBatch};
 use hanse_state::keys::{kind_prefix, object_key, prefix_end};
-use hanse_state::machine::{MAX_EVENT_BYTES, MAX_EVENTS, Machine, check_audited};
-use hanse_state::pb::command::{AuditedTxn, command::Op, outcome::Answer};
+use hanse_state::mvcc::{MAX_EVENT_BYTES, MAX_EVENTS, Machine, check_audited};
+use hanse_state::pb::CommandResult;
+use hanse_state::pb::command::{AuditedTxn, command::Op};
 use hanse_state::pb::{self, Command, compare, request_op::Request};
 use hanse_state::{Access, GroupId, KeySpace, StoreError};
 use proptest::prelude::*;
@@ -110,8 +111,8 @@ fn event_is_written_atomically_with_its_change() {
     let outcomes = machine
         .apply(vec![create("a", 5, &["one"]), create("a", 6, &["two"])], None)
         .unwrap();
-    let succeeded = |n: usize| match &outcomes[n].answer {
-        Some(Answer::Txn(txn)) => txn.succeeded,
+    let succeeded = |n: usize| match &outcomes[n].result {
+        Some(CommandResult::Txn(txn)) => txn.succeeded,
         other => panic!("{other:?}"),
     };
     assert!(succeeded(0) && !succeeded(1));
@@ -140,7 +141,10 @@ fn invalid_audited_txn_is_rejected() {
     let mut foreign = create("a", 1, &["one"]);
     foreign.tenant = "t1".to_owned();
     let outcomes = machine.apply(vec![foreign], None).unwrap();
-    assert!(matches!(outcomes[0].answer, Some(Answer::Refusal(_))), "{outcomes:?}");
+    assert!(
+        matches!(outcomes[0].result, Some(CommandResult::Error(_))),
+        "{outcomes:?}"
+    );
     assert_eq!(verify(&machine), Ok(0));
 }
 

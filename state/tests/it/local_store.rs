@@ -3,7 +3,7 @@
 use crate::support::{Fixture, put, range};
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::conformance::{registry_suite, store_suite};
-use hanse_state::engine::suite::engine_suite;
+use hanse_state::engine::conformance::engine_suite;
 use hanse_state::engine::{MemoryEngine, RocksEngine, RocksOptions, SharedEngine};
 use hanse_state::{Access, GroupId, Store, StoreError, WatchItem, WatchRequest};
 use std::sync::Arc;

@@ -1,12 +1,9 @@
-//! Integration tests of the state machine, its engines and its etcd API.
+//! Integration tests of the state machine and its engines.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod audit;
 mod corruption;
-mod etcd_admin;
-mod etcd_api;
-mod etcd_diff;
 mod local_store;
 mod log_writer;
 mod power_loss;

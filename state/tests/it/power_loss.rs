@@ -5,7 +5,7 @@ use crate::support::commands::{any_commands, hashes};
 use crate::support::{Fixture, put_op, range};
 use hanse_state::engine::SharedEngine;
 use hanse_state::engine::crash::CrashEngine;
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use hanse_state::{Access, GroupId, Store, StoreError, pb};
 use proptest::prelude::*;
 use std::sync::Arc;

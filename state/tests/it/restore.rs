@@ -4,10 +4,10 @@
 use crate::support::{Fixture, put, range};
 use hanse_meta::StoreLimits;
 use hanse_runtime::clock::{Clock, SystemClock, timeout};
-use hanse_state::backup::{BackupError, Head, KeySpace, RestoredSpace, Scope, ValidatedBackup, extract, take};
+use hanse_state::backup::{BackupError, Header, KeySpace, RestoredSpace, Scope, ValidatedBackup, extract, take};
 use hanse_state::engine::{MemoryEngine, SharedEngine};
-use hanse_state::machine::level::MAX_LEVEL;
-use hanse_state::pb::command::restore_space::Part;
+use hanse_state::mvcc::feature_level::MAX_LEVEL;
+use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, GroupId, LocalStore, Store, StoreError, WatchItem, WatchRequest};
@@ -47,19 +47,24 @@ impl TestEnv {
     /// Takes a backup of `scope`. If `extract_tenant` is set, extracts only that tenant's key space from it.
     fn backup(&self, scope: &Scope, extract_tenant: Option<&str>) -> Vec<u8> {
         let mut full = Vec::new();
-        take(self.engine.snapshot().as_ref(), Head::default(), scope, &mut |chunk| {
-            full.extend_from_slice(&chunk);
-            Ok(())
-        })
+        take(
+            self.engine.snapshot().as_ref(),
+            Header::default(),
+            scope,
+            &mut |chunk| {
+                full.extend_from_slice(&chunk);
+                Ok(())
+            },
+        )
         .unwrap();
         let Some(tenant) = extract_tenant else { return full };
-        let mut part = Vec::new();
+        let mut extracted = Vec::new();
         extract(full.as_slice(), &KeySpace::Tenant(tenant.to_owned()), &mut |chunk| {
-            part.extend_from_slice(&chunk);
+            extracted.extend_from_slice(&chunk);
             Ok(())
         })
         .unwrap();
-        part
+        extracted
     }
 
     fn file(&self, name: &str, bytes: &[u8]) -> PathBuf {
@@ -230,13 +235,13 @@ async fn restored_space_gets_new_revisions_and_its_watches_end() {
     env.fixture.stop().await;
 }
 
-fn step(id: u64, step: u64, part: Part) -> RestoreSpace {
-    let part = Some(part);
-    RestoreSpace { id, step, part }
+fn step(id: u64, step: u64, action: Action) -> RestoreSpace {
+    let action = Some(action);
+    RestoreSpace { id, step, action }
 }
 
 fn begin(id: u64) -> RestoreSpace {
-    step(id, 0, Part::Begin(RestoreBegin {}))
+    step(id, 0, Action::Begin(RestoreBegin {}))
 }
 
 fn row(id: u64, number: u64, key: &str) -> RestoreSpace {
@@ -252,11 +257,11 @@ fn row(id: u64, number: u64, key: &str) -> RestoreSpace {
         keys: vec![kv],
         leases: Vec::new(),
     };
-    step(id, number, Part::Rows(rows))
+    step(id, number, Action::Rows(rows))
 }
 
 fn end(id: u64, number: u64, keys: u64) -> RestoreSpace {
-    step(id, number, Part::End(RestoreEnd { keys }))
+    step(id, number, Action::End(RestoreEnd { keys }))
 }
 
 /// Asserts that every tenant request fails with a retryable error.
@@ -302,9 +307,9 @@ async fn space_stays_closed_during_restore_and_across_restart() {
     assert_rejected(env.store().restore("t", row(1, 2, "k1")).await);
     assert_rejected(env.store().restore("t", end(1, 2, 7)).await);
     // A backup taken during the restore must be recognised as incomplete.
-    let part = env.file("part", &env.backup(&Scope::Groups(vec![GroupId::TENANTS]), None));
+    let partial = env.file("partial", &env.backup(&Scope::Groups(vec![GroupId::TENANTS]), None));
     assert!(matches!(
-        ValidatedBackup::new(part, "t"),
+        ValidatedBackup::new(partial, "t"),
         Err(BackupError::IncompleteSpace(_))
     ));
     let TestEnv { fixture, engine, dir } = env;

@@ -3,9 +3,10 @@
 
 use crate::support::commands::{any_commands, delete_op, hashes, key_name, put_op, space};
 use hanse_state::engine::{Cf, MemoryEngine, SharedEngine};
-use hanse_state::machine::Machine;
-use hanse_state::machine::level::MAX_LEVEL;
-use hanse_state::pb::command::{self, command::Op, outcome::Answer};
+use hanse_state::mvcc::Machine;
+use hanse_state::mvcc::feature_level::MAX_LEVEL;
+use hanse_state::pb::CommandResult;
+use hanse_state::pb::command::{self, command::Op};
 use hanse_state::pb::{self, Command, Outcome, compare, request_op::Request, response_op::Response};
 use hanse_state::{Access, GroupId, StoreError, WatchItem, WatchRequest};
 use proptest::prelude::*;
@@ -525,12 +526,12 @@ fn time_never_runs_backwards() {
     assert_eq!(machine.next_deadline(), Some(110_000));
     let expired = run(109_999, Op::ExpireLeases(command::ExpireLeases { limit: 10 }));
     assert!(matches!(
-        expired.answer,
-        Some(Answer::Expired(command::Expired { leases: 0, .. }))
+        expired.result,
+        Some(CommandResult::Expired(command::Expired { leases: 0, .. }))
     ));
     let expired = run(110_000, Op::ExpireLeases(command::ExpireLeases { limit: 10 }));
     assert!(matches!(
-        expired.answer,
-        Some(Answer::Expired(command::Expired { leases: 2, .. }))
+        expired.result,
+        Some(CommandResult::Expired(command::Expired { leases: 2, .. }))
     ));
 }

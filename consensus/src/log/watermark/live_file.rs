@@ -5,7 +5,7 @@
 //! ([`crate::log::watermark`]).
 
 use crate::log::watermark::DurablePosition;
-use hanse_state::engine::small_file::sync_dir;
+use hanse_state::engine::marker_file::sync_dir;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;

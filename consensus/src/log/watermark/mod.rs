@@ -17,7 +17,7 @@ pub(crate) mod flusher;
 mod live_file;
 
 use crate::log::watermark::live_file::LiveFile;
-use hanse_state::engine::small_file;
+use hanse_state::engine::marker_file;
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
@@ -162,7 +162,7 @@ impl LogWatermark {
             return Ok(());
         }
         if let Some(path) = &self.path {
-            small_file::write(path, &format!("{HEADER}\n{next_index}\n{TERM_PREFIX}{term}\n"))?;
+            marker_file::write(path, &format!("{HEADER}\n{next_index}\n{TERM_PREFIX}{term}\n"))?;
         }
         *checkpointed = position;
         self.checkpointed_next_index.store(next_index, Ordering::SeqCst);
@@ -171,7 +171,7 @@ impl LogWatermark {
 }
 
 fn read_checkpoint(path: &Path) -> io::Result<DurablePosition> {
-    let Some(text) = small_file::read(path)? else {
+    let Some(text) = marker_file::read(path)? else {
         return Ok(DurablePosition::default());
     };
     let mut lines = text.lines();

@@ -7,9 +7,9 @@ use futures::stream::{BoxStream, StreamExt as _};
 use hanse_consensus::codec::pb;
 use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{NodeId, Settings};
-use hanse_state::machine::level::{FIRST_LEVEL, MAX_LEVEL};
+use hanse_state::mvcc::feature_level::{FIRST_LEVEL, MAX_LEVEL};
 use hanse_state::pb::command::RestoreSpace;
-use hanse_state::pb::command::restore_space::Part;
+use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd};
 use hanse_state::{Store as _, StoreError};
 use pb::consensus_server::{Consensus, ConsensusServer};
@@ -140,10 +140,10 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     cluster.boot(2).await;
     cluster.ready().await;
     cluster.put(1, "k", "v").await.unwrap();
-    let begin = |step, part| RestoreSpace {
+    let begin = |step, action| RestoreSpace {
         id: 7,
         step,
-        part: Some(part),
+        action: Some(action),
     };
     let restore = async |id: NodeId, command: RestoreSpace| {
         let store = cluster.store(id, TENANTS);
@@ -157,7 +157,7 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     })
     .await;
     for id in [1, 2] {
-        let error = restore(id, begin(0, Part::Begin(RestoreBegin {}))).await.unwrap_err();
+        let error = restore(id, begin(0, Action::Begin(RestoreBegin {}))).await.unwrap_err();
         let (needed, present) = (MAX_LEVEL, FIRST_LEVEL);
         assert_eq!(
             error,
@@ -185,8 +185,8 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
         let done = cluster.processes[&1].run(|_| async move { store.restore("t", command).await });
         tokio::time::timeout(SOON, done).await.unwrap().unwrap()
     };
-    restore(begin(0, Part::Begin(RestoreBegin {}))).await.unwrap();
-    restore(begin(1, Part::End(RestoreEnd { keys: 0 }))).await.unwrap();
+    restore(begin(0, Action::Begin(RestoreBegin {}))).await.unwrap();
+    restore(begin(1, Action::End(RestoreEnd { keys: 0 }))).await.unwrap();
     assert_eq!(
         cluster.get(1, "k").await.unwrap(),
         None,

@@ -10,7 +10,7 @@ use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::{Rng, SystemRng};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
-use hanse_state::machine::level::MAX_LEVEL;
+use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::request_op::Request;
 use hanse_state::pb::{self, compare};
 use hanse_state::{Access, Store, StoreError};

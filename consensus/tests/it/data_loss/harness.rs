@@ -8,7 +8,7 @@ use hanse_consensus::types::{Entry, LogId, Proposal, ProposalId, TypeConfig};
 use hanse_consensus::{ConsensusError, GroupId};
 use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
-use hanse_state::machine::Machine;
+use hanse_state::mvcc::Machine;
 use hanse_state::pb::{self, command::command::Op, request_op::Request, response_op::Response};
 use hanse_state::{Access, KeySpace};
 use openraft::EntryPayload;

@@ -7,7 +7,7 @@ mod describe;
 
 use describe::{Server, describe, wait_until};
 use hanse_consensus::GROUPS;
-use hanse_state::machine::level::MAX_LEVEL;
+use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, Store, StoreError};
 use std::fs;

@@ -1,7 +1,7 @@
 //! Limits the number of client connections. Each one uses a file descriptor, and the server stops if the engine cannot
 //! open a file. Some descriptors are therefore reserved, as in etcd.
 
-use super::wire::BoxedConnection;
+use super::transport::BoxedConnection;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use rustix::process::{Resource, getrlimit, setrlimit};

@@ -1,12 +1,13 @@
 //! etcd's HTTP endpoints: `/health`, `/livez`, `/readyz`, `/version` and `/metrics`. They are served on the gRPC port,
 //! over HTTP/1.1 and HTTP/2.
 
-use super::{STORAGE_VERSION, Service, Services, VERSION, metrics};
-use crate::pb::{self, AlarmType};
-use crate::store::{Access, Role};
+use super::metrics;
+use crate::rpc::{STORAGE_VERSION, Service, Services, VERSION, probe_request};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::timeout;
+use hanse_state::pb::{self, AlarmType};
+use hanse_state::store::{Access, Role};
 use http::{HeaderValue, Method, StatusCode, header};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -247,7 +248,7 @@ impl HttpEndpoints {
     async fn check_read(&self, serializable: bool) -> Result<(), String> {
         let request = pb::RangeRequest {
             serializable,
-            ..super::probe_request()
+            ..probe_request()
         };
         let read = self.service.store.range(&self.access, request);
         match timeout(self.service.clock.as_ref(), CHECK_TIMEOUT, read).await {

@@ -4,9 +4,9 @@
 //! small requests.
 
 use super::executor::{InlineCalls, InlineExecutor};
-use super::pages::{EtcdRouter, HttpEndpoints};
-use super::wire::{AcceptedClient, BoxedConnection};
-use super::{Service, Services};
+use super::http_endpoints::{EtcdRouter, HttpEndpoints};
+use super::transport::{AcceptedClient, BoxedConnection};
+use crate::rpc::{Service, Services};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use hanse_runtime::cork::Cork;

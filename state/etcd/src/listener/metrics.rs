@@ -1,11 +1,11 @@
 //! The `/metrics` endpoint. It exports the applicable etcd metrics under etcd's names, so that existing dashboards and
 //! alerts keep working. Counters and histograms come from [`Store::metric_families`].
 //!
-//! [`Store::metric_families`]: crate::Store::metric_families
+//! [`Store::metric_families`]: hanse_state::Store::metric_families
 
-use super::{Service, VERSION};
-use crate::store::{Access, Role, SpaceUsage, StoreStatus};
+use crate::rpc::{Service, VERSION};
 use hanse_runtime::metrics::{MetricFamily, encode, gauge_value, process_families, with_label};
+use hanse_state::store::{Access, Role, SpaceUsage, StoreStatus};
 
 /// Renders the metrics of this member and of the client's key space in the Prometheus text format.
 pub(super) fn render(service: &Service, access: &Access) -> String {

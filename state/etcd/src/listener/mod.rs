@@ -1,21 +1,29 @@
 //! The etcd listener. It serves gRPC and etcd's HTTP endpoints on one TCP port or Unix socket, with or without TLS.
 
-use super::calls::GrpcMetrics;
-use super::connections::limit_connections;
-use super::serving::serve;
-use super::wire::{ListenSocket, accept_connections, accept_tls};
-use super::{ClusterAdmin, Service};
-use crate::store::{Access, Store};
+mod connection_limit;
+mod executor;
+mod http_endpoints;
+mod http_server;
+mod metrics;
+mod transport;
+
+pub use transport::ListenSocket;
+
+use self::connection_limit::limit_connections;
+use self::http_server::serve;
+use self::transport::{accept_connections, accept_tls};
+use crate::admin::ClusterAdmin;
+use crate::rpc::{ListenerSettings, Service};
 use async_trait::async_trait;
 use futures::StreamExt;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{PkiError, load_certs, load_key};
 use hanse_runtime::revocation::RevocationList;
+use hanse_state::store::{Access, Store};
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ServerConfig, WebPkiClientVerifier};
 use rustls::{RootCertStore, crypto::aws_lc_rs};
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -88,20 +96,6 @@ impl ListenerTls {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
-}
-
-/// Optional features of a listener.
-#[derive(Clone, Debug, Default)]
-pub struct ListenerSettings {
-    /// Maximum size of the key space's keys and history in bytes, above which this member raises the NOSPACE alarm.
-    /// `None` means unlimited.
-    pub quota: Option<u64>,
-    /// Directory in which snapshots are written before they are sent. `None` disables snapshots.
-    pub spool: Option<PathBuf>,
-    /// If true, serves only the health and metrics endpoints, and no gRPC.
-    pub metrics_only: bool,
-    /// gRPC metrics. The listeners of a member share them, so that each one exports the totals.
-    pub grpc_metrics: Arc<GrpcMetrics>,
 }
 
 /// Maps a client certificate to the key space that the client may access.

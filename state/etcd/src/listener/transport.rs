@@ -1,11 +1,11 @@
 //! Client transports: TCP or Unix sockets, with or without TLS.
 
-use super::door::AccessPolicy;
-use crate::store::Access;
+use super::AccessPolicy;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::revocation::{RevocationCheck, RevocationList};
+use hanse_state::store::Access;
 use rustls::pki_types::CertificateDer;
 use std::io;
 use std::path::Path;

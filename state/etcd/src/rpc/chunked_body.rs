@@ -2,10 +2,10 @@
 //! [`PendingResponses`]). tonic writes each message as one frame, which HTTP/2 would otherwise buffer until the client
 //! reads it.
 
-use crate::error::StoreError;
-use crate::machine::unread::{CHUNK_SIZE, Evicted, PendingResponses, ResponseHandle};
 use bytes::Bytes;
 use hanse_runtime::clock::SharedClock;
+use hanse_state::error::StoreError;
+use hanse_state::mvcc::pending_responses::{CHUNK_SIZE, Evicted, PendingResponses, ResponseHandle};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;

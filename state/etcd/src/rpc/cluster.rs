@@ -1,7 +1,8 @@
 //! The `etcdserverpb.Cluster` service: the member list, and membership changes for administrators.
 
-use super::{MemberChange, MemberChangeError, Service};
-use crate::pb::{self, cluster_server::Cluster};
+use super::Service;
+use crate::admin::{MemberChange, MemberChangeError};
+use hanse_state::pb::{self, cluster_server::Cluster};
 use tonic::{Request, Response, Status};
 
 /// Name of the single member that non-admin clients see.

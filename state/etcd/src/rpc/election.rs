@@ -1,19 +1,19 @@
 //! The `v3electionpb.Election` service: server-side leader election. The first candidate in the wait queue is the
 //! leader.
 
-use super::{Service, queue, to_status};
-use crate::error::StoreError;
-use crate::pb;
-use crate::pb::election::election_server::Election;
-use crate::pb::election::{
+use super::{Service, to_status, wait_queue};
+use bytes::Bytes;
+use futures::stream::{BoxStream, StreamExt};
+use hanse_state::error::StoreError;
+use hanse_state::pb;
+use hanse_state::pb::election::election_server::Election;
+use hanse_state::pb::election::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use crate::pb::request_op::Request as Op;
-use crate::store::{Access, WatchItem, WatchRequest};
-use crate::watch::Watch;
-use bytes::Bytes;
-use futures::stream::{BoxStream, StreamExt};
+use hanse_state::pb::request_op::Request as Op;
+use hanse_state::store::{Access, WatchItem, WatchRequest};
+use hanse_state::watch::Watch;
 use std::collections::VecDeque;
 use tonic::{Request, Response, Status};
 
@@ -45,7 +45,7 @@ impl Election for Service {
         let CampaignRequest { name, lease, value } = request.into_inner();
         let lease = self.session_lease(&access, lease).await?;
         let waiter = self
-            .enqueue(&access, queue::prefix(&name), lease, value.clone())
+            .enqueue(&access, wait_queue::prefix(&name), lease, value.clone())
             .await?;
         if waiter.value.as_ref().is_some_and(|before| *before != value) {
             let put = put(&waiter.key, value, waiter.lease);
@@ -82,7 +82,7 @@ impl Election for Service {
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         let access = self.access(&request)?;
         let found = self
-            .first_waiter(&access, &queue::prefix(&request.into_inner().name))
+            .first_waiter(&access, &wait_queue::prefix(&request.into_inner().name))
             .await?;
         let Some(kv) = found.kvs.into_iter().next() else {
             return Err(Status::unknown("election: no leader"));
@@ -100,7 +100,7 @@ impl Election for Service {
         let observer = Observer {
             service: self.clone(),
             access,
-            prefix: queue::prefix(&request.into_inner().name),
+            prefix: wait_queue::prefix(&request.into_inner().name),
             leader: None,
             pending: VecDeque::new(),
             ended: false,
@@ -185,7 +185,7 @@ impl Observer {
         let found = self.service.first_waiter(&self.access, &self.prefix).await?;
         let from = found.header.as_ref().map_or(0, |header| header.revision) + 1;
         let Some(kv) = found.kvs.into_iter().next() else {
-            let end = crate::keys::prefix_end(&self.prefix).into();
+            let end = hanse_state::keys::prefix_end(&self.prefix).into();
             let mut watch = self.watch(self.prefix.clone(), end, from).await?;
             // Any event, including a compaction, makes the caller read the queue again.
             return match watch.next().await {

@@ -1,6 +1,6 @@
 //! Translates errors that tonic generates into the codes and messages that etcd returns, because clients match on them.
 
-use crate::error::StoreError;
+use hanse_state::error::StoreError;
 use tonic::{Code, Status};
 
 /// Returns etcd's equivalent of an error that tonic generated, or `None` if no translation is needed.

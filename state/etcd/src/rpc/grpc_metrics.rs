@@ -4,12 +4,12 @@
 //! lock.
 
 use super::Service;
+use super::chunked_body::{ChunkedBody, ResponseBuffer};
 use super::deadline::Deadline;
-use super::portions::{ChunkedBody, ResponseBuffer};
-use super::wording::to_etcd_status;
-use crate::store::Access;
+use super::grpc_errors::to_etcd_status;
 use bytes::Bytes;
 use hanse_runtime::metrics::{IntCounter, IntCounterVec, MetricFamily, collect, counter_vec};
+use hanse_state::store::Access;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};

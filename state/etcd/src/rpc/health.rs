@@ -1,9 +1,9 @@
 //! The `grpc.health.v1.Health` service.
 
 use super::Service;
-use crate::pb::health::health_check_response::ServingStatus;
-use crate::pb::health::{HealthCheckRequest, HealthCheckResponse, health_server::Health};
 use futures::stream::{BoxStream, StreamExt};
+use hanse_state::pb::health::health_check_response::ServingStatus;
+use hanse_state::pb::health::{HealthCheckRequest, HealthCheckResponse, health_server::Health};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 

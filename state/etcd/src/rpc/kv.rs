@@ -1,9 +1,9 @@
 //! The `etcdserverpb.KV` service.
 
 use super::{Service, range_stream, to_status};
-use crate::machine::{check_delete, check_put, check_range, check_txn, is_serializable, max_growth};
-use crate::pb::{self, kv_server::Kv, request_op, response_op};
-use crate::store::Access;
+use hanse_state::mvcc::{check_delete, check_put, check_range, check_txn, is_serializable, max_growth};
+use hanse_state::pb::{self, kv_server::Kv, request_op, response_op};
+use hanse_state::store::Access;
 use std::time::Duration;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};

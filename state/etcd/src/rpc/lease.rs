@@ -1,9 +1,9 @@
 //! The `etcdserverpb.Lease` service.
 
-use super::{Service, room, to_status};
-use crate::pb::{self, lease_server::Lease};
+use super::{Service, quota, to_status};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use hanse_state::pb::{self, lease_server::Lease};
 use tonic::{Request, Response, Status, Streaming};
 
 #[tonic::async_trait]
@@ -14,7 +14,7 @@ impl Lease for Service {
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let access = self.access(&request)?;
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
-        self.check_quota(&access, room::LEASE_BYTES).await?;
+        self.check_quota(&access, quota::LEASE_BYTES).await?;
         let mut response = self.store.lease_grant(&access, id, ttl).await.map_err(to_status)?;
         self.fill_header(&mut response.header);
         Ok(Response::new(response))

@@ -1,11 +1,11 @@
 //! The `v3lockpb.Lock` service: server-side distributed locks.
 
-use super::{Service, queue, to_status};
-use crate::machine::check_delete;
-use crate::pb;
-use crate::pb::lock::lock_server::Lock;
-use crate::pb::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use super::{Service, to_status, wait_queue};
 use bytes::Bytes;
+use hanse_state::mvcc::check_delete;
+use hanse_state::pb;
+use hanse_state::pb::lock::lock_server::Lock;
+use hanse_state::pb::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
@@ -14,7 +14,9 @@ impl Lock for Service {
         let access = self.access(&request)?;
         let LockRequest { name, lease } = request.into_inner();
         let lease = self.session_lease(&access, lease).await?;
-        let waiter = self.enqueue(&access, queue::prefix(&name), lease, Bytes::new()).await?;
+        let waiter = self
+            .enqueue(&access, wait_queue::prefix(&name), lease, Bytes::new())
+            .await?;
         let held = self.wait_until_first(&access, &waiter).await?;
         let mut held = held.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         self.fill_header(&mut held.header);

@@ -1,8 +1,9 @@
 //! The `etcdserverpb.Maintenance` service: status, alarms, hashes, snapshots and leadership transfer.
 
 use super::{STORAGE_VERSION, Service, VERSION, snapshot, to_status};
-use crate::pb::{self, alarm_request::AlarmAction, maintenance_server::Maintenance};
-use crate::store::Role;
+use crate::admin::MoveLeaderError;
+use hanse_state::pb::{self, alarm_request::AlarmAction, maintenance_server::Maintenance};
+use hanse_state::store::Role;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -100,7 +101,7 @@ impl Maintenance for Service {
         let work = tokio::task::spawn_blocking(move || machine.hash_at(&access, revision));
         let found = work
             .await
-            .unwrap_or(Err(crate::StoreError::Stopped))
+            .unwrap_or(Err(hanse_state::StoreError::Stopped))
             .map_err(to_status)?;
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.store.header()),
@@ -138,7 +139,7 @@ impl Maintenance for Service {
             ));
         };
         let to = request.into_inner().target_id;
-        admin.move_leader(to).await.map_err(super::MoveLeaderError::status)?;
+        admin.move_leader(to).await.map_err(MoveLeaderError::status)?;
         let header = Some(self.store.header());
         Ok(Response::new(pb::MoveLeaderResponse { header }))
     }

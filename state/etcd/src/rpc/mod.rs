@@ -1,69 +1,70 @@
-//! The etcd v3 API on top of any [`Store`], for unmodified kube-apiserver, etcdctl and client libraries.
-//!
-//! A request does not name its key space. The transport (the tunnel or an admin listener) inserts an [`Access`] into
-//! the request's extensions, and requests without one are rejected.
+//! The gRPC services, and the state that their handlers share. Each etcd service is implemented on [`Service`] in a
+//! module of the same name.
 
-mod calls;
+mod chunked_body;
 mod cluster;
-mod connections;
 mod deadline;
-mod door;
 mod election;
-mod executor;
+mod grpc_errors;
+mod grpc_metrics;
 mod health;
 mod kv;
 mod lease;
 mod lock;
 mod maintenance;
-mod metrics;
-mod operator;
-mod pages;
-mod portions;
-mod queue;
+mod quota;
 mod range_stream;
-mod room;
 mod services;
-mod serving;
 mod snapshot;
+mod wait_queue;
 mod watch;
-mod watches;
-mod wire;
-mod wording;
+mod watch_set;
 
-pub use calls::GrpcMetrics;
-pub use door::{
-    AccessPolicy, ClientAuthorizer, EtcdListener, ListenerError, ListenerSettings, ListenerTls, serve_plain,
-};
-pub use operator::{ClusterAdmin, MemberChange, MemberChangeError, MemberErrorKind, MoveLeaderError};
+pub use grpc_metrics::GrpcMetrics;
 pub use services::Services;
-pub use wire::ListenSocket;
 
-use crate::pb;
-use crate::store::{Access, Store};
+use crate::admin::ClusterAdmin;
 use bytes::Bytes;
 use hanse_runtime::clock::{SharedClock, SystemClock};
+use hanse_state::store::{Access, Store};
+use hanse_state::{StoreError, pb};
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tonic::{Request, Status};
 
 /// Maximum size of a received message: etcd's maximum request size plus its 512 KiB of overhead.
-pub const MAX_RECV_MESSAGE_SIZE: usize = crate::machine::MAX_REQUEST_BYTES + 512 * 1024;
+pub const MAX_RECV_MESSAGE_SIZE: usize = hanse_state::mvcc::MAX_REQUEST_BYTES + 512 * 1024;
 /// Maximum size of a sent message. Range responses are unbounded, and clients accept up to 2 GiB.
 pub const MAX_SEND_MESSAGE_SIZE: usize = i32::MAX as usize;
 /// The etcd version reported to clients. Older versions lack features that kube-apiserver checks for, and newer ones
 /// imply features that are not implemented here.
 pub const VERSION: &str = "3.6.11";
 /// The storage version reported to clients. It corresponds to [`VERSION`].
-const STORAGE_VERSION: &str = "3.6.0";
+pub(crate) const STORAGE_VERSION: &str = "3.6.0";
+
+/// Optional features of a listener.
+#[derive(Clone, Debug, Default)]
+pub struct ListenerSettings {
+    /// Maximum size of the key space's keys and history in bytes, above which this member raises the NOSPACE alarm.
+    /// `None` means unlimited.
+    pub quota: Option<u64>,
+    /// Directory in which snapshots are written before they are sent. `None` disables snapshots.
+    pub spool: Option<PathBuf>,
+    /// If true, serves only the health and metrics endpoints, and no gRPC.
+    pub metrics_only: bool,
+    /// gRPC metrics. The listeners of a member share them, so that each one exports the totals.
+    pub grpc_metrics: Arc<GrpcMetrics>,
+}
 
 /// State shared by all etcd gRPC handlers.
 #[derive(Clone)]
 pub(crate) struct Service {
-    store: Arc<dyn Store>,
-    clock: SharedClock,
-    admin: Option<Arc<dyn ClusterAdmin>>,
-    settings: Arc<ListenerSettings>,
-    grpc_metrics: Arc<GrpcMetrics>,
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) clock: SharedClock,
+    pub(crate) admin: Option<Arc<dyn ClusterAdmin>>,
+    pub(crate) settings: Arc<ListenerSettings>,
+    pub(crate) grpc_metrics: Arc<GrpcMetrics>,
     /// Limits the number of concurrent snapshots.
     snapshot_permits: Arc<Semaphore>,
     /// Held while a key space is automatically compacted to limit its history.
@@ -71,7 +72,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    fn new(
+    pub(crate) fn new(
         store: Arc<dyn Store>,
         clock: SharedClock,
         admin: Option<Arc<dyn ClusterAdmin>>,
@@ -94,7 +95,7 @@ impl Service {
         let access =
             access.ok_or_else(|| Status::permission_denied("hanse: the client has no access to any key space"))?;
         if requires_leader(request) && !self.store.has_leader() {
-            return Err(crate::StoreError::NoLeader.status());
+            return Err(StoreError::NoLeader.status());
         }
         Ok(access)
     }
@@ -128,7 +129,7 @@ fn requires_leader<T>(request: &Request<T>) -> bool {
 }
 
 /// Returns a minimal range request, used as a read barrier or a health probe.
-fn probe_request() -> pb::RangeRequest {
+pub(crate) fn probe_request() -> pb::RangeRequest {
     pb::RangeRequest {
         key: Bytes::from_static(&[0]),
         count_only: true,
@@ -136,7 +137,7 @@ fn probe_request() -> pb::RangeRequest {
     }
 }
 
-fn to_status(error: crate::StoreError) -> Status {
+fn to_status(error: StoreError) -> Status {
     error.status()
 }
 

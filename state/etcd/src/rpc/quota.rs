@@ -9,10 +9,10 @@
 //! write a key before it compacts.
 
 use super::{Service, to_status};
-use crate::error::StoreError;
-use crate::machine::limits::MAX_HISTORY_FACTOR;
-use crate::pb::AlarmType;
-use crate::store::{Access, SpaceUsage};
+use hanse_state::error::StoreError;
+use hanse_state::mvcc::limits::MAX_HISTORY_FACTOR;
+use hanse_state::pb::AlarmType;
+use hanse_state::store::{Access, SpaceUsage};
 use tonic::Status;
 
 /// Number of bytes that a lease counts against the quota. Same as in etcd.

@@ -2,10 +2,10 @@
 //! buffer all of it.
 
 use super::{Service, to_status};
-use crate::pb::{self, range_request::SortOrder, range_request::SortTarget};
-use crate::store::Access;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::{BoxStream, StreamExt};
+use hanse_state::pb::{self, range_request::SortOrder, range_request::SortTarget};
+use hanse_state::store::Access;
 use prost::Message;
 use tonic::Status;
 
@@ -15,7 +15,7 @@ pub(super) type RangeChunks = BoxStream<'static, Result<pb::RangeStreamResponse,
 /// Number of keys in the first chunk. Same as in etcd.
 const FIRST_CHUNK_KEYS: i64 = 10;
 /// Target chunk size in bytes, within a factor of two. Same as in etcd.
-const TARGET_CHUNK_BYTES: usize = crate::machine::MAX_REQUEST_BYTES;
+const TARGET_CHUNK_BYTES: usize = hanse_state::mvcc::MAX_REQUEST_BYTES;
 
 struct RangeStreamState {
     service: Service,

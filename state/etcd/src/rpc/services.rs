@@ -1,14 +1,14 @@
 //! Routes gRPC requests to the etcd services.
 
-use super::calls::Instrumented;
+use super::grpc_metrics::Instrumented;
 use super::{MAX_RECV_MESSAGE_SIZE, MAX_SEND_MESSAGE_SIZE, Service};
-use crate::pb::election::election_server::{self, ElectionServer};
-use crate::pb::health::health_server::{self, HealthServer};
-use crate::pb::lock::lock_server::{self, LockServer};
-use crate::pb::{cluster_server, kv_server, lease_server, maintenance_server, watch_server};
 use cluster_server::ClusterServer;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use hanse_state::pb::election::election_server::{self, ElectionServer};
+use hanse_state::pb::health::health_server::{self, HealthServer};
+use hanse_state::pb::lock::lock_server::{self, LockServer};
+use hanse_state::pb::{cluster_server, kv_server, lease_server, maintenance_server, watch_server};
 use kv_server::KvServer;
 use lease_server::LeaseServer;
 use maintenance_server::MaintenanceServer;
@@ -20,7 +20,7 @@ use tonic::Status;
 use tonic::body::Body;
 use watch_server::WatchServer;
 
-/// The etcd gRPC services. Every request must have an [`Access`](crate::Access) in its extensions.
+/// The etcd gRPC services. Every request must have an [`Access`](hanse_state::Access) in its extensions.
 ///
 /// Each call clones this value, so the services share a single `Arc`.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ impl fmt::Debug for Services {
 }
 
 impl Services {
-    pub(super) fn new(service: Service) -> Self {
+    pub(crate) fn new(service: Service) -> Self {
         let service = Arc::new(service);
         macro_rules! server {
             ($server:ident) => {

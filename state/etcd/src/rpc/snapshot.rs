@@ -5,14 +5,14 @@
 //! disappears when the call ends.
 
 use super::{STORAGE_VERSION, Service};
-use crate::bolt::{BoltWriter, Tree};
-use crate::error::StoreError;
-use crate::machine::export::ExportItem;
-use crate::pb;
-use crate::store::Access;
+use crate::bbolt::{BoltWriter, Tree};
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
+use hanse_state::error::StoreError;
+use hanse_state::mvcc::export::ExportItem;
+use hanse_state::pb;
+use hanse_state::store::Access;
 use prost::Message;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
@@ -113,7 +113,7 @@ fn create_unlinked_file(dir: &Path) -> io::Result<File> {
 }
 
 /// A function that emits the contents of a key space, item by item.
-type ExportSource<'a> = dyn FnMut(&mut crate::machine::export::Emit<'_>) -> Result<(), StoreError> + 'a;
+type ExportSource<'a> = dyn FnMut(&mut hanse_state::mvcc::export::Emit<'_>) -> Result<(), StoreError> + 'a;
 
 /// Writes an etcd database. Returns the file, rewound to its start, and its length.
 fn write_database(file: File, position: RaftPosition, source: &mut ExportSource<'_>) -> io::Result<(File, u64)> {

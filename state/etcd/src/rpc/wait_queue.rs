@@ -3,10 +3,10 @@
 //! services can therefore share a queue with clients that implement the recipe themselves.
 
 use super::{Service, to_status};
-use crate::error::StoreError;
-use crate::pb::{self, compare, range_request, request_op::Request, response_op::Response};
-use crate::store::{Access, WatchItem, WatchRequest};
 use bytes::Bytes;
+use hanse_state::error::StoreError;
+use hanse_state::pb::{self, compare, range_request, request_op::Request, response_op::Response};
+use hanse_state::store::{Access, WatchItem, WatchRequest};
 use tonic::Status;
 
 /// TTL in seconds of the lease that is created for a client without one. Same as in etcd.
@@ -92,7 +92,7 @@ impl Service {
             success: vec![op(Request::RequestPut(put))],
             failure: vec![get(&key)],
         };
-        self.check_quota(access, crate::machine::max_growth(&txn)).await?;
+        self.check_quota(access, hanse_state::mvcc::max_growth(&txn)).await?;
         let response = self.store.txn(access, txn).await.map_err(to_status)?;
         let before = first_kv(&response);
         let revision = before.map_or(revision(response.header.as_ref()), |kv| kv.create_revision);
@@ -116,7 +116,7 @@ impl Service {
     ) -> Result<Option<pb::RangeResponse>, Status> {
         let before = pb::RangeRequest {
             key: waiter.prefix.clone(),
-            range_end: crate::keys::prefix_end(&waiter.prefix).into(),
+            range_end: hanse_state::keys::prefix_end(&waiter.prefix).into(),
             limit: 1,
             keys_only: true,
             max_create_revision: waiter.revision - 1,
@@ -169,7 +169,7 @@ impl Service {
     pub(super) async fn first_waiter(&self, access: &Access, prefix: &Bytes) -> Result<pb::RangeResponse, Status> {
         let request = pb::RangeRequest {
             key: prefix.clone(),
-            range_end: crate::keys::prefix_end(prefix).into(),
+            range_end: hanse_state::keys::prefix_end(prefix).into(),
             limit: 1,
             sort_order: range_request::SortOrder::Ascend.into(),
             sort_target: range_request::SortTarget::Create.into(),
@@ -194,7 +194,7 @@ impl Service {
             success: vec![op(request)],
             failure: Vec::new(),
         };
-        self.check_quota(access, crate::machine::max_growth(&txn)).await?;
+        self.check_quota(access, hanse_state::mvcc::max_growth(&txn)).await?;
         let mut response = self.store.txn(access, txn).await.map_err(to_status)?;
         self.fill_header(&mut response.header);
         Ok(response.header.filter(|_| response.succeeded))

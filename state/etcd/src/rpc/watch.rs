@@ -3,15 +3,15 @@
 //! All responses go through one queue, and a watch counts as synced only when all its earlier events are in that queue.
 //! A progress response therefore never overtakes an event.
 
-use super::watches::{TaggedItem, WatchSet};
-use super::wording::to_etcd_status;
+use super::grpc_errors::to_etcd_status;
+use super::watch_set::{TaggedItem, WatchSet};
 use super::{Service, requires_leader, to_status};
-use crate::StoreError;
-use crate::pb::{self, watch_request::RequestUnion, watch_server::Watch as WatchApi};
-use crate::store::{Access, WatchItem, WatchRequest};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt};
+use hanse_state::StoreError;
+use hanse_state::pb::{self, watch_request::RequestUnion, watch_server::Watch as WatchApi};
+use hanse_state::store::{Access, WatchItem, WatchRequest};
 use prost::Message;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const MAX_WATCHES: usize = 20_000;
 /// Maximum number of revisions of one watch that are batched into one response.
 const MAX_BATCHED_REVISIONS: usize = 128;
 /// Size of events in bytes at which a response is sent or, if the client requested it, split into fragments.
-const FRAGMENT_BYTES: usize = crate::machine::MAX_REQUEST_BYTES;
+const FRAGMENT_BYTES: usize = hanse_state::mvcc::MAX_REQUEST_BYTES;
 /// Interval at which a stream that requires a leader checks for one.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks without a leader after which such a stream fails.

@@ -1,9 +1,9 @@
 //! The set of watches on one gRPC stream. They are polled together and can be looked up or removed by ID.
 
-use crate::store::WatchItem;
-use crate::watch::Watch;
 use futures::stream::{SelectAll, StreamExt};
 use futures::{FutureExt, Stream};
+use hanse_state::store::WatchItem;
+use hanse_state::watch::Watch;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::pin::Pin;

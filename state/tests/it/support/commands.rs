@@ -1,8 +1,8 @@
 //! Proptest strategies for commands of several tenants, and hashes for comparing state machines.
 
-use hanse_state::machine::Machine;
-use hanse_state::machine::level;
-use hanse_state::pb::command::{self, command::Op, restore_space::Part};
+use hanse_state::mvcc::Machine;
+use hanse_state::mvcc::feature_level;
+use hanse_state::pb::command::{self, command::Op, restore_space::Action};
 use hanse_state::pb::{self, Command, request_op::Request};
 use hanse_state::{Access, KeySpace, StoreError};
 use proptest::prelude::*;
@@ -60,7 +60,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = Command> {
         3 => (0u64..500, 0u64..4).prop_map(|(bytes, keys)| {
             Op::SetLimits(command::SetLimits { bytes, keys, writes_per_second: 7 })
         }),
-        3 => Just(level::raise()),
+        3 => Just(feature_level::raise()),
     ];
     let op = prop_oneof![60 => op, 1 => Just(Op::DropSpace(command::DropSpace {}))];
     (0u8..3, 0i64..60_000, proptest::option::of(0u64..5), op)
@@ -79,27 +79,27 @@ pub(crate) fn any_restore() -> impl Strategy<Value = Vec<Command>> {
             value: vec![*value].into(),
             lease: if *leased { lease } else { 0 },
         };
-        let rows = |keys, leases| Part::Rows(command::RestoreRows { keys, leases });
+        let rows = |keys, leases| Action::Rows(command::RestoreRows { keys, leases });
         let granted = command::LeaseGrant {
             id: lease,
             ttl_seconds: 10,
         };
-        let parts = [
-            Part::Begin(command::RestoreBegin {}),
+        let actions = [
+            Action::Begin(command::RestoreBegin {}),
             rows(Vec::new(), vec![granted]),
             rows(keys.iter().map(row).collect(), Vec::new()),
-            Part::End(command::RestoreEnd {
+            Action::End(command::RestoreEnd {
                 keys: keys.len() as u64,
             }),
         ];
-        let step = |(step, part)| {
+        let step = |(step, action)| {
             Op::RestoreSpace(command::RestoreSpace {
                 id,
                 step,
-                part: Some(part),
+                action: Some(action),
             })
         };
-        let ops = std::iter::once(level::raise()).chain((0u64..).zip(parts).map(step));
+        let ops = std::iter::once(feature_level::raise()).chain((0u64..).zip(actions).map(step));
         ops.take(steps)
             .map(|op| Machine::command(at, &space(tenant), None, op))
             .collect()

@@ -1,7 +1,6 @@
 //! A fixture with a local store, and request helpers.
 
 pub(crate) mod commands;
-pub(crate) mod etcd;
 
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;

@@ -4,12 +4,12 @@ use crate::support::Fixture;
 use bytes::Bytes;
 use hanse_runtime::clock::testing::ManualClock;
 use hanse_runtime::clock::{SystemClock, timeout};
+use hanse_state::Access;
 use hanse_state::pb::lock::LockRequest;
 use hanse_state::pb::{
     self, cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
     maintenance_client::MaintenanceClient, request_op, watch_client::WatchClient, watch_request::RequestUnion,
 };
-use hanse_state::{Access, etcd};
 use prost::Message as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ async fn serve() -> (Fixture, Channel) {
     let address = format!("http://{}", listener.local_addr().unwrap());
     let end = fixture.supervisor.shutdown_token();
     let store = fixture.store.clone();
-    let serve = etcd::serve_plain(listener, store, Access::tenant("api"), async move {
+    let serve = hanse_etcd::serve_plain(listener, store, Access::tenant("api"), async move {
         end.cancelled().await;
     });
     tokio::spawn(serve);
@@ -93,7 +93,7 @@ fn all() -> pb::WatchCreateRequest {
 #[tokio::test]
 async fn requests_without_access_are_rejected() {
     let fixture = Fixture::memory();
-    let services = etcd::services(fixture.store.clone());
+    let services = hanse_etcd::services(fixture.store.clone());
     let status = KvClient::new(services.clone())
         .range(pb::RangeRequest::default())
         .await
@@ -266,7 +266,7 @@ async fn lease_keep_alives_share_one_stream() {
 #[tokio::test]
 async fn call_is_cancelled_at_grpc_timeout() {
     let (fixture, clock) = (Fixture::memory(), ManualClock::default());
-    let calls = etcd::services_with_clock(fixture.store.clone(), Arc::new(clock.clone()));
+    let calls = hanse_etcd::services_with_clock(fixture.store.clone(), Arc::new(clock.clone()));
     let lock = |limit: Option<&'static str>| {
         let message = LockRequest {
             name: Bytes::from_static(b"one"),

@@ -1,12 +1,12 @@
 //! Tests of an admin listener: quota and alarms, HTTP/1.1 endpoints, snapshots, range streams, locks and elections.
 
 use crate::support::Fixture;
-use hanse_meta::StoreLimits;
-use hanse_runtime::clock::{Clock, SystemClock, timeout};
-use hanse_state::etcd::{
+use hanse_etcd::{
     AccessPolicy, ClusterAdmin, EtcdListener, ListenerSettings, MemberChange, MemberChangeError, MemberErrorKind,
     MoveLeaderError,
 };
+use hanse_meta::StoreLimits;
+use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::pb::alarm_request::AlarmAction;
 use hanse_state::pb::election::election_client::ElectionClient;
 use hanse_state::pb::election::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};

@@ -7,11 +7,11 @@ use crate::support::Fixture;
 use crate::support::etcd::{Etcd, wait_until_ready};
 use hanse_runtime::clock::{Clock as _, SystemClock, timeout};
 use hanse_runtime::rng::{Rng, SeededRng};
+use hanse_state::Access;
 use hanse_state::pb::{self, compare, request_op::Request, response_op::Response};
 use hanse_state::pb::{
     kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient, watch_request::RequestUnion,
 };
-use hanse_state::{Access, etcd};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -508,7 +508,7 @@ async fn start_backends() -> (Etcd, Fixture, [Backend; 2]) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let end = fixture.supervisor.shutdown_token();
-    let serve = etcd::serve_plain(listener, fixture.store.clone(), Access::tenant("diff"), async move {
+    let serve = hanse_etcd::serve_plain(listener, fixture.store.clone(), Access::tenant("diff"), async move {
         end.cancelled().await;
     });
     tokio::spawn(serve);

@@ -1,0 +1,46 @@
+//! A fixture with an in-memory store, and a real etcd to compare it with.
+
+pub(crate) mod etcd;
+
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::supervisor::Supervisor;
+use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) struct Fixture {
+    pub(crate) store: Arc<LocalStore>,
+    pub(crate) supervisor: Supervisor,
+    writer: LogWriter,
+}
+
+impl Fixture {
+    pub(crate) fn memory() -> Self {
+        let writer = LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap();
+        let supervisor = Supervisor::default();
+        let deps = LocalStoreDeps {
+            writer: writer.clone(),
+            clock: SystemClock::shared(),
+            rng: SystemRng::shared(),
+            supervisor: supervisor.clone(),
+        };
+        let store = LocalStore::open(GroupId::TENANTS, deps).unwrap();
+        Self {
+            store,
+            supervisor,
+            writer,
+        }
+    }
+
+    /// Shuts the store down and checks that no task failed or is still running.
+    pub(crate) async fn stop(self) {
+        self.supervisor.shut_down(Duration::from_secs(10)).await;
+        assert_eq!(self.supervisor.failure(), None);
+        assert_eq!(self.supervisor.running(), Vec::<String>::new());
+        drop(self.store);
+        let writer = self.writer;
+        tokio::task::spawn_blocking(move || writer.close()).await.unwrap();
+    }
+}
