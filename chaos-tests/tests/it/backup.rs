@@ -27,7 +27,7 @@ fn path_arg(path: &Path) -> &str {
 
 struct BackupFiles {
     plain: PathBuf,
-    sealed: PathBuf,
+    encrypted: PathBuf,
     passphrase: PathBuf,
 }
 
@@ -38,7 +38,7 @@ impl BackupFiles {
         fs::set_permissions(&passphrase, fs::Permissions::from_mode(0o600))?;
         Ok(Self {
             plain: dir.join("plain.backup"),
-            sealed: dir.join("sealed.backup"),
+            encrypted: dir.join("encrypted.backup"),
             passphrase,
         })
     }
@@ -107,20 +107,25 @@ fn check_corrupt_backups_rejected(installation: &Installation, files: &BackupFil
     let passphrase = Some(files.passphrase.as_path());
     check_restore_rejected(
         installation,
-        &modified_copy(&files.sealed, "flipped-sealed", flip)?,
+        &modified_copy(&files.encrypted, "flipped-encrypted", flip)?,
         passphrase,
         "damaged",
     )?;
     check_restore_rejected(
         installation,
-        &modified_copy(&files.sealed, "cut-sealed", cut)?,
+        &modified_copy(&files.encrypted, "cut-encrypted", cut)?,
         passphrase,
-        "cut short",
+        "truncated",
     )?;
     let wrong = files.passphrase.with_file_name("wrong");
     fs::write(&wrong, "another horse altogether\n")?;
     fs::set_permissions(&wrong, fs::Permissions::from_mode(0o600))?;
-    check_restore_rejected(installation, &files.sealed, Some(&wrong), "passphrase is not the one")
+    check_restore_rejected(
+        installation,
+        &files.encrypted,
+        Some(&wrong),
+        "passphrase is not the one",
+    )
 }
 
 /// Destroys all servers and their data while agents and tenants keep running, and restores the backup on each server.
@@ -133,7 +138,7 @@ fn lose_and_restore(installation: &Installation, files: &BackupFiles, expected: 
     check_corrupt_backups_rejected(installation, files)?;
     for region in REGIONS {
         let config = installation.region_dir(region).join("server.toml");
-        let args = ["restore", path_arg(&files.sealed), "--config", path_arg(&config)];
+        let args = ["restore", path_arg(&files.encrypted), "--config", path_arg(&config)];
         let passphrase = ["--passphrase-file", path_arg(&files.passphrase)];
         let restored = hanse_json(installation, &[args.as_slice(), &passphrase].concat())?;
         ensure!(restored["hash"] == expected["hash"], "{restored} is not {expected}");
@@ -335,11 +340,16 @@ async fn lost_installation_is_restored_from_a_backup_taken_under_load() -> Resul
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let before = writes.acknowledged();
     let shared = Arc::clone(&installation);
-    let (sealed, passphrase) = (files.sealed.clone(), files.passphrase.clone());
+    let (encrypted, passphrase) = (files.encrypted.clone(), files.passphrase.clone());
     let backup = tokio::task::spawn_blocking(move || {
         hanse_json(
             &shared,
-            &["backup", path_arg(&sealed), "--passphrase-file", path_arg(&passphrase)],
+            &[
+                "backup",
+                path_arg(&encrypted),
+                "--passphrase-file",
+                path_arg(&passphrase),
+            ],
         )
     });
     let backup = backup.await??;

@@ -17,7 +17,7 @@ use clap::Args;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_of_namespace};
 use hanse_runtime::supervisor::error_chain;
-use hanse_server::backup_file::{BackupError, Passphrase, SealedWriter, SpaceSummary, Summary};
+use hanse_server::backup_file::{BackupError, EncryptingWriter, Passphrase, SpaceSummary, Summary, encrypt};
 use hanse_server::{ServerError, restore};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
         None
     };
     let mut partial = PartialFile::create(&args.file)?;
-    let sink = partial.sink(app, passphrase.as_ref())?;
+    let sink = partial.sink(passphrase.as_ref())?;
     download(app, args, sink).await?;
     partial.sync()?;
     // Verify the data on disk before giving the file its final name.
@@ -197,7 +197,7 @@ struct PartialFile {
 /// Writer for a plain or encrypted backup.
 enum BackupWriter {
     Plain(BufWriter<File>),
-    Sealed(Box<SealedWriter<BufWriter<File>>>),
+    Encrypted(Box<EncryptingWriter<BufWriter<File>>>),
 }
 
 impl PartialFile {
@@ -210,7 +210,7 @@ impl PartialFile {
         })
     }
 
-    fn sink(&mut self, app: &App, passphrase: Option<&Passphrase>) -> Result<BackupWriter> {
+    fn sink(&mut self, passphrase: Option<&Passphrase>) -> Result<BackupWriter> {
         let file = OpenOptions::new()
             .create_new(true)
             .write(true)
@@ -220,8 +220,8 @@ impl PartialFile {
         let file = BufWriter::new(file);
         match passphrase {
             None => Ok(BackupWriter::Plain(file)),
-            Some(passphrase) => SealedWriter::new(file, passphrase, app.rng.as_ref())
-                .map(|sealed| BackupWriter::Sealed(Box::new(sealed)))
+            Some(passphrase) => encrypt(file, passphrase)
+                .map(|writer| BackupWriter::Encrypted(Box::new(writer)))
                 .map_err(|error| Error::usage(error_chain(&error))),
         }
     }
@@ -257,24 +257,24 @@ impl BackupWriter {
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Plain(file) => file.write_all(bytes),
-            Self::Sealed(file) => file.write_all(bytes),
+            Self::Encrypted(file) => file.write_all(bytes),
         }
     }
 
     fn finish(self) -> io::Result<()> {
         let mut file = match self {
             Self::Plain(file) => file,
-            Self::Sealed(file) => file.finish()?,
+            Self::Encrypted(file) => file.finish()?,
         };
         file.flush()
     }
 }
 
 /// Returns true if the file's header marks it as encrypted.
-pub(super) fn is_sealed(path: &Path) -> Result<bool> {
+pub(super) fn is_encrypted(path: &Path) -> Result<bool> {
     let mut start = [0; 8];
     let mut file = File::open(path).map_err(|error| Error::io("open", path, &error))?;
-    Ok(io::Read::read_exact(&mut file, &mut start).is_ok() && hanse_server::backup_file::is_sealed(start))
+    Ok(io::Read::read_exact(&mut file, &mut start).is_ok() && hanse_server::backup_file::is_encrypted(start))
 }
 
 pub(super) fn read_passphrase(args: &PassphraseArgs, confirm: bool) -> Result<Passphrase> {

@@ -3,7 +3,9 @@
 //! For an online restore, the client verifies the whole file first, decrypts it locally, and uploads only the tenant's
 //! part.
 
-use super::backup::{PassphraseArgs, TenantNames, backup_error, format_mib, is_sealed, print_summary, read_passphrase};
+use super::backup::{
+    PassphraseArgs, TenantNames, backup_error, format_mib, is_encrypted, print_summary, read_passphrase,
+};
 use crate::app::App;
 use crate::client::http::{HttpRequest, Upload};
 use crate::client::management::status_error;
@@ -58,7 +60,7 @@ pub(crate) struct RestoreArgs {
 pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
     let passphrase = match &args.passphrase.passphrase_file {
         Some(_) => Some(read_passphrase(&args.passphrase, false)?),
-        None if is_sealed(&args.file)? => Some(read_passphrase(&args.passphrase, false)?),
+        None if is_encrypted(&args.file)? => Some(read_passphrase(&args.passphrase, false)?),
         None => None,
     };
     if let Some(tenant) = &args.tenant {

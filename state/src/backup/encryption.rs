@@ -1,261 +1,117 @@
-//! A backup file under a passphrase.
+//! Encryption of backups with a passphrase, in the [age](https://age-encryption.org/v1) format.
 //!
-//! The key is derived by PBKDF2-HMAC-SHA-512 (RFC 8018; the count of rounds is in the file). The content is cut into
-//! segments of 64 KiB, each sealed by AES-256-GCM under a nonce of its number and whether it is the last one (the
-//! STREAM construction of Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO 2015): segments cannot be changed, left out,
-//! moved or cut off. The additional data of each is the file's first part, so that neither salt nor rounds can be
-//! exchanged. A file's key is its own by the random salt, so numbers serve as nonces.
+//! age derives the key with scrypt and encrypts the contents in authenticated chunks of 64 KiB. Both directions
+//! therefore stream, and any modification or truncation is detected. `age --decrypt` yields an unencrypted backup.
 
 use super::BackupError;
 use super::format::MAGIC;
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use aws_lc_rs::pbkdf2;
-use hanse_runtime::rng::Rng;
-use std::fmt;
+use age::secrecy::{ExposeSecret, SecretString};
+use age::stream::StreamReader;
+use age::{DecryptError, Decryptor, Encryptor, scrypt};
 use std::io::{self, Read, Write};
-use std::num::NonZeroU32;
+use std::iter;
 use zeroize::Zeroizing;
 
-/// First bytes of an encrypted file.
-pub const SEALED_MAGIC: &[u8; 8] = b"hansebkx";
-/// Shortest passphrase, in characters, that a new file is sealed with.
-pub const PASSPHRASE_MIN: usize = 12;
-/// Rounds of the derivation for new files.
-const ROUNDS: u32 = 300_000;
-/// Most rounds that a file may ask for: a forged one must not keep the reader busy for ever.
-const ROUNDS_MAX: u32 = 20_000_000;
-/// Plain bytes in a segment.
-const SEGMENT: usize = 64 * 1024;
-const TAG: usize = 16;
-const SALT: usize = 16;
-/// Part of the derivation that stands in the file and tells a wrong passphrase from damage.
-const CHECK: usize = 16;
-/// Magic, version, rounds, salt, check.
-const HEADER: usize = SEALED_MAGIC.len() + 1 + 4 + SALT + CHECK;
-const VERSION: u8 = 1;
+/// Writer returned by [`encrypt`]. The file is incomplete until `finish` is called.
+pub type EncryptingWriter<W> = age::stream::StreamWriter<W>;
 
-/// What a backup is encrypted with.
-pub struct Passphrase(Zeroizing<String>);
+/// Minimum length of the passphrase for a new backup, in characters.
+pub const MIN_PASSPHRASE_CHARS: usize = 12;
+/// First bytes of an age file.
+const AGE_MAGIC: &[u8; 8] = b"age-encr";
+/// scrypt work factor (log2 of N) for new backups. It needs 256 MiB of memory. The value is fixed because age's default
+/// depends on the speed of the machine and on compiler optimizations.
+const WORK_FACTOR: u8 = if cfg!(test) { 4 } else { 18 };
+/// Highest work factor that is accepted, so that a forged file cannot exhaust CPU or memory. It needs 1 GiB.
+const MAX_WORK_FACTOR: u8 = 20;
+/// Maximum size of the age header in bytes. With a passphrase, the header has fewer than 200.
+const MAX_HEADER_BYTES: u64 = 1024;
 
-impl fmt::Debug for Passphrase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Passphrase(..)")
-    }
-}
+/// The passphrase of an encrypted backup. It is redacted in debug output and zeroed on drop.
+#[derive(Debug)]
+pub struct Passphrase(SecretString);
 
 impl Passphrase {
-    /// Of a text, without the line's end.
+    /// Creates a passphrase from `text`, without any trailing line break.
     pub fn new(text: Zeroizing<String>) -> Self {
-        let bare = text.trim_end_matches(['\r', '\n']).to_owned();
-        Self(Zeroizing::new(bare))
-    }
-
-    /// The key and what stands in the file of it.
-    fn derive(&self, salt: &[u8], rounds: NonZeroU32) -> Result<(LessSafeKey, [u8; CHECK]), BackupError> {
-        let mut out = Zeroizing::new([0; 64]);
-        pbkdf2::derive(
-            pbkdf2::PBKDF2_HMAC_SHA512,
-            rounds,
-            salt,
-            self.0.as_bytes(),
-            out.as_mut(),
-        );
-        let key = UnboundKey::new(&AES_256_GCM, &out[..32]);
-        let key = key.map_err(|_| BackupError::Io(io::Error::other("no key can be made")))?;
-        let mut check = [0; CHECK];
-        check.copy_from_slice(&out[32..32 + CHECK]);
-        Ok((LessSafeKey::new(key), check))
+        Self(text.trim_end_matches(['\r', '\n']).into())
     }
 }
 
-fn nonce(number: u32, last: bool) -> Nonce {
-    let mut bytes = [0; NONCE_LEN];
-    bytes[7..11].copy_from_slice(&number.to_be_bytes());
-    bytes[11] = u8::from(last);
-    Nonce::assume_unique_for_key(bytes)
+/// Starts an encrypted file in `output`.
+///
+/// # Errors
+///
+/// Returns an error if the passphrase is too short or the header cannot be written.
+pub fn encrypt<W: Write>(output: W, passphrase: &Passphrase) -> Result<EncryptingWriter<W>, BackupError> {
+    if passphrase.0.expose_secret().chars().count() < MIN_PASSPHRASE_CHARS {
+        return Err(BackupError::ShortPassphrase);
+    }
+    let mut recipient = scrypt::Recipient::new(passphrase.0.clone());
+    recipient.set_work_factor(WORK_FACTOR);
+    let encryptor = Encryptor::with_recipients(iter::once(&recipient as &dyn age::Recipient))
+        .map_err(|error| BackupError::Io(io::Error::other(error)))?;
+    encryptor.wrap_output(output).map_err(BackupError::Io)
 }
 
-/// Seals what is written to it. Worth nothing before [`SealedWriter::finish`].
-pub struct SealedWriter<W> {
-    inner: W,
-    key: LessSafeKey,
-    header: Vec<u8>,
-    segment: Vec<u8>,
-    number: u32,
+/// Returns true if a file that starts with these bytes is encrypted.
+pub fn is_encrypted(start: [u8; 8]) -> bool {
+    &start == AGE_MAGIC
 }
 
-impl<W> fmt::Debug for SealedWriter<W> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SealedWriter(..)")
-    }
-}
-
-impl<W: Write> SealedWriter<W> {
-    /// Begins a file in `inner`.
-    pub fn new(mut inner: W, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Self, BackupError> {
-        if passphrase.0.chars().count() < PASSPHRASE_MIN {
-            return Err(BackupError::ShortPassphrase);
-        }
-        let mut salt = [0; SALT];
-        rng.fill(&mut salt);
-        let rounds = NonZeroU32::new(ROUNDS).unwrap_or(NonZeroU32::MIN);
-        let (key, check) = passphrase.derive(&salt, rounds)?;
-        let mut header = SEALED_MAGIC.to_vec();
-        header.push(VERSION);
-        header.extend_from_slice(&rounds.get().to_be_bytes());
-        header.extend_from_slice(&salt);
-        header.extend_from_slice(&check);
-        inner.write_all(&header).map_err(BackupError::Io)?;
-        Ok(Self {
-            inner,
-            key,
-            header,
-            segment: Vec::with_capacity(SEGMENT + TAG),
-            number: 0,
-        })
-    }
-
-    fn seal(&mut self, last: bool) -> io::Result<()> {
-        let sealed =
-            self.key
-                .seal_in_place_append_tag(nonce(self.number, last), Aad::from(&self.header), &mut self.segment);
-        sealed.map_err(|_| io::Error::other("a segment cannot be sealed"))?;
-        self.inner.write_all(&self.segment)?;
-        self.segment.clear();
-        let next = self.number.checked_add(1);
-        self.number = next.ok_or_else(|| io::Error::other("the backup has too many segments"))?;
-        Ok(())
-    }
-
-    /// Ends the file.
-    pub fn finish(mut self) -> io::Result<W> {
-        self.seal(true)?;
-        Ok(self.inner)
-    }
-}
-
-impl<W: Write> Write for SealedWriter<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A full segment waits for what follows: only then it is known not to be the last.
-        if self.segment.len() == SEGMENT && !bytes.is_empty() {
-            self.seal(false)?;
-        }
-        let taken = bytes.len().min(SEGMENT - self.segment.len());
-        self.segment.extend_from_slice(&bytes[..taken]);
-        Ok(taken)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
-}
-
-struct SealedReader<R> {
-    inner: R,
-    key: LessSafeKey,
-    header: Vec<u8>,
-    /// Sealed bytes that were read ahead: one segment and one byte more, which tells whether it is the last.
-    ahead: Vec<u8>,
-    plain: Vec<u8>,
-    at: usize,
-    number: u32,
-    ended: bool,
-}
-
-impl<R: Read> SealedReader<R> {
-    fn next(&mut self) -> io::Result<()> {
-        let wanted = (SEGMENT + TAG + 1).saturating_sub(self.ahead.len());
-        let wanted = u64::try_from(wanted).unwrap_or(u64::MAX);
-        self.inner.by_ref().take(wanted).read_to_end(&mut self.ahead)?;
-        let last = self.ahead.len() <= SEGMENT + TAG;
-        let rest = if last {
-            Vec::new()
-        } else {
-            self.ahead.split_off(SEGMENT + TAG)
-        };
-        let mut segment = std::mem::replace(&mut self.ahead, rest);
-        let opened = self
-            .key
-            .open_in_place(nonce(self.number, last), Aad::from(&self.header), &mut segment);
-        let Ok(length) = opened.map(|plain| plain.len()) else {
-            return Err(self.fault(last));
-        };
-        segment.truncate(length);
-        self.number = self.number.saturating_add(1);
-        (self.plain, self.at, self.ended) = (segment, 0, last);
-        Ok(())
-    }
-
-    fn fault(&self, last: bool) -> io::Error {
-        let number = self.number;
-        let text = if last {
-            format!("its last segment ({number}) cannot be decrypted: it is cut short or was changed")
-        } else {
-            format!("segment {number} cannot be decrypted: it was changed")
-        };
-        io::Error::new(io::ErrorKind::InvalidData, text)
-    }
-}
-
-impl<R: Read> Read for SealedReader<R> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.plain.len() {
-            if self.ended || out.is_empty() {
-                return Ok(0);
-            }
-            self.next()?;
-        }
-        let count = out.len().min(self.plain.len() - self.at);
-        out[..count].copy_from_slice(&self.plain[self.at..self.at + count]);
-        self.at += count;
-        Ok(count)
-    }
-}
-
-/// Whether a file with these first bytes is encrypted.
-pub fn is_sealed(start: [u8; 8]) -> bool {
-    &start == SEALED_MAGIC
-}
-
-/// The plain content of a file, encrypted or not. A passphrase for a file that is not encrypted is not looked at.
+/// Returns a reader for the plain contents of a backup. The passphrase is ignored if the backup is not encrypted.
+///
+/// # Errors
+///
+/// Returns an error if the input is not a backup, its header is damaged or truncated, or the passphrase is missing or
+/// wrong. Damage after the header is reported by the reader.
 pub fn open<'a>(mut input: impl Read + 'a, passphrase: Option<&Passphrase>) -> Result<Box<dyn Read + 'a>, BackupError> {
-    let mut header = vec![0; MAGIC.len()];
-    input.read_exact(&mut header).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => BackupError::NotABackup,
-        _ => BackupError::from_read_error(error),
-    })?;
-    if header == MAGIC {
-        return Ok(Box::new(io::Cursor::new(header).chain(input)));
+    let mut start = Vec::new();
+    let read = input.by_ref().take(MAX_HEADER_BYTES).read_to_end(&mut start);
+    let is_whole_file = (read.map_err(BackupError::from_read_error)? as u64) < MAX_HEADER_BYTES;
+    if start.starts_with(MAGIC) {
+        return Ok(Box::new(io::Cursor::new(start).chain(input)));
     }
-    if header != SEALED_MAGIC {
+    if !start.starts_with(AGE_MAGIC) {
         return Err(BackupError::NotABackup);
     }
-    header.resize(HEADER, 0);
-    input
-        .read_exact(&mut header[SEALED_MAGIC.len()..])
-        .map_err(BackupError::from_read_error)?;
-    let (version, rest) = (header[8], &header[9..]);
-    if version != VERSION {
-        return Err(BackupError::UnsupportedFormat(version.into()));
+    // age buffers a header of any size, so first make sure that it ends within the limit.
+    if !is_whole_file && matches!(Decryptor::new(start.as_slice()), Err(DecryptError::Io(_))) {
+        return Err(BackupError::Damaged("its encryption header is too large".to_owned()));
     }
-    let (rounds, rest) = rest.split_at(4);
-    let (salt, check) = rest.split_at(SALT);
-    let rounds = rounds.try_into().map_or(0, u32::from_be_bytes);
-    let rounds = NonZeroU32::new(rounds).filter(|rounds| rounds.get() <= ROUNDS_MAX);
-    let rounds = rounds.ok_or_else(|| BackupError::Damaged("its first part makes no sense".to_owned()))?;
-    let passphrase = passphrase.ok_or(BackupError::NeedsPassphrase)?;
-    let (key, expected) = passphrase.derive(salt, rounds)?;
-    if aws_lc_rs::constant_time::verify_slices_are_equal(check, &expected).is_err() {
-        return Err(BackupError::WrongPassphrase);
+    let decryptor = Decryptor::new(io::Cursor::new(start).chain(input)).map_err(to_backup_error)?;
+    if !decryptor.is_scrypt() {
+        return Err(BackupError::NotABackup);
     }
-    Ok(Box::new(SealedReader {
-        inner: input,
-        key,
-        header,
-        ahead: Vec::new(),
-        plain: Vec::new(),
-        at: 0,
-        number: 0,
-        ended: false,
-    }))
+    let mut identity = scrypt::Identity::new(passphrase.ok_or(BackupError::NeedsPassphrase)?.0.clone());
+    identity.set_max_work_factor(MAX_WORK_FACTOR);
+    let reader = decryptor.decrypt(iter::once(&identity as &dyn age::Identity));
+    Ok(Box::new(DecryptingReader(reader.map_err(to_backup_error)?)))
+}
+
+fn to_backup_error(error: DecryptError) -> BackupError {
+    match error {
+        DecryptError::Io(error) => BackupError::from_read_error(error),
+        DecryptError::DecryptionFailed => BackupError::WrongPassphrase,
+        DecryptError::ExcessiveWork { required, .. } => BackupError::Damaged(format!(
+            "its scrypt work factor is {required}, but the maximum is {MAX_WORK_FACTOR}"
+        )),
+        _ => BackupError::Damaged("its encryption header is invalid".to_owned()),
+    }
+}
+
+/// Wraps age's reader to explain decryption errors.
+struct DecryptingReader<R>(StreamReader<R>);
+
+impl<R: Read> Read for DecryptingReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| match error.kind() {
+            // A file that ends inside a chunk is indistinguishable from one whose last chunk was modified.
+            io::ErrorKind::InvalidData => io::Error::new(
+                io::ErrorKind::InvalidData,
+                "it cannot be decrypted because it was truncated or modified",
+            ),
+            _ => error,
+        })
+    }
 }

@@ -26,11 +26,12 @@ use crate::keys::GroupId;
 use crate::mvcc::hash::Fnv;
 use crate::mvcc::index::Version;
 use crate::pb::KeyValue;
+use encryption::MIN_PASSPHRASE_CHARS;
 use std::io;
 
 pub use crate::keys::KeySpace;
 pub use crate::pb::backup::Header;
-pub use encryption::{Passphrase, SealedWriter, is_sealed, open};
+pub use encryption::{EncryptingWriter, Passphrase, encrypt, is_encrypted, open};
 pub use extract::extract;
 pub use format::{BackupReader, verify};
 pub use restore_full::restore_engine;
@@ -116,10 +117,7 @@ pub enum BackupError {
     #[error("the passphrase is not the one that the backup was made with")]
     WrongPassphrase,
     /// The passphrase is too short to be secure.
-    #[error(
-        "the passphrase is too short: it needs {} characters or more",
-        encryption::PASSPHRASE_MIN
-    )]
+    #[error("the passphrase is too short: it needs {MIN_PASSPHRASE_CHARS} characters or more")]
     ShortPassphrase,
     /// A full backup is required, but this one contains a single key space.
     #[error("the backup contains only the key space of tenant {0}; restoring an installation requires a full backup")]

@@ -11,7 +11,6 @@ use crate::pb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Req
 use crate::store::Access;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
-use hanse_runtime::rng::SeededRng;
 use proptest::prelude::*;
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -253,20 +252,31 @@ fn passphrase(text: &str) -> Passphrase {
     Passphrase::new(Zeroizing::new(text.to_owned()))
 }
 
-fn sealed(plain: &[u8]) -> Vec<u8> {
-    let mut writer = SealedWriter::new(Vec::new(), &passphrase("correct horse battery\n"), &SeededRng::new(1)).unwrap();
+/// Size of an encrypted chunk in the age format, including its tag.
+const AGE_CHUNK_BYTES: usize = 64 * 1024 + 16;
+
+fn encrypted(plain: &[u8]) -> Vec<u8> {
+    let mut writer = encrypt(Vec::new(), &passphrase("correct horse battery\n")).unwrap();
     writer.write_all(plain).unwrap();
     writer.finish().unwrap()
 }
 
+/// Returns the size of an age file's header, including the nonce.
+fn age_header_bytes() -> usize {
+    encrypted(&[]).len() - 16
+}
+
+fn decrypt_and_verify(file: &[u8]) -> Result<Summary, BackupError> {
+    open(file, Some(&passphrase("correct horse battery"))).and_then(verify)
+}
+
 #[test]
 fn encrypted_backup_requires_passphrase_and_detects_damage() {
-    let file = sealed(&small_backup());
-    let good = passphrase("correct horse battery");
-    verify(open(file.as_slice(), Some(&good)).unwrap()).unwrap();
+    let file = encrypted(&small_backup());
+    decrypt_and_verify(&file).unwrap();
     assert!(
         !file.windows(5).any(|bytes| bytes == b"value"),
-        "nothing of it is in the clear"
+        "the file contains plaintext"
     );
     let wrong = open(file.as_slice(), Some(&passphrase("correct horse batterx")))
         .err()
@@ -274,42 +284,64 @@ fn encrypted_backup_requires_passphrase_and_detects_damage() {
     assert!(matches!(wrong, BackupError::WrongPassphrase), "{wrong}");
     let none = open(file.as_slice(), None).err().unwrap();
     assert!(matches!(none, BackupError::NeedsPassphrase), "{none}");
-    let open_and_verify = |bytes: &[u8]| open(bytes, Some(&good)).and_then(verify);
-    // Key derivation is slow, so test only a sample of offsets, some of them in the header.
-    for at in (8..45).step_by(12).chain((45..file.len()).step_by(71)) {
+    // Key derivation is slow, so test only a sample of offsets.
+    let header = age_header_bytes();
+    for at in (8..header).step_by(12).chain((header..file.len()).step_by(71)) {
         let mut bad = file.clone();
         bad[at] ^= 0x10;
-        assert!(open_and_verify(&bad).is_err(), "byte {at}");
-        assert!(open_and_verify(&file[..at]).is_err(), "cut at {at}");
+        let flipped = decrypt_and_verify(&bad).unwrap_err();
+        assert!(
+            at < header || matches!(flipped, BackupError::Damaged(_)),
+            "byte {at}: {flipped}"
+        );
+        let cut = decrypt_and_verify(&file[..at]).unwrap_err();
+        assert!(cut.to_string().contains("truncated"), "cut at {at}: {cut}");
     }
-    let short = SealedWriter::new(Vec::new(), &passphrase("short"), &SeededRng::new(1))
-        .err()
-        .unwrap();
+    assert!(decrypt_and_verify(&[file.as_slice(), b"x"].concat()).is_err());
+    let short = encrypt(Vec::new(), &passphrase("short")).err().unwrap();
     assert!(matches!(short, BackupError::ShortPassphrase), "{short}");
+}
+
+#[test]
+fn encrypted_backup_is_a_standard_age_file() {
+    let plain = small_backup();
+    let identity = age::scrypt::Identity::new("correct horse battery".into());
+    assert_eq!(age::decrypt(&identity, &encrypted(&plain)).unwrap(), plain);
+}
+
+#[test]
+fn forged_age_header_cannot_demand_unbounded_work_or_memory() {
+    let mut file = encrypted(&small_backup());
+    let work_factor = file.windows(3).position(|bytes| bytes == b" 4\n").unwrap() + 1;
+    file.insert(work_factor, b'3');
+    let error = decrypt_and_verify(&file).unwrap_err();
+    assert!(error.to_string().contains("work factor is 34"), "{error}");
+
+    let endless = b"age-encryption.org/v1\n-> ".as_slice().chain(io::repeat(b'a'));
+    let error = open(endless, None).err().unwrap();
+    assert!(error.to_string().contains("header is too large"), "{error}");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(6))]
     #[test]
-    fn encryption_round_trips_at_segment_boundaries(blocks in 0usize..3, more in -2i64..=2, step in 1usize..100_000) {
-        let length = usize::try_from(i64::try_from(blocks * 64 * 1024).unwrap() + more).unwrap_or(0);
+    fn encryption_round_trips_at_chunk_boundaries(chunks in 0usize..3, more in -2isize..=2, step in 1usize..100_000) {
+        let length = (chunks * 64 * 1024).saturating_add_signed(more);
         let plain: Vec<u8> = (0..length).map(|n| u8::try_from(n % 253).unwrap()).collect();
-        let mut writer = SealedWriter::new(Vec::new(), &passphrase("correct horse battery"), &SeededRng::new(2)).unwrap();
-        writer.write_all(&[]).unwrap();
-        for piece in [format::MAGIC.as_slice(), &plain].concat().chunks(step) {
-            writer.write_all(piece).unwrap();
-        }
-        let sealed = writer.finish().unwrap();
-        let mut back = Vec::new();
         let good = passphrase("correct horse battery");
-        open(sealed.as_slice(), Some(&good)).unwrap().read_to_end(&mut back).unwrap();
-        prop_assert_eq!(&back[..8], format::MAGIC);
-        prop_assert_eq!(&back[8..], plain.as_slice());
-        // Truncation at a segment boundary is detected, because that segment was not sealed as the last one.
-        if sealed.len() > 64 * 1024 + 16 + 45 {
-            let cut = &sealed[..45 + 64 * 1024 + 16];
-            let mut sink = Vec::new();
-            prop_assert!(open(cut, Some(&good)).unwrap().read_to_end(&mut sink).is_err());
+        let mut writer = encrypt(Vec::new(), &good).unwrap();
+        for chunk in plain.chunks(step) {
+            writer.write_all(chunk).unwrap();
+        }
+        let file = writer.finish().unwrap();
+        let mut decrypted = Vec::new();
+        open(file.as_slice(), Some(&good)).unwrap().read_to_end(&mut decrypted).unwrap();
+        prop_assert_eq!(decrypted, plain);
+        // Truncation at a chunk boundary is detected, because that chunk is not marked as the last one.
+        let boundary = age_header_bytes() + AGE_CHUNK_BYTES;
+        if file.len() > boundary {
+            let read = open(&file[..boundary], Some(&good)).unwrap().read_to_end(&mut Vec::new());
+            prop_assert_eq!(read.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         }
     }
 }

@@ -5,9 +5,9 @@
 //! recovers a prefix of all writes, synced or not, so the applied state is never ahead of the log entries that produced
 //! it.
 
+mod bit_flip;
 pub mod conformance;
 pub mod crash;
-mod crc32c;
 mod manifest;
 pub mod marker_file;
 pub mod memory;

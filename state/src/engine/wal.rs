@@ -11,7 +11,8 @@
 //! The format is that of recyclable records in "Write Ahead Log File Format" in the RocksDB wiki. The tests use files
 //! written by RocksDB itself.
 
-use super::crc32c;
+use super::bit_flip::is_single_bit_error;
+use crc32c::{crc32c, crc32c_append};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -114,7 +115,7 @@ fn check_record(header: [u8; HEADER_SIZE], after: &[u8], log: u64) -> Option<Rec
     let stored = u32::from_le_bytes([c0, c1, c2, c3])
         .wrapping_sub(CHECKSUM_MASK_DELTA)
         .rotate_left(15);
-    let syndrome = stored ^ crc32c::extend(crc32c::extend(0, &header[CHECKSUM_START..]), payload);
+    let syndrome = stored ^ crc32c_append(crc32c(&header[CHECKSUM_START..]), payload);
     Some(RecordCheck { length, syndrome })
 }
 
@@ -125,7 +126,7 @@ fn has_single_bit_error(header: [u8; HEADER_SIZE], after: &[u8], log: u64) -> bo
         flipped[bit / 8] ^= 1 << (bit % 8);
         check_record(flipped, after, log).is_some_and(|checked| checked.syndrome == 0)
     };
-    let in_payload = |checked: RecordCheck| crc32c::is_single_bit_error(checked.syndrome, checked.length);
+    let in_payload = |checked: RecordCheck| is_single_bit_error(checked.syndrome, checked.length);
     (0..HEADER_SIZE * 8).any(in_header) || check_record(header, after, log).is_some_and(in_payload)
 }
 
