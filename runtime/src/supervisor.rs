@@ -179,7 +179,7 @@ impl Supervisor {
             self.inner.shutdown.begin(phase);
             let ended = tokio::time::timeout(limit, self.phase_ended(phase)).await;
             if ended.is_err() {
-                tracing::warn!(%phase, held_by = ?self.blocking_tasks(phase), "a shutdown phase exceeded its deadline");
+                tracing::warn!(%phase, running_tasks = ?self.blocking_tasks(phase), "a shutdown phase exceeded its deadline");
             }
         }
     }

@@ -8,7 +8,7 @@
 //! - [`engine`]: local storage, and the thread that makes writes durable.
 //! - [`local`]: a single-process store without replication.
 //! - [`backup`]: backup and restore, in an engine-independent file format.
-//! - [`meters`]: Prometheus metrics.
+//! - [`metrics`]: Prometheus metrics.
 //! - [`keys`]: the layout of all registry and engine keys.
 //! - [`error`], [`pb`]: the error type, and the generated protobuf types.
 //! - [`conformance`]: tests that every store must pass.
@@ -21,7 +21,7 @@ mod group;
 mod key_space;
 pub mod keys;
 pub mod local;
-pub mod meters;
+pub mod metrics;
 pub mod mvcc;
 pub mod objects;
 pub mod pb;

@@ -7,7 +7,7 @@
 //! and all later requests fail until the process is restarted.
 
 use super::{EngineError, SharedEngine, WriteBatch};
-use crate::meters::WriterMetrics;
+use crate::metrics::WriterMetrics;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::thread::JoinHandle;

@@ -40,7 +40,7 @@ pub use validate::{check_delete, check_put, check_range, check_txn, is_read_only
 use crate::engine::{Cf, EngineError, SharedEngine, WriteBatch};
 use crate::error::StoreError;
 use crate::keys::{self, GroupId, KeySpace};
-use crate::meters::{self, CommandKind, MachineMetrics};
+use crate::metrics::{self, CommandKind, MachineMetrics};
 use crate::mvcc::record::StateRecord;
 use crate::mvcc::space::Space;
 use crate::mvcc::stage::Stage;
@@ -344,7 +344,7 @@ impl Machine {
             .iter()
             .map(|space| (space.name.tenant().to_owned(), space.usage()));
         let mut families = self.shared.metrics.metric_families();
-        families.extend(meters::space_metrics(usages.collect()));
+        families.extend(metrics::space_metrics(usages.collect()));
         families.extend(watchable::metric_families(
             spaces.iter().map(|space| space.dispatcher.stats()).sum(),
         ));

@@ -160,26 +160,26 @@ fn enforce_revocation(stream: TlsStream<BoxedConnection>, revoked: Option<&Revoc
     let Some(list) = revoked else {
         return Some(Box::new(stream));
     };
-    let holder = list.check_for(stream.get_ref().1.peer_certificates().unwrap_or_default());
-    if holder.is_revoked() {
-        tracing::warn!(%holder, "rejected client: its certificate is revoked");
+    let revocation = list.check_for(stream.get_ref().1.peer_certificates().unwrap_or_default());
+    if revocation.is_revoked() {
+        tracing::warn!(certificate = %revocation, "rejected client: its certificate is revoked");
         return None;
     }
-    Some(Box::new(RevocableStream { stream, holder }))
+    Some(Box::new(RevocableStream { stream, revocation }))
 }
 
 /// A TLS connection that fails as soon as the client's certificate is revoked.
 struct RevocableStream {
     stream: TlsStream<BoxedConnection>,
-    holder: RevocationCheck,
+    revocation: RevocationCheck,
 }
 
 impl RevocableStream {
     fn checked_stream(self: Pin<&mut Self>) -> io::Result<Pin<&mut TlsStream<BoxedConnection>>> {
         let this = self.get_mut();
-        if this.holder.is_revoked() {
-            let holder = &this.holder;
-            tracing::warn!(%holder, "closing client connection: its certificate was revoked");
+        if this.revocation.is_revoked() {
+            let revocation = &this.revocation;
+            tracing::warn!(certificate = %revocation, "closing client connection: its certificate was revoked");
             return Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 "the client's certificate was revoked",
