@@ -243,7 +243,7 @@ impl Coordinators {
                 }
             }
             (None, Ok(held)) => {
-                tracing::info!(%scope, token = held.token, "lease acquired; starting its controllers");
+                tracing::info!(%scope, fencing_token = held.token, "lease acquired; starting its controllers");
                 self.end_tenure(&scope);
                 let tenure = self.start_tenure(&scope, held, cancel);
                 self.tenures.insert(scope, tenure);
@@ -254,7 +254,7 @@ impl Coordinators {
             }
             (Some(held), Err(error)) => {
                 let since = self.deps.clock.mono().saturating_sub(held.renewed_at);
-                tracing::warn!(%scope, %error, ?since, "cannot renew the lease");
+                tracing::warn!(%scope, %error, since_renewal = ?since, "cannot renew the lease");
                 if since >= STEP_DOWN_AFTER {
                     self.end_tenure(&scope);
                 }

@@ -55,7 +55,7 @@ impl Probe {
                     return;
                 }
             }
-            tracing::debug!(backend = %self.backend.name, fault = %failure.reason, "health check failed");
+            tracing::debug!(backend = %self.backend.name, reason = %failure.reason, "health check failed");
             self.clock.sleep(RETRY_DELAY).await;
         }
     }

@@ -26,7 +26,7 @@ pub(crate) async fn transfer_leadership_to(group: &Group, candidates: &BTreeSet<
         .await
         .is_ok();
     if !succeeded {
-        tracing::warn!(group = %group.id, to, "leadership transfer timed out");
+        tracing::warn!(group = %group.id, target = to, "leadership transfer timed out");
     }
     succeeded
 }

@@ -291,7 +291,7 @@ impl MembershipManager {
             self.management.clock().mono() + self.management.settings().request_timeout * (CHANGE_TIMEOUT_FACTOR - 1);
         tracing::warn!(
             name,
-            old,
+            old_id = old,
             "a member lost log entries and requests to rejoin under a new ID"
         );
         let info = self.management.membership().0.members.get(&old).cloned();
@@ -305,13 +305,23 @@ impl MembershipManager {
         let result = match done {
             Ok(()) => match successor(&self.management.membership().0, old) {
                 Some(id) => {
-                    tracing::warn!(name, old, id, "a member that lost log entries rejoins under a new ID");
+                    tracing::warn!(
+                        name,
+                        old_id = old,
+                        new_id = id,
+                        "a member that lost log entries rejoins under a new ID"
+                    );
                     R::Done(Done { id })
                 }
                 None => R::Rejected(codec::rejection_to_pb(&MembershipRejection::Gone { id: old })),
             },
             Err(MembershipError::Rejected(rejection)) => {
-                tracing::warn!(name, old, %rejection, "rejected the rejoin request of a member that lost log entries");
+                tracing::warn!(
+                    name,
+                    old_id = old,
+                    reason = %rejection,
+                    "rejected the rejoin request of a member that lost log entries"
+                );
                 R::Rejected(codec::rejection_to_pb(&rejection))
             }
             Err(MembershipError::Retryable { reason, maybe_applied }) => {

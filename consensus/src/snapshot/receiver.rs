@@ -104,7 +104,7 @@ impl SnapshotReceiver {
         let mut state = Arc::clone(&self.state).lock_owned().await;
         let _in_flight = GaugeGuard::new(&self.spool.metrics().receiving);
         let group = GroupId(head.group);
-        tracing::info!(%group, last = ?meta.last_log_id, first_chunk = head.first_chunk, "receiving snapshot");
+        tracing::info!(%group, last_log_id = ?meta.last_log_id, first_chunk = head.first_chunk, "receiving snapshot");
         // The partial transfer stays in the shared state, because this future is dropped if the connection breaks.
         let incoming =
             PartialTransfer::start_or_resume(&self.spool, &head, &mut state.partial).map_err(receive_error)?;

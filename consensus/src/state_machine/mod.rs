@@ -305,7 +305,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if let Some(last) = &self.applied.last {
             self.pending.record_snapshot(last.leader_id.term, last.index);
         }
-        tracing::info!(group = %self.group, last = ?self.applied.last, "installed a snapshot");
+        tracing::info!(group = %self.group, last_log_id = ?self.applied.last, "installed a snapshot");
         Ok(())
     }
 

@@ -42,7 +42,11 @@ impl Service {
             .iter()
             .any(|alarm| alarm.member_id == member && alarm.alarm == kind)
         {
-            tracing::warn!(used = usage.bytes, quota, "quota exceeded; raising the NOSPACE alarm");
+            tracing::warn!(
+                used_bytes = usage.bytes,
+                quota,
+                "quota exceeded; raising the NOSPACE alarm"
+            );
             if let Err(error) = self.store.set_alarm(access, member, kind, true).await {
                 // The write is still rejected, and the next one tries to raise the alarm again.
                 tracing::warn!(%error, "cannot raise the NOSPACE alarm");
@@ -77,12 +81,12 @@ impl Service {
         let revision = machine.revision();
         match self.store.compact(access, revision).await {
             Ok(_) => tracing::info!(
-                space = access.space.tenant(),
+                keyspace = access.space.tenant(),
                 revision,
                 "compacted the key space to limit its history"
             ),
             // The next write retries.
-            Err(error) => tracing::debug!(space = access.space.tenant(), %error, "automatic compaction failed"),
+            Err(error) => tracing::debug!(keyspace = access.space.tenant(), %error, "automatic compaction failed"),
         }
     }
 }
