@@ -8,29 +8,27 @@
 //! - *master*: directly, as a member of `system:masters`, for which the API server skips that work.
 //!
 //! ```text
-//! cargo xtask bench gateway
-//! cargo run --release -p hanse-chaos-tests --example tenant_latency -- HOME CONTEXT [REQUESTS [NGINX]]
+//! cargo xtask bench gateway [--requests N]
 //! ```
 //!
-//! HOME is the installation's home directory. NGINX is the nginx binary, and that route is skipped without it. The
-//! kubeconfig is located as kubectl does. Each route has one client, with one connection per concurrent request. CPU
-//! time covers nginx and all Hanse processes, including the store, and is measured while only one route is in use.
+//! The benchmark starts and deletes its own installation. The nginx route is measured only if nginx is on `PATH`. Each
+//! route has one client, with one connection per concurrent request. CPU time covers nginx and all Hanse processes,
+//! including the store, and is measured while only one route is in use.
 //!
 //! A second table is measured with Hanse and nginx pinned to their own CPU. In the first, they also wait for background
 //! work of the API server and the controllers, which a gateway on its own machine would not.
 
-#![allow(missing_docs, reason = "a program")]
-
+use crate::measure::cpu_affinity::CpuPartition;
+use crate::measure::pauses::PauseDetector;
+use crate::measure::usage::cpu_time;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
-use hanse_chaos_tests::bench::apart::CpuPartition;
-use hanse_chaos_tests::bench::pauses::PauseDetector;
-use hanse_chaos_tests::bench::usage::cpu_time;
+use hanse_chaos_tests::Installation;
 use hanse_chaos_tests::processes::find_by_cmdline;
 use http::{HeaderName, HeaderValue};
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, UserInfo};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
-use kube::api::{Api, DeleteParams, ListParams, PostParams};
+use kube::api::{Api, ListParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use rand::SeedableRng as _;
@@ -42,8 +40,11 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Default number of requests per kind and route.
-const REQUESTS: usize = 1000;
+/// Loopback address block. No test uses it.
+const BLOCK: u8 = 99;
+/// Region of the tenant. Requests go directly to the gateway of this region, not through the load balancer.
+const REGION: &str = "ap";
+const NAMESPACE: &str = "gateway-bench";
 /// Numbers of concurrent requests per route.
 const CONCURRENCY: [usize; 2] = [1, 16];
 /// Unmeasured requests per worker, which establish connections and fill caches.
@@ -52,6 +53,14 @@ const WARM_UP_REQUESTS: usize = 20;
 const LISTED_OBJECTS: usize = 100;
 /// Size of each object's data, in bytes.
 const DATA_BYTES: usize = 256;
+
+/// Options of the benchmark.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Number of requests per kind and route
+    #[arg(long, default_value_t = 2000)]
+    requests: usize,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestKind {
@@ -189,7 +198,7 @@ struct Route {
 /// Finds a kubeconfig for direct access to the cluster with ID `cluster`. It uses the keys of the tenant's simulated
 /// nodes from an agent's directory.
 async fn direct_kubeconfig(home: &Path, cluster: &str) -> Result<Kubeconfig> {
-    for region in std::fs::read_dir(home.join("regions")).context("read HOME/regions")? {
+    for region in std::fs::read_dir(home.join("regions")).context("read the regions directory")? {
         let Ok(tenants) = std::fs::read_dir(region?.path().join("agent/tenants")) else {
             continue;
         };
@@ -224,7 +233,7 @@ impl Drop for Nginx {
 
 impl Nginx {
     /// Starts nginx with the keys of `direct`, and returns it with a kubeconfig that connects through it.
-    fn start(program: &str, direct: &Kubeconfig) -> Result<(Self, Kubeconfig)> {
+    fn start(program: &Path, direct: &Kubeconfig) -> Result<(Self, Kubeconfig)> {
         let mut proxied = direct.clone();
         let cluster = proxied.clusters.first_mut().and_then(|named| named.cluster.as_mut());
         let cluster = cluster.context("the kubeconfig names no cluster")?;
@@ -357,7 +366,7 @@ async fn tables(routes: &[Route], processes: &Processes, namespace: &str, reques
         })
     };
     let pauses = PauseDetector::start();
-    println!("milliseconds, {requests} requests each; all share the processors\n");
+    println!("milliseconds, {requests} requests each; all processes share the CPUs\n");
     table(
         routes,
         &processes.proxies,
@@ -404,21 +413,28 @@ async fn table(routes: &[Route], processes: &[u32], pauses: &PauseDetector, work
     Ok(())
 }
 
+/// Runs the benchmark and prints the results.
+///
+/// # Errors
+///
+/// Returns an error if the setup or a measurement fails.
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let mut args = std::env::args().skip(1);
-    let usage = "usage: tenant_latency HOME CONTEXT [REQUESTS [NGINX]]";
-    let (home, context) = (args.next().context(usage)?, args.next().context(usage)?);
-    let requests = args.next().map_or(Ok(REQUESTS), |text| text.parse()).context(usage)?;
-    let provider = rustls::crypto::aws_lc_rs::default_provider();
-    ensure!(provider.install_default().is_ok(), "a TLS provider is set already");
-    let kubeconfig = Kubeconfig::read().context("read the kubeconfig")?;
-    let gateway = client(kubeconfig, Some(&context), Headers::new()).await?;
+pub async fn run(options: Options) -> Result<()> {
+    let installation = Installation::up(BLOCK)?;
+    let context = installation.create_tenant("demo", REGION)?;
+    measure(&installation, &format!("{context}_{REGION}"), options.requests).await?;
+    installation.finish()
+}
+
+async fn measure(installation: &Installation, context: &str, requests: usize) -> Result<()> {
+    let home = installation.home();
+    let kubeconfig = Kubeconfig::read_from(installation.kubeconfig()).context("read the kubeconfig")?;
+    let gateway = client(kubeconfig, Some(context), Headers::new()).await?;
     let caller = whoami(&gateway).await?;
     let as_caller = impersonating(caller.clone())?;
-    let direct_config = direct_kubeconfig(Path::new(&home), &cluster_id(&gateway).await?).await?;
+    let direct_config = direct_kubeconfig(&home, &cluster_id(&gateway).await?).await?;
     let route = |name, client| Route { name, client };
-    let mut processes = Processes::find(&home)?;
+    let mut processes = Processes::find(&home.to_string_lossy())?;
     let mut routes = vec![
         route("direct", client(direct_config.clone(), None, as_caller.clone()).await?),
         route("gateway", gateway),
@@ -430,23 +446,23 @@ async fn main() -> Result<()> {
     );
     // Keep nginx running until all measurements are done.
     let mut nginx_guard = None;
-    if let Some(program) = args.next() {
+    if let Some(program) = crate::find_on_path("nginx") {
         let (nginx, proxied) = Nginx::start(&program, &direct_config)?;
         routes.push(route("nginx", client(proxied, None, as_caller).await?));
         processes.proxies.push(nginx.child.id());
         nginx_guard = Some(nginx);
+    } else {
+        eprintln!("nginx is not on PATH, so its route is not measured");
     }
     routes.push(route("master", client(direct_config, None, Headers::new()).await?));
     let namespaces: Api<Namespace> = Api::all(routes[0].client.clone());
     let mut namespace = Namespace::default();
-    let name = format!("tenant-latency-{}", std::process::id());
-    namespace.metadata.name = Some(name.clone());
+    namespace.metadata.name = Some(NAMESPACE.to_owned());
     namespaces
         .create(&PostParams::default(), &namespace)
         .await
         .context("create a namespace")?;
-    let outcome = tables(&routes, &processes, &name, requests).await;
+    let outcome = tables(&routes, &processes, NAMESPACE, requests).await;
     drop(nginx_guard);
-    let removed = namespaces.delete(&name, &DeleteParams::background()).await;
-    outcome.and(removed.map(|_| ()).context("remove the namespace"))
+    outcome
 }

@@ -2,17 +2,14 @@
 //! that user's latency while another caller floods the server.
 //!
 //! ```text
-//! cargo run --release -p hanse-chaos-tests --example callers -- --hanse target/release/hanse [--projects N] [--flood N] [--seconds S]
+//! cargo xtask bench noisy-user [--projects N] [--flood N] [--seconds S]
 //! ```
 
-#![allow(missing_docs, reason = "a program")]
-
+use crate::api::client::{ApiRequest, Connection, Target};
+use crate::measure::priority::SchedPriority;
+use crate::measure::{ClientOperation, RunStats, Window, closed_loop};
 use anyhow::{Context as _, Result, ensure};
-use clap::Parser;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
-use hanse_chaos_tests::api_bench::client::{ApiRequest, Connection, Target};
-use hanse_chaos_tests::bench::turn::SchedPriority;
-use hanse_chaos_tests::bench::{ClientOperation, RunStats, Window, closed_loop};
 use hanse_chaos_tests::hanse_servers::{HanseServers, TOKEN};
 use http::Method;
 use serde_json::{Value, json};
@@ -31,11 +28,9 @@ const FLOOD_THREADS: usize = 2;
 /// Number of connections for the flood.
 const FLOOD_CONNECTIONS: usize = 16;
 
-#[derive(Parser)]
-struct Options {
-    /// Path of the hanse binary
-    #[arg(long)]
-    hanse: PathBuf,
+/// Options of the benchmark.
+#[derive(clap::Args)]
+pub struct Options {
     /// Number of projects, each with ten tenants
     #[arg(long, default_value_t = 100)]
     projects: usize,
@@ -162,7 +157,7 @@ struct Fixture {
 }
 
 async fn start_fixture(options: &Options, projects: usize) -> Result<Fixture> {
-    let mut servers = HanseServers::start(&options.hanse, &options.data, 1)?;
+    let mut servers = HanseServers::start(&hanse_testkit::hanse_binary(), &options.data, 1)?;
     let admin = Target {
         address: servers.addresses()[0],
         ca_pem: servers.ca_pem.clone(),
@@ -218,9 +213,13 @@ async fn flood(caller: Target, count: usize, path: String, window: Window) -> Re
     .await
 }
 
+/// Runs the benchmark and prints the results.
+///
+/// # Errors
+///
+/// Returns an error if the setup or a measurement fails.
 #[tokio::main]
-async fn main() -> Result<()> {
-    let options = Options::parse();
+pub async fn run(options: Options) -> Result<()> {
     let (busy, idle) = (
         start_fixture(&options, options.projects).await?,
         start_fixture(&options, 1).await?,

@@ -1,8 +1,11 @@
 //! Measures the latency of exchanges between a hub and an agent over QUIC on loopback. The agent echoes each request
 //! body.
 //!
-//! Usage: `cargo run --release -p hanse-tunnel --example latency [exchanges] [parallel] [bytes]`.
+//! ```text
+//! cargo xtask bench tunnel [--exchanges N] [--parallel N] [--bytes N]
+//! ```
 
+use anyhow::{Result, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_runtime::clock::SystemClock;
@@ -16,10 +19,23 @@ use hanse_tunnel::{
 };
 use http_body_util::BodyExt;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-type AnyError = Box<dyn std::error::Error + Send + Sync>;
+/// Options of the benchmark.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Number of exchanges
+    #[arg(long, default_value = "20000")]
+    exchanges: NonZeroUsize,
+    /// Number of concurrent exchanges
+    #[arg(long, default_value = "1")]
+    parallel: NonZeroUsize,
+    /// Size of each request body
+    #[arg(long, default_value_t = 512)]
+    bytes: usize,
+}
 
 struct Echo;
 
@@ -68,17 +84,15 @@ fn head(n: usize) -> RequestHead {
     }
 }
 
-async fn exchange(hub: &Hub, n: usize, payload: Bytes) -> Result<Duration, AnyError> {
+async fn exchange(hub: &Hub, n: usize, payload: Bytes) -> Result<Duration> {
     let began = Instant::now();
     let response = hub.request("here", head(n), full_body(payload.clone())).await?;
     let echoed = response.into_body().collect().await?.to_bytes();
-    if echoed != payload {
-        return Err("the echoed body differs from the request".into());
-    }
+    ensure!(echoed == payload, "the echoed body differs from the request");
     Ok(began.elapsed())
 }
 
-fn start() -> Result<(Hub, Dialer), AnyError> {
+fn start() -> Result<(Hub, Dialer)> {
     let clock = SystemClock::shared();
     let deps = TunnelDeps {
         clock: clock.clone(),
@@ -91,7 +105,7 @@ fn start() -> Result<(Hub, Dialer), AnyError> {
     let config = HubConfig {
         listen,
         credentials: pki.server("s1")?,
-        version: "example".into(),
+        version: "bench".into(),
         settings: settings.clone(),
         lanes: CpuIsolation::start(clock)?,
     };
@@ -106,7 +120,7 @@ fn start() -> Result<(Hub, Dialer), AnyError> {
             ..Servers::default()
         },
         credentials: pki.agent("here")?,
-        version: "example".into(),
+        version: "bench".into(),
         store: false,
         local: None,
         settings,
@@ -115,12 +129,14 @@ fn start() -> Result<(Hub, Dialer), AnyError> {
     Ok((hub, dialer))
 }
 
+/// Runs the benchmark and prints the results.
+///
+/// # Errors
+///
+/// Returns an error if the setup or a measurement fails.
 #[tokio::main]
-async fn main() -> Result<(), AnyError> {
-    let mut args = std::env::args().skip(1);
-    let count: usize = args.next().map_or(Ok(20_000), |arg| arg.parse())?;
-    let parallel: usize = args.next().map_or(Ok(1), |arg| arg.parse())?.max(1);
-    let bytes: usize = args.next().map_or(Ok(512), |arg| arg.parse())?;
+pub async fn run(options: Options) -> Result<()> {
+    let (count, parallel, bytes) = (options.exchanges.get(), options.parallel.get(), options.bytes);
     let (hub, _dialer) = start()?;
     let mut changes = hub.changes();
     while hub.sessions().is_empty() {
@@ -138,7 +154,7 @@ async fn main() -> Result<(), AnyError> {
             for n in (worker..count).step_by(parallel) {
                 times.push(exchange(&hub, n, payload.clone()).await?);
             }
-            Ok::<_, AnyError>(times)
+            anyhow::Ok(times)
         })
     });
     let mut times = Vec::with_capacity(count);

@@ -45,7 +45,7 @@ impl Informer {
             }
         });
         let informer = Self { child, output };
-        let limit = Duration::from_secs(20);
+        let limit = Duration::from_secs(60);
         informer
             .wait_until("cache sync", limit, |output| {
                 output.iter().any(|line| line["event"] == "synced")

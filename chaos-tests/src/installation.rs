@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Timeout for a leader to be elected and reported after any fault.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An installation under test.
 #[derive(Debug)]
@@ -54,17 +54,8 @@ impl Installation {
     ///
     /// # Errors
     ///
-    /// Returns an error if a binary is missing or the directory cannot be created.
+    /// Returns an error if the directory cannot be created.
     pub fn new(block: u8) -> Result<Self> {
-        Self::with_binary(hanse_binary(), block)
-    }
-
-    /// Prepares an installation like [`Self::new`] that runs `binary` instead of the current build.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if kubectl is missing or the directory cannot be created.
-    pub fn with_binary(binary: PathBuf, block: u8) -> Result<Self> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         // Another test in this process may already have installed it.
         let _first = provider.install_default().is_ok();
@@ -74,7 +65,7 @@ impl Installation {
             .context("create a directory")?;
         Ok(Self {
             dir: Some(dir),
-            binary,
+            binary: hanse_binary(),
             kubectl: tool("kubectl"),
             block,
             regions: Vec::new(),
@@ -189,7 +180,7 @@ impl Installation {
     /// Builds a kubectl command for `context`.
     pub fn kubectl_command(&self, context: &str, args: &[&str]) -> Command {
         let mut command = self.command(&self.kubectl);
-        command.args(["--context", context, "--request-timeout=5s"]).args(args);
+        command.args(["--context", context, "--request-timeout=30s"]).args(args);
         command
     }
 

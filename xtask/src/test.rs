@@ -11,8 +11,8 @@ use crate::{check, tools};
 
 /// Crate through which tests find external programs. A package that does not depend on it needs none.
 const TESTKIT: &str = "hanse-testkit";
-/// Package whose tests run the `hanse` binary, although Cargo does not know that they depend on it.
-const CHAOS_TESTS: &str = "hanse-chaos-tests";
+/// Packages whose tests run the `hanse` binary, although Cargo does not know that they depend on it.
+const RUN_HANSE: [&str; 2] = ["hanse-chaos-tests", "hanse-bench"];
 
 /// Selection of tests. An empty selection runs the static checks and all tests.
 #[derive(clap::Args)]
@@ -81,7 +81,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     if needs_tools {
         tools::ensure_test_tools()?;
-        if options.package.iter().any(|name| name == CHAOS_TESTS) {
+        if options.package.iter().any(|name| RUN_HANSE.contains(&name.as_str())) {
             cargo::build_binary("hanse", Profile::Dev)?;
         }
     }

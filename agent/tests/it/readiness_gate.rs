@@ -161,7 +161,7 @@ impl Fixture {
         let start = Instant::now();
         while !condition(self, &self.state.lock().unwrap()) {
             assert!(
-                start.elapsed() < Duration::from_secs(20),
+                start.elapsed() < Duration::from_secs(60),
                 "timed out waiting for: {what}"
             );
             tokio::time::sleep(Duration::from_millis(2)).await;

@@ -208,7 +208,7 @@ async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(
-            start.elapsed() < Duration::from_secs(30),
+            start.elapsed() < Duration::from_secs(60),
             "timed out waiting until {what}"
         );
         tokio::time::sleep(Duration::from_millis(10)).await;

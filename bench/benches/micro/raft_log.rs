@@ -1,12 +1,6 @@
 //! Benchmarks durable appends to the Raft log on RocksDB.
-//!
-//! ```text
-//! cargo bench -p hanse-consensus --bench log
-//! ```
 
-#![allow(missing_docs, clippy::unwrap_used, reason = "a benchmark")]
-
-use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group};
 use hanse_consensus::GroupId;
 use hanse_consensus::log::store::LogStore;
 use hanse_consensus::types::{Entry, LogId, Proposal, ProposalId, TypeConfig};
@@ -57,4 +51,3 @@ fn append(criterion: &mut Criterion) {
 }
 
 criterion_group!(benches, append);
-criterion_main!(benches);

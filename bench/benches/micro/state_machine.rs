@@ -1,13 +1,7 @@
 //! Benchmarks of the MVCC state machine: applying commands, reading ranges and notifying watchers. They use RocksDB,
 //! but no Raft log and no network.
-//!
-//! ```text
-//! cargo bench -p hanse-state --bench machine
-//! ```
 
-#![allow(missing_docs, clippy::unwrap_used, reason = "a benchmark")]
-
-use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group};
 use futures::FutureExt;
 use hanse_state::engine::{RocksEngine, RocksOptions};
 use hanse_state::mvcc::Machine;
@@ -123,7 +117,10 @@ impl Store {
 fn apply(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
     type CommandFactory = fn(&mut Store, usize) -> Vec<Command>;
-    for (name, make) in [("puts", Store::puts as CommandFactory), ("updates", Store::updates as CommandFactory)] {
+    for (name, make) in [
+        ("puts", Store::puts as CommandFactory),
+        ("updates", Store::updates as CommandFactory),
+    ] {
         for batch in [1, 64, 512] {
             let mut store = Store::new(1);
             group.throughput(Throughput::Elements(batch as u64));
@@ -194,4 +191,3 @@ fn watch(criterion: &mut Criterion) {
 }
 
 criterion_group!(benches, apply, range, watch);
-criterion_main!(benches);

@@ -1,33 +1,15 @@
-//! Benchmarks the management API against kube-apiserver on etcd. Both get the same load on the same machine, in
-//! alternating order.
-//!
-//! ```text
-//! cargo xtask bench api [--runs N] [--seconds S] [--clients N] [--objects N] [--watchers N] [--rate N] [--nodes N]
-//! ```
-//!
-//! This command builds all binaries and runs the example with their paths. Absolute results depend on the machine, so
-//! compare the ratios.
+//! Command line of `cargo xtask bench api`.
 
+use super::{Plan, Programs};
 use anyhow::Result;
-use clap::Parser;
-use hanse_chaos_tests::api_bench::{Plan, Programs, run};
-use hanse_testkit::tool;
+use hanse_testkit::{hanse_binary, tool};
 use std::path::PathBuf;
 
-#[derive(Parser)]
-#[command(about = "Benchmarks hanse server against kube-apiserver and writes a table and a plot")]
-struct Options {
-    /// Path of the hanse binary
-    #[arg(long)]
-    hanse: PathBuf,
-    /// Path of the kube-apiserver binary
-    #[arg(long)]
-    kube_apiserver: PathBuf,
-    /// Path of the etcd binary; defaults to the one next to kube-apiserver
-    #[arg(long)]
-    etcd: Option<PathBuf>,
+/// Options of the benchmark.
+#[derive(clap::Args)]
+pub struct Options {
     /// Output directory for the table and the plot
-    #[arg(long)]
+    #[arg(long, default_value = "docs/bench")]
     out: PathBuf,
     /// Directory for temporary data; must be on a real disk
     #[arg(long, default_value_os_t = std::env::temp_dir())]
@@ -58,9 +40,13 @@ struct Options {
     only: String,
 }
 
+/// Runs the benchmark and prints the results.
+///
+/// # Errors
+///
+/// Returns an error if the setup or a measurement fails.
 #[tokio::main]
-async fn main() -> Result<()> {
-    let options = Options::parse();
+pub async fn run(options: Options) -> Result<()> {
     let plan = Plan {
         runs: options.runs,
         seconds: options.seconds,
@@ -72,19 +58,13 @@ async fn main() -> Result<()> {
         only: options.only,
     };
     plan.check()?;
-    let sibling = options.kube_apiserver.with_file_name("etcd");
-    let etcd = match options.etcd {
-        Some(etcd) => etcd,
-        None if sibling.is_file() => sibling,
-        None => tool("etcd"),
-    };
     let programs = Programs {
-        hanse: options.hanse,
-        etcd,
-        kube_apiserver: options.kube_apiserver,
+        hanse: hanse_binary(),
+        etcd: tool("etcd"),
+        kube_apiserver: tool("kube-apiserver"),
         data: options.data,
     };
-    let report = run(&plan, &programs).await?;
+    let report = super::run(&plan, &programs).await?;
     print!("\n{}", report.markdown());
     report.write(&options.out)
 }

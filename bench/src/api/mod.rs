@@ -7,28 +7,30 @@
 //! creating or deleting one provisions nothing, and the differential tests compare its responses with kube-apiserver's
 //! byte for byte.
 //!
-//! - [`works`]: the workloads.
+//! - [`workloads`]: the workloads.
 //! - [`client`]: the driver.
+//! - [`command`]: the command line.
 
 pub mod client;
+pub mod command;
 mod report;
-mod sides;
+mod systems;
 mod watch;
-pub mod works;
+pub mod workloads;
 
 pub use report::Report;
-pub use sides::System;
+pub use systems::System;
 
-use crate::bench::table::{machine, version};
-use crate::bench::usage::memory_mib;
-use crate::bench::{Comparison, Window};
+use crate::measure::table::{machine, version};
+use crate::measure::usage::memory_mib;
+use crate::measure::{Comparison, Window};
 use anyhow::{Context as _, Result, ensure};
 use report::IdleMemory;
 use serde_json::Value;
-use sides::Deployment;
 use std::fmt::Display;
 use std::path::PathBuf;
-use works::{Workload, preload, works};
+use systems::Deployment;
+use workloads::{Workload, preload, works};
 
 /// Maximum number of watch events whose latencies a run may record.
 const MAX_EVENTS: f64 = 2e7;
@@ -140,7 +142,7 @@ pub async fn run(plan: &Plan, programs: &Programs) -> Result<Report> {
         lines: workloads.iter().map(line).collect(),
         ..Report::default()
     };
-    let schema = sides::schema(programs).await?;
+    let schema = systems::schema(programs).await?;
     for run in 0..plan.runs {
         for system in run_order(run) {
             println!("run {}, {}", run + 1, system.name());

@@ -1,6 +1,6 @@
 //! Benchmark report: a table, a plot and the raw results.
 
-use crate::bench::{Comparison, table};
+use crate::measure::{Comparison, table};
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 use std::path::Path;

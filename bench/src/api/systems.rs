@@ -2,10 +2,10 @@
 
 use super::Programs;
 use super::client::{ApiRequest, Connection, Target};
-use crate::api_server::{self, ApiServer, crd_resource, create_if_absent};
-use crate::hanse_servers::{self, HanseServers};
-use crate::store_cluster::{self, StoreCluster};
 use anyhow::{Context as _, Result, ensure};
+use hanse_chaos_tests::api_server::{self, ApiServer, crd_resource, create_if_absent};
+use hanse_chaos_tests::hanse_servers::{self, HanseServers};
+use hanse_chaos_tests::store_cluster::{self, StoreCluster};
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 

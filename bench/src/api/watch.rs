@@ -2,10 +2,10 @@
 
 use super::Plan;
 use super::client::{ApiRequest, Connection};
-use super::sides::{Deployment, PROJECTS};
-use super::works::{MERGE, connections, name, revision};
-use crate::bench::fan_out::{FanOut, WATCH_TIMEOUT, WatchRecorder};
-use crate::bench::{RunStats, Window};
+use super::systems::{Deployment, PROJECTS};
+use super::workloads::{MERGE, connections, name, revision};
+use crate::measure::fan_out::{FanOut, WATCH_TIMEOUT, WatchRecorder};
+use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
 use http::Method;
 use http_body_util::BodyExt as _;

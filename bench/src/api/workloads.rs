@@ -2,9 +2,9 @@
 
 use super::Plan;
 use super::client::{ApiRequest, Connection};
-use super::sides::{Deployment, PROJECTS};
+use super::systems::{Deployment, PROJECTS};
 use super::watch;
-use crate::bench::{ClientOperation, RunStats, TargetRatios, Window, closed_loop};
+use crate::measure::{ClientOperation, RunStats, TargetRatios, Window, closed_loop};
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use hanse_runtime::rng::{Rng as _, SeededRng};

@@ -1,7 +1,7 @@
 //! Closed-loop load generator: each client sends a request, waits for the response, and sends the next.
 
-use super::figures::{RunStats, Window};
 use super::pauses::PauseDetector;
+use super::stats::{RunStats, Window};
 use super::usage::measure_usage;
 use anyhow::{Context as _, Result, ensure};
 use std::fmt::Display;

@@ -1,7 +1,7 @@
 //! Watch fan-out benchmark. Writes arrive at a fixed rate, and latency is measured from sending a write until each
 //! watcher receives it.
 
-use super::figures::{RunStats, Window};
+use super::stats::{RunStats, Window};
 use super::usage::measure_usage;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::sync::Arc;

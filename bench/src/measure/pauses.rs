@@ -9,7 +9,7 @@
 //!
 //! [jHiccup]: https://www.azul.com/products/components/jhiccup/
 
-use super::turn::SchedPriority;
+use super::priority::SchedPriority;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Renders benchmark results as Markdown tables and SVG plots.
 
-use super::figures::{Comparison, RunStats};
+use super::stats::{Comparison, RunStats};
 use anyhow::{Context as _, Result};
 use std::path::Path;
 use std::process::Command;

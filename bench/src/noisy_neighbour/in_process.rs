@@ -1,8 +1,8 @@
 //! In-process setup: servers with real Raft over loopback TLS and RocksDB on disk. Calls enter the store as they would
 //! from a tunnel.
 
-use crate::Options;
-use crate::tenant::{Tenant, Transport};
+use super::Options;
+use super::tenant::{Tenant, Transport};
 use hanse_api::Timestamp;
 use hanse_chaos_tests::latency_proxy::{Links, relay};
 use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, flow_control};
@@ -60,7 +60,7 @@ async fn start_servers(options: &Options, dir: &Path, settings: Settings, superv
     let mut members: BTreeMap<NodeId, Member> = BTreeMap::new();
     for id in 1..=options.servers {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let address = advertised_address(&listener, options.apart).await.to_string();
+        let address = advertised_address(&listener, options.rtt_ms).await.to_string();
         let name = format!("s{id}");
         members.insert(id, Member { name, address });
         listeners.push(listener);
@@ -103,10 +103,10 @@ async fn start_servers(options: &Options, dir: &Path, settings: Settings, superv
 pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) {
     let defaults = flow_control::Limits::default();
     let limits = flow_control::Limits {
-        max_in_flight: options.window.unwrap_or(defaults.max_in_flight),
-        concurrency_limit: options.share.unwrap_or(defaults.concurrency_limit),
-        adaptive: options.share.is_none(),
-        min_throttled_rate: options.budget.map_or(defaults.min_throttled_rate, |kib| kib << 10),
+        max_in_flight: options.max_in_flight.unwrap_or(defaults.max_in_flight),
+        concurrency_limit: options.concurrency_limit.unwrap_or(defaults.concurrency_limit),
+        adaptive: options.concurrency_limit.is_none(),
+        min_throttled_rate: options.min_kib_per_second.map_or(defaults.min_throttled_rate, |kib| kib << 10),
         ..defaults
     };
     let settings = Settings {
@@ -125,7 +125,7 @@ pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Te
         name,
         transport: Transport::InProcess(nodes[index].tenants(), lanes[index].clone()),
     };
-    let noisy = (0..options.loud).map(|n| tenant(format!("noisy-{n}"), options.server_index(n, nodes.len())));
+    let noisy = (0..options.noisy).map(|n| tenant(format!("noisy-{n}"), options.server_index(n, nodes.len())));
     work(tenant("quiet".to_owned(), 0), noisy.collect()).await;
     supervisor.shut_down(Duration::from_secs(5)).await;
 }

@@ -1,13 +1,12 @@
 //! Full setup: an installation from `hanse up` with real tenant clusters. Calls take the same path as those of the API
 //! servers: gRPC to the agent's store socket, and then the tunnel.
 
-use crate::Options;
-use crate::tenant::{Tenant, Transport};
+use super::Options;
+use super::tenant::{Tenant, Transport};
+use crate::measure::priority::SchedPriority;
 use anyhow::{Context as _, Result};
 use hanse_chaos_tests::Installation;
-use hanse_chaos_tests::bench::turn::SchedPriority;
 use hanse_state::pb::kv_client::KvClient;
-use std::path::Path;
 use tokio::runtime::{Builder, Runtime};
 
 /// Loopback address block. No test uses it.
@@ -45,8 +44,8 @@ async fn tenant(installation: &Installation, name: String, region: &str, runtime
 }
 
 /// Starts the installation and runs `work` with the quiet tenant and the noisy ones.
-pub(crate) async fn run(hanse: &Path, options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) -> Result<()> {
-    let installation = Installation::with_binary(hanse.canonicalize().context("find the program")?, BLOCK)?;
+pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) -> Result<()> {
+    let installation = Installation::new(BLOCK)?;
     installation.ensure_up()?;
     installation.hanse(&["server", "leader-preference", REGIONS[0]])?;
     let (quiet_runtime, noisy_runtime) = (
@@ -55,7 +54,7 @@ pub(crate) async fn run(hanse: &Path, options: &Options, work: impl AsyncFnOnce(
     );
     let quiet = tenant(&installation, "quiet".to_owned(), REGIONS[0], &quiet_runtime).await?;
     let mut noisy = Vec::new();
-    for n in 0..options.loud {
+    for n in 0..options.noisy {
         noisy.push(
             tenant(
                 &installation,

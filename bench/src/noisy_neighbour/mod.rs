@@ -5,30 +5,22 @@
 //! their logs use recycled files, as in steady state.
 //!
 //! ```text
-//! cargo run --release -p hanse-chaos-tests --example noisy_neighbour -- [--hanse target/release/hanse] [--writers 256] [--noisy 1] [--bytes 0] [--spread]
+//! cargo xtask bench noisy-neighbour [--writers 256] [--noisy 1] [--bytes 0] [--spread] [--in-process]
 //! ```
 //!
-//! With `--hanse`, it runs a complete installation. Otherwise, it runs three servers in this process. `--window 1024
-//! --share 1024 --budget 1000000` effectively disables flow control.
+//! By default, it runs a complete installation. With `--in-process`, it runs three servers in this process, and
+//! `--max-in-flight 1024 --concurrency-limit 1024 --min-kib-per-second 1000000` effectively disables flow control.
 
-#![allow(
-    missing_docs,
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    clippy::cast_precision_loss,
-    reason = "a program that measures"
-)]
+#![allow(clippy::unwrap_used, clippy::cast_precision_loss, reason = "a benchmark")]
 
 mod in_process;
-mod installed;
+mod installation;
 mod tenant;
 
+use crate::measure::pauses::PauseDetector;
 use bytes::Bytes;
-use clap::Parser;
-use hanse_chaos_tests::bench::pauses::PauseDetector;
 use hanse_runtime::cpu_isolation::EVENT_INTERVAL;
 use hanse_runtime::rng::SystemRng;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tenant::Tenant;
@@ -45,17 +37,18 @@ const LOG_PREFILL_TIME: Duration = Duration::from_secs(30);
 /// Number of writers that fill those files.
 const PREFILL_WRITERS: usize = 256;
 
-#[derive(Parser)]
-struct Options {
-    /// Path of the hanse binary; runs real tenants that write through the agent and the tunnel
-    #[arg(long, conflicts_with_all = ["servers", "apart", "window", "share", "budget"])]
-    hanse: Option<PathBuf>,
+/// Options of the benchmark.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Run the servers in this process, instead of real tenants that write through the agent and the tunnel
+    #[arg(long)]
+    in_process: bool,
     /// Number of rounds; in each, the quiet tenant writes alone and then with the noisy ones
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Seconds per round in which the quiet tenant writes alone
     #[arg(long, default_value_t = 15)]
-    alone: u64,
+    alone_seconds: u64,
     /// Seconds per round with noisy tenants; the total should be long enough for the engine to flush
     #[arg(long, default_value_t = 40)]
     seconds: u64,
@@ -64,7 +57,7 @@ struct Options {
     writers: usize,
     /// Number of noisy tenants
     #[arg(long, default_value_t = 1)]
-    loud: usize,
+    noisy: usize,
     /// Size of their incompressible values; 0 means the same values as the quiet tenant
     #[arg(long, default_value_t = 0)]
     bytes: usize,
@@ -72,20 +65,20 @@ struct Options {
     #[arg(long)]
     spread: bool,
     /// Number of in-process servers
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, requires = "in_process")]
     servers: u64,
     /// Round-trip time between servers, in milliseconds
-    #[arg(long, default_value_t = 0)]
-    apart: u64,
+    #[arg(long, default_value_t = 0, requires = "in_process")]
+    rtt_ms: u64,
     /// Limit on writes in flight across all tenants
-    #[arg(long)]
-    window: Option<usize>,
+    #[arg(long, requires = "in_process")]
+    max_in_flight: Option<usize>,
     /// Limit on writes in flight for a noisy tenant
-    #[arg(long)]
-    share: Option<usize>,
+    #[arg(long, requires = "in_process")]
+    concurrency_limit: Option<usize>,
     /// Minimum rate of the throttled tenants, in KiB per second
-    #[arg(long)]
-    budget: Option<u64>,
+    #[arg(long, requires = "in_process")]
+    min_kib_per_second: Option<u64>,
 }
 
 impl Options {
@@ -211,15 +204,19 @@ impl NoisyTenants<'_> {
     }
 }
 
-fn main() -> anyhow::Result<()> {
-    let options = Options::parse();
+/// Runs the benchmark and prints the results.
+///
+/// # Errors
+///
+/// Returns an error if the setup or a measurement fails.
+pub fn run(options: &Options) -> anyhow::Result<()> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.enable_all().event_interval(EVENT_INTERVAL).build()?;
-    let work = async |quiet, noisy: Vec<Tenant>| measure(&options, &quiet, &noisy).await;
-    if let Some(hanse) = &options.hanse {
-        return runtime.block_on(installed::run(hanse, &options, work));
+    let work = async |quiet, noisy: Vec<Tenant>| measure(options, &quiet, &noisy).await;
+    if !options.in_process {
+        return runtime.block_on(installation::run(options, work));
     }
-    runtime.block_on(in_process::run(&options, work));
+    runtime.block_on(in_process::run(options, work));
     Ok(())
 }
 
@@ -242,7 +239,7 @@ async fn measure(options: &Options, quiet_tenant: &Tenant, tenants: &[Tenant]) {
     let quiet = async |length| run_quiet_tenant(quiet_tenant, &pauses, length).await;
     for round in 1..=options.rounds {
         quiet(COOL_DOWN).await;
-        let alone = quiet(Duration::from_secs(options.alone)).await;
+        let alone = quiet(Duration::from_secs(options.alone_seconds)).await;
         let started = Instant::now();
         let (contended, rate, rejected) = noise.run_during(quiet(Duration::from_secs(options.seconds))).await;
         let stats = RoundStats {

@@ -1,24 +1,24 @@
 //! Closed-loop clients of a store cluster.
 
+use crate::measure::{ClientOperation, RunStats, Window};
 use anyhow::Result;
-use hanse_chaos_tests::bench::{ClientOperation, RunStats, Window};
 use hanse_chaos_tests::store_cluster::StoreCluster;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tonic::transport::Channel;
 
 /// Maximum number of connections. Additional clients share them, as within an API server.
-pub const MAX_CONNECTIONS: usize = 32;
+pub(super) const MAX_CONNECTIONS: usize = 32;
 
 /// State of one benchmark client.
-pub struct Client {
+pub(super) struct Client {
     pub number: usize,
     pub channel: Channel,
     pub rng: SmallRng,
 }
 
 /// Runs `operation` in a closed loop on `clients` clients, spread over the members.
-pub async fn closed_loop(
+pub(super) async fn closed_loop(
     cluster: &StoreCluster,
     clients: usize,
     window: Window,
@@ -33,5 +33,5 @@ pub async fn closed_loop(
         rng: SmallRng::seed_from_u64(number as u64 + 1),
     };
     let clients = (0..clients).map(client).collect();
-    hanse_chaos_tests::bench::closed_loop(&cluster.pids(), clients, window, operation).await
+    crate::measure::closed_loop(&cluster.pids(), clients, window, operation).await
 }

@@ -1,12 +1,12 @@
 //! Put benchmarks under degraded conditions: leadership transfers, a stopped or distant follower, and a slow disk.
 
-use crate::faults::WAN_ROUND_TRIP;
-use crate::load::{Client, closed_loop};
-use crate::works::Puts;
+use super::client::{Client, closed_loop};
+use super::faults::WAN_ROUND_TRIP;
+use super::slow_disk::SlowDisk;
+use super::workloads::Puts;
+use crate::measure::{ClientOperation, RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::{ClientOperation, RunStats, Window};
 use hanse_chaos_tests::latency_proxy::SlowLink;
-use hanse_chaos_tests::slow_disk::SlowDisk;
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::pb;
 use hanse_state::pb::maintenance_client::MaintenanceClient;
@@ -71,7 +71,7 @@ const CASES: [(&str, usize, Degradation); 6] = [
 
 /// Results of one case.
 #[derive(Debug, Serialize)]
-pub struct DegradedResult {
+pub(super) struct DegradedResult {
     pub title: &'static str,
     pub etcd: RunStats,
     pub hanse: RunStats,
@@ -79,13 +79,13 @@ pub struct DegradedResult {
 
 /// Results of all cases, with notes for the report.
 #[derive(Debug, Default, Serialize)]
-pub struct DegradedReport {
+pub(super) struct DegradedReport {
     pub lines: Vec<DegradedResult>,
     pub notes: Vec<String>,
 }
 
 /// Runs the cases whose title contains `only` on both stores.
-pub async fn run_all(programs: &StorePrograms, window: Window, only: &str) -> Result<DegradedReport> {
+pub(super) async fn run_all(programs: &StorePrograms, window: Window, only: &str) -> Result<DegradedReport> {
     let mut table = DegradedReport::default();
     for (title, clients, degradation) in CASES.into_iter().filter(|(title, ..)| title.contains(only)) {
         println!("{title}");

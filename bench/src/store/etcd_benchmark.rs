@@ -1,9 +1,9 @@
 //! Runs etcd's own `benchmark` tool, unmodified, as an independent load generator.
 
-use crate::works::VALUE_BYTES;
+use super::workloads::VALUE_BYTES;
+use crate::measure::RunStats;
+use crate::measure::usage::{ResourceUsage, measure_usage};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::RunStats;
-use hanse_chaos_tests::bench::usage::{ResourceUsage, measure_usage};
 use hanse_chaos_tests::store_cluster::StoreCluster;
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 /// Subcommand of the `benchmark` tool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub(super) enum Operation {
     /// Puts of random keys.
     Put,
     /// Transactions of one put.
@@ -46,7 +46,7 @@ impl Operation {
 }
 
 /// Runs `program` against all members, for roughly `duration`.
-pub async fn run(
+pub(super) async fn run(
     program: &Path,
     cluster: &StoreCluster,
     operation: Operation,
@@ -68,7 +68,10 @@ pub async fn run(
 }
 
 /// Runs a load generator. Returns its output and the members' resource usage meanwhile.
-pub async fn run_load_generator(mut command: Command, cluster: &StoreCluster) -> Result<(String, ResourceUsage)> {
+pub(super) async fn run_load_generator(
+    mut command: Command,
+    cluster: &StoreCluster,
+) -> Result<(String, ResourceUsage)> {
     let name = command.as_std().get_program().display().to_string();
     let run = tokio::time::timeout(RUN_TIMEOUT, command.kill_on_drop(true).output());
     let (output, usage) = measure_usage(&cluster.pids(), run).await;

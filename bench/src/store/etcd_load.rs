@@ -1,16 +1,16 @@
 //! Repeats the workloads with `etcd-load`, an independent load generator built on the `etcd-client` crate. The targets
 //! were set with it.
 
-use crate::foreign::run_load_generator;
+use super::etcd_benchmark::run_load_generator;
+use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::{RunStats, Window};
 use hanse_chaos_tests::store_cluster::StoreCluster;
 use serde::Deserialize;
 use std::path::Path;
 use tokio::process::Command;
 
 /// Runs `program` against all members. `args` are its subcommand and options.
-pub async fn run(
+pub(super) async fn run(
     program: &Path,
     cluster: &StoreCluster,
     args: impl Iterator<Item = &str>,

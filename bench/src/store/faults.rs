@@ -1,10 +1,10 @@
 //! Fault benchmarks: failover after `kill -9` of the leader of three members, and restart with many keys.
 
-use crate::load::closed_loop;
-use crate::works::{Puts, preload, put};
+use super::client::closed_loop;
+use super::workloads::{Puts, preload, put};
+use crate::measure::usage::{ResourceUsage, measure_usage, memory_mib};
+use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::usage::{ResourceUsage, measure_usage, memory_mib};
-use hanse_chaos_tests::bench::{RunStats, Window};
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::pb::kv_client::KvClient;
 use serde::{Deserialize, Serialize};
@@ -18,13 +18,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest round-trip time that the default Raft timing is designed for.
-pub const WAN_ROUND_TRIP: Duration = Duration::from_millis(50);
+pub(super) const WAN_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// Round-trip times between members: on one machine, and across regions.
-pub const ROUND_TRIPS: [Duration; 2] = [Duration::ZERO, WAN_ROUND_TRIP];
+pub(super) const ROUND_TRIPS: [Duration; 2] = [Duration::ZERO, WAN_ROUND_TRIP];
 
 /// Failover times, from the leader's death until a surviving member acknowledges a write.
 #[derive(Debug, Serialize)]
-pub struct FailoverStats {
+pub(super) struct FailoverStats {
     pub times: usize,
     pub round_trip: Duration,
     pub etcd: RunStats,
@@ -32,7 +32,7 @@ pub struct FailoverStats {
 }
 
 impl FailoverStats {
-    pub async fn measure(programs: &StorePrograms, times: usize, round_trip: Duration) -> Result<Self> {
+    pub(super) async fn measure(programs: &StorePrograms, times: usize, round_trip: Duration) -> Result<Self> {
         Ok(Self {
             times,
             round_trip,
@@ -104,7 +104,7 @@ async fn wait_for_write(cluster: &StoreCluster, member: usize) -> Result<()> {
 
 /// Memory use and restart time of a member with many keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct BulkStats {
+pub(super) struct BulkStats {
     pub keys: u64,
     pub memory_mib: u64,
     /// Peak memory while the keys were written. Memory afterwards depends on the timing of the last flush.
@@ -113,7 +113,7 @@ pub struct BulkStats {
 }
 
 /// Fills one member, measures its memory, and then kills and restarts it.
-pub async fn measure_bulk(store: StoreKind, programs: &StorePrograms, keys: u64) -> Result<BulkStats> {
+pub(super) async fn measure_bulk(store: StoreKind, programs: &StorePrograms, keys: u64) -> Result<BulkStats> {
     let mut cluster = StoreCluster::start(store, programs, 1).await?;
     let (filled, usage) = measure_usage(&cluster.pids(), preload(&cluster, "/bulk/", keys)).await;
     filled?;

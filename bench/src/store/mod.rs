@@ -1,49 +1,39 @@
 //! Benchmarks `hanse store` against etcd. Both get the same load, flags, file system and machine, in alternating order.
 //!
 //! ```text
-//! cargo xtask bench store [--runs N] [--seconds S] [--kills N] [--keys N] [--hindered-only] [--etcd-load PROGRAM]
+//! cargo xtask bench store [--runs N] [--seconds S] [--kills N] [--keys N] [--degraded-only] [--etcd-load PROGRAM]
 //! ```
 //!
-//! This command builds both stores and runs the example with their paths. Both acknowledge a write once a majority has
-//! synced it to disk (fdatasync). Absolute results depend on the machine, so compare the ratios.
+//! Both stores acknowledge a write once a majority has synced it to disk (fdatasync). Absolute results depend on the
+//! machine, so compare the ratios.
 
-#![allow(missing_docs, unreachable_pub, clippy::print_stderr, reason = "a program")]
-
+mod client;
+mod degraded;
+mod etcd_benchmark;
 mod etcd_load;
 mod faults;
-mod foreign;
-mod hindered;
-mod load;
 mod report;
+mod slow_disk;
 mod watch;
-mod works;
+mod workloads;
 
+use crate::measure::table::{machine, version};
+use crate::measure::{Comparison, RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use clap::Parser;
-use hanse_chaos_tests::bench::table::{machine, version};
-use hanse_chaos_tests::bench::{Comparison, RunStats, Window};
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_testkit::{hanse_binary, tool};
 use report::Report;
 use std::path::{Path, PathBuf};
-use works::{WORKLOADS, Workload};
+use workloads::{WORKLOADS, Workload};
 
-#[derive(Parser)]
-#[command(about = "Benchmarks hanse store against etcd and writes a table and a plot")]
-struct Options {
-    /// Path of the hanse binary
+/// Options of the benchmark.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Also run the workloads that have a target with this etcd-load binary [default: the one on PATH]
     #[arg(long)]
-    hanse: PathBuf,
-    /// Path of the etcd binary
-    #[arg(long)]
-    etcd: PathBuf,
-    /// Path of etcd's benchmark tool
-    #[arg(long)]
-    benchmark: PathBuf,
-    /// Path of the etcd-load binary; workloads that have a target are also run with it
-    #[arg(long, overrides_with = "etcd_load")]
     etcd_load: Option<PathBuf>,
     /// Output directory for the table and the plot
-    #[arg(long)]
+    #[arg(long, default_value = "docs/bench")]
     out: PathBuf,
     /// Directory for temporary data; must be on a real disk
     #[arg(long, default_value_os_t = std::env::temp_dir())]
@@ -65,18 +55,23 @@ struct Options {
     kills: usize,
     /// Skip the degraded cases: leadership transfers, a slow link or disk, and a stopped follower
     #[arg(long)]
-    unhindered: bool,
-    /// Run only the degraded cases, and write them to store-hindered.md to keep the full table
-    #[arg(long, conflicts_with_all = ["unhindered", "members"])]
-    hindered_only: bool,
+    skip_degraded: bool,
+    /// Run only the degraded cases, and write them to store-degraded.md to keep the full table
+    #[arg(long, conflicts_with_all = ["skip_degraded", "members"])]
+    degraded_only: bool,
     /// Number of keys for the memory and restart measurement; 0 skips it
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
 }
 
+/// Runs the benchmark and prints the results.
+///
+/// # Errors
+///
+/// Returns an error if the setup or a measurement fails.
 #[tokio::main]
-async fn main() -> Result<()> {
-    let options = Options::parse();
+pub async fn run(mut options: Options) -> Result<()> {
+    options.etcd_load = options.etcd_load.or_else(|| crate::find_on_path("etcd-load"));
     ensure!(options.runs > 0, "--runs must be at least 1");
     // Fail now, not after half an hour of measurements.
     std::fs::create_dir_all(&options.out)
@@ -89,18 +84,18 @@ async fn main() -> Result<()> {
         ensure!(program.is_file(), "--etcd-load: {} does not exist", program.display());
     }
     let programs = StorePrograms {
-        etcd: options.etcd.clone(),
-        hanse: options.hanse.clone(),
+        etcd: tool("etcd"),
+        hanse: hanse_binary(),
         data: options.data.clone(),
     };
     let workloads: Vec<Workload> = WORKLOADS
         .iter()
         .filter(|w| options.members.is_none_or(|n| n == w.nodes) && w.title.contains(&options.only))
-        .filter(|_| !options.hindered_only)
+        .filter(|_| !options.degraded_only)
         .copied()
         .collect();
     ensure!(
-        options.hindered_only || !workloads.is_empty(),
+        options.degraded_only || !workloads.is_empty(),
         "no workload matches that title and number of members"
     );
     let mut report = Report {
@@ -112,11 +107,11 @@ async fn main() -> Result<()> {
         let with_target: Vec<Workload> = workloads.into_iter().filter(Workload::has_target).collect();
         report.by_etcd_load = run_alternating(&with_target, Some(program), &programs, &options).await?;
     }
-    if !options.unhindered && options.members != Some(1) {
-        let only = if options.hindered_only { &options.only } else { "" };
-        report.hindered = hindered::run_all(&programs, Window::from_seconds(options.seconds), only).await?;
+    if !options.skip_degraded && options.members != Some(1) {
+        let only = if options.degraded_only { &options.only } else { "" };
+        report.degraded = degraded::run_all(&programs, Window::from_seconds(options.seconds), only).await?;
     }
-    if options.kills > 0 && !options.hindered_only {
+    if options.kills > 0 && !options.degraded_only {
         for round_trip in faults::ROUND_TRIPS {
             println!(
                 "kill -9 of the leader, {} times each, members {} ms apart",
@@ -128,7 +123,7 @@ async fn main() -> Result<()> {
                 .push(faults::FailoverStats::measure(&programs, options.kills, round_trip).await?);
         }
     }
-    if options.keys > 0 && !options.hindered_only {
+    if options.keys > 0 && !options.degraded_only {
         println!("{} keys on one member", options.keys);
         let etcd = faults::measure_bulk(StoreKind::Etcd, &programs, options.keys).await?;
         let ours = faults::measure_bulk(StoreKind::Hanse, &programs, options.keys).await?;
@@ -197,7 +192,7 @@ async fn run_workloads(
     {
         let run = match etcd_load {
             Some(program) => workload.run_with_etcd_load(program, &cluster, window).await,
-            None => workload.run(&cluster, &options.benchmark, window).await,
+            None => workload.run(&cluster, &tool("etcd-benchmark"), window).await,
         };
         let stats: RunStats = run.with_context(|| format!("{}, {nodes} members, {}", workload.title, store.name()))?;
         println!(
@@ -214,7 +209,7 @@ async fn run_workloads(
 }
 
 fn preface(options: &Options, programs: &StorePrograms) -> Result<Vec<String>> {
-    let runs = if options.hindered_only { 1 } else { options.runs };
+    let runs = if options.degraded_only { 1 } else { options.runs };
     Ok(vec![
         format!(
             "- {} compared with {}, with the same flags.",
@@ -226,7 +221,7 @@ fn preface(options: &Options, programs: &StorePrograms) -> Result<Vec<String>> {
             "- {runs} runs of {} s per workload after a {} s warm-up, excluding host pauses; values of {} bytes.",
             options.seconds,
             Window::from_seconds(options.seconds).warm_up.as_secs_f64(),
-            works::VALUE_BYTES
+            workloads::VALUE_BYTES
         ),
     ])
 }

@@ -24,7 +24,7 @@ const ENTRY: [u8; 512] = [7; 512];
 
 /// A cgroup with a throttled disk. Dropping it moves its processes back to the root cgroup.
 #[derive(Debug)]
-pub struct SlowDisk {
+pub(super) struct SlowDisk {
     group: PathBuf,
     /// Mean fdatasync latency without and with the throttle.
     pub sync_latencies: [Duration; 2],
@@ -37,7 +37,7 @@ impl SlowDisk {
     /// # Errors
     ///
     /// Returns an error if a measurement fails or the throttle achieves less than half of `factor`.
-    pub fn new(dir: &Path, factor: f64) -> Result<Option<Self>> {
+    pub(super) fn new(dir: &Path, factor: f64) -> Result<Option<Self>> {
         let group = Path::new(CONTROLLER).join(format!("hanse-{}", std::process::id()));
         let device = fs::metadata(dir).context("stat the data directory")?.dev();
         let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
@@ -84,7 +84,7 @@ impl SlowDisk {
     /// # Errors
     ///
     /// Returns an error if the cgroup cannot be written.
-    pub fn add_process(&self, pid: u32) -> Result<()> {
+    pub(super) fn add_process(&self, pid: u32) -> Result<()> {
         fs::write(self.group.join("cgroup.procs"), pid.to_string()).context("limit a member's disk")
     }
 }

@@ -1,10 +1,10 @@
 //! Watch workload: many clients watch one prefix while it is written at a fixed rate.
 
-use crate::load::MAX_CONNECTIONS;
-use crate::works::{VALUE_BYTES, key, put};
+use super::client::MAX_CONNECTIONS;
+use super::workloads::{VALUE_BYTES, key, put};
+use crate::measure::fan_out::{FanOut, WATCH_TIMEOUT, WatchRecorder};
+use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::bench::fan_out::{FanOut, WATCH_TIMEOUT, WatchRecorder};
-use hanse_chaos_tests::bench::{RunStats, Window};
 use hanse_chaos_tests::store_cluster::StoreCluster;
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
@@ -18,7 +18,7 @@ const KEYS: u64 = 10_000;
 const WRITERS: usize = 4;
 
 /// Runs the workload.
-pub async fn run(cluster: &StoreCluster, watchers: usize, rate: u32, window: Window) -> Result<RunStats> {
+pub(super) async fn run(cluster: &StoreCluster, watchers: usize, rate: u32, window: Window) -> Result<RunStats> {
     let channels = |count: usize| (0..count).map(|n| cluster.any_channel(n)).collect::<Result<Vec<_>>>();
     let (channels, writers) = (channels(watchers.min(MAX_CONNECTIONS))?, channels(WRITERS)?);
     let fan_out = FanOut { watchers, rate, window };

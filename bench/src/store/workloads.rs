@@ -1,10 +1,10 @@
 //! Store workloads, and Hanse's targets relative to etcd.
 
-use crate::foreign::{self, Operation};
-use crate::load::{Client, closed_loop};
-use crate::{etcd_load, watch};
+use super::client::{Client, closed_loop};
+use super::etcd_benchmark::{self, Operation};
+use super::{etcd_load, watch};
+use crate::measure::{ClientOperation, RunStats, TargetRatios, Window};
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::bench::{ClientOperation, RunStats, TargetRatios, Window};
 use hanse_chaos_tests::store_cluster::StoreCluster;
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use tonic::Status;
 
 /// Size of a value, in bytes.
-pub const VALUE_BYTES: usize = 256;
+pub(super) const VALUE_BYTES: usize = 256;
 /// Size of the key space for puts, updates and reads.
 const KEYS: u64 = 100_000;
 /// Number of keys that a list returns.
@@ -28,7 +28,7 @@ const PRELOAD_CONCURRENCY: u64 = 8;
 
 /// A workload, which becomes one row of the report.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Workload {
+pub(super) struct Workload {
     pub title: &'static str,
     pub nodes: usize,
     pub kind: WorkloadKind,
@@ -37,7 +37,7 @@ pub struct Workload {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WorkloadKind {
+pub(super) enum WorkloadKind {
     Put,
     /// The transaction with which kube-apiserver updates an object.
     Update,
@@ -80,7 +80,7 @@ const NO_TARGET: TargetRatios = aim(None, None, None);
 const NO_WORSE: TargetRatios = aim(None, Some(1.0), None);
 
 /// All workloads, ordered by cluster size.
-pub const WORKLOADS: &[Workload] = &[
+pub(super) const WORKLOADS: &[Workload] = &[
     workload("put, 1 client", 1, WorkloadKind::Put, 1, NO_TARGET),
     workload("put, 64 clients", 1, WorkloadKind::Put, 64, NO_TARGET),
     workload(
@@ -185,12 +185,17 @@ pub const WORKLOADS: &[Workload] = &[
 
 impl Workload {
     /// Returns true if Hanse has a target for this workload.
-    pub fn has_target(&self) -> bool {
+    pub(super) fn has_target(&self) -> bool {
         self.aim != NO_TARGET
     }
 
     /// Runs the workload with `program`, the `etcd-load` binary.
-    pub async fn run_with_etcd_load(&self, program: &Path, cluster: &StoreCluster, window: Window) -> Result<RunStats> {
+    pub(super) async fn run_with_etcd_load(
+        &self,
+        program: &Path,
+        cluster: &StoreCluster,
+        window: Window,
+    ) -> Result<RunStats> {
         let clients = self.clients;
         let operation = match self.kind {
             WorkloadKind::Put => "put".to_owned(),
@@ -208,10 +213,10 @@ impl Workload {
     }
 
     /// Runs the workload. `benchmark` is the path of etcd's `benchmark` tool.
-    pub async fn run(&self, cluster: &StoreCluster, benchmark: &Path, window: Window) -> Result<RunStats> {
+    pub(super) async fn run(&self, cluster: &StoreCluster, benchmark: &Path, window: Window) -> Result<RunStats> {
         match self.kind {
             WorkloadKind::EtcdBenchmark(operation) => {
-                foreign::run(benchmark, cluster, operation, self.clients, window.measured).await
+                etcd_benchmark::run(benchmark, cluster, operation, self.clients, window.measured).await
             }
             WorkloadKind::Put => closed_loop(cluster, self.clients, window, Puts).await,
             WorkloadKind::Range => closed_loop(cluster, self.clients, window, Ranges).await,
@@ -231,17 +236,17 @@ impl Workload {
     }
 }
 
-pub fn key(prefix: &str, number: u64) -> String {
+pub(super) fn key(prefix: &str, number: u64) -> String {
     format!("{prefix}ns-{:04}/name-{number:010}", number % 1000)
 }
 
-pub fn value(rng: &mut impl rand::RngCore) -> Vec<u8> {
+pub(super) fn value(rng: &mut impl rand::RngCore) -> Vec<u8> {
     let mut value = vec![0; VALUE_BYTES];
     rng.fill_bytes(&mut value);
     value
 }
 
-pub fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
+pub(super) fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
     pb::PutRequest {
         key: key.into(),
         value: value.into(),
@@ -256,7 +261,7 @@ fn get(key: &str) -> pb::RangeRequest {
     }
 }
 
-pub struct Puts;
+pub(super) struct Puts;
 
 impl ClientOperation<Client> for Puts {
     type Error = Status;
@@ -364,7 +369,7 @@ fn update(key: &str, revision: i64, value: Vec<u8>) -> pb::TxnRequest {
 }
 
 /// Writes `count` keys under `prefix`.
-pub async fn preload(cluster: &StoreCluster, prefix: &'static str, count: u64) -> Result<()> {
+pub(super) async fn preload(cluster: &StoreCluster, prefix: &'static str, count: u64) -> Result<()> {
     let fillers = (0..PRELOAD_CONCURRENCY).map(|filler| {
         let channel = cluster.any_channel(filler as usize);
         async move {

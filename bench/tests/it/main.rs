@@ -2,7 +2,7 @@
 //! not how good they are.
 
 use anyhow::{Result, ensure};
-use hanse_chaos_tests::api_bench::{Plan, Programs, run};
+use hanse_bench::api::{Plan, Programs, run};
 use hanse_testkit::{hanse_binary, tool};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,7 +33,7 @@ async fn both_systems_complete_every_workload() -> Result<()> {
         "server-side apply",
         "create",
     ] {
-        let has_title = |line: &&hanse_chaos_tests::bench::Comparison| line.title == format!("{title}, 4 clients");
+        let has_title = |line: &&hanse_bench::measure::Comparison| line.title == format!("{title}, 4 clients");
         ensure!(
             report.lines.iter().find(has_title).is_some(),
             "there is no row for {title}"

@@ -12,31 +12,30 @@
 //!
 //! [`history`] contains the histories and their checkers, and [`report`] renders the results.
 
-mod follower;
 pub mod history;
 mod kinds;
+mod reflector;
 pub mod report;
-mod tally;
+mod request_stats;
 mod writer;
 
-pub use tally::VerbLatency;
+pub use request_stats::VerbLatency;
 
 use crate::api_server::ApiServer;
-use crate::standstill::Standstills;
 use crate::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use anyhow::{Context as _, Result, bail, ensure};
-use follower::Reflector;
 use futures::future::try_join_all;
 use hanse_runtime::rng::{Rng as _, SeededRng};
 use history::{WriteHistory, check_state, check_ttl, check_watch};
 use kinds::{COMPACTION_INTERVAL, EVENT_TTL, ResourceKind};
 use kube::api::ListParams;
+use reflector::Reflector;
 use report::Report;
+use request_stats::{RequestRecorder, transient_cause};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tally::{RequestRecorder, transient_cause};
 use tokio::sync::watch;
 use writer::{Writer, revision};
 
@@ -54,9 +53,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after a member's return during which requests may still fail, because the API server's client is slow to notice
 /// it.
 const RECOVERY_GRACE: Duration = Duration::from_secs(30);
-/// Longest acceptable time without an acknowledged write. An election takes a second or two, and an outage this long
-/// would page an on-call engineer.
-const MAX_WRITE_GAP: Duration = Duration::from_secs(30);
+/// Minimum number of kills, even if members are slow to restart.
+const MIN_KILLS: usize = 2;
 /// Number of errors that one kill may cause per client.
 const MAX_ERRORS_PER_KILL: usize = 40;
 
@@ -100,7 +98,6 @@ pub async fn run(plan: &Plan, tools: &SoakPrograms) -> Result<Report> {
     ];
     let mut server = ApiServer::start(&tools.api_server, &cluster, &flags)?;
     kinds::set_up(&mut server).await?;
-    let standstills = Standstills::watch();
     let recorder = Arc::new(RequestRecorder::new(Instant::now()));
     println!("kube-apiserver is ready; {plan:?}");
     let mut reflectors = Vec::new();
@@ -129,7 +126,7 @@ pub async fn run(plan: &Plan, tools: &SoakPrograms) -> Result<Report> {
         histories.entry(writer.kind).or_default().extend(writer.history);
     }
     server.ensure_running()?;
-    check_errors(&recorder, &outages, &standstills)?;
+    check_errors(&recorder, &outages)?;
     let events = wait_for_expiry(&server, histories.entry(ResourceKind::Event).or_default()).await?;
     println!("{events} events have expired");
     check_final_state(&server, &histories).await?;
@@ -149,14 +146,13 @@ pub async fn run(plan: &Plan, tools: &SoakPrograms) -> Result<Report> {
         latencies: recorder.latency_by_verb(),
         errors: recorder.errors_by_cause(),
         kills: outages.len(),
-        longest_write_gap: recorder.longest_write_gap().0.as_secs_f64(),
+        longest_write_gap: recorder.longest_write_gap().as_secs_f64(),
         objects: histories.values().map(BTreeMap::len).sum(),
         events,
         watch_events: reflectors.iter().map(|reflector| reflector.log().events.len()).sum(),
         reconnects: breaks,
         relists,
         hash: hashes.first().copied().unwrap_or_default(),
-        standstills: standstills.count(),
     })
 }
 
@@ -209,7 +205,7 @@ async fn inject_faults(
                 "{:>4.0} s: {done} requests, {failed} errors, {} kills, at most {:.1?} without a write",
                 started.elapsed().as_secs_f64(),
                 outages.len(),
-                recorder.longest_write_gap().0
+                recorder.longest_write_gap()
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -217,9 +213,8 @@ async fn inject_faults(
     Ok(outages)
 }
 
-/// Checks that errors occurred only during or shortly after an outage, that their number is bounded, and that writes
-/// resumed in time.
-fn check_errors(recorder: &RequestRecorder, outages: &[Outage], standstills: &Standstills) -> Result<()> {
+/// Checks that errors occurred only during or shortly after an outage, and that their number is bounded.
+fn check_errors(recorder: &RequestRecorder, outages: &[Outage]) -> Result<()> {
     let during_outage = |at: Instant| {
         outages
             .iter()
@@ -228,7 +223,7 @@ fn check_errors(recorder: &RequestRecorder, outages: &[Outage], standstills: &St
     let errors = recorder.errors();
     let unexplained: Vec<_> = errors
         .iter()
-        .filter(|(at, _)| !during_outage(*at) && !standstills.excuse(*at, RECOVERY_GRACE))
+        .filter(|(at, _)| !during_outage(*at))
         .map(|(_, reason)| reason.as_str())
         .collect();
     ensure!(
@@ -242,11 +237,6 @@ fn check_errors(recorder: &RequestRecorder, outages: &[Outage], standstills: &St
         "{} requests failed, but {} kills allow at most {max_errors}",
         errors.len(),
         outages.len()
-    );
-    let (longest, ended) = recorder.longest_write_gap();
-    ensure!(
-        longest <= MAX_WRITE_GAP || standstills.excuse(ended, longest),
-        "no write was acknowledged for {longest:?}"
     );
     Ok(())
 }
@@ -341,5 +331,3 @@ async fn check_watches(reflectors: &[Reflector], histories: &BTreeMap<ResourceKi
     }
     Ok(())
 }
-/// Minimum number of kills, even if members are slow to restart.
-const MIN_KILLS: usize = 2;

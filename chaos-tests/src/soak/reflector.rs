@@ -3,7 +3,7 @@
 
 use super::history::{EventType, ObservedEvent, Relist, WatchHistory};
 use super::kinds::ResourceKind;
-use super::tally::{RequestRecorder, transient_cause};
+use super::request_stats::{RequestRecorder, transient_cause};
 use super::writer::revision;
 use anyhow::{Result, bail};
 use futures::TryStreamExt as _;

@@ -32,8 +32,6 @@ pub struct Report {
     pub relists: usize,
     /// Content hash, which is equal on all members.
     pub hash: u32,
-    /// Number of host stalls.
-    pub standstills: usize,
 }
 
 impl Report {
@@ -106,7 +104,6 @@ impl Report {
             "watchBreaks": self.reconnects,
             "relists": self.relists,
             "hash": format!("{:08x}", self.hash),
-            "standstills": self.standstills,
         })
     }
 }

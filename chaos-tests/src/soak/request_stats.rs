@@ -60,8 +60,8 @@ struct Inner {
     latencies: BTreeMap<&'static str, Vec<u32>>,
     errors: Vec<(Instant, String)>,
     last_write: Instant,
-    /// The longest time without an acknowledged write, and when it ended.
-    longest_write_gap: (Duration, Instant),
+    /// The longest time without an acknowledged write.
+    longest_write_gap: Duration,
 }
 
 /// Latency statistics of one verb.
@@ -85,7 +85,7 @@ impl RequestRecorder {
             latencies: BTreeMap::new(),
             errors: Vec::new(),
             last_write: now,
-            longest_write_gap: (Duration::ZERO, now),
+            longest_write_gap: Duration::ZERO,
         };
         Self {
             inner: Mutex::new(inner),
@@ -102,9 +102,7 @@ impl RequestRecorder {
         inner.latencies.entry(verb).or_default().push(micros);
         if matches!(verb, "create" | "update" | "delete") {
             let gap = now.saturating_duration_since(inner.last_write);
-            if gap > inner.longest_write_gap.0 {
-                inner.longest_write_gap = (gap, now);
-            }
+            inner.longest_write_gap = inner.longest_write_gap.max(gap);
             inner.last_write = now;
         }
     }
@@ -121,7 +119,7 @@ impl RequestRecorder {
         (inner.latencies.values().map(Vec::len).sum(), inner.errors.len())
     }
 
-    pub(super) fn longest_write_gap(&self) -> (Duration, Instant) {
+    pub(super) fn longest_write_gap(&self) -> Duration {
         self.lock().longest_write_gap
     }
 
@@ -205,7 +203,7 @@ mod tests {
         recorder.record_success("get", Duration::from_millis(2), after(3));
         recorder.record_success("update", Duration::from_millis(4), after(6));
         recorder.record_success("update", Duration::from_millis(8), after(7));
-        assert_eq!(recorder.longest_write_gap(), (Duration::from_secs(5), after(6)));
+        assert_eq!(recorder.longest_write_gap(), Duration::from_secs(5));
         let lines = recorder.latency_by_verb();
         let update = lines.iter().find(|line| line.verb == "update").unwrap();
         assert_eq!((update.count, update.p50, update.max), (2, 8.0, 8.0));

@@ -2,7 +2,7 @@
 
 use super::history::{ObjectHistory, WriteHistory, check_state};
 use super::kinds::ResourceKind;
-use super::tally::{RequestRecorder, transient_cause};
+use super::request_stats::{RequestRecorder, transient_cause};
 use anyhow::{Result, bail, ensure};
 use hanse_runtime::rng::{Rng as _, SeededRng};
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams, Preconditions};

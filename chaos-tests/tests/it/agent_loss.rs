@@ -23,7 +23,7 @@ fn tenants_outlive_their_agent_and_are_adopted() -> Result<()> {
     let killed_at = Instant::now();
     agent.kill()?;
     installation.hanse(&["start", "us"])?;
-    installation.wait_until("kubectl after the agent's return", Duration::from_secs(30), || {
+    installation.wait_until("kubectl after the agent's return", Duration::from_secs(60), || {
         installation
             .kubectl(
                 &context,
@@ -45,7 +45,7 @@ fn tenants_outlive_their_agent_and_are_adopted() -> Result<()> {
         "kube-apiserver was not adopted: {before:?} became {after:?}"
     );
     // The other components may exit while their API server is unavailable, as in any cluster. They are then restarted.
-    installation.wait_until("all components of the tenant", Duration::from_secs(30), || {
+    installation.wait_until("all components of the tenant", Duration::from_secs(60), || {
         let now = installation.tenant_processes("us")?;
         ensure!(now.keys().eq(before.keys()), "{before:?} became {now:?}");
         Ok(())

@@ -11,7 +11,6 @@
 
 mod admin_tasks;
 mod agent_loss;
-mod api_bench;
 mod audit_sinks;
 mod backup;
 mod e2e_soak;

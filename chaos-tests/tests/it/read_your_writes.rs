@@ -58,7 +58,7 @@ async fn acknowledged_write_is_immediately_visible_in_every_region() -> Result<(
     let leader = installation.leader(0)?;
     installation.process("server", &leader)?.kill()?;
     let survivors: Vec<&str> = REGIONS.into_iter().filter(|r| *r != leader).collect();
-    installation.wait_until("a new leader", Duration::from_secs(20), || {
+    installation.wait_until("a new leader", Duration::from_secs(60), || {
         installation.leader(0).map(|_| ())
     })?;
     let checked = check_all_pairs(&installation, "second", &survivors).await?;

@@ -71,7 +71,7 @@ async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() ->
         load.wait_for_acks(ACKS_PER_PHASE).await?;
     }
     wait_for_agent_sessions(&installation, &["ap-1"])?;
-    println!("tries that failed meanwhile: {:?}", load.faults());
+    println!("tries that failed meanwhile: {:?}", load.failures());
     for (role, region) in [("agent", "eu"), ("load-balancer", "")] {
         installation.process(role, region)?.kill()?;
     }

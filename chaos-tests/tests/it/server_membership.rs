@@ -176,7 +176,7 @@ async fn cluster_grows_to_three_and_shrinks_to_one_without_a_failed_request() ->
     wait_for_voters(&installation, &["eu-1"])?;
     check_removed_server_exits(&installation, &mut replacement)?;
     load.wait_for_acks(ACKS_PER_PHASE).await?;
-    let failures = load.faults();
+    let failures = load.failures();
     ensure!(failures.is_empty(), "{} requests failed: {failures:?}", failures.len());
     let written = load.stop().await?;
     check_no_lost_writes(
@@ -232,7 +232,7 @@ async fn original_server_is_removed_through_its_own_gateway() -> Result<()> {
     installation.hanse(&["connect", "--management"])?;
     let mut load = management_writes(&installation.client(MANAGEMENT).await?, "n");
     load.wait_for_acks(ACKS_PER_PHASE).await?;
-    let failures = load.faults();
+    let failures = load.failures();
     ensure!(failures.is_empty(), "{} requests failed: {failures:?}", failures.len());
     let written = [written, load.stop().await?].concat();
     let seen = project_names(&installation.client(MANAGEMENT).await?).await?;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// two attempts.
 const DOWNTIME: Duration = Duration::from_secs(8);
 /// Guard against a hung test. The server's wait for agents has its own timeout.
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn get(client: &kube::Client, path: &str) -> Result<String> {
     let request = http::Request::get(path).body(Vec::new())?;

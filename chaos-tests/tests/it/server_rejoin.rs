@@ -223,7 +223,7 @@ async fn server_that_lost_entries_rejoins_without_a_failed_request() -> Result<(
     wait_for_voter(&installation, &name, 4)?;
     load.wait_for_acks(ACKS_PER_PHASE).await?;
     check_rejoin_after_corruption(&installation, &mut load, (region, &name), &data).await?;
-    let failures = load.faults();
+    let failures = load.failures();
     ensure!(failures.is_empty(), "{} requests failed: {failures:?}", failures.len());
     let written = load.stop().await?;
     let client = installation.client(&format!("{MANAGEMENT}_{region}")).await?;

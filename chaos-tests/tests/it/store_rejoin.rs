@@ -144,7 +144,7 @@ async fn member_that_lost_entries_rejoins_without_a_failed_put() -> Result<()> {
     cluster.launch(lost)?;
     wait_for_rejoin(&cluster, (lost, via), second).await?;
     load.wait_for_acks(ACKS_PER_PHASE).await?;
-    let failures = load.faults();
+    let failures = load.failures();
     ensure!(failures.is_empty(), "{} puts failed: {failures:?}", failures.len());
     let written = load.stop().await?;
     let hashes = cluster.hashes().await?;

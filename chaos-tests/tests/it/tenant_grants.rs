@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 const BLOCK: u8 = 51;
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MANAGEMENT: &str = "hanse_management";
 const TENANT: &str = "vci/inner";
 
@@ -359,7 +359,7 @@ fn check_status_and_events(installation: &Installation) -> Result<()> {
         let args: Vec<&str> = args.split(' ').collect();
         installation.kubectl(MANAGEMENT, &args)
     };
-    management("wait vci/inner -n p-default --for=condition=Ready --timeout=30s")?;
+    management("wait vci/inner -n p-default --for=condition=Ready --timeout=60s")?;
     let all = management("get all -n p-default -o name")?;
     ensure!(all.contains("virtualclusterinstance.management.loft.sh/inner"), "{all}");
     let events_output = management("events --for vci/inner -n p-default")?;

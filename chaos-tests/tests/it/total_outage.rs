@@ -83,7 +83,7 @@ fn up_is_idempotent_and_data_survives_down() -> Result<()> {
         installation.all_processes()
     );
     println!("up, warm: {:.1?}", installation.ensure_up()?);
-    installation.wait_until("the tenant's data", Duration::from_secs(30), || {
+    installation.wait_until("the tenant's data", Duration::from_secs(60), || {
         installation
             .kubectl(&context, &["get", "configmap", "kept"])
             .map(|_| ())

@@ -83,7 +83,7 @@ fn etcdctl(endpoint: &str, more: &[&str], args: &[&str]) -> Output {
 
 /// Runs an etcdctl command that must succeed, and returns its standard output.
 fn ok(endpoint: &str, more: &[&str], args: &[&str]) -> String {
-    let output = etcdctl(endpoint, more, args);
+    let output = etcdctl(endpoint, &[more, &["--command-timeout=60s"]].concat(), args);
     assert!(output.status.success(), "{args:?} at {endpoint}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

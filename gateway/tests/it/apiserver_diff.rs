@@ -154,11 +154,7 @@ impl Oracle {
         let started = Instant::now();
         let pause = || async {
             let log = || std::fs::read_to_string(self.home.path().join("apiserver.log")).unwrap_or_default();
-            assert!(
-                started.elapsed() < TIMEOUT * 3,
-                "kube-apiserver serves in time: {}",
-                log()
-            );
+            assert!(started.elapsed() < TIMEOUT, "kube-apiserver serves in time: {}", log());
             tokio::time::sleep(Duration::from_millis(100)).await;
         };
         while tokio::net::TcpStream::connect(addr).await.is_err() {

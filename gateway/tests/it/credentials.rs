@@ -111,10 +111,7 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
         .env_clear()
         .env("HOME", home.path());
     command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(TIMEOUT * 3, command.output())
-        .await
-        .unwrap()
-        .unwrap();
+    let output = tokio::time::timeout(TIMEOUT, command.output()).await.unwrap().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
         stdout.contains("v1.36.0-canary"),

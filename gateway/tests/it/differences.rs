@@ -12,26 +12,26 @@ use std::collections::BTreeSet;
 type Rule = fn(&Request, have: &mut Value, want: &Value);
 
 const RULES: [(&str, Rule); 11] = [
-    ("a failed JSON patch", failed_patch),
-    ("JSON that cannot be read", unreadable),
-    ("an unknown media type", media_type),
-    ("a revision that is none, of a list", list_revision),
-    ("a limit that is no number", limit),
-    ("a selector that cannot be read", selector),
-    ("an object of another uid", other_uid),
-    ("an object without a kind", no_kind),
-    ("a new object with a revision", new_with_revision),
-    ("a name that is no label", label_name),
-    ("the status of a kind that has none", no_status),
+    ("Failed JSON patch", failed_patch),
+    ("Malformed JSON", malformed_json),
+    ("Unknown media type", media_type),
+    ("Invalid `resourceVersion` in a list", list_revision),
+    ("Non-numeric `limit`", limit),
+    ("Malformed selector", selector),
+    ("Update with another UID", different_uid),
+    ("Object without `kind`", missing_kind),
+    ("Create with a `resourceVersion`", create_with_revision),
+    ("Invalid name", invalid_name),
+    ("`/status` of a kind without status", no_status),
 ];
 
 /// Additional rules for built-in Kubernetes kinds, described in `docs/design/0027-core-kinds.md`.
 const NATIVE_RULES: [(&str, Rule); 5] = [
-    ("an unknown media type of a patch", patch_type),
-    ("a deleted service account", deleted_account),
-    ("a fault that is named twice", named_twice),
-    ("an object of another type", other_type),
-    ("a strategic patch with an unknown field", strict_strategic),
+    ("Unknown patch media type", patch_type),
+    ("Deleting a ServiceAccount", deleted_account),
+    ("Invalid metadata", duplicate_cause),
+    ("Object of another type", wrong_kind),
+    ("Strategic merge patch with an unknown field", unknown_patch_field),
 ];
 
 /// Compares responses and tracks which rules have matched.
@@ -105,7 +105,7 @@ fn failed_patch(request: &Request, have: &mut Value, want: &Value) {
 }
 
 /// Both reject the body, each with the message of its own parser.
-fn unreadable(_: &Request, have: &mut Value, want: &Value) {
+fn malformed_json(_: &Request, have: &mut Value, want: &Value) {
     let both = "the object provided is unrecognized (must be of type ";
     if message(have).starts_with(both) && message(want).starts_with(both) {
         have["body"]["message"] = message(want).into();
@@ -147,7 +147,7 @@ fn selector(_: &Request, have: &mut Value, want: &Value) {
 }
 
 /// kube-apiserver passes on the storage layer's message, including its keys.
-fn other_uid(request: &Request, have: &mut Value, want: &Value) {
+fn different_uid(request: &Request, have: &mut Value, want: &Value) {
     let is_other = message(want).contains("Precondition failed: UID in precondition: other, UID in object meta: ");
     if request.method == "PUT" && is_other && message(have).contains("the object has been modified") {
         have["body"]["message"] = message(want).into();
@@ -156,7 +156,7 @@ fn other_uid(request: &Request, have: &mut Value, want: &Value) {
 
 /// The gateway infers the kind from the URL, as Kubernetes does for built-in kinds. Typed clients of vCluster Platform
 /// do not send a kind.
-fn no_kind(request: &Request, have: &mut Value, want: &Value) {
+fn missing_kind(request: &Request, have: &mut Value, want: &Value) {
     let is_accepted = have["code"] == 201 || message(have).ends_with(" already exists");
     let is_dry = request.method == "POST" && request.rest.contains("dryRun=All");
     if is_dry && is_accepted && message(want).contains(": Object 'Kind' is missing in ") {
@@ -165,7 +165,7 @@ fn no_kind(request: &Request, have: &mut Value, want: &Value) {
 }
 
 /// kube-apiserver reports this as an internal error.
-fn new_with_revision(_: &Request, have: &mut Value, want: &Value) {
+fn create_with_revision(_: &Request, have: &mut Value, want: &Value) {
     let same = "resourceVersion should not be set on objects to be created";
     let codes = (&have["code"], &want["code"]) == (&json!(400), &json!(500));
     if codes && message(have) == same && message(want) == same {
@@ -174,7 +174,7 @@ fn new_with_revision(_: &Request, have: &mut Value, want: &Value) {
 }
 
 /// Names of some kinds become part of longer names, so they must not contain dots.
-fn label_name(_: &Request, have: &mut Value, want: &Value) {
+fn invalid_name(_: &Request, have: &mut Value, want: &Value) {
     let name_error = |response: &Value| {
         let causes = response["body"]["details"]["causes"].as_array()?;
         let message = causes[0]["message"].as_str().unwrap_or_default();
@@ -213,7 +213,7 @@ fn deleted_account(request: &Request, have: &mut Value, want: &Value) {
 }
 
 /// kube-apiserver validates metadata in several places, and each reports the same error.
-fn named_twice(_: &Request, have: &mut Value, want: &Value) {
+fn duplicate_cause(_: &Request, have: &mut Value, want: &Value) {
     let causes = |response: &Value| -> BTreeSet<String> {
         let causes = response["body"]["details"]["causes"].as_array();
         causes.into_iter().flatten().map(Value::to_string).collect()
@@ -225,7 +225,7 @@ fn named_twice(_: &Request, have: &mut Value, want: &Value) {
 }
 
 /// kube-apiserver fails to decode the object, and names the Go package in which the type is not registered.
-fn other_type(_: &Request, have: &mut Value, want: &Value) {
+fn wrong_kind(_: &Request, have: &mut Value, want: &Value) {
     let unknown = message(want).contains("no kind ") && message(want).contains(" is registered for ");
     if want["code"] == 400 && unknown && (have["code"] == 400 || have["code"] == 422) {
         *have = want.clone();
@@ -233,7 +233,7 @@ fn other_type(_: &Request, have: &mut Value, want: &Value) {
 }
 
 /// kube-apiserver quotes the patch in Go's map syntax.
-fn strict_strategic(request: &Request, have: &mut Value, want: &Value) {
+fn unknown_patch_field(request: &Request, have: &mut Value, want: &Value) {
     let decoding_error = |response: &Value| {
         message(response)
             .split_once("strict decoding error: ")

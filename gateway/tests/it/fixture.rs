@@ -419,7 +419,7 @@ impl TestResponse {
 }
 
 /// Timeout for every wait in a test.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn soon<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(TIMEOUT, future).await.expect("timed out")

@@ -111,7 +111,7 @@ impl Side {
             if rest == *want {
                 return;
             }
-            assert!(started.elapsed() < TIMEOUT * 6, "{what}: {rest:#?}\nwanted {want:#?}");
+            assert!(started.elapsed() < TIMEOUT * 2, "{what}: {rest:#?}\nwanted {want:#?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -342,7 +342,7 @@ async fn namespaced_owners_are_resolved_in_the_dependents_namespace() {
     let want = [r#"foreign 2 "czNjcjN0""#, r#"shared 1 "czNjcjN0""#];
     let started = Instant::now();
     while left().await != want {
-        assert!(started.elapsed() < TIMEOUT * 3, "{:?}", left().await);
+        assert!(started.elapsed() < TIMEOUT, "{:?}", left().await);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -374,7 +374,7 @@ async fn new_leader_collects_existing_garbage() {
     for (kind, namespace) in [(&TEAMS, ""), (&VIRTUAL_CLUSTER_INSTANCES, "p-b")] {
         let key = ObjectKey::new(kind, namespace, "left");
         while world.objects.get(&key).await.unwrap().is_some() {
-            assert!(started.elapsed() < TIMEOUT * 3, "{key} is collected");
+            assert!(started.elapsed() < TIMEOUT, "{key} is collected");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }

@@ -57,7 +57,7 @@ impl Kubectl {
 
     /// Runs the program. Returns whether it succeeded, and its stdout followed by its stderr.
     pub async fn run(&self, args: &[&str]) -> (bool, String) {
-        let output = tokio::time::timeout(TIMEOUT * 3, self.command(args).output())
+        let output = tokio::time::timeout(TIMEOUT, self.command(args).output())
             .await
             .expect("kubectl ends")
             .unwrap();
@@ -250,9 +250,9 @@ async fn waiting_and_watching_through_kubectl() {
         "wait",
         "vci/web",
         "--for=jsonpath={.status.phase}=Ready",
-        "--timeout=30s",
+        "--timeout=60s",
     ];
-    let condition = ["wait", "vci/web", "--for=condition=Ready", "--timeout=30s"];
+    let condition = ["wait", "vci/web", "--for=condition=Ready", "--timeout=60s"];
     let ready = "{\"status\":{\"phase\":\"Ready\",\"conditions\":[{\"type\":\"Ready\",\"status\":\"True\",\"reason\":\"x\",\
                  \"message\":\"\",\"observedGeneration\":1,\"lastTransitionTime\":\"2026-01-01T00:00:00Z\"}]}}";
     let patch = async {
@@ -286,7 +286,7 @@ async fn waiting_and_watching_through_kubectl() {
             ])
             .await
     };
-    let gone = ["wait", "vci/web", "--for=delete", "--timeout=30s"];
+    let gone = ["wait", "vci/web", "--for=delete", "--timeout=60s"];
     let (_, waited) = tokio::join!(deletion, kubectl.ok(&gone));
     assert!(waited.contains("condition met"), "{waited}");
     let terminating = line(&mut lines).await;

@@ -1,5 +1,4 @@
 //! Tests that the feature level does not rise while a member runs an older binary. The test simulates that member.
-//! `chaos-tests/tests/mixed_versions.rs` uses a real one.
 
 use super::TENANTS;
 use super::harness::{Cluster, SOON, leaf, wait_for};

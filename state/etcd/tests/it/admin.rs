@@ -125,7 +125,7 @@ impl TestServer {
 
 async fn with_timeout<F: Future>(what: &str, future: F) -> F::Output {
     let clock = SystemClock::new();
-    timeout(&clock, Duration::from_secs(20), future).await.expect(what)
+    timeout(&clock, Duration::from_secs(60), future).await.expect(what)
 }
 
 #[tokio::test]

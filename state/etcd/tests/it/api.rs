@@ -76,7 +76,7 @@ impl WatchStream {
 
     async fn next(&mut self) -> pb::WatchResponse {
         let clock = SystemClock::new();
-        let next = timeout(&clock, Duration::from_secs(20), self.responses.next()).await;
+        let next = timeout(&clock, Duration::from_secs(60), self.responses.next()).await;
         next.expect("a response before the timeout").unwrap().unwrap()
     }
 }

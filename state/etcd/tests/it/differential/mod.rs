@@ -440,7 +440,7 @@ impl Stream {
 
     async fn next_response(&mut self) -> pb::WatchResponse {
         let clock = SystemClock::new();
-        let response = timeout(&clock, Duration::from_secs(20), self.responses.message())
+        let response = timeout(&clock, Duration::from_secs(60), self.responses.message())
             .await
             .expect("a response before the timeout");
         let response = response.unwrap().expect("an open stream");

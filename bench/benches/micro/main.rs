@@ -1,0 +1,8 @@
+//! Criterion microbenchmarks of the state machine and the Raft log. `cargo xtask bench micro` runs them.
+
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a benchmark")]
+
+mod raft_log;
+mod state_machine;
+
+criterion::criterion_main!(state_machine::benches, raft_log::benches);

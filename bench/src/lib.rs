@@ -1,0 +1,28 @@
+//! Benchmarks of Hanse. `cargo xtask bench NAME` builds and runs them, and `docs/bench` has the results.
+//!
+//! - [`store`]: `hanse store` against etcd.
+//! - [`api`]: the management API against kube-apiserver on etcd.
+//! - [`gateway`]: latency that the gateway and the tunnel add to a tenant request.
+//! - [`noisy_neighbour`]: write latency of a quiet tenant while other tenants flood the store.
+//! - [`noisy_user`]: latency of a quiet user while another user floods the gateway.
+//! - [`soak`]: kube-apiserver on `hanse store` under sustained load, while members are killed.
+//! - [`tunnel`]: round-trip latency of the tunnel.
+//! - [`measure`]: load generators, statistics and reports that the benchmarks share.
+
+pub mod api;
+pub mod gateway;
+pub mod measure;
+pub mod noisy_neighbour;
+pub mod noisy_user;
+pub mod soak;
+pub mod store;
+pub mod tunnel;
+
+use std::path::PathBuf;
+
+/// Returns the path of an optional program, if it is on `PATH`.
+fn find_on_path(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(name));
+    candidates.find(|file| file.is_file())
+}

@@ -1,0 +1,54 @@
+//! Command line of the benchmarks. `cargo xtask bench` installs the programs that they need and runs this binary.
+
+use clap::Parser;
+use hanse_bench::{api, gateway, noisy_neighbour, noisy_user, soak, store, tunnel};
+
+/// Benchmarks of Hanse. HANSE_BIN names the binary to measure
+#[derive(Parser)]
+enum Benchmark {
+    /// `hanse store` against etcd
+    Store(store::Options),
+    /// The management API against kube-apiserver on etcd
+    Api(api::command::Options),
+    /// Latency that the gateway and the tunnel add to a tenant request, against nginx
+    Gateway(gateway::Options),
+    /// Write latency of a quiet tenant while other tenants flood the store
+    NoisyNeighbour(noisy_neighbour::Options),
+    /// Latency of a quiet user while another user floods the gateway
+    NoisyUser(noisy_user::Options),
+    /// kube-apiserver on `hanse store` under sustained load, while members are killed
+    Soak(soak::Options),
+    /// Round-trip latency of the tunnel
+    Tunnel(tunnel::Options),
+}
+
+fn main() -> anyhow::Result<()> {
+    // Each benchmark builds its own runtime, because the threading affects what it measures.
+    match Benchmark::parse() {
+        Benchmark::Store(options) => store::run(options),
+        Benchmark::Api(options) => api::command::run(options),
+        Benchmark::Gateway(options) => gateway::run(options),
+        Benchmark::NoisyNeighbour(options) => noisy_neighbour::run(&options),
+        Benchmark::NoisyUser(options) => noisy_user::run(options),
+        Benchmark::Soak(options) => soak::run(options),
+        Benchmark::Tunnel(options) => tunnel::run(options),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_of_the_pgo_workloads_are_accepted() {
+        for line in [
+            "store --runs=1 --seconds=1 --kills=0 --keys=0 --out=results",
+            "api --runs=1 --seconds=1 --out=results",
+            "gateway --requests=300",
+            "noisy-neighbour --in-process --rtt-ms=50",
+        ] {
+            let parsed = Benchmark::try_parse_from(["hanse-bench"].into_iter().chain(line.split(' ')));
+            assert!(parsed.is_ok(), "{line}: {:?}", parsed.err());
+        }
+    }
+}
