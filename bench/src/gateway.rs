@@ -446,7 +446,7 @@ async fn measure(installation: &Installation, context: &str, requests: usize) ->
     );
     // Keep nginx running until all measurements are done.
     let mut nginx_guard = None;
-    if let Some(program) = crate::find_on_path("nginx") {
+    if let Some(program) = hanse_testkit::optional_tool("nginx") {
         let (nginx, proxied) = Nginx::start(&program, &direct_config)?;
         routes.push(route("nginx", client(proxied, None, as_caller).await?));
         processes.proxies.push(nginx.child.id());

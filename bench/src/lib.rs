@@ -17,12 +17,3 @@ pub mod noisy_user;
 pub mod soak;
 pub mod store;
 pub mod tunnel;
-
-use std::path::PathBuf;
-
-/// Returns the path of an optional program, if it is on `PATH`.
-fn find_on_path(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(name));
-    candidates.find(|file| file.is_file())
-}

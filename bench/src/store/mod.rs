@@ -71,7 +71,7 @@ pub struct Options {
 /// Returns an error if the setup or a measurement fails.
 #[tokio::main]
 pub async fn run(mut options: Options) -> Result<()> {
-    options.etcd_load = options.etcd_load.or_else(|| crate::find_on_path("etcd-load"));
+    options.etcd_load = options.etcd_load.or_else(|| hanse_testkit::optional_tool("etcd-load"));
     ensure!(options.runs > 0, "--runs must be at least 1");
     // Fail now, not after half an hour of measurements.
     std::fs::create_dir_all(&options.out)

@@ -28,6 +28,13 @@ pub fn tool(name: &str) -> PathBuf {
     }
 }
 
+/// Returns the path of a program on `PATH` that a benchmark can do without, such as `nginx`. Tests use [`tool`].
+pub fn optional_tool(name: &str) -> Option<PathBuf> {
+    let path = variable("PATH")?;
+    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(name));
+    candidates.find(|file| file.is_file())
+}
+
 /// Returns the directory that contains the `node_modules` of the OpenID provider for login tests.
 ///
 /// # Panics
