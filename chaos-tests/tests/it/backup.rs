@@ -274,7 +274,7 @@ async fn verify_audit_log(installation: &Installation, known: Option<&str>) -> R
 
 /// Checks that an export verifies offline, and fails to verify after it is modified.
 fn check_audit_export(installation: &Installation, dir: &Path) -> Result<()> {
-    let file = dir.join("trail.jsonl");
+    let file = dir.join("audit.jsonl");
     installation.hanse(&["audit", "export", path_arg(&file)])?;
     let checked = hanse_json(installation, &["audit", "verify", "--file", path_arg(&file)])?;
     ensure!(checked["verified"] == true, "{checked}");

@@ -28,9 +28,7 @@ fn check_fails_cleanly(
         stderr.contains(&mount_point.display().to_string()),
         "{case} does not say where: {stderr}"
     );
-    let advice = ["make room", "free some space"]
-        .iter()
-        .any(|hint| stderr.contains(hint));
+    let advice = stderr.contains("free some space");
     ensure!(advice, "{case} does not say what to do: {stderr}");
     ensure!(
         stderr.lines().count() <= 2 && !stderr.contains("panicked"),

@@ -211,7 +211,7 @@ fn secrets_do_not_leak() -> Result<()> {
     let file = |name: &str| -> PathBuf { installation.scratch_path(name) };
     let path = |name: &str| file(name).display().to_string();
     installation.hanse(&["backup", &path("all.backup")])?;
-    installation.hanse(&["audit", "export", &path("trail.jsonl")])?;
+    installation.hanse(&["audit", "export", &path("audit.jsonl")])?;
     let url = installation.url();
     let metrics = ["--server", &url, "get", "--raw", "/metrics"];
     let metrics = run(&mut installation.kubectl_command(MANAGEMENT, &metrics))?;
@@ -221,7 +221,7 @@ fn secrets_do_not_leak() -> Result<()> {
         ("logs", logged, "answered"),
         ("command lines and environments", processes, "server.toml"),
         ("errors", errors, "password"),
-        ("the audit log", fs::read(file("trail.jsonl"))?, PUBLIC_MARKER),
+        ("the audit log", fs::read(file("audit.jsonl"))?, PUBLIC_MARKER),
         ("metrics", metrics, "hanse_gateway_requests_total"),
         ("an unencrypted backup", fs::read(file("all.backup"))?, PUBLIC_MARKER),
     ] {

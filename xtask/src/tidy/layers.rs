@@ -147,6 +147,10 @@ fn check_edge(name: &str, dependency: &str, is_dev: bool) -> Option<String> {
         return (!allowed)
             .then(|| format!("{name} must not depend on {dependency}: move the shared code to a lower crate"));
     }
+    // The microbenchmarks call the Raft log through openraft's storage traits.
+    if (name, dependency) == ("bench", "openraft") {
+        return None;
+    }
     if let Some((_, owner)) = OWNERS
         .iter()
         .find(|(prefix, owner)| dependency.starts_with(prefix) && *owner != name)
