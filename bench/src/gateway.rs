@@ -20,11 +20,11 @@
 
 use crate::measure::cpu_affinity::CpuPartition;
 use crate::measure::pauses::PauseDetector;
-use crate::measure::usage::cpu_time;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
 use hanse_chaos_tests::Installation;
 use hanse_chaos_tests::processes::find_by_cmdline;
+use hanse_chaos_tests::usage::cpu_time;
 use http::{HeaderName, HeaderValue};
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, UserInfo};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};

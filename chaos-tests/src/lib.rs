@@ -3,6 +3,7 @@
 //!
 //! - [`installation`]: an installation with its own address block and home directory.
 //! - [`processes`]: its processes by role and region, and detection of leftovers.
+//! - [`usage`]: their CPU time and memory.
 //! - [`load`]: clients that write continuously and record each acknowledgement with its time.
 //! - [`writers`]: the write workloads, and reading back their results.
 //! - [`small_disk`]: a small file system that one command can fill.
@@ -32,6 +33,7 @@ pub mod processes;
 pub mod small_disk;
 pub mod soak;
 pub mod store_cluster;
+pub mod usage;
 pub mod watcher;
 pub mod writers;
 

@@ -22,9 +22,9 @@ pub use report::Report;
 pub use systems::System;
 
 use crate::measure::table::{machine, version};
-use crate::measure::usage::memory_mib;
 use crate::measure::{Comparison, Window};
 use anyhow::{Context as _, Result, ensure};
+use hanse_chaos_tests::usage::memory_mib;
 use report::IdleMemory;
 use serde_json::Value;
 use std::fmt::Display;

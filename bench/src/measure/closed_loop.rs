@@ -2,8 +2,8 @@
 
 use super::pauses::PauseDetector;
 use super::stats::{RunStats, Window};
-use super::usage::measure_usage;
 use anyhow::{Context as _, Result, ensure};
+use hanse_chaos_tests::usage::measure_usage;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -2,8 +2,8 @@
 //! watcher receives it.
 
 use super::stats::{RunStats, Window};
-use super::usage::measure_usage;
 use anyhow::{Context as _, Result, bail, ensure};
+use hanse_chaos_tests::usage::measure_usage;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

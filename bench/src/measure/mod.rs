@@ -3,7 +3,6 @@
 //! - [`stats`]: statistics of one run, and the comparison of all runs with the baseline.
 //! - [`closed_loop`]: clients that each keep one request in flight.
 //! - [`fan_out`]: many watchers of writes at a fixed rate.
-//! - [`usage`]: CPU time and memory of the servers.
 //! - [`pauses`]: detection of host pauses, which are excluded from the results.
 //! - [`priority`]: scheduling priorities for load generators and servers that share CPUs.
 //! - [`cpu_affinity`]: CPU pinning, so that they do not share CPUs.
@@ -16,7 +15,6 @@ pub mod pauses;
 pub mod priority;
 pub mod stats;
 pub mod table;
-pub mod usage;
 
 pub use closed_loop::{ClientOperation, closed_loop};
 pub use stats::{Comparison, RunStats, TargetRatios, Window};

@@ -106,7 +106,9 @@ pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Te
         max_in_flight: options.max_in_flight.unwrap_or(defaults.max_in_flight),
         concurrency_limit: options.concurrency_limit.unwrap_or(defaults.concurrency_limit),
         adaptive: options.concurrency_limit.is_none(),
-        min_throttled_rate: options.min_kib_per_second.map_or(defaults.min_throttled_rate, |kib| kib << 10),
+        min_throttled_rate: options
+            .min_kib_per_second
+            .map_or(defaults.min_throttled_rate, |kib| kib << 10),
         ..defaults
     };
     let settings = Settings {

@@ -2,9 +2,9 @@
 
 use super::workloads::VALUE_BYTES;
 use crate::measure::RunStats;
-use crate::measure::usage::{ResourceUsage, measure_usage};
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::store_cluster::StoreCluster;
+use hanse_chaos_tests::usage::{ResourceUsage, measure_usage};
 use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;

@@ -2,10 +2,10 @@
 
 use super::client::closed_loop;
 use super::workloads::{Puts, preload, put};
-use crate::measure::usage::{ResourceUsage, measure_usage, memory_mib};
 use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_chaos_tests::usage::{ResourceUsage, measure_usage, memory_mib};
 use hanse_state::pb::kv_client::KvClient;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};

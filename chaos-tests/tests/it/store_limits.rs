@@ -2,8 +2,8 @@
 //! are bounded, and other clients are still served.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::bench::usage::memory_mib;
 use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_chaos_tests::usage::memory_mib;
 use hanse_state::pb::{self, request_op::Request, watch_request::RequestUnion};
 use hanse_state::pb::{kv_client::KvClient, watch_client::WatchClient};
 use hanse_testkit::{hanse_binary, tool};
