@@ -138,12 +138,10 @@ impl<R: Read> BackupReader<R> {
             header: Header::default(),
             state: ReaderState::Start,
         };
-        let mut magic = [0; MAGIC.len()];
-        this.input.read_exact(&mut magic).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => BackupError::NotABackup,
-            _ => BackupError::from_read_error(error),
-        })?;
-        if &magic != MAGIC {
+        let mut magic = Vec::new();
+        let read = this.input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic);
+        read.map_err(BackupError::from_read_error)?;
+        if magic != MAGIC {
             return Err(BackupError::NotABackup);
         }
         let frame::Frame::Header(header) = this.read_frame()? else {
