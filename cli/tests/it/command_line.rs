@@ -374,7 +374,7 @@ fn connect_and_disconnect_change_only_their_own_entries() {
     let after = user.read(".kube/config");
     assert!(!after.contains("hanse") && !after.contains("hak1"), "{after}");
     assert!(
-        after.contains("- name: kind-a\n  context: {cluster: a, user: a}\n"),
+        after.contains("- context:\n    cluster: a\n    user: a\n  name: kind-a\n"),
         "{after}"
     );
 }

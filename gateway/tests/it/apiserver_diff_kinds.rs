@@ -139,6 +139,10 @@ struct RequestGenerator<'a> {
     served: ServedKind,
     specs: &'a [Value],
     rng: XorShift,
+    /// True if status requests may also try to change metadata, which both servers must ignore.
+    ///
+    /// kube-apiserver 1.34 ignores such a change, but still records it in `managedFields`. 1.36 does not.
+    metadata_in_status: bool,
 }
 
 impl RequestGenerator<'_> {
@@ -273,6 +277,11 @@ impl RequestGenerator<'_> {
         object["status"] = status.clone();
         let path = format!("/{name}/status?fieldManager={}", self.rng.one_of(&["s", "t"]));
         match self.rng.below(4) {
+            0 if !self.metadata_in_status => {
+                object["metadata"] = json!({ "name": name });
+                request("PATCH", path, APPLY, object)
+            }
+            1 | 3 if !self.metadata_in_status => request("PATCH", path, MERGE, json!({ "status": status })),
             0 => request("PATCH", path, APPLY, object),
             1 => {
                 object["metadata"]["resourceVersion"] = format!("revision-of-{name}").into();
@@ -537,6 +546,8 @@ pub async fn compare(
     differences: &mut Differences,
 ) -> bool {
     let (seed, cases) = (env_number("HANSE_SEED", SEED), env_number("HANSE_FUZZ_CASES", CASES));
+    let version = theirs.get("/version").await.ok();
+    let minor_version: u32 = version["minor"].as_str().unwrap().parse().unwrap();
     let mut unexplained = Vec::new();
     for (at, (served, specs)) in (1_u64..).zip(kinds) {
         let path = served.path();
@@ -551,6 +562,7 @@ pub async fn compare(
             served,
             specs: &specs,
             rng: XorShift((seed << 8 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
+            metadata_in_status: minor_version >= 36,
         };
         // Work in rounds, so that a watch from the start of a round has not been compacted away.
         let mut left = cases;

@@ -262,6 +262,11 @@ pub fn normalize_response(response: &mut Value) {
             causes.sort_by_key(Value::to_string);
         }
     }
+    // Kubernetes 1.34 words this message differently from 1.36, which the gateway follows.
+    let text = response
+        .to_string()
+        .replace("a qualified name must consist of", "a valid label key must consist of");
+    *response = serde_json::from_str(&text).unwrap();
     // Quoted revisions differ between the servers.
     if let Some((before, _)) = message(response).split_once("in record (") {
         response["body"]["message"] = before.into();
