@@ -5,16 +5,16 @@ use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::executor::{Executor, IntentInbox, IntentPosition};
 use crate::files;
-use crate::journal::Journal;
+use crate::intent_store::IntentStore;
 use crate::paths::Layout;
 use crate::ports::PortAllocator;
 use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
-use crate::renewal::ReEnrolment;
-use crate::servers::KnownServers;
+use crate::re_enrolment::ReEnrolment;
+use crate::server_list::KnownServers;
 use crate::tenant::render::HostInfo;
-use crate::tenant::{Host, StatusCache, log};
+use crate::tenant::{Host, StatusCache, logs};
 use crate::tools::{KubeTools, ToolSearch};
-use crate::{identity, own_api, sim};
+use crate::{cluster_api, identity, simulated_pods};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::intent::AgentReport;
@@ -117,7 +117,7 @@ impl AgentEvents for Agent {
             return self.proxy.request(head, body).await;
         };
         let read = match self.proxy.authenticate(&head) {
-            Ok(_reader) => log::read(&self.host, id, &head).await,
+            Ok(_reader) => logs::read(&self.host, id, &head).await,
             Err(status) => Err(status),
         };
         read.unwrap_or_else(|status| status_response(&status))
@@ -272,7 +272,7 @@ impl Agent {
         for dir in [layout.sockets(), layout.tenants()] {
             files::private_dir(&dir)?;
         }
-        let journal = Journal::open(layout.journal(), &config.cluster)?;
+        let intent_store = IntentStore::open(layout.intent_store(), &config.cluster)?;
         let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
         let pod_port = serve_pods(&ports, &deps.supervisor).await?;
         let uplink = Arc::new(DeferredUplink::default());
@@ -301,7 +301,7 @@ impl Agent {
             )),
         });
         let inbox = Arc::new(IntentInbox::default());
-        let executor = Executor::new(host.clone(), journal, inbox.clone());
+        let executor = Executor::new(host.clone(), intent_store, inbox.clone());
         let position = executor.position();
         deps.supervisor.spawn(
             TaskKind::Controller,
@@ -310,8 +310,8 @@ impl Agent {
         );
         let verifier = Verifier::new(ca).map_err(AgentError::Tunnel)?;
         let kubernetes = config.kubernetes.as_ref();
-        let own = kubernetes.map(|kubernetes| own_api::start(kubernetes, &config.cluster, &host));
-        let proxy = ApiProxy::new(&config.cluster, verifier, targets, deps.clock.clone()).with_cluster_api(own);
+        let cluster_api = kubernetes.map(|kubernetes| cluster_api::start(kubernetes, &config.cluster, &host));
+        let proxy = ApiProxy::new(&config.cluster, verifier, targets, deps.clock.clone()).with_cluster_api(cluster_api);
         let agent = Arc::new(Self {
             proxy,
             inbox,
@@ -401,7 +401,7 @@ fn rotate_all(layout: &Layout) -> Result<(), AgentError> {
 async fn serve_pods(ports: &PortAllocator, supervisor: &Supervisor) -> Result<u16, AgentError> {
     let (owner, usage) = SIMULATED_PODS;
     let port = ports.get(owner, usage)?;
-    match sim::serve(SocketAddr::new(ports.address(), port), supervisor).await {
+    match simulated_pods::serve(SocketAddr::new(ports.address(), port), supervisor).await {
         Ok(()) => Ok(port),
         Err(error) => {
             tracing::warn!(
@@ -409,7 +409,7 @@ async fn serve_pods(ports: &PortAllocator, supervisor: &Supervisor) -> Result<u1
                 "the port for simulated pods is in use; allocating another one"
             );
             let port = ports.replace(owner, usage)?;
-            sim::serve(SocketAddr::new(ports.address(), port), supervisor).await?;
+            simulated_pods::serve(SocketAddr::new(ports.address(), port), supervisor).await?;
             Ok(port)
         }
     }

@@ -1,6 +1,5 @@
-//! The agent's error type.
+//! The agent's error types.
 
-use crate::process::ProcessError;
 use hanse_runtime::pki::PkiError;
 use hanse_tunnel::TunnelError;
 use std::io;
@@ -165,5 +164,66 @@ impl AgentError {
     pub(crate) fn keys(owner: &str) -> impl FnOnce(PkiError) -> Self {
         let owner = owner.to_owned();
         move |source| Self::Keys { owner, source }
+    }
+}
+
+/// Error from managing a process.
+#[derive(Debug, thiserror::Error)]
+pub enum ProcessError {
+    /// The binary cannot be started.
+    #[error("cannot start {program}; check that it exists and is executable")]
+    Spawn {
+        /// Path of the binary.
+        program: PathBuf,
+        /// The underlying I/O error.
+        #[source]
+        source: io::Error,
+    },
+    /// An operation on a record or log file failed.
+    #[error("cannot {what} {path}")]
+    File {
+        /// The operation that failed, as a verb.
+        what: &'static str,
+        /// Path of the file.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        source: hanse_runtime::BoxError,
+    },
+    /// The process table cannot be read.
+    #[error("cannot read the process table in /proc")]
+    ProcessTable(#[source] io::Error),
+    /// A signal cannot be sent.
+    #[error("cannot signal process {pid} ({name})")]
+    Signal {
+        /// Process ID.
+        pid: i32,
+        /// Process name.
+        name: String,
+        /// The underlying I/O error.
+        #[source]
+        source: io::Error,
+    },
+    /// A process still exists after SIGKILL.
+    #[error("process {pid} ({name}) did not exit after SIGKILL; it may be stuck in the kernel")]
+    Unkillable {
+        /// Process ID.
+        pid: i32,
+        /// Process name.
+        name: String,
+    },
+}
+
+impl ProcessError {
+    /// Returns true if the operation may succeed on retry, without manual intervention.
+    pub fn retryable(&self) -> bool {
+        match self {
+            Self::Spawn { source, .. } => !matches!(
+                source.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
+            ),
+            Self::File { .. } | Self::ProcessTable(_) | Self::Unkillable { .. } => true,
+            Self::Signal { .. } => false,
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::error::AgentError;
 use crate::files;
-use crate::journal::{AcceptOutcome, Journal};
+use crate::intent_store::{AcceptOutcome, IntentStore};
 use crate::tenant::render::check_tenant;
 use crate::tenant::{Host, Worker};
 use bytes::Bytes;
@@ -53,18 +53,18 @@ pub type IntentPosition = (i64, i64);
 #[derive(Debug)]
 pub struct Executor {
     host: Arc<Host>,
-    journal: Journal,
+    intent_store: IntentStore,
     inbox: Arc<IntentInbox>,
     workers: BTreeMap<String, watch::Sender<Option<TenantIntent>>>,
     position: watch::Sender<IntentPosition>,
 }
 
 impl Executor {
-    /// Creates an executor that resumes from the intent in `journal`.
-    pub fn new(host: Arc<Host>, journal: Journal, inbox: Arc<IntentInbox>) -> Self {
+    /// Creates an executor that resumes from the intent in `intent_store`.
+    pub fn new(host: Arc<Host>, intent_store: IntentStore, inbox: Arc<IntentInbox>) -> Self {
         Self {
             host,
-            journal,
+            intent_store,
             inbox,
             workers: BTreeMap::new(),
             position: watch::Sender::new((0, 0)),
@@ -84,11 +84,11 @@ impl Executor {
     pub async fn run(mut self) -> Result<(), AgentError> {
         let shutdown = self.host.supervisor.shutdown_token();
         let (exited_tx, mut exited_rx) = mpsc::channel::<String>(EXIT_CHANNEL_CAPACITY);
-        if let Some(intent) = self.journal.last().cloned() {
+        if let Some(intent) = self.intent_store.last().cloned() {
             tracing::info!(
                 epoch = intent.epoch,
                 revision = intent.revision,
-                "resuming from the intent in the journal"
+                "resuming from the stored intent"
             );
             self.remove_orphans(&intent, &exited_tx)?;
             self.apply(&intent, &exited_tx);
@@ -104,7 +104,7 @@ impl Executor {
                 Some(tenant) = exited_rx.recv() => {
                     self.workers.remove(&tenant);
                     // The tenant may have been assigned to this host again while its worker was exiting.
-                    if let Some(intent) = self.journal.last().cloned() {
+                    if let Some(intent) = self.intent_store.last().cloned() {
                         self.apply(&intent, &exited_tx);
                     }
                 }
@@ -113,10 +113,10 @@ impl Executor {
     }
 
     fn accept(&mut self, server: &str, bytes: &[u8], exited_tx: &mpsc::Sender<String>) {
-        match self.journal.accept(bytes) {
+        match self.intent_store.accept(bytes) {
             Ok(AcceptOutcome::Stale) => tracing::debug!(server, "ignored a stale intent"),
             Ok(AcceptOutcome::Stored) => {
-                if let Some(intent) = self.journal.last().cloned() {
+                if let Some(intent) = self.intent_store.last().cloned() {
                     tracing::info!(
                         server,
                         epoch = intent.epoch,

@@ -1,10 +1,10 @@
-//! File helpers. Files are private to the agent's user and are replaced atomically: write a temporary file, sync,
-//! rename.
+//! File helpers. Files are private to the agent's user and are replaced atomically.
 
 use crate::error::AgentError;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use hanse_runtime::fs::{FileMode, sync_parent_dir};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::block_in_place;
@@ -52,22 +52,7 @@ pub fn private_dir(dir: &Path) -> Result<(), AgentError> {
 ///
 /// Returns [`AgentError::File`] if writing, syncing or renaming fails.
 pub fn write_atomic(path: &Path, content: &[u8]) -> Result<(), AgentError> {
-    let mut temp_path = path.as_os_str().to_owned();
-    temp_path.push(".new");
-    let temp_path = Path::new(&temp_path);
-    let write = || -> io::Result<()> {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(PRIVATE_FILE)
-            .open(temp_path)?;
-        file.set_permissions(fs::Permissions::from_mode(PRIVATE_FILE))?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(temp_path, path)?;
-        path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-    };
+    let write = || hanse_runtime::fs::write_atomic(path, content, FileMode::Exact(PRIVATE_FILE));
     run_blocking(write).map_err(file_error("write", path))
 }
 
@@ -90,7 +75,7 @@ pub fn write_if_changed(path: &Path, content: &[u8]) -> Result<bool, AgentError>
 ///
 /// Returns [`AgentError::File`] if renaming or syncing fails.
 pub fn rename(from: &Path, to: &Path) -> Result<(), AgentError> {
-    let rename = || fs::rename(from, to).and_then(|()| to.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all()));
+    let rename = || fs::rename(from, to).and_then(|()| sync_parent_dir(to));
     run_blocking(rename).map_err(file_error("replace", to))
 }
 

@@ -38,7 +38,7 @@ pub async fn load_or_enrol(
                 request_enrolment(&token, &load_or_generate_key(&layout.key())?, servers, settings, clock).await?;
             check_cluster(&enrolled.cluster, config)?;
             files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
-            tracing::info!(cluster = enrolled.cluster, "enrolled");
+            tracing::info!(cluster = enrolled.cluster, "enrolled the agent");
             enrolled.cert_pem
         }
     };

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 /// Maximum size of an intent, in bytes.
 pub const MAX_INTENT_BYTES: usize = 64 << 20;
 
-/// Outcome of [`Journal::accept`].
+/// Outcome of [`IntentStore::accept`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AcceptOutcome {
     /// The intent is the newest one and has been persisted.
@@ -22,7 +22,7 @@ pub enum AcceptOutcome {
 
 /// Persistent copy of the latest intent.
 #[derive(Debug)]
-pub struct Journal {
+pub struct IntentStore {
     path: PathBuf,
     cluster: String,
     last: Option<Intent>,
@@ -33,8 +33,8 @@ pub fn supersedes(new: &Intent, old: Option<&Intent>) -> bool {
     old.is_none_or(|old| (new.epoch, new.revision) > (old.epoch, old.revision))
 }
 
-impl Journal {
-    /// Opens the journal of `cluster` at `path`.
+impl IntentStore {
+    /// Opens the intent store of `cluster` at `path`.
     ///
     /// # Errors
     ///
@@ -114,9 +114,9 @@ mod tests {
     #[test]
     fn only_newer_intents_are_stored_and_they_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("journal.json");
-        let mut journal = Journal::open(path.clone(), "eu").unwrap();
-        assert!(journal.last().is_none());
+        let path = dir.path().join("intent.json");
+        let mut intent_store = IntentStore::open(path.clone(), "eu").unwrap();
+        assert!(intent_store.last().is_none());
         let cases = [
             ((5, 10), AcceptOutcome::Stored),
             ((5, 10), AcceptOutcome::Stale),
@@ -128,34 +128,34 @@ mod tests {
         ];
         for ((epoch, revision), expected) in cases {
             assert_eq!(
-                journal.accept(&intent(epoch, revision)).unwrap(),
+                intent_store.accept(&intent(epoch, revision)).unwrap(),
                 expected,
                 "{epoch}/{revision}"
             );
         }
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        let reopened = Journal::open(path, "eu").unwrap();
+        let reopened = IntentStore::open(path, "eu").unwrap();
         assert_eq!(reopened.last().map(|i| (i.epoch, i.revision)), Some((6, 1)));
     }
 
     #[test]
     fn foreign_and_malformed_intents_are_rejected_without_leaking_content() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("journal.json");
-        let mut journal = Journal::open(path.clone(), "us").unwrap();
+        let path = dir.path().join("intent.json");
+        let mut intent_store = IntentStore::open(path.clone(), "us").unwrap();
         assert!(
-            journal
+            intent_store
                 .accept(&intent(1, 1))
                 .unwrap_err()
                 .to_string()
                 .contains("this agent serves \"us\"")
         );
-        let text = journal
+        let text = intent_store
             .accept(br#"{"cluster": "us", "epoch": "SECRET"}"#)
             .unwrap_err()
             .to_string();
         assert!(!text.contains("SECRET"), "{text}");
         std::fs::write(&path, "{").unwrap();
-        assert!(matches!(Journal::open(path, "us"), Err(AgentError::Corrupt { .. })));
+        assert!(matches!(IntentStore::open(path, "us"), Err(AgentError::Corrupt { .. })));
     }
 }

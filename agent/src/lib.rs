@@ -1,30 +1,33 @@
 //! The agent. It dials out to the servers, runs the tenant control planes assigned to this host, and forwards proxied
 //! Kubernetes API requests to them.
 //!
-//! - [`config`], [`identity`], [`servers`]: the configuration, the agent's credentials and the server list.
-//! - [`renewal`]: re-enrolment after revocation.
-//! - [`journal`], [`plan`], [`tenant`]: reconciliation of tenants with the latest intent. Planning is pure, and tenant
-//!   workers execute the plans.
-//! - [`process`]: child processes that outlive the agent.
+//! - [`Agent`]: startup, which connects the modules below.
+//! - [`config`], [`identity`], [`server_list`]: the configuration, the agent's credentials and the servers to dial.
+//! - `re_enrolment`: enrols again after a revocation.
+//! - [`intent_store`], [`executor`], [`plan`], [`tenant`]: reconciliation of tenants with the latest intent. Planning
+//!   is pure, and one worker per tenant executes the plans.
+//! - [`process`], [`ports`], [`tools`]: child processes that outlive the agent, their ports and their binaries.
 //! - [`store_socket`]: the etcd endpoint of a tenant's kube-apiserver.
-//! - [`api_proxy`]: the proxy for user requests to tenant API servers.
+//! - [`api_proxy`], [`cluster_api`]: the proxy for user requests, and access to the connected cluster's own API.
+//! - `simulated_pods`: the HTTP stub behind `kubectl port-forward` to simulated pods.
+//! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
 
 mod agent;
 pub mod api_proxy;
+pub mod cluster_api;
 pub mod config;
 pub mod error;
 pub mod executor;
 pub mod files;
 pub mod identity;
-pub mod journal;
-pub mod own_api;
+pub mod intent_store;
 pub mod paths;
 pub mod plan;
 pub mod ports;
 pub mod process;
-mod renewal;
-pub mod servers;
-mod sim;
+mod re_enrolment;
+pub mod server_list;
+mod simulated_pods;
 pub mod store_socket;
 pub mod tenant;
 pub mod tools;

@@ -4,7 +4,7 @@
 //! agent.crt, agent.key      the agent's identity
 //! agent.key.new             new key of a revoked agent that is re-enrolling
 //! servers.json              latest server list
-//! journal.json              latest intent, including tenant keys
+//! intent.json               latest intent, including tenant keys
 //! ports.json                allocated ports
 //! s/<hash>.sock             a tenant's store socket (the path is limited to 107 bytes)
 //! tenants/<id>/pki          keys and certificates
@@ -60,8 +60,8 @@ impl Layout {
     }
 
     /// The latest intent.
-    pub fn journal(&self) -> PathBuf {
-        self.root.join("journal.json")
+    pub fn intent_store(&self) -> PathBuf {
+        self.root.join("intent.json")
     }
 
     /// The allocated ports.

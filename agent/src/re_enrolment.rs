@@ -5,7 +5,7 @@
 
 use crate::config::AgentConfig;
 use crate::identity::re_enrol;
-use crate::servers::KnownServers;
+use crate::server_list::KnownServers;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Dialer, EnrolmentToken, Settings};

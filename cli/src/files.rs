@@ -1,9 +1,10 @@
 //! File helpers: atomic writes, and reads and removals that report errors with their path.
 
 use crate::error::{Error, Result};
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use hanse_runtime::fs::{FileMode, sync_parent_dir, write_atomic_via};
+use std::fs::{self, File, Permissions};
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 /// File mode that gives only the owner read and write access.
@@ -11,7 +12,7 @@ pub(crate) const PRIVATE: u32 = 0o600;
 /// File mode that also gives all users read access.
 pub(crate) const PUBLIC: u32 = 0o644;
 
-/// Suffix of a temporary file. It follows the process ID of the writer.
+/// Suffix of a temporary file. It follows the process ID of the writer, because commands may run concurrently.
 const TEMP_SUFFIX: &str = ".tmp";
 
 /// Atomically replaces the file at `path` with `content`. After a crash, either the old or the new file exists.
@@ -19,36 +20,12 @@ pub(crate) fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     name.push(format!(".{}{TEMP_SUFFIX}", std::process::id()));
     let temp_path = path.with_file_name(name);
-    let written = write_temp(&temp_path, content, mode).and_then(|()| fs::rename(&temp_path, path));
-    if let Err(error) = written {
-        // Cleanup is best effort: the write error is the one to report.
-        let _removed = fs::remove_file(&temp_path).is_ok();
-        return Err(Error::io("write", path, &error));
-    }
-    sync_dir(path)
-}
-
-fn write_temp(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
-    let mut file = OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .mode(mode)
-        .open(path)?;
-    // The `mode` option above is masked by the umask and has no effect on an existing file.
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.write_all(content)?;
-    file.sync_all()
+    write_atomic_via(&temp_path, path, content, FileMode::Exact(mode)).map_err(|e| Error::io("write", path, &e))
 }
 
 /// Syncs the parent directory of `path`, which makes its entries durable.
 pub(crate) fn sync_dir(path: &Path) -> Result<()> {
-    let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) else {
-        return Ok(());
-    };
-    File::open(dir)
-        .and_then(|d| d.sync_all())
-        .map_err(|e| Error::io("sync", dir, &e))
+    sync_parent_dir(path).map_err(|e| Error::io("sync the directory of", path, &e))
 }
 
 /// Reads the file at `path`. Returns `None` if it does not exist.

@@ -1,8 +1,8 @@
 //! Stored logins: `config.toml` in the user's configuration directory, with mode 0600.
 
-use crate::client::tls::Trust;
 use crate::error::{Error, Result};
 use crate::files;
+use hanse_runtime::http_client::Trust;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::PathBuf;

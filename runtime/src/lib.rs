@@ -9,6 +9,8 @@
 //! - [`config`], [`telemetry`], [`metrics`]: configuration files, logging and Prometheus metrics.
 //! - [`pki`], [`revocation`], [`seal`]: certificates, revocation lists and encryption of secrets.
 //! - [`http_client`]: the HTTPS client for the CLI and for external services.
+//! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
+//! - [`rate_limiter`]: a bandwidth limit for one stream.
 //! - [`backoff`], [`cache`], [`work_queue`], [`cork`]: retries, a bounded cache, a work queue and write coalescing.
 
 pub mod backoff;
@@ -17,9 +19,12 @@ pub mod clock;
 pub mod config;
 pub mod cork;
 pub mod cpu_isolation;
+pub mod fs;
 pub mod http_client;
 pub mod metrics;
 pub mod pki;
+pub mod procfs;
+pub mod rate_limiter;
 pub mod revocation;
 pub mod rng;
 pub mod seal;

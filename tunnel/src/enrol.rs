@@ -4,13 +4,13 @@
 //! is part of the token. It authenticates the server against that hash before it sends the token. Its private key is
 //! never sent.
 
-use crate::api::{EnrolledAgent, EnrolledServer, ServerEvents};
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{Grammar, Kind};
 use crate::identity::{Credentials, Identity};
+use crate::interface::{EnrolledAgent, EnrolledServer, ServerEvents};
 use crate::quic::{self, Conn};
 use crate::settings::Settings;
 use crate::wire::{self, EnrolRequest, EnrolResponse};

@@ -1,6 +1,6 @@
 //! Tunnel errors, classified by whether the request may have been delivered.
 
-use crate::code::Code;
+use crate::error_code::Code;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::Elapsed;
 use std::io;

@@ -1,7 +1,6 @@
 //! Error codes carried in RESET_STREAM, STOP_SENDING and CONNECTION_CLOSE frames. Their numbers are part of the
 //! protocol.
 
-use crate::error::TunnelError;
 use std::fmt;
 
 /// Reason for which one end closed a stream or a connection.
@@ -75,37 +74,6 @@ impl Code {
             .iter()
             .find(|(known, _)| *known == number)
             .map_or(Self::Other(number), |(_, code)| *code)
-    }
-
-    /// Returns the error for a stream that `peer` ended with this code.
-    pub(crate) fn stream_error(self, peer: &str) -> TunnelError {
-        let peer = peer.to_owned();
-        match self {
-            Self::NotDialed => TunnelError::NotDialed {
-                peer,
-                reason: "its upstream cannot be reached".into(),
-            },
-            Self::PolicyDenied => TunnelError::PolicyDenied {
-                peer,
-                reason: "no reason given".into(),
-            },
-            Self::Draining => TunnelError::Draining { peer },
-            Self::Busy => TunnelError::Busy { peer },
-            Self::NoLeader => TunnelError::NoLeader { peer },
-            Self::Deadline => TunnelError::Deadline {
-                what: format!("{peer}'s upstream"),
-            },
-            Self::None | Self::Cancelled => TunnelError::Cancelled { peer },
-            Self::Malformed => TunnelError::malformed("message", format!("{peer} could not decode it")),
-            Self::TooLarge => TunnelError::TooLarge {
-                what: "the message",
-                limit: crate::frame::HEAD_MAX,
-            },
-            Self::Superseded => TunnelError::Superseded { peer },
-            Self::UpstreamReset | Self::Unresponsive | Self::Revoked | Self::Other(_) => {
-                TunnelError::UpstreamReset { peer }
-            }
-        }
     }
 }
 

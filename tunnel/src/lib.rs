@@ -3,29 +3,33 @@
 //! Agents dial out. A server reaches an agent through [`AgentHub`], implemented by [`hub::Hub`]. An agent reaches any
 //! server through [`Uplink`], implemented by [`dialer::Dialer`]. Only `quic.rs` uses the QUIC library. Everything else
 //! is written against pairs of byte streams and is tested without a network.
+//!
+//! - [`interface`]: the traits that servers and agents call and implement.
+//! - [`hub`], [`dialer`]: the server's end and the agent's end.
+//! - [`enrol`], [`identity`], [`assertion`]: obtaining certificates, verifying peers, and signed caller identities.
+//! - `exchange`, [`wire`], [`frame`]: one HTTP exchange, its protobuf messages and their framing.
+//! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
+//! - [`error`], [`error_code`]: errors, and the codes that report them to the peer.
+//! - [`testing`]: test doubles for other crates.
 
-pub mod api;
 pub mod assertion;
-pub mod code;
 pub mod dialer;
 pub mod enrol;
 pub mod error;
+pub mod error_code;
 mod exchange;
 pub mod frame;
 pub mod hub;
 pub mod identity;
+pub mod interface;
 #[cfg(test)]
-mod memory;
+mod memory_stream;
 mod quic;
 pub mod settings;
 pub mod stream;
 pub mod testing;
 pub mod wire;
 
-pub use api::{
-    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, SessionInfo, TunnelIo, UpgradeOutcome,
-    Uplink, empty_body, full_body, refuse, retain_headers, take_refusal,
-};
 pub use dialer::{ConnectionInfo, Dialer, DialerConfig, ServerAddress, Servers};
 pub use enrol::{EnrolmentToken, JoiningServer, enrol, join};
 pub use error::{Delivery, TunnelError};
@@ -33,6 +37,10 @@ pub use exchange::splice::{LINGER, splice};
 pub use exchange::writer::ready_frame;
 pub use hub::{AgentKeys, Hub, HubConfig, TunnelDeps};
 pub use identity::{Credentials, Identity};
+pub use interface::{
+    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, SessionInfo, TunnelIo, UpgradeOutcome,
+    Uplink, empty_body, full_body, refuse, retain_headers, take_refusal,
+};
 pub use settings::{Congestion, Settings};
 pub use wire::{RequestHead, StoreHead, Target};
 

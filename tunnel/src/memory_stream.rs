@@ -1,6 +1,6 @@
 //! In-memory streams, for testing exchanges without a network.
 
-use crate::code::Code;
+use crate::error_code::Code;
 use crate::stream::{RecvHalf, SendHalf, StreamError};
 use futures::future::BoxFuture;
 use std::io;

@@ -9,8 +9,8 @@
 //! Known cost: if this end resets a stream while a task waits in `stopped`, quinn 0.11.12 retains about 100 bytes until
 //! the connection ends.
 
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::identity::{
     AgentVerifier, ChainVerifier, Credentials, Identity, Protocol, ServerCertResolver, ServerTrust, ServerVerifier,
     authorize_connection, provider,
@@ -93,7 +93,7 @@ fn socket(address: SocketAddr) -> Result<UdpSocket, TunnelError> {
     if sized.is_err() || actual < SOCKET_BUFFER {
         tracing::debug!(
             actual,
-            wished = SOCKET_BUFFER,
+            requested = SOCKET_BUFFER,
             "the kernel limits UDP buffers; raise net.core.rmem_max for high-latency links"
         );
     }

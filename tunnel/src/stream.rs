@@ -1,8 +1,8 @@
 //! Transport abstraction: a pair of byte streams, one per direction, that can be aborted with a code. It is implemented
 //! by QUIC streams and by the in-memory streams of the tests.
 
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use futures::future::BoxFuture;
 use std::fmt;
 use std::io;
@@ -59,7 +59,7 @@ impl StreamError {
     /// Converts this error into the error of an exchange with `peer`.
     pub(crate) fn into_error(self, peer: &str) -> TunnelError {
         match self {
-            Self::Reset(code) | Self::Stopped(code) => code.stream_error(peer),
+            Self::Reset(code) | Self::Stopped(code) => error_for_code(code, peer),
             Self::Lost(reason) => TunnelError::lost(peer, reason),
         }
     }
@@ -79,4 +79,35 @@ pub(crate) fn is_clean_stop(error: &io::Error) -> bool {
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<StreamError>())
         .is_some_and(|stream_error| *stream_error == StreamError::Stopped(Code::None))
+}
+
+/// Returns the error for a stream that `peer` ended with `code`.
+fn error_for_code(code: Code, peer: &str) -> TunnelError {
+    let peer = peer.to_owned();
+    match code {
+        Code::NotDialed => TunnelError::NotDialed {
+            peer,
+            reason: "its upstream cannot be reached".into(),
+        },
+        Code::PolicyDenied => TunnelError::PolicyDenied {
+            peer,
+            reason: "no reason given".into(),
+        },
+        Code::Draining => TunnelError::Draining { peer },
+        Code::Busy => TunnelError::Busy { peer },
+        Code::NoLeader => TunnelError::NoLeader { peer },
+        Code::Deadline => TunnelError::Deadline {
+            what: format!("{peer}'s upstream"),
+        },
+        Code::None | Code::Cancelled => TunnelError::Cancelled { peer },
+        Code::Malformed => TunnelError::malformed("message", format!("{peer} could not decode it")),
+        Code::TooLarge => TunnelError::TooLarge {
+            what: "the message",
+            limit: crate::frame::HEAD_MAX,
+        },
+        Code::Superseded => TunnelError::Superseded { peer },
+        Code::UpstreamReset | Code::Unresponsive | Code::Revoked | Code::Other(_) => {
+            TunnelError::UpstreamReset { peer }
+        }
+    }
 }

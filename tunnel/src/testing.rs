@@ -1,8 +1,8 @@
 //! Test doubles for other crates: a tunnel without a network, and a test CA.
 
-use crate::api::{AgentEvents, AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome, Uplink, take_refusal};
 use crate::error::TunnelError;
 use crate::identity::{Credentials, Identity};
+use crate::interface::{AgentEvents, AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome, Uplink, take_refusal};
 use crate::wire::{RequestHead, StoreHead};
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -10,7 +10,7 @@ use http::header::{
     CONNECTION, CONTENT_LENGTH, HOST, SEC_WEBSOCKET_PROTOCOL, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
-use std::fmt::Write as _;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::net::IpAddr;
 
 /// Hop-by-hop headers and headers that carry credentials or addresses. They are dropped.
@@ -36,6 +36,22 @@ const DROPPED: [&str; 16] = [
 const DROPPED_PREFIXES: [&str; 5] = ["impersonate-", "proxy-", "x-remote-", "x-forwarded-", "x-hanse-"];
 /// Prefix of the WebSocket subprotocol in which browsers send a token. The token is only for the gateway.
 const BEARER_PROTOCOL: &str = "base64url.bearer.";
+/// Bytes to escape in the key of an extra attribute: `%`, and all that are not a `tchar` (RFC 9110 5.6.2).
+const EXTRA_KEY_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'!')
+    .remove(b'#')
+    .remove(b'$')
+    .remove(b'&')
+    .remove(b'\'')
+    .remove(b'*')
+    .remove(b'+')
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'^')
+    .remove(b'_')
+    .remove(b'`')
+    .remove(b'|')
+    .remove(b'~');
 /// Maximum key length of an extra attribute.
 const MAX_EXTRA_KEY_LEN: usize = 256;
 
@@ -176,16 +192,11 @@ fn extra_name(key: &str) -> Result<HeaderName, ForwardError> {
     if key.is_empty() || key.len() > MAX_EXTRA_KEY_LEN {
         return Err(bad);
     }
-    let mut name = String::from("impersonate-extra-");
-    for byte in key.to_lowercase().bytes() {
-        // `tchar` of RFC 9110 5.6.2, except for the escape character itself.
-        if byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte) {
-            name.push(char::from(byte));
-        } else {
-            // Writing to a string does not fail.
-            let _ok = write!(name, "%{byte:02x}").is_ok();
-        }
-    }
+    // `HeaderName` converts the hexadecimal digits to lowercase.
+    let name = format!(
+        "impersonate-extra-{}",
+        utf8_percent_encode(&key.to_lowercase(), EXTRA_KEY_ESCAPES)
+    );
     HeaderName::from_bytes(name.as_bytes()).map_err(|_bad| bad)
 }
 

@@ -137,13 +137,16 @@ impl ApiProxy {
             target: &head.target,
             request_id: &head.request_id,
         };
-        let verified = self.verifier.verify(&head.assertion, expected, self.clock.wall()).map_err(|error| {
-            tracing::warn!(request = head.request_id, error = %error, "rejected a request with an invalid assertion");
-            forbidden(error.to_string())
-        })?;
+        let verified = self
+            .verifier
+            .verify(&head.assertion, expected, self.clock.wall())
+            .map_err(|error| {
+                tracing::warn!(request_id = head.request_id, %error, "rejected a request with an invalid assertion");
+                forbidden(error.to_string())
+            })?;
         check_policy(&verified.claims.principal).map_err(|reason| {
             tracing::warn!(
-                request = head.request_id,
+                request_id = head.request_id,
                 server = verified.server,
                 reason,
                 "rejected a request by policy"
@@ -290,7 +293,7 @@ pub(crate) fn unavailable(target_name: &str, reason: &str) -> Box<Status> {
 }
 
 fn error_response(head: &RequestHead, target: &ApiTarget, error: TargetError) -> Response<Body> {
-    tracing::debug!(whose = target.display_name(), request = head.request_id, error = %error, "a request failed");
+    tracing::debug!(api_server = target.display_name(), request_id = head.request_id, %error, "a request failed");
     if error.certainly_not_sent() {
         // Nothing was sent, so the client can safely retry any request.
         return status_response(&unavailable(target.display_name(), &error.to_string()));

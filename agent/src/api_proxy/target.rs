@@ -391,7 +391,7 @@ impl ApiTarget {
                     () = closed.cancelled() => {}
                     () = shutdown.cancelled() => {}
                     ended = connection.with_upgrades() => if let Err(error) = ended {
-                        tracing::debug!(display_name, error = %error, "a connection to an API server failed");
+                        tracing::debug!(api_server = display_name, %error, "a connection to an API server failed");
                     }
                 }
                 Ok(())

@@ -9,83 +9,21 @@
 //! workspace forbids. A background process group receives no signal when the agent's session ends.
 
 mod logs;
-mod procfs;
 mod record;
 mod spawn;
 mod stop;
 
+pub use crate::error::ProcessError;
 pub use logs::{MAX_LOG_BYTES, MAX_ROTATED_LOGS, rotate};
 pub use record::{ProcessRecord, load_alive, load_all};
 pub use spawn::{Process, ProcessExit, adopt, spawn};
 pub use stop::{stop, stop_records};
 
 use hanse_runtime::pki::sha256_hex;
-use std::io;
 use std::path::PathBuf;
 
 /// Environment variable that marks a process as started by the agent. Its value is the record's `mark`.
 pub const MARKER_ENV_VAR: &str = "HANSE_PROCESS_MARK";
-
-/// Error from managing a process.
-#[derive(Debug, thiserror::Error)]
-pub enum ProcessError {
-    /// The binary cannot be started.
-    #[error("cannot start {program}; check that it exists and is executable")]
-    Spawn {
-        /// Path of the binary.
-        program: PathBuf,
-        /// The underlying I/O error.
-        #[source]
-        source: io::Error,
-    },
-    /// An operation on a record or log file failed.
-    #[error("cannot {what} {path}")]
-    File {
-        /// The operation that failed, as a verb.
-        what: &'static str,
-        /// Path of the file.
-        path: PathBuf,
-        /// The underlying error.
-        #[source]
-        source: hanse_runtime::BoxError,
-    },
-    /// The process table cannot be read.
-    #[error("cannot read the process table in /proc")]
-    ProcessTable(#[source] io::Error),
-    /// A signal cannot be sent.
-    #[error("cannot signal process {pid} ({name})")]
-    Signal {
-        /// Process ID.
-        pid: i32,
-        /// Process name.
-        name: String,
-        /// The underlying I/O error.
-        #[source]
-        source: io::Error,
-    },
-    /// A process still exists after SIGKILL.
-    #[error("process {pid} ({name}) did not exit after SIGKILL; it may be stuck in the kernel")]
-    Unkillable {
-        /// Process ID.
-        pid: i32,
-        /// Process name.
-        name: String,
-    },
-}
-
-impl ProcessError {
-    /// Returns true if the operation may succeed on retry, without manual intervention.
-    pub fn retryable(&self) -> bool {
-        match self {
-            Self::Spawn { source, .. } => !matches!(
-                source.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
-            ),
-            Self::File { .. } | Self::ProcessTable(_) | Self::Unkillable { .. } => true,
-            Self::Signal { .. } => false,
-        }
-    }
-}
 
 /// Specification of a process to run.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 //! On-disk process records, one JSON file per process.
 
-use super::{MARKER_ENV_VAR, ProcessError, procfs};
+use super::{MARKER_ENV_VAR, ProcessError};
 use crate::error::AgentError;
 use crate::files;
+use hanse_runtime::procfs;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -80,7 +81,7 @@ impl ProcessRecord {
             return Ok(false);
         }
         let stat = procfs::stat(pid).map_err(ProcessError::ProcessTable)?;
-        Ok(stat.is_some_and(|stat| !stat.exited && stat.start_ticks == start_ticks))
+        Ok(stat.is_some_and(|stat| !stat.has_exited() && stat.start_ticks == start_ticks))
     }
 
     /// Recovers the PID and start time of a process whose agent died before recording them.

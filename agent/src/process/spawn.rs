@@ -1,6 +1,7 @@
 //! Spawns processes, adopts running ones, and waits for them to exit.
 
-use super::{MARKER_ENV_VAR, ProcessError, ProcessRecord, ProcessSpec, procfs};
+use super::{MARKER_ENV_VAR, ProcessError, ProcessRecord, ProcessSpec};
+use hanse_runtime::procfs;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fmt;
 use std::fs::{File, OpenOptions};

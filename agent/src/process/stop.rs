@@ -1,8 +1,9 @@
 //! Stops processes with SIGTERM and then SIGKILL. It never signals a process that does not match its record.
 
-use super::{ProcessError, ProcessRecord, procfs};
+use super::{ProcessError, ProcessRecord};
 use futures::future::try_join_all;
 use hanse_runtime::clock::Clock;
+use hanse_runtime::procfs;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::path::Path;
 use std::time::Duration;

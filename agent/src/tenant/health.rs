@@ -1,20 +1,17 @@
 //! Probes a tenant's API server and creates its bootstrap objects: the admin bindings, the default service account and
 //! the simulated nodes.
 
-use super::gate::ReadinessGate;
-use super::nodes;
+use super::bootstrap::{bind_admins, create_default_service_account};
+use super::readiness_gate::ReadinessGate;
+use super::simulated_nodes;
 use crate::api_proxy::ApiTarget;
 use crate::error::AgentError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::access::{CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, TENANT_ROLES};
 use hanse_api::intent::TenantPki;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::load_certs;
-use k8s_openapi::api::core::v1::ServiceAccount;
-use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleRef, Subject};
-use kube::api::{ObjectMeta, PostParams};
-use kube::{Api, Client};
+use kube::Client;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +54,7 @@ pub struct Probe {
     /// Time source.
     pub clock: SharedClock,
     /// Desired simulated nodes. The value may change while the probe runs.
-    pub nodes: watch::Receiver<nodes::DesiredNodes>,
+    pub nodes: watch::Receiver<simulated_nodes::DesiredNodes>,
 }
 
 impl std::fmt::Debug for Probe {
@@ -87,7 +84,7 @@ impl Probe {
             }
         };
         let gate = ReadinessGate::new(self.target.clone(), self.previously_serving);
-        let mut applied: Option<nodes::DesiredNodes> = None;
+        let mut applied: Option<simulated_nodes::DesiredNodes> = None;
         loop {
             let desired = self.nodes.borrow_and_update().clone();
             let (mut health, started) = self.probe_once(&client).await;
@@ -153,7 +150,7 @@ impl Probe {
         (health, started)
     }
 
-    async fn bootstrap(&self, client: &Client, desired: &nodes::DesiredNodes) -> Result<String, AgentError> {
+    async fn bootstrap(&self, client: &Client, desired: &simulated_nodes::DesiredNodes) -> Result<String, AgentError> {
         let kube_error = |what| {
             move |source: kube::Error| AgentError::Kube {
                 tenant: self.target.tenant().to_owned(),
@@ -168,7 +165,7 @@ impl Probe {
             create_default_service_account(client)
                 .await
                 .map_err(kube_error("accept the default service account"))?;
-            nodes::reconcile(client, desired)
+            simulated_nodes::reconcile(client, desired)
                 .await
                 .map_err(kube_error("accept the simulated nodes"))?;
             let version = client
@@ -263,70 +260,6 @@ fn describe_readyz_error(error: &kube::Error) -> String {
 /// Returns true if `/readyz` failed for a reason other than an unfinished post-start hook.
 fn has_started(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if !status.message.contains("[-]poststarthook/"))
-}
-
-/// Returns true if `error` reports that the object already exists.
-pub(super) fn is_already_exists(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 409)
-}
-
-/// Binds the built-in groups to which the gateway maps its callers. The number of bindings does not depend on the
-/// number of users.
-pub(super) async fn bind_admins(client: &Client) -> Result<(), kube::Error> {
-    bind(client, GROUP_TENANT_ADMINS, CLUSTER_ADMIN).await?;
-    for role in TENANT_ROLES {
-        bind(client, &format!("{GROUP_TENANT_ROLE_PREFIX}{role}"), role).await?;
-    }
-    Ok(())
-}
-
-async fn bind(client: &Client, group: &str, role: &str) -> Result<(), kube::Error> {
-    create_if_absent(&Api::all(client.clone()), &binding(group, role)).await
-}
-
-/// Builds a binding of `group` to `role`, named after the group.
-pub(super) fn binding(group: &str, role: &str) -> ClusterRoleBinding {
-    ClusterRoleBinding {
-        metadata: ObjectMeta {
-            name: Some(group.into()),
-            ..ObjectMeta::default()
-        },
-        role_ref: RoleRef {
-            api_group: Some("rbac.authorization.k8s.io".into()),
-            kind: "ClusterRole".into(),
-            name: role.into(),
-        },
-        subjects: Some(vec![Subject {
-            api_group: Some("rbac.authorization.k8s.io".into()),
-            kind: "Group".into(),
-            name: group.into(),
-            namespace: None,
-        }]),
-    }
-}
-
-/// Creates the default service account. The controller manager would do so a few seconds later, but pods would be
-/// rejected until then.
-async fn create_default_service_account(client: &Client) -> Result<(), kube::Error> {
-    let account = ServiceAccount {
-        metadata: ObjectMeta {
-            name: Some("default".into()),
-            ..ObjectMeta::default()
-        },
-        ..ServiceAccount::default()
-    };
-    create_if_absent(&Api::namespaced(client.clone(), "default"), &account).await
-}
-
-/// Creates `object` unless it already exists.
-pub(super) async fn create_if_absent<K>(api: &Api<K>, object: &K) -> Result<(), kube::Error>
-where
-    K: Clone + std::fmt::Debug + serde::Serialize + serde::de::DeserializeOwned,
-{
-    match api.create(&PostParams::default(), object).await {
-        Err(error) if !is_already_exists(&error) => Err(error),
-        _exists => Ok(()),
-    }
 }
 
 #[cfg(test)]

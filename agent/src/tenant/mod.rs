@@ -1,13 +1,14 @@
 //! Tenant control planes on this host: shared state, and the workers that reconcile each tenant.
 
-mod gate;
+mod bootstrap;
+mod certificates;
 pub mod health;
-mod issue;
-pub mod log;
-pub mod nodes;
+pub mod logs;
+mod readiness_gate;
 pub mod render;
 pub mod roles;
-pub mod secrets;
+pub mod secret_sync;
+pub mod simulated_nodes;
 mod worker;
 
 pub use worker::Worker;

@@ -5,7 +5,7 @@
 //! server has observed it, so the gate checks it with a SubjectAccessReview. Until then users get a 503 with
 //! `Retry-After`, which clients retry, instead of a 403, which they treat as final.
 
-use super::health::bind_admins;
+use super::bootstrap::bind_admins;
 use crate::api_proxy::ApiTarget;
 use hanse_api::access::GROUP_TENANT_ADMINS;
 use hanse_runtime::clock::{Clock, timeout};

@@ -6,7 +6,8 @@
 //! Managed objects carry a label. A ClusterRole without the label belongs to the cluster and is only bound. Removing
 //! the label from an object stops the agent from modifying it.
 
-use super::health::{Health, binding, create_if_absent};
+use super::bootstrap::{binding, create_if_absent};
+use super::health::Health;
 use crate::error::AgentError;
 use hanse_api::access::{GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, PolicyRule};
 use hanse_api::intent::TenantRole;
@@ -121,7 +122,7 @@ impl<D> RoleReconciler<D> {
                 }
                 Some(error) => {
                     tracing::warn!(
-                        whose = self.display_name,
+                        api_server = self.display_name,
                         error,
                         "failed to reconcile the roles that access rules refer to"
                     );

@@ -1,6 +1,6 @@
 //! Simulated nodes of a tenant.
 
-use super::health::create_if_absent;
+use super::bootstrap::create_if_absent;
 use super::render::SIMULATED_LABEL;
 use futures::stream::{self, TryStreamExt};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};

@@ -2,7 +2,7 @@
 
 use super::health::{Health, Probe};
 use super::render::{RenderedTenant, TenantPorts, check_tenant, render};
-use super::{Host, health, issue, nodes, roles, secrets};
+use super::{Host, certificates, health, roles, secret_sync, simulated_nodes};
 use crate::api_proxy::{self, ApiTarget};
 use crate::error::AgentError;
 use crate::files;
@@ -59,7 +59,7 @@ struct RunningProcess {
 struct ApiServerTasks {
     key: String,
     health: watch::Receiver<Health>,
-    nodes: watch::Sender<nodes::DesiredNodes>,
+    nodes: watch::Sender<simulated_nodes::DesiredNodes>,
     _stop: DropGuard,
 }
 
@@ -247,9 +247,9 @@ impl Worker {
             if let Some(process) = process::adopt(record).map_err(&to_error)? {
                 tracing::info!(
                     tenant = self.tenant,
-                    part = component.name(),
+                    component = component.name(),
                     pid = process.record().pid,
-                    "adopted"
+                    "adopted a process"
                 );
                 self.api_previously_serving |= component == Component::ApiServer;
                 self.track(component, process);
@@ -332,7 +332,7 @@ impl Worker {
             for (path, content) in &files {
                 files::write_if_changed(path, content.as_bytes())?;
             }
-            issue::ensure(&tenant, &dir, &pki, address, now)
+            certificates::ensure(&tenant, &dir, &pki, address, now)
         });
         written.await.unwrap_or_else(|error| {
             Err(AgentError::Malformed {
@@ -373,7 +373,7 @@ impl Worker {
             let port = self.host.ports.replace(&self.tenant, component.name())?;
             tracing::warn!(
                 tenant = self.tenant,
-                part = component.name(),
+                component = component.name(),
                 port,
                 "the port is in use; allocated another one"
             );
@@ -391,9 +391,9 @@ impl Worker {
             Ok(process) => {
                 tracing::info!(
                     tenant = self.tenant,
-                    part = component.name(),
+                    component = component.name(),
                     pid = process.record().pid,
-                    "started"
+                    "started a process"
                 );
                 self.api_previously_serving &= component != Component::ApiServer;
                 self.track(component, process);
@@ -450,7 +450,7 @@ impl Worker {
         let stopped = process::stop_records(&self.dir.run(), records, STOP_GRACE, &*self.host.clock).await;
         stopped.map_err(self.process_error())?;
         for component in components {
-            tracing::info!(tenant = self.tenant, part = component.name(), "stopped");
+            tracing::info!(tenant = self.tenant, component = component.name(), "stopped a process");
             self.running.remove(component);
             self.observed.components.remove(component);
             self.backoffs.remove(component);
@@ -477,7 +477,7 @@ impl Worker {
             return Ok(());
         };
         let Some(pki) = &intent.pki else { return Ok(()) };
-        let desired_nodes = nodes::DesiredNodes {
+        let desired_nodes = simulated_nodes::DesiredNodes {
             count: intent.simulated_nodes,
             gpus: intent.simulated_gpus,
         };
@@ -509,7 +509,7 @@ impl Worker {
             nodes: nodes_rx,
         };
         let role_reconciler = self.role_reconciler(health.clone());
-        let secret_syncer = secrets::SecretSyncer {
+        let secret_syncer = secret_sync::SecretSyncer {
             tenant: self.tenant.clone(),
             desired: self.desired.clone(),
             health: health.clone(),
@@ -628,7 +628,7 @@ impl Worker {
         );
         tracing::warn!(
             tenant = self.tenant,
-            part = exit.component.name(),
+            component = exit.component.name(),
             message,
             "a process exited and will be restarted"
         );

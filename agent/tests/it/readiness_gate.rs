@@ -4,7 +4,7 @@ use crate::support::keys::tenant_keys;
 use bytes::Bytes;
 use hanse_agent::api_proxy::{ApiTarget, Targets};
 use hanse_agent::tenant::health::{Health, Probe};
-use hanse_agent::tenant::nodes::DesiredNodes;
+use hanse_agent::tenant::simulated_nodes::DesiredNodes;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_runtime::supervisor::Supervisor;

@@ -281,7 +281,7 @@ async fn port_taken_by_another_process_is_replaced() {
 }
 
 #[tokio::test]
-async fn restarted_agent_adopts_processes_and_resumes_from_its_journal() {
+async fn restarted_agent_adopts_processes_and_resumes_from_the_stored_intent() {
     let fixture = Fixture::new();
     let running = fixture.agent(SLEEP_SCRIPT).await;
     running.agent.intent("eu-1", fixture.intent(5, &["a", "b"]));

@@ -1,32 +1,30 @@
-//! HTTP client. Each request has its own connection, which is driven by the caller's task.
+//! HTTP client for one gateway. It adds the access key, timeouts and user-facing errors to
+//! [`hanse_runtime::http_client`].
 
-use super::tls::{self, Trust};
 use super::url::BaseUrl;
 use crate::error::{Error, ErrorClass, Result};
-use ::http::{Method, Request, StatusCode, header};
+use ::http::{Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use hanse_runtime::clock::{self, SharedClock};
-use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
-use hyper::body::{Body, Frame};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
+use hanse_runtime::http_client::{Body, Client, ConfigError, Limits, StreamingResponse, Trust};
+use hanse_runtime::rate_limiter::RateLimiter;
+use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
-/// Maximum size of a buffered response body.
-const MAX_BODY_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) use hanse_runtime::http_client::{FailureStage, TransportError};
+
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a complete request and response.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
+/// Limits of a request whose response is buffered.
+const BUFFERED_LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(30),
+    max_body_bytes: 64 * 1024 * 1024,
+};
 /// Maximum time that a stream may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum size of an error response to a streaming request.
@@ -35,88 +33,20 @@ const MAX_ERROR_BODY_BYTES: usize = 1024 * 1024;
 /// Callback that receives the chunks of a streamed response.
 pub(crate) type ChunkSink<'a> = dyn FnMut(&[u8]) -> Result<()> + 'a;
 
-/// Maximum delay that a stream may catch up on. Timers fire late and chunks are small, so some slack is needed to reach
-/// the rate.
-const MAX_CATCH_UP: Duration = Duration::from_millis(100);
-/// Minimum pause. Shorter pauses would cost more than they are worth.
-const MIN_PAUSE: Duration = Duration::from_millis(10);
-
-/// Limits a download to a number of bytes per second. Unused budget accumulates for at most [`MAX_CATCH_UP`].
-///
-/// Unread data stays in the connection, which applies backpressure to the server.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RateLimiter {
-    bytes_per_second: u64,
-    /// Time at which the bytes received so far are within the rate.
-    next_allowed: Duration,
-}
-
-impl RateLimiter {
-    /// Creates a limiter that starts at `now`.
-    pub(crate) const fn new(bytes_per_second: u64, now: Duration) -> Self {
-        Self {
-            bytes_per_second,
-            next_allowed: now,
-        }
-    }
-
-    /// Returns the time to wait after receiving `bytes` at `now`.
-    fn pause(&mut self, now: Duration, bytes: usize) -> Duration {
-        let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.bytes_per_second.max(1));
-        let start = self.next_allowed.max(now.saturating_sub(MAX_CATCH_UP));
-        self.next_allowed = start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        let ahead = self.next_allowed.saturating_sub(now);
-        if ahead < MIN_PAUSE { Duration::ZERO } else { ahead }
-    }
-}
-
-/// Stage at which a request failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FailureStage {
-    /// The host name could not be resolved.
-    Resolve,
-    /// The connection was refused.
-    Refused,
-    /// Connecting failed for another reason.
-    Connect,
-    /// The server's certificate is untrusted or does not match the host name.
-    Untrusted,
-    /// The TLS handshake failed for another reason.
-    Handshake,
-    /// The request may have reached the server.
-    Exchange,
-}
-
-impl FailureStage {
-    /// Returns true if the request certainly did not reach the server.
-    pub(crate) const fn is_before_request(self) -> bool {
-        match self {
-            Self::Resolve | Self::Refused | Self::Connect | Self::Untrusted | Self::Handshake => true,
-            Self::Exchange => false,
-        }
-    }
-
-    /// Returns true if a retry within seconds may succeed.
-    pub(crate) const fn is_transient(self) -> bool {
-        match self {
-            Self::Connect | Self::Handshake | Self::Exchange => true,
-            Self::Resolve | Self::Refused | Self::Untrusted => false,
-        }
-    }
-}
-
-/// Error of a request that got no complete response.
-#[derive(Clone, Debug)]
-pub(crate) struct TransportError {
-    pub(crate) stage: FailureStage,
-    pub(crate) reason: String,
-}
-
 /// A fully buffered response.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
+}
+
+impl From<Response<Vec<u8>>> for HttpResponse {
+    fn from(response: Response<Vec<u8>>) -> Self {
+        Self {
+            status: response.status(),
+            body: response.into_body().into(),
+        }
+    }
 }
 
 /// Method, path and body of a request.
@@ -137,32 +67,28 @@ impl HttpRequest {
         }
     }
 
-    fn buffered_body(&self) -> Full<Bytes> {
-        Full::new(self.body.clone().unwrap_or_default())
+    fn buffered_body(&self) -> Body {
+        self.body.clone().unwrap_or_default().into()
     }
 }
 
 /// A streamed request body.
 pub(crate) struct Upload {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
-    /// Number of chunks that the connection has consumed.
-    consumed: Arc<AtomicU64>,
 }
 
 impl Upload {
     /// Creates a body that sends the chunks received from the channel.
     pub(crate) fn new(chunks: mpsc::Receiver<io::Result<Bytes>>) -> Self {
-        let consumed = Arc::default();
-        Self { chunks, consumed }
+        Self { chunks }
     }
 }
 
-/// HTTP client for one gateway.
+/// HTTP client for one gateway. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
     base: BaseUrl,
-    address: Option<std::net::SocketAddr>,
-    tls: Arc<rustls::ClientConfig>,
+    client: Arc<Client>,
     bearer: Option<header::HeaderValue>,
     clock: SharedClock,
 }
@@ -181,10 +107,10 @@ impl HttpClient {
                 Some(value)
             }
         };
+        let client = Client::new(trust, CONNECT_TIMEOUT, clock.clone())?;
         Ok(Self {
             base,
-            address: None,
-            tls: tls::client_config(trust)?,
+            client: Arc::new(client),
             bearer,
             clock,
         })
@@ -202,72 +128,22 @@ impl HttpClient {
 
     /// Sends a request once, without retries.
     pub(crate) async fn send_once(&self, req: &HttpRequest) -> std::result::Result<HttpResponse, TransportError> {
-        let connection = match clock::timeout(&*self.clock, CONNECT_TIMEOUT, self.connect()).await {
-            Ok(connection) => connection?,
-            Err(elapsed) => {
-                return Err(TransportError {
-                    stage: FailureStage::Connect,
-                    reason: elapsed.to_string(),
-                });
-            }
-        };
-        match clock::timeout(&*self.clock, REQUEST_TIMEOUT, self.exchange(connection, req)).await {
-            Ok(reply) => reply,
-            Err(elapsed) => Err(TransportError {
-                stage: FailureStage::Exchange,
-                reason: elapsed.to_string(),
-            }),
+        let request = self.request(req, req.buffered_body())?;
+        Ok(self.client.fetch(request, BUFFERED_LIMITS).await?.into())
+    }
+
+    /// Checks that the gateway is reachable and that its certificate is trusted.
+    pub(crate) async fn check_connection(&self) -> Result<()> {
+        match self.send_once(&HttpRequest::get("/readyz")).await {
+            Err(failure) if failure.stage.is_before_request() => Err(self.to_user_error(&failure)),
+            Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    /// Opens a TLS connection to the gateway.
-    pub(crate) async fn connect(&self) -> std::result::Result<TlsStream<TcpStream>, TransportError> {
-        let tcp = match self.address {
-            Some(address) => TcpStream::connect(address).await,
-            None => {
-                let resolved = tokio::net::lookup_host((self.base.host(), self.base.port())).await;
-                let addresses: Vec<_> = resolved
-                    .map_err(|e| TransportError {
-                        stage: FailureStage::Resolve,
-                        reason: e.to_string(),
-                    })?
-                    .collect();
-                TcpStream::connect(&addresses[..]).await
-            }
-        };
-        let tcp = tcp.map_err(|error| {
-            let refused = error.kind() == io::ErrorKind::ConnectionRefused;
-            let reason = if refused {
-                "connection refused".to_owned()
-            } else {
-                error.to_string()
-            };
-            TransportError {
-                stage: if refused {
-                    FailureStage::Refused
-                } else {
-                    FailureStage::Connect
-                },
-                reason,
-            }
-        })?;
-        // Disable Nagle's algorithm for small requests. The socket still works if this fails.
-        let _nodelay = tcp.set_nodelay(true).is_ok();
-        let name = ServerName::try_from(self.base.host().to_owned()).map_err(|e| TransportError {
-            stage: FailureStage::Resolve,
-            reason: e.to_string(),
-        })?;
-        TlsConnector::from(self.tls.clone())
-            .connect(name, tcp)
-            .await
-            .map_err(|error| handshake_error(&error))
-    }
-
-    fn request<B>(&self, req: &HttpRequest, body: B) -> std::result::Result<Request<B>, TransportError> {
+    fn request(&self, req: &HttpRequest, body: Body) -> std::result::Result<Request<Body>, TransportError> {
         let mut builder = Request::builder()
             .method(req.method.clone())
-            .uri(&req.path)
-            .header(header::HOST, self.base.authority())
+            .uri(format!("{}{}", self.base, req.path))
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, concat!("hanse/", env!("CARGO_PKG_VERSION")));
         if let Some(bearer) = &self.bearer {
@@ -276,44 +152,9 @@ impl HttpClient {
         if req.body.is_some() {
             builder = builder.header(header::CONTENT_TYPE, "application/json");
         }
-        builder.body(body).map_err(|e| TransportError {
-            stage: FailureStage::Resolve,
-            reason: e.to_string(),
-        })
-    }
-
-    async fn exchange(
-        &self,
-        stream: TlsStream<TcpStream>,
-        req: &HttpRequest,
-    ) -> std::result::Result<HttpResponse, TransportError> {
-        let interrupted = |e: hyper::Error| TransportError {
-            stage: FailureStage::Exchange,
-            reason: chain(&e),
-        };
-        let request = self.request(req, req.buffered_body())?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(interrupted)?;
-        let response_future = async move {
-            let response = sender.send_request(request).await.map_err(interrupted)?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
-            let body = body.map_err(|e| TransportError {
-                stage: FailureStage::Exchange,
-                reason: chain(e.as_ref()),
-            })?;
-            Ok(HttpResponse {
-                status,
-                body: body.to_bytes(),
-            })
-        };
-        let mut response_future = std::pin::pin!(response_future);
-        let connection = std::pin::pin!(connection);
-        tokio::select! {
-            biased;
-            reply = &mut response_future => reply,
-            // The connection has closed, but the response may already be buffered.
-            _ended = connection => response_future.await,
-        }
+        builder
+            .body(body)
+            .map_err(|e| TransportError::new(FailureStage::Resolve, e.to_string()))
     }
 
     /// Sends a request once and streams the response body to `sink`, no faster than `limiter` allows.
@@ -325,8 +166,8 @@ impl HttpClient {
         limiter: Option<RateLimiter>,
         sink: &mut ChunkSink<'_>,
     ) -> Result<Option<HttpResponse>> {
-        self.stream(req, req.buffered_body(), &mut || false, limiter, sink)
-            .await
+        let response = self.start_stream(req, req.buffered_body(), || false).await?;
+        self.read_stream(response, limiter, sink).await
     }
 
     /// Same as [`Self::download`], with a streamed request body and no rate limit.
@@ -336,96 +177,83 @@ impl HttpClient {
         body: Upload,
         sink: &mut ChunkSink<'_>,
     ) -> Result<Option<HttpResponse>> {
-        let Upload { mut chunks, consumed } = body;
-        let (counter, mut last_seen) = (Arc::clone(&consumed), 0);
-        let chunks = futures::stream::poll_fn(move |cx| {
-            chunks.poll_recv(cx).map(|chunk| {
-                counter.fetch_add(1, Ordering::Relaxed);
-                chunk.map(|chunk| chunk.map(Frame::data))
-            })
+        // The connection's task may outlive this call. It gets only a weak reference, so that the channel closes and
+        // its sender stops when this call returns.
+        let chunks = Arc::new(Mutex::new(body.chunks));
+        let progress = Arc::new(AtomicBool::new(false));
+        let (weak_chunks, sent_chunk) = (Arc::downgrade(&chunks), Arc::clone(&progress));
+        let stream = futures::stream::poll_fn(move |cx| {
+            let Some(chunks) = weak_chunks.upgrade() else {
+                return Poll::Ready(Some(Err(io::Error::other("the upload was cancelled"))));
+            };
+            let chunk = std::task::ready!(chunks.lock().poll_recv(cx));
+            sent_chunk.store(true, Ordering::Relaxed);
+            Poll::Ready(chunk)
         });
-        let mut made_progress = || {
-            let now = consumed.load(Ordering::Relaxed);
-            std::mem::replace(&mut last_seen, now) != now
-        };
-        self.stream(req, StreamBody::new(chunks), &mut made_progress, None, sink)
-            .await
+        let made_progress = || progress.swap(false, Ordering::Relaxed);
+        let response = self.start_stream(req, Body::wrap_stream(stream), made_progress).await?;
+        self.read_stream(response, None, sink).await
     }
 
-    /// Implements downloads and uploads. `made_progress` returns true if more of the request was sent since its last
-    /// call.
-    async fn stream<B>(
+    /// Sends a request and waits for the response headers, for as long as the request makes progress. `made_progress`
+    /// returns true if more of the body was sent since its last call.
+    async fn start_stream(
         &self,
         req: &HttpRequest,
-        body: B,
-        made_progress: &mut (dyn FnMut() -> bool + Send),
+        body: Body,
+        made_progress: impl Fn() -> bool,
+    ) -> Result<StreamingResponse> {
+        let request = self.request(req, body).map_err(|failure| self.stream_error(&failure))?;
+        let mut sending = std::pin::pin!(self.client.send(request));
+        loop {
+            match clock::timeout(&*self.clock, STALL_TIMEOUT, &mut sending).await {
+                Ok(response) => return response.map_err(|failure| self.stream_error(&failure)),
+                Err(_) if made_progress() => {}
+                Err(elapsed) => return Err(self.stream_error(&elapsed.into())),
+            }
+        }
+    }
+
+    /// Passes the body of a successful response to `sink`, or returns an error response.
+    async fn read_stream(
+        &self,
+        mut response: StreamingResponse,
         mut limiter: Option<RateLimiter>,
         sink: &mut ChunkSink<'_>,
-    ) -> Result<Option<HttpResponse>>
-    where
-        B: Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        let connection = clock::timeout(&*self.clock, CONNECT_TIMEOUT, self.connect()).await;
-        let connection = connection.unwrap_or_else(|elapsed| {
-            Err(TransportError {
-                stage: FailureStage::Connect,
-                reason: elapsed.to_string(),
-            })
-        });
-        let connection = connection.map_err(|failure| self.to_user_error(&failure))?;
-        let interrupted = |reason: String| {
-            let message = format!("the response from {} was interrupted: {reason}", self.base);
-            Error::new(ErrorClass::Unreachable, message)
-                .hint("try again, or run `hanse status` to see which regions are available")
-        };
-        let request = self
-            .request(req, body)
-            .map_err(|failure| self.to_user_error(&failure))?;
-        let handshake = http1::handshake(TokioIo::new(connection)).await;
-        let (mut sender, connection) = handshake.map_err(|e| interrupted(chain(&e)))?;
-        let response_future = async move {
-            let mut sent = std::pin::pin!(sender.send_request(request));
-            let response = loop {
-                match clock::timeout(&*self.clock, STALL_TIMEOUT, &mut sent).await {
-                    Ok(response) => break response,
-                    Err(_) if made_progress() => {}
-                    Err(elapsed) => return Err(interrupted(elapsed.to_string())),
-                }
-            };
-            let mut response = response.map_err(|e| interrupted(chain(&e)))?;
-            if !response.status().is_success() {
-                let status = response.status();
-                let body = Limited::new(response.into_body(), MAX_ERROR_BODY_BYTES).collect().await;
-                let body = body.map_err(|e| interrupted(chain(e.as_ref())))?.to_bytes();
-                return Ok(Some(HttpResponse { status, body }));
-            }
-            loop {
-                let frame = clock::timeout(&*self.clock, STALL_TIMEOUT, response.frame()).await;
-                match frame.map_err(|elapsed| interrupted(elapsed.to_string()))? {
-                    None => return Ok(None),
-                    Some(frame) => {
-                        let frame = frame.map_err(|e| interrupted(chain(&e)))?;
-                        if let Ok(chunk) = frame.into_data() {
-                            sink(&chunk)?;
-                            if let Some(limiter) = &mut limiter {
-                                let pause = limiter.pause(self.clock.mono(), chunk.len());
-                                if !pause.is_zero() {
-                                    self.clock.sleep(pause).await;
-                                }
-                            }
-                        }
-                    }
-                }
-            }
-        };
-        let mut response_future = std::pin::pin!(response_future);
-        let connection = std::pin::pin!(connection);
-        tokio::select! {
-            biased;
-            done = &mut response_future => done,
-            _ended = connection => response_future.await,
+    ) -> Result<Option<HttpResponse>> {
+        if !response.status().is_success() {
+            let response = self.unless_stalled(response.collect(MAX_ERROR_BODY_BYTES)).await?;
+            return Ok(Some(response.into()));
         }
+        while let Some(chunk) = self.unless_stalled(response.chunk()).await? {
+            sink(&chunk)?;
+            if let Some(limiter) = &mut limiter {
+                // Unread data stays in the connection meanwhile, which applies backpressure to the server.
+                let pause = limiter.pause(self.clock.mono(), chunk.len());
+                if !pause.is_zero() {
+                    self.clock.sleep(pause).await;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits for `read` for at most [`STALL_TIMEOUT`].
+    async fn unless_stalled<T>(&self, read: impl Future<Output = std::result::Result<T, TransportError>>) -> Result<T> {
+        let outcome = clock::timeout(&*self.clock, STALL_TIMEOUT, read).await;
+        outcome
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            .map_err(|failure| self.stream_error(&failure))
+    }
+
+    /// Converts the transport error of a download or upload into a user-facing error.
+    fn stream_error(&self, failure: &TransportError) -> Error {
+        if failure.stage.is_before_request() {
+            return self.to_user_error(failure);
+        }
+        let message = format!("the response from {} was interrupted: {failure}", self.base);
+        Error::new(ErrorClass::Unreachable, message)
+            .hint("try again, or run `hanse status` to see which regions are available")
     }
 
     /// Converts a transport error into a user-facing error with a hint.
@@ -456,20 +284,17 @@ impl HttpClient {
     }
 }
 
-fn handshake_error(error: &io::Error) -> TransportError {
-    let inner = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
-    let stage = match inner {
-        Some(rustls::Error::InvalidCertificate(_)) => FailureStage::Untrusted,
-        _ => FailureStage::Handshake,
-    };
-    TransportError {
-        stage,
-        reason: error.to_string(),
+impl From<ConfigError> for Error {
+    fn from(error: ConfigError) -> Self {
+        let message = error.to_string();
+        match error {
+            ConfigError::InvalidCa(_) | ConfigError::InvalidProxy => Self::usage(message),
+            ConfigError::NoSystemCa => {
+                Self::failed(message).hint("specify the installation's CA with --ca-file, or set SSL_CERT_FILE")
+            }
+            ConfigError::Tls(_) => Self::failed(message),
+        }
     }
-}
-
-fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    hanse_runtime::supervisor::error_chain(error)
 }
 
 #[cfg(test)]
@@ -480,28 +305,6 @@ mod tests {
     fn client(port: u16) -> HttpClient {
         let base = BaseUrl::parse(&format!("https://127.0.0.1:{port}")).unwrap();
         HttpClient::new(base, &Trust::Insecure, Some("id.secret"), SystemClock::shared()).unwrap()
-    }
-
-    #[test]
-    fn rate_limiter_tolerates_small_chunks_and_late_timers() {
-        let second = Duration::from_secs(1);
-        // 40 MiB in chunks of one TLS record, with a timer that fires two milliseconds late.
-        let (mut limiter, mut now) = (RateLimiter::new(20 << 20, second), second);
-        for _ in 0..2560 {
-            let pause = limiter.pause(now, 16 << 10);
-            if pause > Duration::ZERO {
-                now += pause + Duration::from_millis(2);
-            }
-        }
-        let took = now - second;
-        assert!(
-            took > 2 * second - MAX_CATCH_UP && took < 2 * second + MAX_CATCH_UP,
-            "{took:?}"
-        );
-        // After a slow period, almost no burst is allowed.
-        now += 10 * second;
-        let pause = limiter.pause(now, 20 << 20);
-        assert_eq!(pause, second - MAX_CATCH_UP);
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ use crate::error::{Error, ErrorClass, Result};
 use ::http::Method;
 use bytes::Bytes;
 use hanse_api::kinds::KindName;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -135,11 +136,14 @@ impl ManagementClient {
             path,
             body: Some(Bytes::from(body)),
         };
-        let reply = self.send(&request).await.map_err(|error| match error.kind() {
-            ErrorClass::Unreachable if error.to_string().contains("incomplete response from") => {
+        let (outcome, _retried) = retry::send(&self.http, &request).await;
+        let reply = outcome.map_err(|failure| {
+            let error = self.http.to_user_error(&failure);
+            if failure.stage.is_before_request() {
+                error
+            } else {
                 error.hint("the request may or may not have been applied: check with `hanse list` before retrying")
             }
-            _ => error,
         })?;
         self.check_status(reply)
     }
@@ -258,15 +262,8 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
 
 /// Percent-encodes `text` for a query string. Only the unreserved characters of RFC 3986 are left as they are.
 fn percent_encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
+    const ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPES).to_string()
 }
 
 #[cfg(test)]

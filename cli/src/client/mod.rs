@@ -1,10 +1,13 @@
-//! HTTPS client for user commands. It uses one connection per request, supports a pinned CA, and retries only when that
-//! is safe.
+//! Client that commands use to call a gateway.
+//!
+//! - [`management`]: typed access to the management API.
+//! - [`http`]: single requests, downloads and uploads.
+//! - [`retry`]: repeats a request when that is safe.
+//! - [`url`]: validation of a gateway's address.
 
 pub(crate) mod http;
 pub(crate) mod management;
 pub(crate) mod retry;
-pub(crate) mod tls;
 pub(crate) mod url;
 
 pub(crate) use http::{FailureStage, HttpClient};

@@ -3,7 +3,7 @@
 //! The client encrypts the file, so the passphrase never leaves this machine.
 
 use crate::app::App;
-use crate::client::http::{HttpRequest, RateLimiter};
+use crate::client::http::HttpRequest;
 use crate::client::management::status_error;
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
@@ -16,6 +16,7 @@ use crate::tenant;
 use clap::Args;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_of_namespace};
+use hanse_runtime::rate_limiter::RateLimiter;
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::backup_file::{BackupError, EncryptingWriter, Passphrase, SpaceSummary, Summary, encrypt};
 use hanse_server::{ServerError, restore};

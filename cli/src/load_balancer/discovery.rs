@@ -7,7 +7,6 @@
 use super::backends::{Backend, Backends, Health};
 use super::config::LoadBalancerConfig;
 use crate::client::management::{ManagementClient, path};
-use crate::client::tls::Trust;
 use crate::client::{BaseUrl, HttpClient};
 use crate::error::{Error, Result};
 use crate::files;
@@ -16,6 +15,7 @@ use futures::future::select_ok;
 use hanse_api::kinds::SERVERS;
 use hanse_api::server_list::{Members, SavedMembers, ServerEndpoint, authority};
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::http_client::Trust;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,18 +1,24 @@
 //! Health check of one gateway: polls `/readyz` four times per second over a persistent connection.
 //!
 //! A closed connection is the earliest sign that the process has died, so it triggers another check right away.
+//! The shared HTTP client does not report closed connections, so the probe manages its own.
 
 use super::backends::{Backend, Health};
-use crate::client::http::{FailureStage, HttpClient, TransportError};
-use crate::client::tls::Trust;
 use crate::client::url::BaseUrl;
 use crate::error::Result;
 use bytes::Bytes;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::http_client::{FailureStage, TransportError, Trust, tls_config};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -28,17 +34,19 @@ const MAX_BODY_BYTES: usize = 64 * 1024;
 /// Health probe for one gateway.
 pub(super) struct Probe {
     backend: Backend,
-    http: HttpClient,
+    base: BaseUrl,
+    tls: TlsConnector,
     clock: SharedClock,
 }
 
 impl Probe {
     pub(super) fn new(backend: Backend, ca: &str, clock: &SharedClock) -> Result<Self> {
         let base = BaseUrl::parse(&format!("https://{}", backend.address))?;
-        let http = HttpClient::new(base, &Trust::Pinned(ca.to_owned()), None, clock.clone())?;
+        let tls = Arc::new(tls_config(&Trust::Pinned(ca.to_owned()))?).into();
         Ok(Self {
             backend,
-            http,
+            base,
+            tls,
             clock: clock.clone(),
         })
     }
@@ -63,9 +71,12 @@ impl Probe {
     /// Runs checks over one connection until it fails, and returns the error.
     async fn check_until_failure(&self, failures: &mut u32) -> TransportError {
         let failure = |stage, reason: String| TransportError { stage, reason };
-        let stream = match timeout(&*self.clock, TIMEOUT, self.http.connect()).await {
+        let stream = match timeout(&*self.clock, TIMEOUT, self.connect()).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(failure)) => return failure,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                return failure(FailureStage::Refused, error.to_string());
+            }
+            Ok(Err(error)) => return failure(FailureStage::Connect, error.to_string()),
             Err(elapsed) => return failure(FailureStage::Connect, elapsed.to_string()),
         };
         let (mut sender, connection) = match http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await {
@@ -94,9 +105,17 @@ impl Probe {
         }
     }
 
+    async fn connect(&self) -> io::Result<TlsStream<TcpStream>> {
+        let name = ServerName::try_from(self.base.host().to_owned()).map_err(io::Error::other)?;
+        let tcp = TcpStream::connect((self.base.host(), self.base.port())).await?;
+        // Disable Nagle's algorithm for small requests. The socket still works if this fails.
+        let _nodelay = tcp.set_nodelay(true).is_ok();
+        self.tls.connect(name, tcp).await
+    }
+
     async fn check(&self, sender: &mut http1::SendRequest<Empty<Bytes>>) -> std::result::Result<Health, String> {
         let request = http::Request::get("/readyz")
-            .header(http::header::HOST, self.http.base().authority())
+            .header(http::header::HOST, self.base.authority())
             .body(Empty::new())
             .map_err(|e| e.to_string())?;
         let response = sender.send_request(request).await.map_err(|e| e.to_string())?;

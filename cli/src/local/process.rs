@@ -5,6 +5,7 @@
 
 use crate::error::{Error, ErrorClass, Result};
 use hanse_runtime::clock::Clock;
+use hanse_runtime::procfs::{self, ProcessState};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
@@ -26,51 +27,17 @@ pub(crate) struct ProcessIdentity {
     pub(crate) boot: String,
 }
 
-/// Lifecycle state of a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ProcessState {
-    Running,
-    /// The main thread is a zombie, but another thread is still running, for example in a disk write. The process keeps
-    /// its ports and locks until that thread exits.
-    Exiting,
-    /// All threads have exited. Only the PID remains.
-    Exited,
-}
-
-/// Parses the state and start time from `/proc/PID/stat`. The command name, in parentheses, may contain any characters.
-fn parse_stat(text: &str) -> Option<(ProcessState, u64)> {
-    let (_, rest) = text.rsplit_once(')')?;
-    let mut fields = rest.split_whitespace();
-    let state = fields.next()?.chars().next()?;
-    // `state` is field 3, `num_threads` field 20, `starttime` field 22.
-    let threads: u64 = fields.nth(16)?.parse().ok()?;
-    let start = fields.nth(1)?.parse().ok()?;
-    let lifecycle = match state {
-        'Z' | 'X' if threads > 1 => ProcessState::Exiting,
-        'Z' | 'X' => ProcessState::Exited,
-        _ => ProcessState::Running,
-    };
-    Some((lifecycle, start))
-}
-
-fn boot_id() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
-        .map(|t| t.trim().to_owned())
-        .unwrap_or_default()
-}
-
 impl ProcessIdentity {
     /// Returns the identity of the process that currently has `pid`, or `None` if there is none or it is a zombie.
     pub(crate) fn from_pid(pid: i32) -> Option<Self> {
-        let (lifecycle, identity) = Self::inspect(pid)?;
-        (lifecycle != ProcessState::Exited).then_some(identity)
+        let (state, identity) = Self::inspect(pid)?;
+        (state != ProcessState::Exited).then_some(identity)
     }
 
     fn inspect(pid: i32) -> Option<(ProcessState, Self)> {
-        let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let (lifecycle, start) = parse_stat(&text)?;
-        let boot = boot_id();
-        Some((lifecycle, Self { pid, start, boot }))
+        let stat = procfs::stat(pid).ok()??;
+        let (start, boot) = (stat.start_ticks, procfs::boot_id().unwrap_or_default());
+        Some((stat.state, Self { pid, start, boot }))
     }
 
     /// Returns the identity of the current process.
@@ -80,8 +47,7 @@ impl ProcessIdentity {
 
     /// Returns true if the process is exiting and still holds its ports.
     pub(crate) fn is_exiting(&self) -> bool {
-        Self::inspect(self.pid)
-            .is_some_and(|(lifecycle, current)| lifecycle == ProcessState::Exiting && current == *self)
+        Self::inspect(self.pid).is_some_and(|(state, current)| state == ProcessState::Exiting && current == *self)
     }
 
     /// Waits, for a bounded time, while the process [is exiting](Self::is_exiting).
@@ -160,34 +126,6 @@ mod tests {
     use hanse_runtime::clock::SystemClock;
     use std::os::unix::process::CommandExt as _;
     use std::process::{Command, Stdio};
-
-    #[test]
-    fn command_name_cannot_forge_stat_fields() {
-        let tail = "R 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 1 18 4711 20";
-        for command in ["(a)", "(a b)", "() Z 1)", "(a) R 1 2)"] {
-            assert_eq!(
-                parse_stat(&format!("12 {command} {tail}")),
-                Some((ProcessState::Running, 4711)),
-                "{command}"
-            );
-        }
-        for bad in ["", "12 (a", "12 (a) R 1 2"] {
-            assert_eq!(parse_stat(bad), None, "{bad}");
-        }
-    }
-
-    #[test]
-    fn process_exits_with_its_last_thread() {
-        for (state, threads, lifecycle) in [
-            ("R", 1, ProcessState::Running),
-            ("S", 9, ProcessState::Running),
-            ("Z", 2, ProcessState::Exiting),
-            ("Z", 1, ProcessState::Exited),
-        ] {
-            let line = format!("12 (a) {state} 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 {threads} 18 4711 20");
-            assert_eq!(parse_stat(&line), Some((lifecycle, 4711)), "{line}");
-        }
-    }
 
     #[test]
     fn identity_depends_on_start_time_and_boot_id() {

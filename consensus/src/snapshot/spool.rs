@@ -13,9 +13,9 @@ use crate::snapshot::metrics::SnapshotMetrics;
 use crate::types::{GroupId, group_name};
 use bytes::Bytes;
 use hanse_meta::Timestamp;
+use hanse_runtime::fs::sync_parent_dir;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_state::StoreError;
-use hanse_state::engine::marker_file::sync_dir;
 use hanse_state::engine::{SharedEngine, WriteBatch};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
@@ -173,7 +173,7 @@ impl Spool {
         if spooled.path != path {
             fs::rename(&spooled.path, &path).map_err(file_error("rename", &spooled.path))?;
             spooled.keep = true;
-            sync_dir(&path).map_err(file_error("sync", &path))?;
+            sync_parent_dir(&path).map_err(file_error("sync", &path))?;
         }
         Ok(SpooledSnapshot { path, keep: true })
     }
@@ -204,7 +204,7 @@ impl Spool {
         engine.sync().map_err(StoreError::from)?;
         self.metrics.installed.inc();
         fs::remove_file(&spooled.path).map_err(file_error("remove", &spooled.path))?;
-        sync_dir(&spooled.path).map_err(file_error("sync", &spooled.path))
+        sync_parent_dir(&spooled.path).map_err(file_error("sync", &spooled.path))
     }
 }
 

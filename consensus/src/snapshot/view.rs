@@ -15,12 +15,12 @@ use bytes::Bytes;
 use futures::Stream;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{GaugeGuard, IntCounter};
+use hanse_runtime::rate_limiter::RateLimiter;
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, Reader, SharedEngine};
 use hanse_state::keys::meta_key;
 use prost::Message;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Target size of a chunk. A chunk is closed once its rows reach this size.
@@ -341,35 +341,28 @@ impl FrameSource {
 #[derive(Clone)]
 pub struct Pacer {
     clock: SharedClock,
-    /// Maximum bytes per second, or 0 for no limit.
-    bytes_per_second: u64,
-    /// Time until which the bytes sent so far use up the rate.
-    busy_until: Duration,
+    limiter: RateLimiter,
     /// Notified for every chunk that is sent.
     progress: watch::Sender<()>,
 }
 
 impl Pacer {
-    /// Creates a pacer that notifies `progress` for every chunk.
+    /// Creates a pacer that notifies `progress` for every chunk. A rate of 0 means no limit.
     pub fn new(clock: SharedClock, bytes_per_second: u64, progress: watch::Sender<()>) -> Self {
-        let busy_until = clock.mono();
+        let limiter = RateLimiter::without_bursts(bytes_per_second, clock.mono());
         Self {
             clock,
-            bytes_per_second,
-            busy_until,
+            limiter,
             progress,
         }
     }
 
     async fn wait(&mut self, bytes: usize) {
         self.progress.send_replace(());
-        if self.bytes_per_second == 0 {
-            return;
+        let pause = self.limiter.pause(self.clock.mono(), bytes);
+        if !pause.is_zero() {
+            self.clock.sleep(pause).await;
         }
-        let now = self.clock.mono();
-        let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.bytes_per_second);
-        self.busy_until = self.busy_until.max(now) + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        self.clock.sleep(self.busy_until.saturating_sub(now)).await;
     }
 }
 
@@ -382,6 +375,7 @@ mod tests {
     use hanse_state::engine::{MemoryEngine, WriteBatch};
     use hanse_state::keys::prefix_end;
     use pb::snapshot_frame::Frame;
+    use std::time::Duration;
 
     fn filled_engine(group: GroupId) -> SharedEngine {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());

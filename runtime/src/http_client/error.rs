@@ -92,6 +92,8 @@ impl TransportError {
             FailureStage::Resolve
         } else if io_kind == Some(io::ErrorKind::ConnectionRefused) {
             return Self::new(FailureStage::Refused, "connection refused");
+        } else if error.is_timeout() {
+            return Self::new(FailureStage::Connect, "connection timed out");
         } else if matches!(root.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))) {
             FailureStage::Untrusted
         } else if cause.is::<io::Error>() {

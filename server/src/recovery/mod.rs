@@ -13,14 +13,14 @@ use crate::signals;
 use hanse_consensus::identity::stored_id;
 use hanse_consensus::{ConsensusError, JoinInfo, Member, NodeId, Rejoin};
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::fs::{FileMode, sync_parent_dir, write_atomic};
 use hanse_runtime::metrics::{MetricFamily, counter_value, gauge_value};
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::EngineError;
-use hanse_state::engine::marker_file::sync_dir;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -245,14 +245,9 @@ pub(crate) fn read_record(data_dir: &Path) -> Result<Option<RejoinRecord>, Serve
 
 fn write_record(data_dir: &Path, record: &RejoinRecord) -> Result<(), ServerError> {
     let path = data_dir.join(RECORD_FILE);
-    let temp = path.with_extension("new");
     let written = || -> io::Result<()> {
         let bytes = serde_json::to_vec_pretty(record).map_err(io::Error::other)?;
-        let mut file = File::create(&temp)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&temp, &path)?;
-        sync_dir(&path)
+        write_atomic(&path, &bytes, FileMode::Umask)
     };
     written().map_err(data_dir_error(&path, "cannot be written"))
 }
@@ -273,8 +268,8 @@ fn quarantine_data(data_dir: &Path) -> Result<(), ServerError> {
                 return Err(io::Error::other(text));
             }
             fs::rename(&from, &to)?;
-            sync_dir(&to)?;
-            sync_dir(&from)?;
+            sync_parent_dir(&to)?;
+            sync_parent_dir(&from)?;
         }
         Ok(())
     };

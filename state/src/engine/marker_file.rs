@@ -1,9 +1,10 @@
 //! Small text files that are stored next to the engine, for metadata that the engine cannot protect itself. They are
 //! replaced atomically, and their last line is a checksum of the others.
 
+use hanse_runtime::fs::{FileMode, write_atomic};
 use hanse_runtime::pki::sha256_hex;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 /// Prefix of the checksum line. Files from earlier versions have no such line.
@@ -16,18 +17,6 @@ fn checksum(text: &str) -> String {
     hex
 }
 
-/// Syncs the parent directory of `path`, making a rename or removal durable.
-///
-/// # Errors
-///
-/// Returns an error if the directory cannot be opened or synced.
-pub fn sync_dir(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(dir) => File::open(dir)?.sync_all(),
-        None => Ok(()),
-    }
-}
-
 /// Atomically and durably replaces the file with `text`, which must consist of whole lines. Calls for the same path
 /// must not overlap.
 ///
@@ -35,12 +24,8 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 ///
 /// Returns an error if writing, syncing or renaming fails.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
-    let temp_path = path.with_extension("new");
-    let mut file = File::create(&temp_path)?;
-    writeln!(file, "{text}{CHECKSUM_PREFIX}{}", checksum(text))?;
-    file.sync_all()?;
-    fs::rename(&temp_path, path)?;
-    sync_dir(path)
+    let content = format!("{text}{CHECKSUM_PREFIX}{}\n", checksum(text));
+    write_atomic(path, content.as_bytes(), FileMode::Umask)
 }
 
 /// Returns the file's contents without the checksum, or `None` if the file does not exist.

@@ -1,15 +1,15 @@
 //! Lifecycle of one connection from the agent to one server.
 
 use super::{ConnectionInfo, Inner, ServerAddress, watchdog};
-use crate::api::UpgradeOutcome;
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
 use crate::exchange::server::{self, Head};
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{self, Grammar, Item, Kind};
 use crate::hub::PRIORITY_CONTROL;
 use crate::identity::Protocol;
+use crate::interface::UpgradeOutcome;
 use crate::quic::{Conn, QuicRecv, QuicSend, StreamGuard};
 use crate::wire::{self, Drain, Hello, Welcome};
 use bytes::Bytes;

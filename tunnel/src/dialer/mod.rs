@@ -12,10 +12,10 @@ mod watchdog;
 pub use store::{CallClass, classify_call};
 pub use watchdog::suspect_after;
 
-use crate::api::{AgentEvents, Body, Uplink};
 use crate::error::TunnelError;
 use crate::hub::TunnelDeps;
 use crate::identity::{Credentials, Identity, Protocol};
+use crate::interface::{AgentEvents, Body, Uplink};
 use crate::quic::Connector;
 use crate::settings::Settings;
 use crate::wire::StoreHead;
@@ -385,7 +385,7 @@ impl Inner {
                     tracing::info!(
                         server = server.name,
                         protocol = protocol.name(),
-                        why = end.message,
+                        reason = end.message,
                         "disconnected"
                     );
                     // Add jitter, so that the agents of a restarting server do not all reconnect at once.

@@ -14,10 +14,10 @@
 
 use super::Inner;
 use super::link::Link;
-use crate::api::{Body, full_body};
 use crate::error::TunnelError;
 use crate::exchange::client;
 use crate::identity::Protocol;
+use crate::interface::{Body, full_body};
 use crate::wire::StoreHead;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;

@@ -2,7 +2,7 @@
 
 use super::Inner;
 use super::link::Link;
-use crate::code::Code;
+use crate::error_code::Code;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! The client end of an exchange.
 
-use crate::api::{Body, TunnelIo, UpgradeOutcome, empty_body};
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::exchange::reader::{FrameReader, IncomingBody, RawReader};
 use crate::exchange::writer::{FrameWriter, SendOutcome};
 use crate::frame::Grammar;
+use crate::interface::{Body, TunnelIo, UpgradeOutcome, empty_body};
 use crate::stream::{RecvHalf, SendHalf};
 use bytes::BytesMut;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};

@@ -2,7 +2,7 @@
 //!
 //! The code is generic over the streams, so it runs over any transport and is tested without a network. A body ends
 //! with exactly one trailers frame, which may be empty, followed by a clean end of the stream. Any other ending is a
-//! truncation and an error. An aborted stream carries a [`crate::code::Code`].
+//! truncation and an error. An aborted stream carries a [`crate::error_code::Code`].
 
 pub(crate) mod client;
 pub(crate) mod reader;

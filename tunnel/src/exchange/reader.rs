@@ -1,7 +1,7 @@
 //! The receive half of an exchange: reads messages, bodies, and the raw bytes of upgraded streams.
 
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::frame::{Decoder, Grammar, Item, Kind};
 use crate::stream::{RecvHalf, classify};
 use crate::wire;

@@ -1,12 +1,12 @@
 //! The server end of an exchange.
 
-use crate::api::{Body, TunnelIo, UpgradeOutcome, take_refusal};
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::exchange::reader::{FrameReader, IncomingBody, RawReader};
 use crate::exchange::splice::splice;
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{Grammar, Kind};
+use crate::interface::{Body, TunnelIo, UpgradeOutcome, take_refusal};
 use crate::stream::{RecvHalf, SendHalf};
 use crate::wire::{self, RequestHead, StoreHead};
 use hanse_runtime::clock::Clock;

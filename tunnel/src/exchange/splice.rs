@@ -1,7 +1,7 @@
 //! Bidirectional copy between two raw streams.
 
-use crate::api::TunnelIo;
 use crate::error::TunnelError;
+use crate::interface::TunnelIo;
 use hanse_runtime::clock::Clock;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,9 +1,9 @@
 use super::{client, server};
-use crate::api::{Body, UpgradeOutcome, empty_body, full_body, refuse};
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::frame::{self, Kind};
-use crate::memory::{MemoryRecv, MemorySend, streams};
+use crate::interface::{Body, UpgradeOutcome, empty_body, full_body, refuse};
+use crate::memory_stream::{MemoryRecv, MemorySend, streams};
 use crate::stream::SendHalf;
 use crate::wire::{RequestHead, Target};
 use bytes::{Bytes, BytesMut};
@@ -264,7 +264,7 @@ async fn upgraded_stream_is_raw_and_supports_half_close() {
         let (_, exchange) = server::accept(theirs, "client").await?;
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        let io = crate::api::TunnelIo::new(upstream);
+        let io = crate::interface::TunnelIo::new(upstream);
         exchange
             .serve_upgrade(&*clock, async { UpgradeOutcome::Switched { response, io } })
             .await

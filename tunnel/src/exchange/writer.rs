@@ -1,9 +1,9 @@
 //! The send half of an exchange: writes messages and bodies.
 
-use crate::api::Body;
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::frame::{self, DATA_MAX, Kind};
+use crate::interface::Body;
 use crate::stream::{SendHalf, StreamError, classify, is_clean_stop};
 use crate::wire;
 use bytes::{Buf, Bytes, BytesMut};

@@ -5,11 +5,11 @@
 
 mod session;
 
-use crate::api::{AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome};
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::exchange::client;
 use crate::identity::{Credentials, Identity, Protocol};
+use crate::interface::{AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome};
 use crate::quic::{Conn, IncomingConn, Listener, QuicRecv, QuicSend};
 use crate::settings::Settings;
 use crate::wire::{self, RequestHead};
@@ -436,7 +436,7 @@ impl Inner {
         let waited = timeout(&*self.deps.clock, self.settings.drain_grace, self.exchanges.wait()).await;
         if waited.is_err() {
             tracing::debug!(
-                left = self.exchanges.len(),
+                remaining = self.exchanges.len(),
                 "aborting exchanges that did not finish within the grace period"
             );
         }

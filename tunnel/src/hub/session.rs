@@ -1,14 +1,14 @@
 //! Lifecycle of one agent connection at the server.
 
 use super::{Inner, PRIORITY_CONTROL};
-use crate::api::SessionInfo;
-use crate::code::Code;
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
 use crate::exchange::server::{self, Head};
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{self, Grammar, Kind};
 use crate::identity::Protocol;
+use crate::interface::SessionInfo;
 use crate::quic::{CloseReason, Conn, QuicRecv, QuicSend, StreamGuard};
 use crate::wire::{self, Drain, Hello, Welcome};
 use bytes::Bytes;
@@ -79,7 +79,7 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
     tracing::info!(
         cluster = session.info.cluster,
         protocol = protocol.name(),
-        why = ended.message,
+        reason = ended.message,
         "agent disconnected"
     );
     Ok(())

@@ -6,14 +6,14 @@ mod relay;
 mod sessions;
 mod store;
 
-use crate::api::{
-    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, TunnelIo, UpgradeOutcome, empty_body,
-    full_body,
-};
 use crate::dialer::{Dialer, DialerConfig, ServerAddress, Servers};
 use crate::error::TunnelError;
 use crate::hub::{Hub, HubConfig, TunnelDeps};
 use crate::identity::Credentials;
+use crate::interface::{
+    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, TunnelIo, UpgradeOutcome, empty_body,
+    full_body,
+};
 use crate::settings::Settings;
 use crate::testing::TestPki;
 use crate::wire::{RequestHead, StoreHead, Target};

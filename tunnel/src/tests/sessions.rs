@@ -2,7 +2,7 @@
 
 use super::relay::Relay;
 use super::*;
-use crate::code::Code;
+use crate::error_code::Code;
 use crate::identity::Protocol;
 use crate::quic::Connector;
 use http_body_util::BodyExt;
@@ -111,7 +111,7 @@ async fn reports_go_to_the_preferred_server_and_else_to_another() {
     let (one, two) = (world.server("s1"), world.server("s2"));
     let agent = world.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
-    use crate::api::Uplink;
+    use crate::interface::Uplink;
     agent.dialer.report(Bytes::from_static(b"a"));
     let got = soon("report", world.reports.recv()).await.unwrap();
     assert_eq!(got, ("s1".into(), "eu".into(), Bytes::from_static(b"a")));

@@ -2,7 +2,7 @@
 
 use super::relay::Relay;
 use super::*;
-use crate::api::Uplink;
+use crate::interface::Uplink;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -224,7 +224,7 @@ async fn rejected_call_is_retried_on_the_next_server() {
             peer: "s1".into(),
             reason: "behind".into(),
         };
-        Box::pin(async move { crate::api::refuse(error) })
+        Box::pin(async move { crate::interface::refuse(error) })
     });
     let one = world.server_at("s1", any_port(), behind);
     let two = world.server("s2");
@@ -256,7 +256,7 @@ fn leaderless(name: &'static str, no_leader: &Arc<AtomicBool>, waiting_calls: &A
     Box::new(move |head, body| {
         if no_leader.load(Ordering::SeqCst) && head.needs_leader {
             let error = TunnelError::NoLeader { peer: name.into() };
-            return Box::pin(async move { crate::api::refuse(error) });
+            return Box::pin(async move { crate::interface::refuse(error) });
         }
         waiting_calls.fetch_add(usize::from(!head.needs_leader), Ordering::SeqCst);
         echo(head, body)
@@ -300,7 +300,9 @@ async fn during_an_election_no_call_goes_to_the_dead_leader() {
             let (probes, echo) = (AtomicUsize::new(0), echo_store(name));
             let handler: StoreHandler = Box::new(move |head, body| {
                 if head.needs_leader && probes.fetch_add(1, Ordering::SeqCst) < refusals {
-                    return Box::pin(async move { crate::api::refuse(TunnelError::NoLeader { peer: name.into() }) });
+                    return Box::pin(
+                        async move { crate::interface::refuse(TunnelError::NoLeader { peer: name.into() }) },
+                    );
                 }
                 echo(head, body)
             });

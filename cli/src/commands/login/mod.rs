@@ -3,7 +3,6 @@
 mod sso;
 
 use crate::app::App;
-use crate::client::tls::Trust;
 use crate::client::{BaseUrl, HttpClient, ManagementClient};
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
@@ -14,6 +13,7 @@ use crate::logins::{Login, Logins};
 use crate::output::secret;
 use clap::Args;
 use hanse_api::kinds::PROJECTS;
+use hanse_runtime::http_client::Trust;
 use serde_json::Value;
 use sso::LoginFlow;
 use std::io::IsTerminal as _;
@@ -91,10 +91,7 @@ pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
     };
     // Check that the server is reachable and trusted before asking for credentials.
     let anonymous = HttpClient::new(base.clone(), &trust, None, app.clock.clone())?;
-    anonymous
-        .connect()
-        .await
-        .map_err(|error| anonymous.to_user_error(&error))?;
+    anonymous.check_connection().await?;
     let access_key = match (&args.user, choose_flow(args, local.as_ref(), &anonymous).await) {
         (Some(user), _) => {
             let password = secret::read("Password", args.password_file.as_deref())?;

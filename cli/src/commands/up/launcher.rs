@@ -3,7 +3,6 @@
 use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::management::path;
-use crate::client::tls::Trust;
 use crate::client::{BaseUrl, FailureStage, HttpClient, ManagementClient};
 use crate::commands::create::{NewTenant, create_instance};
 use crate::commands::status::is_revoked;
@@ -19,6 +18,7 @@ use crate::tenant;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::MemberRole;
+use hanse_runtime::http_client::Trust;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;

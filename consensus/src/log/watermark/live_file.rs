@@ -5,7 +5,7 @@
 //! ([`crate::log::watermark`]).
 
 use crate::log::watermark::DurablePosition;
-use hanse_state::engine::marker_file::sync_dir;
+use hanse_runtime::fs::sync_parent_dir;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
@@ -54,7 +54,7 @@ impl LiveFile {
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
         if is_new {
-            sync_dir(path)?;
+            sync_parent_dir(path)?;
         }
         let mut content = Vec::new();
         (&mut file).take(FILE_BYTES as u64 + 1).read_to_end(&mut content)?;

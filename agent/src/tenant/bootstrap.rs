@@ -1,0 +1,71 @@
+//! Objects that the agent creates in every tenant cluster: the admin bindings and the default service account.
+
+use hanse_api::access::{CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, TENANT_ROLES};
+use k8s_openapi::api::core::v1::ServiceAccount;
+use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleRef, Subject};
+use kube::api::{ObjectMeta, PostParams};
+use kube::{Api, Client};
+
+/// Returns true if `error` reports that the object already exists.
+fn is_already_exists(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 409)
+}
+
+/// Binds the built-in groups to which the gateway maps its callers. The number of bindings does not depend on the
+/// number of users.
+pub(super) async fn bind_admins(client: &Client) -> Result<(), kube::Error> {
+    bind(client, GROUP_TENANT_ADMINS, CLUSTER_ADMIN).await?;
+    for role in TENANT_ROLES {
+        bind(client, &format!("{GROUP_TENANT_ROLE_PREFIX}{role}"), role).await?;
+    }
+    Ok(())
+}
+
+async fn bind(client: &Client, group: &str, role: &str) -> Result<(), kube::Error> {
+    create_if_absent(&Api::all(client.clone()), &binding(group, role)).await
+}
+
+/// Builds a binding of `group` to `role`, named after the group.
+pub(super) fn binding(group: &str, role: &str) -> ClusterRoleBinding {
+    ClusterRoleBinding {
+        metadata: ObjectMeta {
+            name: Some(group.into()),
+            ..ObjectMeta::default()
+        },
+        role_ref: RoleRef {
+            api_group: Some("rbac.authorization.k8s.io".into()),
+            kind: "ClusterRole".into(),
+            name: role.into(),
+        },
+        subjects: Some(vec![Subject {
+            api_group: Some("rbac.authorization.k8s.io".into()),
+            kind: "Group".into(),
+            name: group.into(),
+            namespace: None,
+        }]),
+    }
+}
+
+/// Creates the default service account. The controller manager would do so a few seconds later, but pods would be
+/// rejected until then.
+pub(super) async fn create_default_service_account(client: &Client) -> Result<(), kube::Error> {
+    let account = ServiceAccount {
+        metadata: ObjectMeta {
+            name: Some("default".into()),
+            ..ObjectMeta::default()
+        },
+        ..ServiceAccount::default()
+    };
+    create_if_absent(&Api::namespaced(client.clone(), "default"), &account).await
+}
+
+/// Creates `object` unless it already exists.
+pub(super) async fn create_if_absent<K>(api: &Api<K>, object: &K) -> Result<(), kube::Error>
+where
+    K: Clone + std::fmt::Debug + serde::Serialize + serde::de::DeserializeOwned,
+{
+    match api.create(&PostParams::default(), object).await {
+        Err(error) if !is_already_exists(&error) => Err(error),
+        _exists => Ok(()),
+    }
+}
