@@ -427,7 +427,7 @@ mod tests {
         let errors = parse(&format!("{VALID}{bad}")).unwrap_err().to_string();
         for part in [
             "audit.keep_days: must be",
-            "audit.sink \"siem\": webhook.url: must begin",
+            "audit.sink \"siem\": webhook.url: must start with",
         ] {
             assert!(errors.contains(part), "{part}: {errors}");
         }
